@@ -37,19 +37,22 @@ pub(crate) struct Budget {
 const BUILD_MAX: Duration = Duration::from_secs(3600);
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 15] = [
+const CHECKS: [Check; 18] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
     Check { name: "core_unit", target: &["-p", "quorate-consensus", "--lib"], module: None },
     Check { name: "unit", target: &["-p", "quorate", "--lib"], module: None },
     Check { name: "sessions", target: &["-p", "quorate", "--test", "nodes"], module: Some("sessions::") },
+    Check { name: "runtime", target: &["-p", "quorate", "--test", "nodes"], module: Some("runtime::") },
+    Check { name: "typed", target: &["-p", "quorate", "--test", "nodes"], module: Some("typed::") },
+    Check { name: "real_servers", target: &["-p", "quorate", "--test", "nodes"], module: Some("server::") },
     Check { name: "tcp", target: &["-p", "quorate", "--test", "nodes"], module: Some("tcp::") },
     Check { name: "durability", target: &["-p", "quorate-simulator", "--test", "durability"], module: None },
     Check { name: "whole_nodes", target: &["-p", "quorate-simulator", "--test", "known_bugs"], module: None },
     Check { name: "from_outside", target: &["-p", "fuzz", "--test", "from_outside"], module: None },
-    Check { name: "simulation", target: &["-p", "simulate", "--test", "seeds"], module: None },
-    Check { name: "servers", target: &["-p", "simulate", "--test", "servers"], module: None },
+    Check { name: "simulation", target: &["-p", "simulate", "--test", "clusters"], module: Some("seeds::") },
+    Check { name: "servers", target: &["-p", "simulate", "--test", "clusters"], module: Some("servers::") },
     Check { name: "maelstrom", target: &["-p", "quorate-maelstrom", "--test", "node"], module: None },
     Check { name: "storms", target: &["-p", "quorate-consensus", "--test", "storms"], module: None },
     Check {
