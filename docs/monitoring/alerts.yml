@@ -95,6 +95,14 @@ groups:
           summary: "{{ $labels.instance }} turns requests away"
           description: "More commands and reads come than it can handle. See whether the state machine or the disk is slow."
 
+      - alert: QuorateKeysRunOut
+        expr: quorate_keys > 0.75 * quorate_key_budget or quorate_group_keys_used_percent > 75
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "call_once uses more than three quarters of its keys on {{ $labels.instance }}"
+          description: "New keys are refused when all are used. Raise the budget with `quorate key-budget`."
+
       - alert: QuorateSnapshotsFail
         expr: increase(quorate_snapshots_total{outcome="failed"}[1h]) > 0
         labels: { severity: ticket }

@@ -19,19 +19,6 @@ pub mod watch {
     };
 }
 
-/// The log's time, for states in which something happens after a while.
-pub mod time {
-    pub use crate::sessions::timer::{Due, Timer};
-    use crate::sessions::{Sessions, StoredResponse};
-
-    /// Returns the log's time in milliseconds, and the time at which something happens in the state next.
-    pub fn look<S: crate::StateMachine<Response: StoredResponse>>(
-        sessions: &Sessions<S>,
-    ) -> (u64, Option<Due>) {
-        (sessions.log_ms(), sessions.due())
-    }
-}
-
 /// Creates a handle for the node to which `senders` lead. `S` must be the type of its state machine.
 pub fn handle<S: crate::StateMachine>(senders: &Senders) -> crate::Handle<S> {
     crate::Handle::of(senders)

@@ -132,7 +132,9 @@ pub use runtime::{
     leadership::{FencingToken, LeadershipChange, LeadershipGuard},
 };
 pub use server::{Server, ServerBuilder};
-pub use state_machine::{ApplyError, RestoreError, StateError, StateMachine, UnknownCommand};
+pub use state_machine::{
+    ApplyError, KeyUsage, RestoreError, StateError, StateMachine, Timestamp, UnknownCommand,
+};
 pub use storage::{DiskLog, DiskOptions, DiskStorage};
 pub use transport::{
     Inbox, MemNetwork, Transport,

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::consensus::{LogIndex, SnapshotWriter};
+use crate::consensus::{LogIndex, SnapshotWriter, Term};
 
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
@@ -116,9 +116,37 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::due_in`](crate::Replicated::due_in). It is called after each batch of commands, and only by a
-    /// state machine around this one that measures time. By default, nothing happens without a command.
+    /// [`Replicated::due_in`](crate::Replicated::due_in). It is called after each batch of commands. By default,
+    /// nothing happens without a command.
     fn due_in(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns a command that does nothing but carry a [`Timestamp`], if this state machine measures time itself, as
+    /// [`Sessions`](crate::sessions::Sessions) does. By default, it does not.
+    ///
+    /// If it does, the leader [stamps](Self::stamp) every command. If no command comes, the leader adds this one to the
+    /// log when something [is due](Self::due_in), and also from time to time.
+    fn time_command() -> Option<Bytes>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
+    /// Writes the leader's `timestamp` into a command, right before the command is added to the log. It must replace
+    /// any timestamp that is there, and must not change the command's length. It is called only if there is a
+    /// [`time_command`](Self::time_command).
+    fn stamp(command: Bytes, _timestamp: Timestamp) -> Bytes
+    where
+        Self: Sized,
+    {
+        command
+    }
+
+    /// Returns how many keys the state machine remembers, if it has [sessions](crate::sessions). The node calls this
+    /// after each batch of commands, for its status and its warnings.
+    fn key_usage(&self) -> Option<KeyUsage> {
         None
     }
 
@@ -203,6 +231,49 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// With a [`RestoreError`], the node stops, because its state may be incomplete.
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
+}
+
+/// The time at which a leader has added a command to the log, by that leader's monotonic clock.
+///
+/// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than the last
+/// command of the terms before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Timestamp {
+    /// The leader's term.
+    pub term: Term,
+    /// The milliseconds that this leader has counted, rounded down.
+    pub elapsed_ms: u64,
+}
+
+impl Timestamp {
+    /// Returns the milliseconds that have passed since `earlier`, which is the timestamp of an earlier command in the
+    /// same log.
+    #[must_use]
+    pub fn ms_since(self, earlier: Self) -> u64 {
+        if self.term == earlier.term {
+            self.elapsed_ms.saturating_sub(earlier.elapsed_ms)
+        } else {
+            self.elapsed_ms
+        }
+    }
+}
+
+/// How many keys of [`call_once`](crate::sessions::Session::call_once) a group remembers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct KeyUsage {
+    /// The number of keys whose lifetime has not ended.
+    pub keys: u64,
+    /// The [budget](crate::sessions::Session::set_key_budget). At this number, new keys are refused.
+    pub budget: u64,
+}
+
+impl KeyUsage {
+    /// Returns whether at least three quarters of the budget are used, so that an operator should raise it.
+    #[must_use]
+    pub fn is_high(self) -> bool {
+        self.keys > 0 && self.keys >= self.budget - self.budget / 4
+    }
 }
 
 /// The error for a command that this version of the state machine does not know: see [`StateMachine::check`].

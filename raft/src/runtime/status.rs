@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{error::StopReason, leadership::guard::SharedGuard};
-use crate::consensus::{Membership, NodeId, RoleKind, Status};
+use crate::{
+    consensus::{Membership, NodeId, RoleKind, Status},
+    state_machine::KeyUsage,
+};
 
 /// The status of a node at one moment. It prints as a table of the cluster's members, followed by a list of problems:
 ///
@@ -39,6 +42,9 @@ pub struct NodeStatus {
     pub entries_being_applied: u64,
     /// Whether the storage is full. A leader then refuses commands. At most a tick old.
     pub is_storage_full: bool,
+    /// How many keys of `call_once` the state machine remembers, if it has [sessions](crate::sessions); at most a tick
+    /// old.
+    pub key_usage: Option<KeyUsage>,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,
     /// Whether the node is asleep because its group is idle. The rest of the status is then from the time when it fell

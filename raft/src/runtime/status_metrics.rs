@@ -17,6 +17,14 @@ impl NodeStatus {
         describe_role(&self.core, page);
         describe_log(&self.core, page);
         self.describe_queues(page);
+        if let Some(usage) = self.key_usage {
+            page.gauge("quorate_keys", "Keys of `call_once` that are remembered", usage.keys);
+            page.gauge(
+                "quorate_key_budget",
+                "The number of keys at which new ones are refused",
+                usage.budget,
+            );
+        }
         describe_counters(&self.counters, &self.core, page);
     }
 

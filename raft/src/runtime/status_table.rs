@@ -3,7 +3,10 @@
 use std::fmt;
 
 use super::status::{MemberReport, NodeStatus};
-use crate::consensus::{NodeId, Progress, ProgressState, RoleKind};
+use crate::{
+    consensus::{NodeId, Progress, ProgressState, RoleKind},
+    state_machine::KeyUsage,
+};
 
 const HEADINGS: [&str; 7] = ["member", "address", "role", "matched", "behind", "last heard", "state"];
 /// The columns with numbers, which are aligned to the right.
@@ -116,6 +119,9 @@ impl NodeStatus {
         if self.is_storage_full {
             problems.push("the storage is full: commands are refused until there is free space".to_owned());
         }
+        problems.extend(self.key_usage.filter(|usage| usage.is_high()).map(|KeyUsage { keys, budget }| {
+            format!("`call_once` uses {keys} of {budget} keys: raise the budget with `quorate key-budget`")
+        }));
         problems
     }
 }

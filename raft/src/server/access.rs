@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::{
     address_book::AddressBook,
-    call::{Call, reply_of},
+    call::{Call, error_of, reply_of},
     changes::find,
     directory::{Change, ChangeReply},
     line::Ask,
@@ -107,6 +107,11 @@ impl<R: State> Access<R> {
     pub(super) fn call_once(&self, key: &[u8], command: &R::Command) -> Result<R::Reply, CallError> {
         let response = self.session.call_once(key.to_vec(), typed::encode(command)?, self.timeout);
         reply_of(response, self.way.line().as_deref())
+    }
+
+    pub(super) fn set_key_budget(&self, keys: u64) -> Result<(), CallError> {
+        let set = self.session.set_key_budget(keys, self.timeout);
+        set.map_err(|error| error_of(error, self.way.line().as_deref()))
     }
 
     pub(super) fn propose(&self, command: &R::Command) -> Result<Call<R>, CallError> {

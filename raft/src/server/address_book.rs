@@ -10,9 +10,7 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 
-use super::{
-    directory::Directory, known_groups::KnownGroups, protocol::Servers, timers::Timers, versions::Versions,
-};
+use super::{directory::Directory, known_groups::KnownGroups, protocol::Servers, versions::Versions};
 use crate::{
     consensus::NodeId,
     group::{GroupId, server_of},
@@ -63,8 +61,6 @@ pub(crate) struct AddressBook {
     pub(crate) groups: KnownGroups,
     /// The active versions of the groups' states.
     pub(crate) versions: Versions,
-    /// The replicas whose states wait for time to pass.
-    pub(crate) timers: Timers,
 }
 
 impl AddressBook {
@@ -81,18 +77,13 @@ impl AddressBook {
         }
         let (kept, awaited) = (Mutex::new(addresses.clone()), Mutex::new(addresses.clone()));
         let (directory, was_current) = (RwLock::new(directory), AtomicBool::new(false));
-        let (groups, versions, timers) = (KnownGroups::default(), Versions::default(), Timers::default());
-        Self { own, directory, was_current, kept, awaited, transport, groups, versions, timers }
+        let (groups, versions) = (KnownGroups::default(), Versions::default());
+        Self { own, directory, was_current, kept, awaited, transport, groups, versions }
     }
 
     /// Sets the versions, which are stored in the server's directory.
     pub(super) fn with_versions(self, versions: Versions) -> Self {
         Self { versions, ..self }
-    }
-
-    /// Sets the timers, for tests that do not use the clock of this machine.
-    pub(super) fn with_timers(self, timers: Timers) -> Self {
-        Self { timers, ..self }
     }
 
     /// Takes over a changed directory, and passes its new addresses to the transport.

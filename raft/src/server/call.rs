@@ -20,12 +20,14 @@ use crate::{
 
 /// The reply to a command that is in progress.
 ///
-/// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. Both repeat the
-/// command if necessary, and it still takes effect only once. The future has no timeout. If you need one, use that of
-/// your executor.
+/// While a `Call` exists, its command is repeated if necessary, and it still takes effect only once. The reply is stored
+/// here when it arrives, so you can collect replies in any order, late, or never.
+///
+/// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future has no
+/// timeout. If you need one, use that of your executor.
 ///
 /// Dropping a `Call` abandons the command, which then takes effect either once or not at all.
-#[must_use = "the command is repeated only while this is polled or waited for"]
+#[must_use = "the command is repeated only while this exists"]
 pub struct Call<R: State> {
     ticket: SessionTicket<Replica<R>>,
     /// The connection to the cluster, if this process does not run a server.

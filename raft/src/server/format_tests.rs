@@ -100,7 +100,7 @@ fn requests() -> Vec<Request> {
 fn answers() -> Vec<Answer> {
     let responses = [
         Response::Applied("reply".into()),
-        Response::Opened(300),
+        Response::Opened { index: 300, nonce: 9 },
         Response::KeptAlive,
         Response::Closed,
         Response::Expired,
@@ -151,7 +151,7 @@ fn answers() -> Vec<Answer> {
         Answer::Download(7),
         Answer::Piece { bytes: "piece".into(), is_last: true },
         Answer::Spared(Spared { spared: vec![GroupId(300)], held: Some(vec![GroupId(300), GroupId::MAIN]) }),
-        Answer::Applied(Response::TimePassed),
+        Answer::Applied(Response::Done),
         Answer::SeenAt { reply: Some("reply".into()), index: 300 },
         Answer::SeenAt { reply: None, index: 300 },
     ]);

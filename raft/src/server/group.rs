@@ -174,6 +174,15 @@ impl<R: State> Group<R> {
         self.access.call_once(key.as_ref(), command.borrow())
     }
 
+    /// Sets how many keys of [`call_once`](Self::call_once) the group remembers at most: see
+    /// [`Server::set_key_budget`](super::Server::set_key_budget).
+    ///
+    /// # Errors
+    /// The same as [`call`](Self::call). It is safe to call this again.
+    pub fn set_key_budget(&self, keys: u64) -> Result<(), CallError> {
+        self.access.set_key_budget(keys)
+    }
+
     /// Proposes a command without waiting for the reply. A thread can wait for the returned [`Call`], or a task can
     /// await it as a future.
     ///

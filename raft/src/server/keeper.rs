@@ -103,7 +103,6 @@ impl Keeper {
             next.addresses = addresses;
         }
         if self.operator.main.leads() {
-            self.operator.let_time_pass();
             self.change_membership().await;
             self.begin_version().await;
         }

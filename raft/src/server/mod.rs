@@ -123,7 +123,6 @@ pub(crate) mod simulated;
 mod skipping;
 pub(crate) mod successor;
 mod surroundings;
-mod timers;
 mod troubles;
 mod versions;
 mod waiting;
@@ -230,6 +229,15 @@ impl<R: State> Server<R> {
         command: impl Borrow<R::Command>,
     ) -> Result<R::Reply, CallError> {
         self.access.call_once(key.as_ref(), command.borrow())
+    }
+
+    /// Sets how many keys of [`call_once`](Self::call_once) the cluster remembers at most, for all servers and clients.
+    /// Default: one million. See [the guide](crate::guide::limits#keys-of-call_once).
+    ///
+    /// # Errors
+    /// The same as [`call`](Self::call). It is safe to call this again.
+    pub fn set_key_budget(&self, keys: u64) -> Result<(), CallError> {
+        self.access.set_key_budget(keys)
     }
 
     /// Proposes a command without waiting for the reply. A thread can wait for the returned [`Call`], or a task can

@@ -316,18 +316,6 @@ impl Operator {
         }
     }
 
-    /// Proposes that time passes in the state of the main group, if the state waits for it. Only the leader of the
-    /// group calls this.
-    pub(super) fn let_time_pass(&self) {
-        let timers = &self.book.timers;
-        if timers.due().contains(&GroupId::MAIN)
-            && let Some(time) = timers.pass_time(GroupId::MAIN)
-        {
-            // If the proposal is lost, the leader repeats it.
-            drop(self.main.propose(time));
-        }
-    }
-
     /// Returns the membership of the cluster, as far as this node knows.
     pub(crate) fn membership(&self) -> Membership {
         self.main.status().core.membership

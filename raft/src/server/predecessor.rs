@@ -129,8 +129,7 @@ impl MainRegister {
         let Ok(
             SessionCommand::Plain(command)
             | SessionCommand::Apply { command, .. }
-            | SessionCommand::Once { command, .. }
-            | SessionCommand::Succeed { command, .. },
+            | SessionCommand::Once { command, .. },
         ) = SessionCommand::decode(entry.data())
         else {
             return;

@@ -225,7 +225,10 @@ pub(crate) struct Servers {
 pub(crate) enum Response {
     /// The response of the state machine, encoded as a [`StoredResponse`].
     Applied(Bytes),
-    Opened(u64),
+    Opened {
+        index: u64,
+        nonce: u64,
+    },
     KeptAlive,
     Closed,
     Expired,
@@ -234,7 +237,7 @@ pub(crate) enum Response {
     NotUnderstood,
     TooManyKeys,
     KeyTooLong,
-    TimePassed,
+    Done,
 }
 
 /// The encoded form of the [`RefusalReason`]s of commands and queries.
@@ -285,7 +288,7 @@ impl Response {
                 response.encode(&mut bytes);
                 Self::Applied(bytes.into())
             }
-            SessionResponse::Opened(SessionId(index)) => Self::Opened(index.0),
+            SessionResponse::Opened(id) => Self::Opened { index: id.index.0, nonce: id.nonce },
             SessionResponse::KeptAlive => Self::KeptAlive,
             SessionResponse::Closed => Self::Closed,
             SessionResponse::Refused(SessionRefusal::Expired) => Self::Expired,
@@ -294,14 +297,16 @@ impl Response {
             SessionResponse::Refused(SessionRefusal::NotUnderstood) => Self::NotUnderstood,
             SessionResponse::Refused(SessionRefusal::TooManyKeys) => Self::TooManyKeys,
             SessionResponse::Refused(SessionRefusal::KeyTooLong) => Self::KeyTooLong,
-            SessionResponse::TimePassed => Self::TimePassed,
+            SessionResponse::Done => Self::Done,
         }
     }
 
     pub(crate) fn into_session<R: StoredResponse>(self) -> Result<SessionResponse<R>, RestoreError> {
         Ok(match self {
             Self::Applied(bytes) => SessionResponse::Applied(R::decode(bytes)?),
-            Self::Opened(index) => SessionResponse::Opened(SessionId(LogIndex(index))),
+            Self::Opened { index, nonce } => {
+                SessionResponse::Opened(SessionId { index: LogIndex(index), nonce })
+            }
             Self::KeptAlive => SessionResponse::KeptAlive,
             Self::Closed => SessionResponse::Closed,
             Self::Expired => SessionResponse::Refused(SessionRefusal::Expired),
@@ -310,7 +315,7 @@ impl Response {
             Self::NotUnderstood => SessionResponse::Refused(SessionRefusal::NotUnderstood),
             Self::TooManyKeys => SessionResponse::Refused(SessionRefusal::TooManyKeys),
             Self::KeyTooLong => SessionResponse::Refused(SessionRefusal::KeyTooLong),
-            Self::TimePassed => SessionResponse::TimePassed,
+            Self::Done => SessionResponse::Done,
         })
     }
 }

@@ -21,7 +21,6 @@ use crate::{
     consensus::{LogIndex, NodeId, TransferError},
     group::GroupId,
     runtime::{Consistency, Handle, Outcome, Refusal, RefusalReason},
-    sessions::SessionCommand,
     typed::{self, MachineOf as _, Query, State},
 };
 
@@ -92,10 +91,6 @@ impl<R: State> Responder<'_, R> {
     }
 
     fn propose(&self, command: Bytes) -> Pending {
-        // Clients must not send this command. Only servers measure how much time has passed.
-        if let Ok(SessionCommand::PassTime { .. }) = SessionCommand::decode(&command) {
-            return say(&Answer::NotUnderstood).into();
-        }
         let (ticket, book, max_bytes, group) = (
             propose(self.handle, self.context.book, self.context.group, command),
             Arc::clone(self.context.book),

@@ -38,7 +38,6 @@ use super::{
     running::{ROUND, note_log},
     service::{Member, say},
     surroundings::Surroundings,
-    timers::{Timers, with_timer},
 };
 pub use super::{machine::Machine, surroundings::Later};
 use crate::{
@@ -68,6 +67,9 @@ pub trait Outside: Send + Sync + 'static {
 
     /// Returns the time of the machine's clock, in milliseconds since 1970.
     fn clock_ms(&self) -> u64;
+
+    /// Returns a new random number.
+    fn random(&self) -> u64;
 
     /// Returns the id of the cluster whose node has tried to connect to this server as one of its members, if there is
     /// one.
@@ -314,14 +316,12 @@ impl Admitted {
         let Admission { founders, addresses, .. } = &self.admission;
         let (node, first) = (self.node(), Directory::founded_by(founders));
         let others = addresses.clone().into_iter().filter(|(id, _)| *id != node.0).collect();
-        let clock = Arc::clone(&outside);
-        let timers = Timers::new(move || clock.now());
         let book = AddressBook::new(node, first.clone(), &others, Some(Arc::new(Simulated(outside))));
-        let book = Arc::new(book.with_versions(versions).with_timers(timers));
+        let book = Arc::new(book.with_versions(versions));
         let place = self.directory.states().place(GroupId::MAIN, node);
         let state_machine = R::Machine::begin(state, place).map_err(StartError::State)?;
         let replica = Replica::new(state_machine, first, Arc::clone(&book));
-        Ok((with_timer(Sessions::new(replica), GroupId::MAIN, &book), Book(book)))
+        Ok((Sessions::new(replica), Book(book)))
     }
 
     /// Completes the start of the server, after its node was started with the log that has this id. Returns the server

@@ -10,9 +10,8 @@
 //! predecessor ever had, so that neither servers nor replicas can be mistaken for earlier ones. The successor stores
 //! the ids of its predecessors. If one of their servers connects, it is told why it is refused.
 //!
-//! **No id is used twice.** The predecessor may have opened sessions and created groups in entries that are lost, and
-//! clients may still use them. So the ids of new sessions and groups begin after a large gap, and so do the epochs of
-//! fencing tokens.
+//! **No id is used twice.** The predecessor may have created groups in entries that are lost, and clients may still use
+//! them. So the ids of new groups begin after a large gap, and so do the epochs of fencing tokens.
 //!
 //! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the file
 //! `identity`, and that file is written last.
@@ -41,7 +40,6 @@ use crate::{
     },
     group::GroupId,
     logging, replaced_file,
-    sessions::SessionCommand,
     storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenError, OpenMode, sync_directories_above},
 };
 
@@ -83,9 +81,6 @@ pub enum SuccessorError {
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
-
-/// A cluster writes fewer entries than this in a millisecond.
-const ENTRIES_PER_MS: u64 = 1 << 20;
 
 /// The directory of a successor's first server, while it is being created.
 pub(crate) struct Successor {
@@ -200,8 +195,6 @@ impl Successor {
         let Predecessor { cluster: predecessor, free_node: node } = self.predecessor;
         let groups = runs(self.groups.keys().copied().filter(|group| *group != GroupId::MAIN));
         let succession = Succession { predecessor, node, store, clock_ms, groups };
-        // This is greater than any index of the predecessor, and of an earlier successor with the same state.
-        let id_offset = clock_ms.saturating_mul(ENTRIES_PER_MS);
         for (group, replica) in &mut self.groups {
             let order = if *group == GroupId::MAIN {
                 Order::Succeed(succession.clone())
@@ -209,8 +202,7 @@ impl Successor {
                 Order::Change(Change::BeginEpoch(clock_ms))
             };
             let id = EntryId { index: replica.last.index.next(), ..replica.last };
-            let command = SessionCommand::Succeed { id_offset, command: order.encode() };
-            replica.append(vec![Entry::command(id, command.encode())])?;
+            replica.append(vec![Entry::command(id, order.encode_plain())])?;
         }
         self.groups.clear();
         let founder = Founder { address: String::new(), store, created_ms: clock_ms };

@@ -86,8 +86,8 @@ impl Surroundings for World {
     }
 }
 
-/// Returns the difference of two clocks if it is too large. The cluster measures the age of sessions with the clocks of
-/// all its servers.
+/// Returns the difference of two clocks if it is too large. The epochs of fencing tokens begin with the date, so a
+/// server whose date is far ahead could give out tokens that those of a restored cluster do not exceed.
 pub(crate) fn are_apart(one_ms: u64, other_ms: u64) -> Option<Duration> {
     Some(Duration::from_millis(one_ms.abs_diff(other_ms))).filter(|apart| *apart > CLOCKS_APART_MAX)
 }

@@ -263,10 +263,6 @@ pub(super) fn propose<R: State>(
             return ticket;
         }
     }
-    if let Some(time) = book.timers.end_silence(group) {
-        // If this command is lost, the state only waits a little longer.
-        drop(handle.propose(time));
-    }
     handle.propose(command)
 }
 

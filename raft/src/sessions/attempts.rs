@@ -21,8 +21,8 @@ use crate::{
 
 /// The pause after the first attempt. It is shorter than an election, and long enough for a short overload to pass.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
-/// The longest pause. It limits how long after an election clients send their commands again.
-const LAST_PAUSE: Duration = Duration::from_secs(1);
+/// The longest pause. It is well below an election timeout, so that clients reach a new leader soon after its election.
+const LAST_PAUSE: Duration = Duration::from_millis(200);
 /// If there is no time left for a pause of this length, no further attempt is made.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 
@@ -43,13 +43,6 @@ pub(crate) trait Repeatable<R> {
     /// Returns the future that a task awaits before the next attempt.
     fn pause(&self, length: Duration) -> Pausing {
         Box::pin(Pause::new(length))
-    }
-}
-
-/// A command that belongs to no session.
-impl<R, F: Fn() -> Ticket<SessionResponse<R>>> Repeatable<R> for F {
-    fn propose(&self) -> Ticket<SessionResponse<R>> {
-        self()
     }
 }
 
@@ -78,6 +71,10 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
 
     pub(crate) fn command(&self) -> &C {
         &self.command
+    }
+
+    pub(crate) fn command_mut(&mut self) -> &mut C {
+        &mut self.command
     }
 
     /// Returns whether the command may have been applied, although there is no response.
@@ -211,6 +208,12 @@ mod tests {
     struct Scripted {
         outcomes: RefCell<std::vec::IntoIter<Outcome<SessionResponse<u64>>>>,
         sessions_left: Cell<usize>,
+    }
+
+    impl<F: Fn() -> Ticket<SessionResponse<u64>>> Repeatable<u64> for F {
+        fn propose(&self) -> Ticket<SessionResponse<u64>> {
+            self()
+        }
     }
 
     impl Repeatable<u64> for Scripted {

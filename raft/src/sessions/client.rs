@@ -62,8 +62,7 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         timeout: Duration,
     ) -> Result<Self, SessionError> {
         let session = Self::new(handle, options);
-        let open = || session.shared.send_opening();
-        let response = Attempts::begin(open, session.shared.clock_ms()).wait(timeout)?;
+        let response = Unnumbered::begin(&session.shared, session.shared.opening()).wait(timeout)?;
         let SessionResponse::Opened(id) = response else { return Err(SessionError::NotUnderstood) };
         session.shared.note_opened(id);
         Ok(session)
@@ -75,7 +74,8 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         self.shared.open_session()
     }
 
-    /// Sends a command without waiting. The returned [ticket](SessionTicket) sends it again if necessary.
+    /// Sends a command without waiting. It is sent again if necessary, as long as the returned [ticket](SessionTicket)
+    /// exists. If the [window](SessionOptions::window) is full, the command waits in this process until there is room.
     ///
     /// If you drop the ticket, the command is not sent again. It is then applied once or not at all.
     pub fn propose(&self, command: impl Into<Bytes>) -> SessionTicket<S> {
@@ -106,7 +106,7 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     ///
     /// This costs more than [`call`](Self::call). All nodes keep the key and the response in memory and in snapshots
     /// until the key's lifetime is over. In a session, they forget the response as soon as the client has received it.
-    /// The cluster remembers at most one million keys. Beyond that, it refuses commands with new keys.
+    /// The number of keys has a [budget](Self::set_key_budget). With the defaults, it allows 11 calls a second.
     ///
     /// # Errors
     /// [`SessionError`] says whether the command may have been applied. It is safe to call this again with the same key
@@ -129,23 +129,34 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         &self,
         key: Bytes,
         command: Bytes,
-    ) -> Attempts<S::Response, Keyed<S::Response>> {
-        let (shared, lifetime) = (Arc::clone(&self.shared), self.key_lifetime);
-        let seed = shared.clock_ms();
-        Attempts::begin(Keyed { shared, lifetime, key, command }, seed)
+    ) -> Attempts<S::Response, Unnumbered<S::Response>> {
+        Unnumbered::begin(&self.shared, SessionCommand::Once { lifetime: self.key_lifetime, key, command })
     }
 
     /// Sets how long the cluster remembers the keys of [`call_once`](Self::call_once), in [the log's
-    /// time](super#when-a-session-ends), rounded down to milliseconds. Default: one day. The time begins with the first
+    /// time](super#the-logs-time), rounded up to milliseconds. Default: one day. The time begins with the first
     /// command with the key, and later calls do not extend it.
     ///
     /// If this is too small, a command is applied twice when a program tries again after a long pause. Choose several
-    /// times the longest such pause, and at least some minutes, because clocks that differ can make the log's time pass
-    /// faster. If it is too large, the cluster reaches the limit of keys, and refuses new ones.
+    /// times the longest such pause. If it is too large, the keys exhaust their [budget](Self::set_key_budget).
     #[must_use]
     pub fn with_key_lifetime(mut self, lifetime: Duration) -> Self {
         self.key_lifetime = lifetime;
         self
+    }
+
+    /// Sets how many keys of [`call_once`](Self::call_once) the cluster remembers at most. Default: one million. Waits
+    /// for the answer at most for `timeout`.
+    ///
+    /// The budget is part of the replicated state, so it applies to all clients and survives restarts. While it is
+    /// exhausted, the cluster refuses new keys. It never forgets a key early, not even if you lower the budget. [The
+    /// guide](crate::guide::limits#keys-of-call_once) shows how to choose it.
+    ///
+    /// # Errors
+    /// [`SessionError`] if there was no answer. It is safe to call this again.
+    pub fn set_key_budget(&self, keys: u64, timeout: Duration) -> Result<(), SessionError> {
+        let response = Unnumbered::begin(&self.shared, SessionCommand::SetKeyBudget(keys)).wait(timeout)?;
+        if matches!(response, SessionResponse::Done) { Ok(()) } else { Err(SessionError::NotUnderstood) }
     }
 
     /// Closes the session in the cluster, so that the nodes need not keep it until its timeout. Waits for the answer at
@@ -157,11 +168,7 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     /// [`SessionError`] if there was no answer. The session then ends after its timeout at the latest.
     pub fn close(&self, timeout: Duration) -> Result<(), SessionError> {
         let Some(session) = self.id() else { return Ok(()) };
-        let close = || {
-            let time_ms = self.shared.clock_ms();
-            self.shared.send(&SessionCommand::Close { session, time_ms })
-        };
-        let response = Attempts::begin(close, session.0.0).wait(timeout)?;
+        let response = Unnumbered::begin(&self.shared, SessionCommand::Close(session)).wait(timeout)?;
         if !matches!(response, SessionResponse::Closed) {
             return Err(SessionError::NotUnderstood);
         }
@@ -176,19 +183,21 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     }
 }
 
-/// A command with a key that its caller has chosen.
-pub(crate) struct Keyed<R> {
+/// A command that needs no sequence number, because it can be repeated without one.
+pub(crate) struct Unnumbered<R> {
     shared: Arc<Shared<R>>,
-    lifetime: Duration,
-    key: Bytes,
-    command: Bytes,
+    command: SessionCommand,
 }
 
-impl<R> Repeatable<R> for Keyed<R> {
+impl<R: StoredResponse> Unnumbered<R> {
+    fn begin(shared: &Arc<Shared<R>>, command: SessionCommand) -> Attempts<R, Self> {
+        Attempts::begin(Self { shared: Arc::clone(shared), command }, shared.seed())
+    }
+}
+
+impl<R: StoredResponse> Repeatable<R> for Unnumbered<R> {
     fn propose(&self) -> Ticket<SessionResponse<R>> {
-        let (key, command) = (self.key.clone(), self.command.clone());
-        let (time_ms, lifetime) = (self.shared.clock_ms(), self.lifetime);
-        self.shared.send(&SessionCommand::Once { time_ms, lifetime, key, command })
+        self.shared.send(&self.command)
     }
 
     fn will_pass(&self, reason: RefusalReason) -> bool {

@@ -25,8 +25,8 @@ pub enum SessionError {
     /// passed, or after a call of [`Session::redirect`](super::Session::redirect).
     #[error("{0}; an earlier attempt may have been applied")]
     RefusedInDoubt(Refusal),
-    /// The cluster already remembers as many keys of [`Session::call_once`](super::Session::call_once) as it can. The
-    /// command was not applied.
+    /// The [budget](super::Session::set_key_budget) for the keys of [`Session::call_once`](super::Session::call_once)
+    /// is exhausted. The command was not applied.
     #[error("{}", super::SessionRefusal::TooManyKeys)]
     TooManyKeys,
     /// The key of [`Session::call_once`](super::Session::call_once) has more than 256 bytes. The command was not applied.

@@ -46,12 +46,13 @@ impl Reader {
         decode_varint(&mut self.bytes).map_err(|_| FormatError::Damaged)
     }
 
-    pub(super) fn index(&mut self) -> Result<LogIndex, FormatError> {
-        self.number().map(LogIndex)
+    /// Reads a number of eight bytes, little-endian.
+    pub(super) fn fixed(&mut self) -> Result<u64, FormatError> {
+        self.bytes.try_get_u64_le().map_err(|_| FormatError::Damaged)
     }
 
     pub(super) fn session(&mut self) -> Result<SessionId, FormatError> {
-        self.index().map(SessionId)
+        Ok(SessionId { index: LogIndex(self.number()?), nonce: self.number()? })
     }
 
     /// Reads `length` bytes.
@@ -60,9 +61,9 @@ impl Reader {
         length.map(|length| self.bytes.split_to(length)).ok_or(FormatError::Damaged)
     }
 
-    /// Returns all remaining bytes.
-    pub(super) fn rest(self) -> Bytes {
-        self.bytes
+    /// Reads all remaining bytes.
+    pub(super) fn rest(&mut self) -> Bytes {
+        std::mem::take(&mut self.bytes)
     }
 
     /// Returns an error if there are more bytes.

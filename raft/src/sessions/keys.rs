@@ -6,13 +6,13 @@ use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 
 use super::{command::milliseconds, response::SessionRefusal, table::Decision};
+use crate::state_machine::KeyUsage;
 
 /// The longest key, in bytes.
 pub(super) const KEY_BYTES_MAX: usize = 256;
 
-/// The maximum number of keys. All nodes must refuse the same commands, so this cannot be an option of a node. Another
-/// limit would need a new kind of command.
-pub(super) const KEYS_MAX: usize = 1_000_000;
+/// The budget of a new cluster. Changing this changes the results of commands that are already in logs.
+pub(super) const KEY_BUDGET_DEFAULT: u64 = 1_000_000;
 
 /// The keys that are remembered after a certain entry of the log.
 pub(super) struct Keys<R> {
@@ -20,6 +20,8 @@ pub(super) struct Keys<R> {
     remembered: RememberedKeys<R>,
     /// When each key is forgotten, the soonest first.
     ends: BTreeSet<(u64, Bytes)>,
+    /// The maximum number of keys. All nodes must refuse the same commands, so it is set through the log.
+    pub(super) budget: u64,
 }
 
 pub(super) type RememberedKeys<R> = RedBlackTreeMapSync<Bytes, Remembered<R>>;
@@ -34,9 +36,13 @@ pub(super) struct Remembered<R> {
 }
 
 impl<R: Clone> Keys<R> {
-    pub(super) fn new(remembered: RememberedKeys<R>) -> Self {
+    pub(super) fn new(remembered: RememberedKeys<R>, budget: u64) -> Self {
         let ends = remembered.iter().map(|(key, known)| (known.end_ms, key.clone())).collect();
-        Self { remembered, ends }
+        Self { remembered, ends, budget }
+    }
+
+    pub(super) fn usage(&self) -> KeyUsage {
+        KeyUsage { keys: self.remembered.size() as u64, budget: self.budget }
     }
 
     /// Returns a copy of the current keys. This takes the same time for any number of keys.
@@ -53,8 +59,8 @@ impl<R: Clone> Keys<R> {
         }
     }
 
-    /// Decides what happens to a command with this key, if at most `keys_max` keys are remembered.
-    pub(super) fn decide(&self, key: &Bytes, keys_max: usize) -> Decision<R> {
+    /// Decides what happens to a command with this key.
+    pub(super) fn decide(&self, key: &Bytes) -> Decision<R> {
         if let Some(known) = self.remembered.get(key) {
             return Decision::Again(known.response.clone());
         }
@@ -63,7 +69,7 @@ impl<R: Clone> Keys<R> {
         }
         // Refuse the new key instead of forgetting an old one early. If the old command came again, it would be applied
         // twice.
-        if self.remembered.size() >= keys_max {
+        if self.usage().keys >= self.budget {
             return Decision::Refuse(SessionRefusal::TooManyKeys);
         }
         Decision::Apply
@@ -87,25 +93,25 @@ mod tests {
 
     #[test]
     fn a_new_key_is_refused_when_there_is_no_room_and_an_old_one_is_answered() {
-        let (mut keys, max) = (Keys::new(RememberedKeys::new_sync()), 2);
+        let mut keys = Keys::new(RememberedKeys::new_sync(), 2);
         let [one, two, three] = ["one", "two", "three"].map(Bytes::from);
         for (key, lifetime) in [(&one, SECOND), (&two, 2 * SECOND)] {
-            assert!(matches!(keys.decide(key, max), Decision::Apply));
+            assert!(matches!(keys.decide(key), Decision::Apply));
             keys.keep(key, 500, lifetime, key.len());
         }
-        assert!(matches!(keys.decide(&three, max), Decision::Refuse(SessionRefusal::TooManyKeys)));
-        assert!(matches!(keys.decide(&one, max), Decision::Again(3)));
+        assert!(matches!(keys.decide(&three), Decision::Refuse(SessionRefusal::TooManyKeys)));
+        assert!(matches!(keys.decide(&one), Decision::Again(3)));
 
         keys.forget(1_500);
-        assert!(matches!(keys.decide(&one, max), Decision::Again(3)), "1,000 ms are not more than 1,000 ms");
+        assert!(matches!(keys.decide(&one), Decision::Again(3)), "1,000 ms are not more than 1,000 ms");
         keys.forget(1_501);
-        assert!(matches!(keys.decide(&three, max), Decision::Apply));
-        assert!(matches!(keys.decide(&two, max), Decision::Again(3)));
+        assert!(matches!(keys.decide(&three), Decision::Apply));
+        assert!(matches!(keys.decide(&two), Decision::Again(3)));
     }
 
     #[test]
     fn a_key_keeps_nothing_else_of_its_command_in_memory() {
-        let mut keys = Keys::new(RememberedKeys::new_sync());
+        let mut keys = Keys::new(RememberedKeys::new_sync(), 1);
         let command = Bytes::from(vec![7; 1_000_000]);
         keys.keep(&command.slice(..3), 0, SECOND, ());
         assert!(command.is_unique());

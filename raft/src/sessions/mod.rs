@@ -96,15 +96,15 @@
 //! - There are [too many sessions](SessionOptions::max_sessions), and this one was not used for the longest time.
 //! - Its client has closed it.
 //!
-//! Time is measured by **the log itself**. Each command contains its proposer's clock, and the log's time passes as
-//! these clocks move. It does not matter what a clock shows, so a machine whose clock is a day ahead does not end any
-//! sessions ([`Sessions::with_logger`] warns about it). If no command comes for more than a minute, this time does not
-//! count, unless the state [waits for something](crate::Replicated::due_in). So a session may stay open for longer than
-//! its timeout. It also stays open while the whole cluster is down.
-//!
 //! The cluster refuses commands of a session that has ended. [`Session`] then opens another session and sends the
 //! command again, without an error for its user. There is one exception: if an earlier attempt may have been applied
 //! before the session ended, it is no longer possible to find out. Then the user gets [`SessionError::InDoubt`].
+//!
+//! # The log's time
+//! The timeouts of sessions, the lifetimes of keys and [`Replicated::pass_time`](crate::Replicated::pass_time) use the
+//! same time, which is part of the log. The leader writes a [timestamp](crate::Timestamp) from its monotonic clock into
+//! each command. The clocks of clients do not matter, and neither does the date on any machine. The time stands still
+//! while there is no leader. [The guide](crate::guide::state_machines#time) says how exact it is.
 //!
 //! # Updates
 //! Update all servers before any client uses a new kind of command, such as those with keys. A server that does not know a
@@ -112,12 +112,10 @@
 
 mod attempts;
 mod client;
-mod clock_check;
 mod command;
 mod error;
 mod format;
 mod keys;
-mod log_time;
 mod pause;
 mod response;
 mod route;
@@ -128,7 +126,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod ticket;
-pub(crate) mod timer;
 
 pub(crate) use attempts::{Attempts, Repeatable};
 pub use client::Session;
@@ -141,4 +138,3 @@ pub(crate) use route::{Pausing, Route};
 pub(crate) use snapshot::{pass_over as pass_over_sessions, write_none as write_no_sessions};
 pub use state_machine::Sessions;
 pub use ticket::SessionTicket;
-pub(crate) use timer::{Due, Timer};

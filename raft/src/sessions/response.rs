@@ -19,8 +19,8 @@ pub enum SessionResponse<R> {
     Closed,
     /// The command was refused, and was not passed to the state machine.
     Refused(SessionRefusal),
-    /// The log's time was moved.
-    TimePassed,
+    /// The budget of keys was set, or time has passed.
+    Done,
 }
 
 /// The reason why a committed command was not passed to the state machine.
@@ -39,9 +39,12 @@ pub enum SessionRefusal {
     /// ([`SessionOptions::window`](super::SessionOptions::window)). The client can send the same command again later.
     #[error("the session has too many commands without a response: wait for earlier ones first")]
     WindowFull,
-    /// The key is new, and the cluster already remembers one million keys. It does not forget one of them early,
-    /// because the command of that key could then be applied twice.
-    #[error("there is no room for a new key: give keys a shorter lifetime, or use a session without keys")]
+    /// The key is new, and the [budget of keys](super::Session::set_key_budget) is exhausted. The cluster does not
+    /// forget another key early, because the command of that key could then be applied twice.
+    #[error(
+        "the cluster remembers as many keys as its budget allows: raise the budget with `quorate key-budget` or \
+         `set_key_budget`, which takes effect at once"
+    )]
     TooManyKeys,
     /// The key is longer than 256 bytes.
     #[error("the key is longer than 256 bytes: use a shorter one, such as a hash of it")]

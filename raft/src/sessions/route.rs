@@ -3,6 +3,7 @@
 use std::{future::Future, pin::Pin, time::Duration};
 
 use bytes::Bytes;
+use rand::{TryRngCore as _, rngs::OsRng};
 
 use super::{
     Sessions,
@@ -28,9 +29,9 @@ pub(crate) trait Route<R>: Send + Sync {
         reason.will_pass()
     }
 
-    /// Returns the time of the system clock, in milliseconds since 1970.
-    fn clock_ms(&self) -> u64 {
-        milliseconds_since_1970()
+    /// Returns a new random number.
+    fn random(&self) -> u64 {
+        OsRng.try_next_u64().unwrap_or_else(|_| milliseconds_since_1970())
     }
 
     /// Returns the future that a task awaits between two attempts.

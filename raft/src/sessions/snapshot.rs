@@ -3,23 +3,19 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | `0x04` | the format |
+//! | `0x05` | the format |
 //! | number | the log's time, in milliseconds |
-//! | number | how many clocks follow |
-//! | each clock | how many milliseconds it is ahead of the log's time, modulo 2⁶⁴; the most recent clock first |
+//! | two numbers | the latest timestamp: its term, and its milliseconds |
 //! | number | how many sessions follow |
-//! | each session | id, timeout in ms, window, time of the last command in ms, index of the last entry, first outstanding sequence number, how many responses follow |
+//! | each session | index and nonce of its id, timeout in ms, window, time of the last command in ms, index of the last entry, first outstanding sequence number, how many responses follow |
 //! | each response | sequence number, length of the response, the response |
+//! | number | the budget of keys |
 //! | number | how many keys follow |
 //! | each key | length of the key, the key, end of its lifetime in ms, length of the response, the response |
-//! | number | difference between the ids of new sessions and the index at which they are opened |
 //! | the rest | the state machine's snapshot |
 //!
 //! Numbers have a variable length, with seven bits in each byte. Sessions are in the order of their ids, responses in
 //! the order of their sequence numbers, and keys in the order of their bytes.
-//!
-//! Older formats can still be read. `0x03` ends after the keys. It is still written if the last number would be 0.
-//! `0x02` has no keys. `0x01` has no clocks either: there, the log's time is the latest clock in any command.
 
 use std::io::{self, Read, Write};
 
@@ -30,28 +26,26 @@ use super::{
     command::SessionId,
     format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
     keys::{Remembered, RememberedKeys},
-    log_time::LogTime,
     response::StoredResponse,
-    table::{Contents, OpenSessions, SessionState, Table},
+    table::{Contents, LogTime, OpenSessions, SessionState, Table},
 };
-use crate::{consensus::LogIndex, state_machine::RestoreError};
+use crate::{
+    consensus::{LogIndex, Term},
+    state_machine::{RestoreError, Timestamp},
+};
 
-const FORMAT: u8 = 0x04;
-const FORMAT_WITHOUT_OFFSET: u8 = 0x03;
-const FORMAT_WITHOUT_KEYS: u8 = 0x02;
-const FORMAT_WITHOUT_CLOCKS: u8 = 0x01;
+const FORMAT: u8 = 0x05;
 
 /// Writes the contents of the table. The inner state machine's snapshot follows.
 pub(super) fn write<R: StoredResponse>(contents: &Contents<R>, output: &mut dyn Write) -> io::Result<()> {
-    let Contents { time, id_offset, sessions, keys } = contents;
-    // Use the older format if possible, so that older releases can read it. They can, as long as the cluster does not
-    // continue from an earlier one.
-    output.write_all(&[if *id_offset == 0 { FORMAT_WITHOUT_OFFSET } else { FORMAT }])?;
+    let Contents { time, sessions, key_budget, keys } = contents;
+    output.write_all(&[FORMAT])?;
     write_number(output, time.now_ms)?;
-    write_number(output, time.clocks.len() as u64)?;
-    time.clocks.iter().try_for_each(|ahead| write_number(output, *ahead))?;
+    write_number(output, time.last.term.0)?;
+    write_number(output, time.last.elapsed_ms)?;
     write_number(output, sessions.size() as u64)?;
     sessions.iter().try_for_each(|(id, state)| write_session(*id, state, output))?;
+    write_number(output, *key_budget)?;
     write_number(output, keys.size() as u64)?;
     let mut bytes = Vec::new();
     for (key, Remembered { end_ms, response }) in keys {
@@ -59,7 +53,7 @@ pub(super) fn write<R: StoredResponse>(contents: &Contents<R>, output: &mut dyn 
         write_number(output, *end_ms)?;
         write_response(response, &mut bytes, output)?;
     }
-    if *id_offset == 0 { Ok(()) } else { write_number(output, *id_offset) }
+    Ok(())
 }
 
 /// Writes an empty table.
@@ -74,7 +68,7 @@ fn write_session<R: StoredResponse>(
 ) -> io::Result<()> {
     let SessionState { timeout_ms, window, heard_ms, used, first_outstanding, responses } = state;
     let count = responses.size() as u64;
-    for number in [id.0.0, *timeout_ms, *window, *heard_ms, used.0, *first_outstanding, count] {
+    for number in [id.index.0, id.nonce, *timeout_ms, *window, *heard_ms, used.0, *first_outstanding, count] {
         write_number(output, number)?;
     }
     let mut bytes = Vec::new();
@@ -99,32 +93,20 @@ fn write_response<R: StoredResponse>(
 /// Reads the table at the beginning of a snapshot. The rest of `input` is the inner state machine's snapshot.
 pub(super) fn read<R: StoredResponse>(input: &mut dyn Read) -> Result<Table<R>, RestoreError> {
     let format = read_byte(input)?;
-    let time = match format {
-        FORMAT | FORMAT_WITHOUT_OFFSET | FORMAT_WITHOUT_KEYS => read_time(input)?,
-        FORMAT_WITHOUT_CLOCKS => LogTime::of_latest_clock(read_number(input)?),
-        unknown => return Err(RestoreError::new(FormatError::UnknownFormat(unknown))),
-    };
-    let sessions = read_sessions(time.now_ms, input)?;
-    let has_keys = matches!(format, FORMAT | FORMAT_WITHOUT_OFFSET);
-    let keys = if has_keys { read_keys(time.now_ms, input)? } else { RememberedKeys::new_sync() };
-    let id_offset = if format == FORMAT { read_number(input)? } else { 0 };
-    Ok(Table::of(Contents { time, id_offset, sessions, keys }))
+    if format != FORMAT {
+        return Err(RestoreError::new(FormatError::UnknownFormat(format)));
+    }
+    let now_ms = read_number(input)?;
+    let last = Timestamp { term: Term(read_number(input)?), elapsed_ms: read_number(input)? };
+    let sessions = read_sessions(now_ms, input)?;
+    let (key_budget, keys) = (read_number(input)?, read_keys(now_ms, input)?);
+    Ok(Table::of(Contents { time: LogTime { now_ms, last }, sessions, key_budget, keys }))
 }
 
 /// Skips the table at the beginning of a snapshot, with responses of any type. The rest of `input` is the inner state
 /// machine's snapshot.
 pub(crate) fn pass_over(input: &mut dyn Read) -> Result<(), RestoreError> {
     read::<Bytes>(input).map(drop)
-}
-
-fn read_time(input: &mut dyn Read) -> io::Result<LogTime> {
-    let mut time = LogTime { now_ms: read_number(input)?, clocks: Vec::new() };
-    // Do not allocate memory for the number of clocks in advance, because it may be wrong in damaged data. Each
-    // iteration reads bytes, or ends with an error.
-    for _ in 0..read_number(input)? {
-        time.clocks.push(read_number(input)?);
-    }
-    Ok(time)
 }
 
 fn read_sessions<R: StoredResponse>(
@@ -147,7 +129,7 @@ fn read_session<R: StoredResponse>(
     input: &mut dyn Read,
 ) -> Result<(SessionId, SessionState<R>), RestoreError> {
     let mut number = || read_number(input);
-    let id = SessionId(LogIndex(number()?));
+    let id = SessionId { index: LogIndex(number()?), nonce: number()? };
     let mut state = SessionState {
         timeout_ms: number()?,
         window: number()?,
@@ -198,12 +180,13 @@ mod tests {
             first_outstanding: 3,
             responses: [(3, "three".to_owned()), (9, String::new())].into_iter().collect(),
         };
-        let sessions = [3, 200, 70_000].into_iter().map(|index| (SessionId(LogIndex(index)), state(index)));
+        let id = |index| SessionId { index: LogIndex(index), nonce: u64::MAX };
+        let sessions = [3, 200, 70_000].into_iter().map(|index| (id(index), state(index)));
         let remembered =
             |key: &'static str| (key.into(), Remembered { end_ms: 80_000, response: key.into() });
         Contents {
-            time: LogTime { now_ms, clocks: vec![1_700_000_000_000, 0, u64::MAX] },
-            id_offset: 300,
+            time: LogTime { now_ms, last: Timestamp { term: Term(300), elapsed_ms: 1_000 } },
+            key_budget: 300,
             sessions: sessions.collect(),
             keys: ["", "order 7", "order 8"].into_iter().map(remembered).collect(),
         }
@@ -215,13 +198,8 @@ mod tests {
         bytes
     }
 
-    /// The bytes of one session with one response, and of one key, without the format.
-    const TIME: [u8; 3] = [5, 1, 2];
-    const SESSIONS: [u8; 11] = [1, 4, 1, 1, 5, 6, 3, 1, 3, 1, b'r'];
-    const KEYS: [u8; 8] = [1, 2, b'k', b'y', 9, 2, b'o', b'k'];
-
     #[test]
-    fn every_part_has_the_bytes_that_are_documented_and_older_formats_can_be_read() {
+    fn every_part_has_the_bytes_that_are_documented() {
         let responses = [(3, "r".to_owned())].into_iter().collect();
         let state = SessionState {
             timeout_ms: 1,
@@ -231,25 +209,15 @@ mod tests {
             first_outstanding: 3,
             responses,
         };
-        let mut contents = Contents {
-            time: LogTime { now_ms: 5, clocks: vec![2] },
-            id_offset: 7,
-            sessions: [(SessionId(LogIndex(4)), state)].into_iter().collect(),
+        let contents = Contents {
+            time: LogTime { now_ms: 5, last: Timestamp { term: Term(1), elapsed_ms: 2 } },
+            sessions: [(SessionId { index: LogIndex(4), nonce: 8 }, state)].into_iter().collect(),
+            key_budget: 7,
             keys: [("ky".into(), Remembered { end_ms: 9, response: "ok".to_owned() })].into_iter().collect(),
         };
-        let read = |bytes: &[u8]| read::<String>(&mut &*bytes).unwrap().contents();
-        let newest = [&[0x04][..], &TIME, &SESSIONS, &KEYS, &[7]].concat();
-        assert_eq!(bytes(&contents), newest);
-        assert_eq!(read(&newest), contents);
-        contents.id_offset = 0;
-        let of_first_cluster = [&[0x03][..], &TIME, &SESSIONS, &KEYS].concat();
-        assert_eq!(bytes(&contents), of_first_cluster);
-        assert_eq!(read(&of_first_cluster), contents);
-
-        contents.keys = RememberedKeys::new_sync();
-        assert_eq!(read(&[&[0x02][..], &TIME, &SESSIONS].concat()), contents);
-        contents.time.clocks = vec![0];
-        assert_eq!(read(&[&[0x01, 5][..], &SESSIONS].concat()), contents);
+        let (time, sessions) = ([5, 1, 2], [1, 4, 8, 1, 1, 5, 6, 3, 1, 3, 1, b'r']);
+        let keys = [7, 1, 2, b'k', b'y', 9, 2, b'o', b'k'];
+        assert_eq!(bytes(&contents), [&[0x05][..], &time, &sessions, &keys].concat());
     }
 
     #[test]
@@ -271,16 +239,18 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_contradicts_itself_is_an_error() {
-        let is_refused = |bytes: &[u8]| read::<String>(&mut &*bytes).is_err();
-        assert!(is_refused(&bytes(&contents(69_999))), "a session was heard of in the future");
-        assert!(is_refused(&bytes(&contents(80_001))), "a key should have been forgotten");
-        let twice = [&[FORMAT, 5, 0, 2][..], &[1, 0, 1, 0, 1, 0, 0], &[1, 0, 1, 0, 1, 0, 0], &[0]].concat();
-        assert!(is_refused(&twice), "a session is there twice");
-        let acknowledged = [FORMAT, 5, 0, 1, 1, 0, 1, 0, 1, 9, 1, 8, 0, 0];
-        assert!(is_refused(&acknowledged), "a response is below the first outstanding");
-        let twice = [FORMAT, 5, 0, 0, 2, 1, b'k', 9, 0, 1, b'k', 9, 0];
-        assert!(is_refused(&twice), "a key is there twice");
-        assert!(is_refused(b"\x05"), "another format");
+        let is_contradiction = |bytes: &[u8]| {
+            read::<String>(&mut &*bytes).is_err_and(|error| error.to_string().contains("contradicts"))
+        };
+        assert!(is_contradiction(&bytes(&contents(69_999))), "a session was heard of in the future");
+        assert!(is_contradiction(&bytes(&contents(80_001))), "a key should have been forgotten");
+        let (head, session) = ([FORMAT, 5, 0, 0], [1, 0, 0, 1, 0, 1, 0, 0]);
+        let twice = [&head[..], &[2], &session, &session, &[9, 0]].concat();
+        assert!(is_contradiction(&twice), "a session is there twice");
+        let acknowledged = [&head[..], &[1, 1, 0, 0, 1, 0, 1, 9, 1, 8, 0, 9, 0]].concat();
+        assert!(is_contradiction(&acknowledged), "a response is below the first outstanding");
+        let twice = [&head[..], &[0, 9, 2, 1, b'k', 9, 0, 1, b'k', 9, 0]].concat();
+        assert!(is_contradiction(&twice), "a key is there twice");
     }
 
     proptest! {

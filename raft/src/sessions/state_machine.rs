@@ -6,20 +6,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use slog::Logger;
 
 use super::{
-    clock_check::ClockCheck,
-    command::{Format, SessionCommand, milliseconds},
+    command::{self, SessionCommand},
     format::FormatError,
     response::{SessionRefusal, SessionResponse, StoredResponse},
     snapshot,
     table::{Decision, Numbered, Table},
-    timer::Due,
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
-    state_machine::{ApplyError, RestoreError, StateError, StateMachine, UnknownCommand, response_of},
+    state_machine::{
+        ApplyError, KeyUsage, RestoreError, StateError, StateMachine, Timestamp, UnknownCommand, response_of,
+    },
 };
 
 /// Adds sessions to a state machine: see [the module](super).
@@ -28,14 +27,7 @@ use crate::{
 pub struct Sessions<S: StateMachine<Response: StoredResponse>> {
     state_machine: S,
     table: Table<S::Response>,
-    clock_check: Option<ClockCheck>,
-    timer: Option<SetTimer>,
-    /// Whether the state machine was waiting for something when the timer was last set.
-    is_waiting: bool,
 }
-
-/// Called with what the state machine waits for, whenever that may have changed.
-type SetTimer = Box<dyn Fn(Option<Due>) + Send>;
 
 impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
     /// Adds sessions to `state_machine`. At first, no session is open.
@@ -45,46 +37,7 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
     /// stored in the notes of its commits.
     #[must_use]
     pub fn new(state_machine: S) -> Self {
-        Self { state_machine, table: Table::new(), clock_check: None, timer: None, is_waiting: false }
-    }
-
-    /// Logs a warning to `logger` if this machine's clock is far ahead of the clock of another machine that proposes
-    /// commands. The sessions work in any case.
-    #[must_use]
-    pub fn with_logger(mut self, logger: Logger) -> Self {
-        self.clock_check = Some(ClockCheck::new(logger));
-        self
-    }
-
-    /// Calls `set_timer` after each batch with what the state machine [waits for](StateMachine::due_in), so that the
-    /// leader can let time pass. A new leader always applies a batch, because it begins its term with an entry.
-    pub(crate) fn with_timer(mut self, set_timer: impl Fn(Option<Due>) + Send + 'static) -> Self {
-        self.timer = Some(Box::new(set_timer));
-        self
-    }
-
-    /// Returns the log's time, in milliseconds.
-    pub(crate) fn log_ms(&self) -> u64 {
-        self.table.log_ms()
-    }
-
-    /// Returns what the state machine [waits for](StateMachine::due_in).
-    pub(crate) fn due(&self) -> Option<Due> {
-        let due_in = self.state_machine.due_in()?;
-        let log_ms = self.log_ms();
-        // Round up, because one millisecond earlier nothing would happen yet.
-        let due_ms =
-            log_ms.saturating_add(milliseconds(due_in.saturating_add(Duration::from_nanos(999_999))));
-        Some(Due { log_ms, due_ms })
-    }
-
-    fn set_timer(&mut self) {
-        let Some(set_timer) = &self.timer else { return };
-        let due = self.due();
-        if due.is_some() || self.is_waiting {
-            self.is_waiting = due.is_some();
-            set_timer(due);
-        }
+        Self { state_machine, table: Table::new() }
     }
 
     /// Returns the inner state machine.
@@ -97,51 +50,44 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
         &mut self,
         index: LogIndex,
         command: SessionCommand,
-        format: Format,
+        timestamp: Timestamp,
     ) -> Result<SessionResponse<S::Response>, ApplyError> {
-        if let Some(clock_ms) = command.clock_ms() {
-            let passed_ms = self.table.hear_clock(clock_ms, format);
-            self.let_pass(passed_ms)?;
-            self.clock_check.iter_mut().for_each(|check| check.hear(clock_ms));
+        let passed_ms = self.table.advance_time(timestamp);
+        if passed_ms > 0 {
+            self.state_machine.pass_time(Duration::from_millis(passed_ms))?;
         }
         Ok(match command {
             SessionCommand::Plain(command) => {
                 SessionResponse::Applied(self.state_machine.try_apply(index, &command)?)
             }
-            SessionCommand::Open { options, .. } => SessionResponse::Opened(self.table.open(index, options)),
-            SessionCommand::Apply { session, sequence, first_outstanding, command, .. } => {
+            SessionCommand::Open { nonce, options } => {
+                SessionResponse::Opened(self.table.open(index, nonce, options))
+            }
+            SessionCommand::Apply { session, sequence, first_outstanding, command } => {
                 let numbered = Numbered { session, sequence, first_outstanding };
                 let decision = self.table.decide(index, numbered);
                 self.apply_once(index, &command, decision, |table, response| table.keep(numbered, response))?
             }
-            SessionCommand::Once { lifetime, key, command, .. } => {
-                let decision = self.table.decide_key(&key);
-                let keep = |table: &mut Table<_>, response| table.keep_key(&key, lifetime, response);
+            SessionCommand::Once { lifetime, key, command } => {
+                let (decision, now_ms) = (self.table.keys.decide(&key), self.table.log_ms());
+                let keep = |table: &mut Table<_>, response| table.keys.keep(&key, now_ms, lifetime, response);
                 self.apply_once(index, &command, decision, keep)?
             }
-            SessionCommand::Succeed { id_offset, command } => {
-                self.table.succeed(id_offset);
-                SessionResponse::Applied(self.state_machine.try_apply(index, &command)?)
+            SessionCommand::SetKeyBudget(keys) => {
+                self.table.keys.budget = keys;
+                SessionResponse::Done
             }
-            SessionCommand::KeepAlive { session, .. } => match self.table.keep_alive(session, index) {
+            SessionCommand::KeepAlive(session) => match self.table.keep_alive(session, index) {
                 Ok(()) => SessionResponse::KeptAlive,
                 Err(refusal) => SessionResponse::Refused(refusal),
             },
-            SessionCommand::Close { session, .. } => {
+            SessionCommand::Close(session) => {
                 // Closing a session that has ended already also counts as success.
                 let _was_open = self.table.close(session);
                 SessionResponse::Closed
             }
-            SessionCommand::PassTime { log_ms } => {
-                let passed_ms = self.table.pass_to(log_ms);
-                self.let_pass(passed_ms)?;
-                SessionResponse::TimePassed
-            }
+            SessionCommand::PassTime => SessionResponse::Done,
         })
-    }
-
-    fn let_pass(&mut self, passed_ms: u64) -> Result<(), StateError> {
-        if passed_ms == 0 { Ok(()) } else { self.state_machine.pass_time(Duration::from_millis(passed_ms)) }
     }
 
     /// Returns a writer for the table, followed by the output of `write_state_machine`.
@@ -190,25 +136,25 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
             Ok(
                 SessionCommand::Plain(command)
                 | SessionCommand::Apply { command, .. }
-                | SessionCommand::Once { command, .. }
-                | SessionCommand::Succeed { command, .. },
+                | SessionCommand::Once { command, .. },
             ) => S::check(&command),
             Err(error @ FormatError::UnknownFormat(_)) => Err(UnknownCommand::new(error)),
             // The inner state machine does not get these commands. Damaged bytes are accepted here, and answered with
             // `NotUnderstood`.
             Ok(
                 SessionCommand::Open { .. }
-                | SessionCommand::KeepAlive { .. }
-                | SessionCommand::Close { .. }
-                | SessionCommand::PassTime { .. },
+                | SessionCommand::KeepAlive(_)
+                | SessionCommand::Close(_)
+                | SessionCommand::SetKeyBudget(_)
+                | SessionCommand::PassTime,
             )
             | Err(FormatError::Damaged | FormatError::Contradiction) => Ok(()),
         }
     }
 
     fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
-        match SessionCommand::decode_with_format(command) {
-            Ok((command, format)) => self.apply_command(index, command, format),
+        match SessionCommand::decode_with_timestamp(command) {
+            Ok((command, timestamp)) => self.apply_command(index, command, timestamp),
             // Nodes with a newer version apply the command. If this node ignored it and continued, its state would
             // differ from theirs.
             Err(error @ FormatError::UnknownFormat(_)) => Err(UnknownCommand::new(error).into()),
@@ -218,8 +164,16 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         }
     }
 
-    fn pass_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.state_machine.pass_time(passed)
+    fn time_command() -> Option<Bytes> {
+        Some(SessionCommand::PassTime.encode())
+    }
+
+    fn stamp(command: Bytes, timestamp: Timestamp) -> Bytes {
+        command::stamp(command, timestamp)
+    }
+
+    fn key_usage(&self) -> Option<KeyUsage> {
+        Some(self.table.keys.usage())
     }
 
     fn due_in(&self) -> Option<Duration> {
@@ -228,7 +182,6 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
 
     fn end_batch(&mut self) {
         self.state_machine.end_batch();
-        self.set_timer();
     }
 
     fn query(&self, query: S::Query) -> S::Answer {

@@ -1,39 +1,45 @@
 //! The table of open sessions with their responses. It is the same on every node.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 
 use super::{
-    command::{Format, SessionId, SessionOptions, milliseconds},
-    keys::{KEYS_MAX, Keys, RememberedKeys},
-    log_time::LogTime,
+    command::{SessionId, SessionOptions, milliseconds},
+    keys::{KEY_BUDGET_DEFAULT, Keys, RememberedKeys},
     response::SessionRefusal,
 };
-use crate::consensus::LogIndex;
+use crate::{consensus::LogIndex, state_machine::Timestamp};
 
 /// All sessions and keys after a certain entry of the log.
 pub(super) struct Table<R> {
     time: LogTime,
-    /// The difference between the id of a new session and the index at which it is opened: see
-    /// [`succeed`](Self::succeed).
-    id_offset: u64,
     /// A persistent map. A snapshot takes a copy of it, which shares its memory. A later change copies only the part
     /// that changes.
     sessions: OpenSessions<R>,
     /// When each session ends if no further command comes, the earliest first.
     ends: BTreeSet<(u64, SessionId)>,
-    keys: Keys<R>,
+    /// The sessions by the index of their last command.
+    by_use: BTreeMap<LogIndex, SessionId>,
+    pub(super) keys: Keys<R>,
 }
 
 /// The contents of the table that are part of a snapshot.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Contents<R> {
     pub(super) time: LogTime,
-    pub(super) id_offset: u64,
     pub(super) sessions: OpenSessions<R>,
+    pub(super) key_budget: u64,
     pub(super) keys: RememberedKeys<R>,
+}
+
+/// The log's time. It is the same on all nodes that have applied the same commands.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) struct LogTime {
+    /// The sum of the times that all leaders have measured, in milliseconds.
+    pub(super) now_ms: u64,
+    /// The latest timestamp.
+    pub(super) last: Timestamp,
 }
 
 /// The sessions that are open.
@@ -64,8 +70,8 @@ pub(super) struct Numbered {
 
 /// What to do with a command.
 pub(super) enum Decision<R> {
-    /// The command has come for the first time. Apply it, and store the response with [`keep`](Table::keep) or
-    /// [`keep_key`](Table::keep_key).
+    /// The command has come for the first time. Apply it, and store the response with [`Table::keep`] or
+    /// [`Keys::keep`].
     Apply,
     /// The command was applied before. Answer with its first response.
     Again(R),
@@ -75,45 +81,37 @@ pub(super) enum Decision<R> {
 impl<R: Clone> Table<R> {
     pub(super) fn new() -> Self {
         let (sessions, keys) = (OpenSessions::new_sync(), RememberedKeys::new_sync());
-        Self::of(Contents { time: LogTime::default(), id_offset: 0, sessions, keys })
+        Self::of(Contents { time: LogTime::default(), sessions, key_budget: KEY_BUDGET_DEFAULT, keys })
     }
 
     pub(super) fn of(contents: Contents<R>) -> Self {
-        let Contents { time, id_offset, sessions, keys } = contents;
+        let Contents { time, sessions, key_budget, keys } = contents;
         let ends = sessions.iter().map(|(id, state)| (state.end_ms(), *id)).collect();
-        Self { time, id_offset, sessions, ends, keys: Keys::new(keys) }
+        let by_use = sessions.iter().map(|(id, state)| (state.used, *id)).collect();
+        Self { time, sessions, ends, by_use, keys: Keys::new(keys, key_budget) }
     }
 
     /// Returns a copy of the current contents. This takes the same time for any size of the table.
     pub(super) fn contents(&self) -> Contents<R> {
-        let (time, sessions) = (self.time.clone(), self.sessions.clone());
-        Contents { time, id_offset: self.id_offset, sessions, keys: self.keys.remembered() }
+        let (time, sessions) = (self.time, self.sessions.clone());
+        Contents { time, sessions, key_budget: self.keys.budget, keys: self.keys.remembered() }
     }
 
-    /// Handles the clock of a command's proposer. Ends the sessions whose timeout has passed, and forgets the keys
-    /// whose lifetime has ended. Returns how much time has passed in the log, in milliseconds.
-    pub(super) fn hear_clock(&mut self, clock_ms: u64, format: Format) -> u64 {
-        self.pass_time(|time| match format {
-            Format::First => *time = LogTime::of_latest_clock(time.now_ms.max(clock_ms)),
-            Format::Second => time.hear(clock_ms),
-        })
-    }
-
-    /// Does the same for a time that a node has measured.
-    pub(super) fn pass_to(&mut self, log_ms: u64) -> u64 {
-        self.pass_time(|time| time.pass_to(log_ms))
-    }
-
-    fn pass_time(&mut self, pass: impl FnOnce(&mut LogTime)) -> u64 {
-        let before_ms = self.time.now_ms;
-        pass(&mut self.time);
+    /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed, and forgets the
+    /// keys whose lifetime has ended. Returns how much time has passed, in milliseconds.
+    pub(super) fn advance_time(&mut self, timestamp: Timestamp) -> u64 {
+        let passed_ms = timestamp.ms_since(self.time.last);
+        if passed_ms == 0 {
+            return 0;
+        }
+        self.time = LogTime { now_ms: self.time.now_ms.saturating_add(passed_ms), last: timestamp };
         while let Some((end_ms, id)) = self.ends.first().copied()
             && end_ms < self.time.now_ms
         {
             self.close(id);
         }
         self.keys.forget(self.time.now_ms);
-        self.time.now_ms - before_ms
+        passed_ms
     }
 
     /// Returns the log's time, in milliseconds.
@@ -123,14 +121,14 @@ impl<R: Clone> Table<R> {
 
     /// Opens a session at `index`. If there are too many sessions, ends the ones that were not used for the longest
     /// time.
-    pub(super) fn open(&mut self, index: LogIndex, options: SessionOptions) -> SessionId {
+    pub(super) fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
         let room = usize::try_from(options.max_sessions.max(1)).unwrap_or(usize::MAX);
         while self.sessions.size() >= room
-            && let Some(id) = self.least_recently_used()
+            && let Some((_, id)) = self.by_use.pop_first()
         {
             self.close(id);
         }
-        let id = SessionId(LogIndex(index.0.saturating_add(self.id_offset)));
+        let id = SessionId { index, nonce };
         let state = SessionState {
             timeout_ms: milliseconds(options.timeout),
             window: options.window.max(1),
@@ -140,22 +138,9 @@ impl<R: Clone> Table<R> {
             responses: RedBlackTreeMapSync::new_sync(),
         };
         self.ends.insert((state.end_ms(), id));
+        self.by_use.insert(index, id);
         self.sessions.insert_mut(id, state);
         id
-    }
-
-    /// Changes the ids of new sessions, because the log now belongs to a cluster that continues from an earlier one.
-    /// The last entries of the earlier cluster may be lost, and may have opened sessions that clients still use. If a
-    /// new session got the same id, a command of one client could be taken for a command of another.
-    pub(super) fn succeed(&mut self, id_offset: u64) {
-        self.id_offset = self.id_offset.max(id_offset);
-    }
-
-    /// Searches all sessions. This is fast enough, because it happens only when a session is opened while the table is
-    /// full.
-    fn least_recently_used(&self) -> Option<SessionId> {
-        let used = self.sessions.iter().map(|(id, state)| (state.used, *id));
-        used.min().map(|(_, id)| id)
     }
 
     /// Ends a session. Returns whether it was open.
@@ -163,6 +148,7 @@ impl<R: Clone> Table<R> {
         let Some(state) = self.sessions.get(&id) else { return false };
         let was_to_end = self.ends.remove(&(state.end_ms(), id));
         assert!(was_to_end, "{id} has no end");
+        self.by_use.remove(&state.used);
         self.sessions.remove_mut(&id)
     }
 
@@ -173,7 +159,8 @@ impl<R: Clone> Table<R> {
 
     fn hear_of(&mut self, id: SessionId, index: LogIndex) -> Result<&mut SessionState<R>, SessionRefusal> {
         let state = self.sessions.get_mut(&id).ok_or(SessionRefusal::Expired)?;
-        state.used = index;
+        self.by_use.remove(&std::mem::replace(&mut state.used, index));
+        self.by_use.insert(index, id);
         // Many commands come within one millisecond, and most of them do not change when the session ends.
         if state.heard_ms != self.time.now_ms {
             self.ends.remove(&(state.end_ms(), id));
@@ -211,16 +198,6 @@ impl<R: Clone> Table<R> {
         assert!(is_new, "{}: command {} was applied twice", command.session, command.sequence);
         state.responses.insert_mut(command.sequence, response);
     }
-
-    /// Decides what to do with a command that has a key.
-    pub(super) fn decide_key(&self, key: &Bytes) -> Decision<R> {
-        self.keys.decide(key, KEYS_MAX)
-    }
-
-    /// Stores the response to a command with a key that had [to be applied](Decision::Apply).
-    pub(super) fn keep_key(&mut self, key: &Bytes, lifetime: Duration, response: R) {
-        self.keys.keep(key, self.time.now_ms, lifetime, response);
-    }
 }
 
 impl<R> SessionState<R> {
@@ -251,7 +228,7 @@ mod tests {
     fn a_command_while_a_snapshot_is_written_copies_no_other_session() {
         let mut table = Table::<u64>::new();
         let ids: Vec<_> =
-            (1..=100).map(|index| table.open(LogIndex(index), SessionOptions::default())).collect();
+            (1..=100).map(|index| table.open(LogIndex(index), 0, SessionOptions::default())).collect();
         let begun = table.contents().sessions;
         table.keep_alive(ids[50], LogIndex(101)).unwrap();
         let is_copied =

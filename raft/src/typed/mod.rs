@@ -166,21 +166,19 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// expire: keep a clock in the state, and add `passed` to it. Also implement [`due_in`](Self::due_in), so that time
     /// passes even if no command comes.
     ///
-    /// Time is measured by the log, so it is the same on every replica. It stands still while the cluster is down. Each
-    /// command contains the clock of the program that sends it. Only the movement of such a clock counts, so a clock
-    /// that is an hour ahead does no harm.
-    ///
-    /// The log's time is not exact. If a clock is less than a minute ahead, or a command was on its way for long, it
-    /// looks like a pause between two commands. A lease may then end too early by the same amount. So synchronize the
-    /// clocks with NTP, and never let the safety of data depend on a lease alone: the example `locks` shows how.
+    /// The time is part of the log, so it is the same on every replica. `passed` is a whole number of milliseconds. The
+    /// leader measures it with its monotonic clock, and it stands still while there is no leader. Counted from the
+    /// sending of its request, a lease never ends early, apart from one millisecond of rounding and the error in the
+    /// rates of the clocks. A change of leader delays it: see [the guide](crate::guide::state_machines#time).
     fn pass_time(&mut self, _passed: Duration) {}
 
     /// Returns the time until something happens in the state without a command, such as the end of a lease. By default,
     /// this is `None`: nothing happens without a command.
     ///
     /// The leader then lets [time pass](Self::pass_time) when it is due, usually within a tenth of a second, even if
-    /// nobody sends a command. Without this method, a lease ends only when the next command comes. The library calls
-    /// this method after each batch of commands, so it should be fast.
+    /// nobody sends a command. Without this method, a lease ends before the next command is applied, but reads may
+    /// still see it until then. The library calls this method after each batch of commands, so it should be
+    /// fast.
     ///
     /// ```
     /// # use std::{collections::BTreeMap, time::Duration};

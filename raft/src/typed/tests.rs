@@ -198,10 +198,10 @@ fn a_type_that_does_not_come_back_gets_neither_into_the_log_nor_into_a_snapshot(
 #[test]
 fn sessions_keep_replies_and_pass_on_what_is_not_known() {
     let mut sessions = Sessions::<Typed<Names>>::default();
-    let open = SessionCommand::Open { time_ms: 0, options: SessionOptions::default() };
+    let open = SessionCommand::Open { nonce: 0, options: SessionOptions::default() };
     let SessionResponse::Opened(session) = sessions.apply(LogIndex(1), &open.encode()) else { panic!() };
     let apply = |sequence, command| {
-        SessionCommand::Apply { session, sequence, first_outstanding: 1, time_ms: 0, command }.encode()
+        SessionCommand::Apply { session, sequence, first_outstanding: 1, command }.encode()
     };
     let (first, second) = (apply(1, encode(&put(1, "a")).unwrap()), apply(2, encode(&put(1, "b")).unwrap()));
     assert_eq!(sessions.apply(LogIndex(2), &first), SessionResponse::Applied(Stored(Ok(None))));

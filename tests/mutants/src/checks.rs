@@ -37,7 +37,7 @@ pub(crate) struct Budget {
 const BUILD_MAX: Duration = Duration::from_secs(3600);
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 18] = [
+const CHECKS: [Check; 19] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
@@ -52,6 +52,7 @@ const CHECKS: [Check; 18] = [
     Check { name: "whole_nodes", target: &["-p", "quorate-simulator", "--test", "known_bugs"], module: None },
     Check { name: "from_outside", target: &["-p", "fuzz", "--test", "from_outside"], module: None },
     Check { name: "simulation", target: &["-p", "simulate", "--test", "clusters"], module: Some("seeds::") },
+    Check { name: "log_time", target: &["-p", "simulate", "--test", "clusters"], module: Some("log_time::") },
     Check { name: "servers", target: &["-p", "simulate", "--test", "clusters"], module: Some("servers::") },
     Check { name: "maelstrom", target: &["-p", "quorate-maelstrom", "--test", "node"], module: None },
     Check { name: "storms", target: &["-p", "quorate-consensus", "--test", "storms"], module: None },

@@ -147,6 +147,7 @@ impl Client {
             time: self.time.clone(),
             questions: Arc::clone(&self.questions),
             peers: Arc::new(Mutex::new(Peers::default())),
+            random: Random::new(self.random.number(), "sessions").into(),
         };
         self.told = self.shared.lock().addresses.clone();
         // The clients do not all contact the same server first.

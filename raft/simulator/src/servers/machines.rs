@@ -161,6 +161,7 @@ impl Fleet {
             time: self.executor.time.clone(),
             questions: Arc::clone(&self.talks.questions),
             peers: Arc::clone(peers),
+            random: Random::new(self.world.plan.seed, &format!("server {machine} in life {life}")).into(),
         })
     }
 

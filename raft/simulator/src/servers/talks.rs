@@ -14,7 +14,7 @@ use quorate::{
 };
 
 use super::{Event, Fleet, executor::Time};
-use crate::counts::Count;
+use crate::{counts::Count, random::Random};
 
 /// The time that the clocks of all machines show at the beginning.
 const BEGIN_MS: u64 = 1_800_000_000_000;
@@ -116,6 +116,7 @@ pub(super) struct View {
     pub(super) time: Time,
     pub(super) questions: Questions,
     pub(super) peers: Arc<Mutex<Peers>>,
+    pub(super) random: Mutex<Random>,
 }
 
 impl Outside for View {
@@ -136,6 +137,10 @@ impl Outside for View {
 
     fn clock_ms(&self) -> u64 {
         BEGIN_MS + u64::try_from(self.time.now().as_millis()).unwrap_or_default()
+    }
+
+    fn random(&self) -> u64 {
+        self.random.lock().number()
     }
 
     fn claimed_by(&self) -> Option<u64> {

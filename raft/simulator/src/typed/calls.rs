@@ -14,8 +14,6 @@ use crate::{Call, Random};
 
 /// The time for which the cluster remembers the keys of commands. It is longer than any simulation.
 const KEY_LIFETIME: Duration = Duration::from_secs(86_400);
-/// The clock of every fourth client is a year ahead. This must not make a difference.
-const FAR_AHEAD: Duration = Duration::from_secs(365 * 86_400);
 /// Of a thousand calls, this many are given up after a few attempts. All others are repeated until there is an answer.
 const IMPATIENT: u32 = 200;
 /// The maximum number of attempts of a call that is given up.
@@ -24,8 +22,6 @@ const ATTEMPTS_MAX: u64 = 3;
 /// A client, with its current step.
 pub(super) struct Caller {
     client: usize,
-    /// How far its clock is ahead.
-    clock_ahead: Duration,
     /// The number of steps that it has begun.
     begun: u64,
     saying: Option<Saying>,
@@ -57,10 +53,7 @@ pub(super) struct Ended {
 
 impl Caller {
     pub(super) fn new(client: usize) -> Self {
-        let number = client as u64;
-        let far_ahead = if number % 4 == 1 { FAR_AHEAD } else { Duration::ZERO };
-        let clock_ahead = Duration::from_millis(number * number * 70) + far_ahead;
-        Self { client, clock_ahead, begun: 0, saying: None }
+        Self { client, begun: 0, saying: None }
     }
 
     /// Returns whether the client can begin another step.
@@ -78,13 +71,12 @@ impl Caller {
     }
 
     /// Returns the request that the client sends now, or `None` during a pause.
-    pub(super) fn say(&self, now: Duration) -> Option<Sent> {
-        let time_ms = u64::try_from((now + self.clock_ahead).as_millis()).unwrap_or(u64::MAX);
+    pub(super) fn say(&self) -> Option<Sent> {
         Some(match &self.saying.as_ref()?.step {
             Step::Call(command) => {
                 let key = format!("{} of client {}", self.begun, self.client);
                 let (key, command) = (key.into(), command.clone());
-                Sent::Command(SessionCommand::Once { time_ms, lifetime: KEY_LIFETIME, key, command }.encode())
+                Sent::Command(SessionCommand::Once { lifetime: KEY_LIFETIME, key, command }.encode())
             }
             Step::Look(command, consistency) => Sent::Query(command.clone(), *consistency),
             Step::Pause => return None,
@@ -95,7 +87,7 @@ impl Caller {
     pub(super) fn hear(&mut self, call: Call<SessionResponse<Bytes>>) -> Option<Ended> {
         let outcome = match call.outcome {
             Outcome::Applied(SessionResponse::Applied(reply)) => Outcome::Applied(Some(reply)),
-            // This command has only let time pass.
+            // The session layer has refused the command.
             Outcome::Applied(_) => Outcome::Applied(None),
             Outcome::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
             Outcome::Unknown(reason) => Outcome::Unknown(reason),

@@ -13,7 +13,6 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Done, Step, TypedWorkload,
     calls::{Caller, Ended, Sent},
-    timekeeper::Timekeeper,
 };
 use crate::{
     Call, Leadership, Random, Report, Request, Said, Workload,
@@ -23,12 +22,7 @@ use crate::{
 
 /// Converts a [`TypedWorkload`] into a [`Workload`].
 pub fn typed<W: TypedWorkload>(workload: W) -> Typed {
-    Typed {
-        users: Box::new(Users(workload)),
-        callers: Vec::new(),
-        further_groups: Cell::new(0),
-        timekeeper: Timekeeper::default(),
-    }
+    Typed { users: Box::new(Users(workload)), callers: Vec::new(), further_groups: Cell::new(0) }
 }
 
 /// A [`TypedWorkload`] that can be simulated. [`typed()`] creates it.
@@ -37,7 +31,6 @@ pub struct Typed {
     callers: Vec<Caller>,
     /// The number of further groups for which it has created a workload.
     further_groups: Cell<usize>,
-    timekeeper: Timekeeper,
 }
 
 /// A state of any type, with encoded commands and replies.
@@ -222,13 +215,10 @@ impl Workload for Typed {
 
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Request<Self::Machine> {
         if self.caller(client).is_free() {
-            if let Some(time) = self.timekeeper.pass_time(now) {
-                return Request::Command(time);
-            }
             let step = self.users.next(client, now, random);
             self.caller(client).begin(step, now, random);
         }
-        match self.caller(client).say(now) {
+        match self.caller(client).say() {
             Some(Sent::Command(command)) => Request::Command(command),
             Some(Sent::Query(command, consistency)) => Request::Query(command, consistency),
             None => Request::Pause,
@@ -252,7 +242,6 @@ impl Workload for Typed {
     }
 
     fn check(&self, machine: &Self::Machine) -> Result<(), String> {
-        self.timekeeper.see(machine);
         self.users.check(machine.state_machine().0.as_any())
     }
 

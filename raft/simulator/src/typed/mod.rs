@@ -57,7 +57,6 @@ mod calls;
 mod erased;
 #[cfg(test)]
 mod tests;
-mod timekeeper;
 
 use std::time::Duration;
 

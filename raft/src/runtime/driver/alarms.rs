@@ -1,5 +1,5 @@
-//! Warnings for the operator: the node knows no leader, cannot make snapshots, is overloaded, or receives invalid
-//! messages.
+//! Warnings for the operator: the node knows no leader, cannot make snapshots, is overloaded, receives invalid
+//! messages, or runs out of keys.
 
 use std::{fmt::Display, time::Duration};
 
@@ -9,6 +9,7 @@ use super::Driver;
 use crate::{
     alarm::Alarm,
     consensus::{NodeId, StepError},
+    state_machine::KeyUsage,
 };
 
 /// The time without a leader, in election timeouts, after which a node warns. An election may need a second attempt.
@@ -22,6 +23,7 @@ pub(crate) struct Alarms {
     slow_snapshots: Alarm,
     wrong_messages: Alarm,
     overload: Alarm,
+    keys: Alarm,
     /// The total number of requests and messages that were dropped because of overload, as of the last tick.
     turned_away: u64,
 }
@@ -35,6 +37,7 @@ impl Alarms {
             slow_snapshots: Alarm::default(),
             wrong_messages: Alarm::default(),
             overload: Alarm::default(),
+            keys: Alarm::default(),
             turned_away: 0,
         }
     }
@@ -52,6 +55,7 @@ impl Driver {
         if self.alarms.wrong_messages.clear_if_quiet(now).is_some() {
             info!(self.logger, # "resolved", "no invalid message has arrived for a minute");
         }
+        self.check_key_usage(now);
         let Some(leader) = self.raw.leader() else {
             if self.alarms.no_leader.raise(now) {
                 self.warn_of_no_leader();
@@ -82,6 +86,21 @@ impl Driver {
             }
         } else if self.alarms.overload.clear_if_quiet(now).is_some() {
             info!(self.logger, # "resolved", "this node has dropped nothing for a minute, and keeps up again");
+        }
+    }
+
+    fn check_key_usage(&mut self, now: Duration) {
+        let Some(usage @ KeyUsage { keys, budget }) = self.key_usage else { return };
+        if !usage.is_high() {
+            if self.alarms.keys.clear(now).is_some() {
+                info!(self.logger, # "resolved", "`call_once` has enough room again: it uses {keys} of {budget} keys");
+            }
+        } else if self.alarms.keys.raise(now) {
+            warn!(
+                self.logger,
+                "`call_once` uses {keys} of {budget} keys, and refuses new keys when all are used: raise the budget with \
+                 `quorate key-budget` or `set_key_budget`"
+            );
         }
     }
 

@@ -133,6 +133,10 @@ impl<S: StateMachine> Applier<S> {
             }
             self.end_batch(&mut report);
             report.epoch = self.state_machine.epoch();
+            if report.applied.is_some() {
+                (report.due_in, report.key_usage) =
+                    (self.state_machine.due_in(), self.state_machine.key_usage());
+            }
             Ok(())
         }));
         let panicked = |payload: Box<dyn Any + Send>| match self.applying {

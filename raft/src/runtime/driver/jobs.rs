@@ -10,6 +10,7 @@ use super::{
 use crate::{
     consensus::{Entries, Entry, EntryId, LogIndex, Ready, Snapshot, SnapshotData, StorageError},
     runtime::{clients::completion::Client, node::slow_turns::CallTimes},
+    state_machine::KeyUsage,
 };
 
 /// A job for the storage, from [`Driver::take_write_jobs`](super::Driver::take_write_jobs) to
@@ -156,6 +157,10 @@ pub struct ApplyReport {
     pub(crate) applied: Option<LogIndex>,
     /// See [`StateMachine::epoch`].
     pub(crate) epoch: u64,
+    /// See [`StateMachine::due_in`]. Like the next field, it is set only together with `applied`.
+    pub(crate) due_in: Option<Duration>,
+    /// See [`StateMachine::key_usage`].
+    pub(crate) key_usage: Option<KeyUsage>,
     pub(crate) entries: u64,
     pub(crate) batches: u64,
     pub(crate) restored: u64,

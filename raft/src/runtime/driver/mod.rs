@@ -13,6 +13,7 @@ pub(crate) mod hand_out;
 pub(crate) mod handing_over;
 pub(crate) mod hearing;
 pub(crate) mod jobs;
+pub(crate) mod log_time;
 pub(crate) mod membership_goal;
 pub(crate) mod membership_operation;
 pub(crate) mod pending_writes;
@@ -43,6 +44,7 @@ use self::{
     guard_keeper::GuardKeeper,
     hearing::Hearing,
     jobs::{ApplyJob, ApplyReport, WriteJob, WriteReport},
+    log_time::LogClock,
     pending_writes::PendingWrites,
     proposals::LeaderlessCommands,
     queries::Queries,
@@ -63,7 +65,7 @@ use crate::{
         Config, EntryId, Envelope, HardState, LogIndex, NodeId, RawNode, SnapshotStatus, StepError, Storage,
         StorageWriter,
     },
-    state_machine::StateMachine,
+    state_machine::{KeyUsage, StateMachine},
 };
 
 /// A node together with the clients that wait for it. The driver makes all decisions of the runtime, and never blocks.
@@ -74,7 +76,7 @@ use crate::{
 ///
 /// ```text
 /// loop {
-///     on_message, on_tick, propose, query, …                    as they come
+///     read_clock, then on_message, on_tick, propose, query, …   as they come
 ///     run(outbox)                                               messages to send, and jobs, while it has_work
 ///     take_write_jobs    → Writer::run, now or later            → on_written
 ///     take_apply_jobs    → Applier::run, now or later           → on_applied
@@ -112,6 +114,10 @@ pub struct Driver {
     pub(super) guards: GuardKeeper,
     pub(super) hearing: Hearing,
     alarms: Alarms,
+    /// `None` unless the state machine [measures time](StateMachine::time_command).
+    log_clock: Option<Box<LogClock>>,
+    /// See [`StateMachine::key_usage`].
+    key_usage: Option<KeyUsage>,
     /// The last entry that was given to the applier, either by itself or as part of a snapshot.
     pub(super) handed_out: EntryId,
     /// The index of the last entry that the state machine contains.
@@ -136,6 +142,8 @@ struct Machine {
     is_durable: bool,
     /// See [`StateMachine::check`].
     check: Check,
+    log_clock: Option<Box<LogClock>>,
+    key_usage: Option<KeyUsage>,
 }
 
 /// The numbers of commands and queries that the applier has not answered yet.
@@ -169,9 +177,14 @@ impl Driver {
         let options = options.into();
         options.validate()?;
         let TakenUp { contains, kept } = take_up(&mut state_machine, &storage, &mut config.applied)?;
-        let machine =
-            Machine { epoch: state_machine.epoch(), is_durable: state_machine.is_durable(), check: S::check };
-        let driver = Self::new(config, options, &machine, &storage, kept, logger)?;
+        let machine = Machine {
+            epoch: state_machine.epoch(),
+            is_durable: state_machine.is_durable(),
+            check: S::check,
+            log_clock: LogClock::of::<S>(),
+            key_usage: state_machine.key_usage(),
+        };
+        let driver = Self::new(config, options, machine, &storage, kept, logger)?;
         let applier = Applier::new(state_machine).containing(contains).telling(Arc::clone(&driver.reached));
         Ok((driver, Writer::new(storage), applier))
     }
@@ -180,7 +193,7 @@ impl Driver {
     fn new(
         config: Config,
         options: Arc<Options>,
-        machine: &Machine,
+        machine: Machine,
         storage: &impl StorageWriter,
         kept: LogIndex,
         logger: Logger,
@@ -220,6 +233,8 @@ impl Driver {
             guards,
             hearing,
             alarms,
+            log_clock: machine.log_clock,
+            key_usage: machine.key_usage,
             handed_out: applied,
             applied: index,
             reached: Arc::new(AtomicU64::new(index.0)),
@@ -244,6 +259,7 @@ impl Driver {
         self.counters.messages += 1;
         self.note_hearing(envelope.from);
         self.refuse_unknown_commands(&mut envelope);
+        self.stamp_forwarded(&mut envelope);
         match self.raw.step(envelope) {
             Ok(()) => Ok(()),
             Err(StepError::Storage(error)) => Err(error.into()),
@@ -267,6 +283,7 @@ impl Driver {
         self.tick_exports();
         self.tick_room();
         self.tick_alarms();
+        self.tick_log_time();
         self.copies.on_tick();
         self.begin_copy_if_wanted();
     }
@@ -322,6 +339,7 @@ impl Driver {
         if has_new_leader {
             self.queries.ask_again();
         }
+        self.log_clock.iter_mut().for_each(|clock| clock.on_ready(&ready));
         self.hand_out(ready, outbox);
         Ok(has_new_leader || self.guards.take_begun())
     }
@@ -371,6 +389,8 @@ impl Driver {
         self.guards.learn_epoch(report.epoch);
         if let Some(index) = report.applied {
             self.applied = index;
+            self.key_usage = report.key_usage;
+            self.log_clock.iter_mut().for_each(|clock| clock.on_applied(report.due_in));
             self.raw.on_applied(index);
             self.settle_administration();
         }
@@ -401,6 +421,7 @@ impl Driver {
             readys_being_written: self.pending_writes.len(),
             entries_being_applied: self.handed_out.index.0.saturating_sub(self.applied.0),
             is_storage_full: self.room.is_short(),
+            key_usage: self.key_usage,
             counters: self.counters,
             is_asleep: false,
             last_heard: self.last_heard(),

@@ -79,7 +79,8 @@ impl Driver {
 
     /// Proposes a command for a client if this node leads `term`: see
     /// [`Handle::propose_in_term`](crate::runtime::Handle::propose_in_term).
-    pub fn propose_in_term(&mut self, term: Term, command: Bytes, client: impl Into<Client>) {
+    pub fn propose_in_term(&mut self, term: Term, mut command: Bytes, client: impl Into<Client>) {
+        self.stamp(&mut command);
         self.propose_by(|raw| raw.propose_in_term(term, command).map(Some), client.into());
     }
 
@@ -90,8 +91,16 @@ impl Driver {
             let deadline = self.counters.ticks + u64::from(self.options.leader_timeout_ticks);
             self.leaderless.add(LeaderlessCommand { commands, client, deadline });
         } else {
-            self.propose_by(|raw| commands.propose(raw), client);
+            self.propose_now(commands, client);
         }
+    }
+
+    fn propose_now(&mut self, mut commands: Commands, client: Client) {
+        match &mut commands {
+            Commands::One(command) => self.stamp(command),
+            Commands::Many(commands) => commands.iter_mut().for_each(|command| self.stamp(command)),
+        }
+        self.propose_by(|raw| commands.propose(raw), client);
     }
 
     /// Returns whether commands have waited for a leader and there is one now.
@@ -103,7 +112,7 @@ impl Driver {
     pub(super) fn propose_leaderless(&mut self) {
         if self.has_leader_for_commands() {
             for LeaderlessCommand { commands, client, .. } in std::mem::take(&mut self.leaderless).waiting {
-                self.propose_by(|raw| commands.propose(raw), client);
+                self.propose_now(commands, client);
             }
         }
     }

@@ -45,9 +45,22 @@ impl ApplyReports {
 impl ApplyReport {
     /// Adds a later report to this one.
     fn extend(&mut self, later: Self) {
-        let Self { applied, epoch, entries, batches, restored, responses, answers, snapshot_task, times } =
-            later;
-        self.applied = applied.or(self.applied);
+        let Self {
+            applied,
+            epoch,
+            due_in,
+            key_usage,
+            entries,
+            batches,
+            restored,
+            responses,
+            answers,
+            snapshot_task,
+            times,
+        } = later;
+        if applied.is_some() {
+            (self.applied, self.due_in, self.key_usage) = (applied, due_in, key_usage);
+        }
         self.epoch = self.epoch.max(epoch);
         self.entries += entries;
         self.batches += batches;

@@ -120,6 +120,7 @@ impl MainLoop {
             self.on_peer_event(event, effects)?;
         }
         let now = effects.now();
+        self.driver.read_clock(|| now);
         self.expire_lease_if_paused(now);
         let is_tick = !self.is_asleep() && self.ticker.take_due(now);
         if is_tick {
@@ -131,6 +132,7 @@ impl MainLoop {
         }
         for _ in 0..self.driver.options.max_requests_per_turn {
             let Some(request) = self.mailbox.requests.take() else { break };
+            self.driver.read_clock(|| effects.now());
             self.on_request(request);
         }
         // Check again, because the process may have been suspended since the first check. The lease is used only after
@@ -267,6 +269,9 @@ impl MainLoop {
                 effects.on_message(&envelope);
                 self.note_message(&envelope);
                 self.expect_commit(&envelope);
+                if matches!(envelope.message, Message::Propose { .. }) {
+                    self.driver.read_clock(|| effects.now());
+                }
                 self.driver.on_message(envelope)?;
             }
             PeerEvent::Unreachable(node) => self.driver.report_unreachable(node),

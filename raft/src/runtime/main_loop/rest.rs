@@ -116,7 +116,7 @@ impl MainLoop {
             let others = driver.raw().membership().members().filter(|node| *node != driver.raw().id());
             let members: Vec<_> =
                 others.map(|node| (group.server_of(node), !driver.is_silent(node))).collect();
-            watch.may_leader_sleep(Lull { group, term, last }, &members)
+            watch.may_leader_sleep(Lull { group, term, last }, &members, driver.wake_after())
         });
         if may_sleep == Some(true) {
             // Give up the lease, because a sleeping node does not count the time that is left of it.

@@ -47,12 +47,12 @@ impl Lookout {
         let (alive, end) = bounded(0);
         let watch = Watch::new(transport.map_or(0, TcpTransport::life), patience, clock.now());
         let lookout = Arc::new(Self { seats: Seats::new(watch), clock, _alive: alive });
-        if let Some(transport) = transport.cloned() {
-            let own = Arc::downgrade(&lookout);
+        let (own, transport) = (Arc::downgrade(&lookout), transport.cloned());
+        if let Some(transport) = &transport {
             transport.receive_beats(Arc::new(Weak::clone(&own)));
-            let beat = move || send_beats(&own, &transport, interval, &end);
-            thread::Builder::new().name("quorate-watch".to_owned()).spawn(beat)?;
         }
+        let run = move || run(&own, transport.as_ref(), interval, &end);
+        thread::Builder::new().name("quorate-watch".to_owned()).spawn(run)?;
         Ok(lookout)
     }
 
@@ -61,11 +61,13 @@ impl Lookout {
         &self.seats
     }
 
-    /// Sends the next beats.
-    fn turn(&self, transport: &TcpTransport) {
+    /// Wakes the nodes whose time has come, and sends the next beats.
+    fn turn(&self, transport: Option<&TcpTransport>) {
         let now = self.clock.now();
         let beats = self.seats.change(|watch, calls| watch.turn(now, calls));
-        beats.into_iter().for_each(|(server, beat)| transport.send_beat(server, beat));
+        if let Some(transport) = transport {
+            beats.into_iter().for_each(|(server, beat)| transport.send_beat(server, beat));
+        }
     }
 }
 
@@ -76,10 +78,10 @@ impl ToNode for Inlet<Control> {
     }
 }
 
-/// Sends beats until the lookout is dropped.
-fn send_beats(
+/// Takes a turn in every interval, until the lookout is dropped.
+fn run(
     lookout: &Weak<Lookout>,
-    transport: &TcpTransport,
+    transport: Option<&TcpTransport>,
     interval: Duration,
     end: &Receiver<Infallible>,
 ) {

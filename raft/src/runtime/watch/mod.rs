@@ -27,7 +27,8 @@
 //! - **the leader's server reports that the leader has woken up**. It always does that after a lull;
 //! - **a follower's server reports that the follower is awake and receives no heartbeats**. A follower reports this
 //!   after a few ticks without heartbeats, long before it starts an election. The leader then wakes up and sends
-//!   heartbeats.
+//!   heartbeats;
+//! - **the log needs a timestamp**, if the node is the leader and its state waits for a time.
 //!
 //! # Why no group sleeps when it is needed
 //!
@@ -56,7 +57,10 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use server::Server;
 
@@ -78,6 +82,8 @@ pub struct Watch {
     patience: Duration,
     servers: BTreeMap<NodeId, Server>,
     groups: BTreeMap<GroupId, Group>,
+    /// The sleeping leaders that must wake up at a certain time, the earliest first.
+    timers: BTreeSet<(Duration, GroupId)>,
     /// The time of the last turn.
     now: Duration,
 }
@@ -92,8 +98,8 @@ struct Group {
 
 /// A sleeping node, and the servers on which it relies.
 enum Sleeper {
-    /// A leader, with the servers of all other members.
-    Leader(Box<[NodeId]>),
+    /// A leader, with the servers of all other members, and the time at which it must wake up.
+    Leader { members: Box<[NodeId]>, wake_at: Option<Duration> },
     /// A follower, with the server of its leader.
     Follower(NodeId),
 }
@@ -125,7 +131,14 @@ impl Watch {
     /// Creates the watch of a server that starts at `now`. `life` must be a random number.
     #[must_use]
     pub fn new(life: u64, patience: Duration, now: Duration) -> Self {
-        Self { life, patience, servers: BTreeMap::new(), groups: BTreeMap::new(), now }
+        Self {
+            life,
+            patience,
+            servers: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            now,
+        }
     }
 
     /// Must be called in every heartbeat interval. Returns a beat for each server that shares a group with this one.
@@ -145,6 +158,9 @@ impl Watch {
             beats.push((*id, server.next_beat(life)));
         }
         dead.into_iter().for_each(|server| self.wake_who_relies_on(server, calls));
+        while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
+            calls.extend(self.timers.pop_first().map(|(_, group)| (group, Call::WakeUp)));
+        }
         beats
     }
 
@@ -168,8 +184,13 @@ impl Watch {
     /// Asks for the idle leader of `lull.group` on this server whether it may sleep. If it may, its followers are told.
     ///
     /// `members` are the servers of all other members. The flag says whether the leader relies on that member. It does
-    /// not rely on members that do not answer.
-    pub fn may_leader_sleep(&mut self, lull: Lull, members: &[(NodeId, bool)]) -> bool {
+    /// not rely on members that do not answer. The leader is woken after about `wake_after` at the latest.
+    pub fn may_leader_sleep(
+        &mut self,
+        lull: Lull,
+        members: &[(NodeId, bool)],
+        wake_after: Option<Duration>,
+    ) -> bool {
         let mut may_sleep = true;
         for (member, is_relied_on) in members {
             may_sleep &= self.server(*member).is_alive() || !is_relied_on;
@@ -177,7 +198,9 @@ impl Watch {
         if may_sleep {
             let members: Box<[NodeId]> = members.iter().map(|(member, _)| *member).collect();
             members.iter().for_each(|member| self.server(*member).say_asleep(lull));
-            self.groups.entry(lull.group).or_default().sleeper = Some(Sleeper::Leader(members));
+            let wake_at = wake_after.map(|after| self.now.saturating_add(after));
+            self.timers.extend(wake_at.map(|wake_at| (wake_at, lull.group)));
+            self.groups.entry(lull.group).or_default().sleeper = Some(Sleeper::Leader { members, wake_at });
         }
         may_sleep
     }
@@ -223,7 +246,10 @@ impl Watch {
         if known.lull.is_none() {
             self.groups.remove(&group);
         }
-        if let Some(Sleeper::Leader(members)) = sleeper {
+        if let Some(Sleeper::Leader { members, wake_at }) = sleeper {
+            if let Some(wake_at) = wake_at {
+                self.timers.remove(&(wake_at, group));
+            }
             members.iter().for_each(|member| self.server(*member).say_awake(group));
         }
     }
@@ -273,7 +299,7 @@ impl Watch {
         for (id, group) in &mut self.groups {
             group.lull.take_if(|(leader, _)| *leader == server);
             let relies = match &group.sleeper {
-                Some(Sleeper::Leader(members)) => members.contains(&server),
+                Some(Sleeper::Leader { members, .. }) => members.contains(&server),
                 Some(Sleeper::Follower(leader)) => *leader == server,
                 None => false,
             };

@@ -67,7 +67,7 @@ impl Servers {
     fn leader_sleeps(&mut self, server: u64) -> bool {
         let members: Vec<_> =
             (1..=3).filter(|other| *other != server).map(|other| (NodeId(other), true)).collect();
-        self.watch(server).may_leader_sleep(LULL, &members)
+        self.watch(server).may_leader_sleep(LULL, &members, None)
     }
 
     /// Creates servers where the leader on server 1 is asleep, and so are the followers on servers 2 and 3.
@@ -153,8 +153,8 @@ fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
     // The leader continues without this server, and falls asleep again.
     servers.watch(1).wake_up(GROUP);
     let members = [(NodeId(2), true), (NodeId(3), true)];
-    assert!(!servers.watch(1).may_leader_sleep(LULL, &members));
-    assert!(servers.watch(1).may_leader_sleep(LULL, &[(NodeId(2), true), (NodeId(3), false)]));
+    assert!(!servers.watch(1).may_leader_sleep(LULL, &members, None));
+    assert!(servers.watch(1).may_leader_sleep(LULL, &[(NodeId(2), true), (NodeId(3), false)], None));
     servers.turns(100);
     assert_eq!(servers.woken(), [0; 0], "it stays dead");
     servers.cuts.clear();
@@ -249,9 +249,9 @@ fn a_node_that_knows_no_leader_wakes_everybody() {
 fn a_leader_that_was_replaced_puts_nobody_to_sleep() {
     let mut servers = Servers::new();
     let newer = Lull { term: Term(4), ..LULL };
-    assert!(servers.watch(3).may_leader_sleep(newer, &[(NodeId(1), true), (NodeId(2), true)]));
+    assert!(servers.watch(3).may_leader_sleep(newer, &[(NodeId(1), true), (NodeId(2), true)], None));
     servers.turn();
-    assert!(servers.watch(1).may_leader_sleep(LULL, &[(NodeId(2), true), (NodeId(3), true)]));
+    assert!(servers.watch(1).may_leader_sleep(LULL, &[(NodeId(2), true), (NodeId(3), true)], None));
     servers.turn();
     assert!(!servers.watch(2).may_follower_sleep(NodeId(1), LULL));
     assert!(servers.watch(2).may_follower_sleep(NodeId(3), newer));
@@ -263,7 +263,7 @@ fn what_is_too_much_for_one_beat_is_said_with_the_next_ones() {
     let member = [(NodeId(2), false)];
     let groups = 1..=10_000;
     for group in groups.clone() {
-        assert!(watch.may_leader_sleep(Lull { group: GroupId(group), ..LULL }, &member));
+        assert!(watch.may_leader_sleep(Lull { group: GroupId(group), ..LULL }, &member, None));
     }
     let mut told = Vec::new();
     for beat in 1..=3 {

@@ -16,7 +16,6 @@ use crate::{
         recent_events::RecentEvents,
         report::DiskReport,
         surroundings::Surroundings,
-        timers::with_timer,
     },
     sessions::Sessions,
     storage::{DiskLog, OpenError},
@@ -116,7 +115,7 @@ impl Ground {
     ) -> Result<Node<Machine<R>>, E> {
         let Part { group, node, founders } = part;
         let storage = engine.log.group(group, node, founders)?;
-        let machine = with_timer(Sessions::new(replica).with_logger(logger.clone()), group, &self.book);
+        let machine = Sessions::new(replica);
         let GroupTuning { mut config, options } = tuning;
         (config.id, config.seed) = (node, self.seed ^ u64::from(group.0).rotate_left(32));
         let network = self.network(group);

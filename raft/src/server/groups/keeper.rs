@@ -88,7 +88,6 @@ impl GroupKeeper {
 
     /// Does all work that is due. Call this several times a second.
     pub(in crate::server) fn round(&mut self) {
-        self.let_time_pass();
         let ground = &self.groups.ground;
         self.due.extend(ground.book.groups.take_changed());
         // While the catalogue is outdated, it may lack a replica that was moved to this server.
@@ -114,21 +113,6 @@ impl GroupKeeper {
         }
         if self.rollout.is_due(now) {
             self.begin_versions();
-        }
-    }
-
-    /// Proposes that time passes in the states that wait for it, for all groups that this server leads. This wakes
-    /// groups that are asleep.
-    fn let_time_pass(&self) {
-        let timers = &self.groups.ground.book.timers;
-        for group in timers.due().into_iter().filter(|group| *group != GroupId::MAIN) {
-            let Some(replica) = self.groups.replica(group) else { continue };
-            if replica.leads()
-                && let Some(time) = timers.pass_time(group)
-            {
-                // If the proposal is lost, the leader repeats it.
-                drop(replica.propose(time));
-            }
         }
     }
 

@@ -7,6 +7,7 @@ use super::Groups;
 use crate::{
     consensus::RoleKind,
     metrics::{MetricSource, Page},
+    state_machine::KeyUsage,
 };
 
 /// The groups of a server, unless it has stopped.
@@ -16,7 +17,10 @@ impl MetricSource for GroupMetrics {
     fn describe(&self, page: &mut Page<'_>) {
         let Some(groups) = self.0.upgrade() else { return };
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
+        let mut keys_used = 0;
         for (_, status) in groups.statuses() {
+            let percent = |usage: KeyUsage| usage.keys.saturating_mul(100) / usage.budget.max(1);
+            keys_used = keys_used.max(status.key_usage.map_or(0, percent));
             applied += status.counters.entries_applied;
             *match (&status.stopped, status.core.role) {
                 (Some(_), _) => &mut stopped,
@@ -29,6 +33,8 @@ impl MetricSource for GroupMetrics {
         page.gauges("quorate_group_replicas", help, "state", states);
         let help = "Log entries that the replicas of groups on this server have applied";
         page.counter("quorate_group_entries_applied", help, applied);
+        let help = "The largest share of its budget for keys of `call_once` that a group on this server uses";
+        page.gauge("quorate_group_keys_used_percent", help, keys_used);
         let unsettled = groups.ground.book.groups.read().unsettled().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         page.gauge("quorate_groups_unsettled", help, unsettled as u64);

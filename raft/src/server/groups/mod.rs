@@ -222,7 +222,6 @@ impl Groups {
             (Some(last), Some(engine)) => {
                 let known = self.site(group).map(|site| site.known_version());
                 self.ground.book.versions.forget(group, known);
-                self.ground.book.timers.set(group, None);
                 engine.log.remove_group(group, last)?;
                 Ok(self.ground.states.remove(group, None)?)
             }

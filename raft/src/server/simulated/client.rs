@@ -174,8 +174,8 @@ impl<R: StoredResponse> Route<R> for ToCluster {
         ticket
     }
 
-    fn clock_ms(&self) -> u64 {
-        self.0.clock_ms()
+    fn random(&self) -> u64 {
+        self.0.outside.random()
     }
 
     fn pause(&self, length: Duration) -> Pausing {

@@ -12,7 +12,7 @@ pub(super) struct Model {
     index: u64,
     now_ms: u64,
     applied: u64,
-    id_offset: u64,
+    key_budget: Option<u64>,
     open: BTreeMap<SessionId, Open>,
     /// The first response to each command.
     first: BTreeMap<(SessionId, u64), u64>,
@@ -33,19 +33,15 @@ struct Open {
 }
 
 impl Model {
-    /// Returns what a replica must answer to its next entry.
-    pub(super) fn response(&mut self, command: &SessionCommand) -> SessionResponse<u64> {
+    /// Returns what a replica must answer to its next entry, which the leader has added at `now_ms`.
+    pub(super) fn response(&mut self, command: &SessionCommand, now_ms: u64) -> SessionResponse<u64> {
         self.index += 1;
-        let measured_ms =
-            if let SessionCommand::PassTime { log_ms } = command { Some(*log_ms) } else { None };
-        if let Some(time_ms) = command.clock_ms().or(measured_ms) {
-            self.now_ms = self.now_ms.max(time_ms);
-            self.open.retain(|_, open| self.now_ms - open.heard_ms <= open.timeout_ms);
-            self.keys.retain(|_, known| self.now_ms <= known.end_ms);
-        }
+        self.now_ms = now_ms;
+        self.open.retain(|_, open| now_ms - open.heard_ms <= open.timeout_ms);
+        self.keys.retain(|_, known| now_ms <= known.end_ms);
         match command {
             SessionCommand::Plain(_) => SessionResponse::Applied(self.count()),
-            SessionCommand::Open { options, .. } => {
+            SessionCommand::Open { nonce, options } => {
                 while self.open.len() as u64 >= options.max_sessions {
                     let oldest = *self.open.iter().min_by_key(|(_, open)| open.used).unwrap().0;
                     self.open.remove(&oldest);
@@ -53,28 +49,31 @@ impl Model {
                 let (timeout_ms, window) = (milliseconds(options.timeout), options.window);
                 let open =
                     Open { timeout_ms, window, heard_ms: self.now_ms, used: self.index, acknowledged: 0 };
-                let id = SessionId(LogIndex(self.index + self.id_offset));
+                let id = SessionId { index: LogIndex(self.index), nonce: *nonce };
                 self.open.insert(id, open);
                 SessionResponse::Opened(id)
             }
             SessionCommand::Apply { session, sequence, first_outstanding, .. } => self
                 .apply(*session, *sequence, *first_outstanding)
                 .map_or_else(SessionResponse::Refused, SessionResponse::Applied),
-            SessionCommand::KeepAlive { session, .. } => match self.hear_of(*session) {
+            SessionCommand::KeepAlive(session) => match self.hear_of(*session) {
                 Some(_) => SessionResponse::KeptAlive,
                 None => SessionResponse::Refused(SessionRefusal::Expired),
             },
-            SessionCommand::Close { session, .. } => {
+            SessionCommand::Close(session) => {
                 self.open.remove(session);
                 SessionResponse::Closed
             }
-            SessionCommand::Succeed { id_offset, .. } => {
-                self.id_offset = *id_offset;
-                SessionResponse::Applied(self.count())
+            SessionCommand::SetKeyBudget(keys) => {
+                self.key_budget = Some(*keys);
+                SessionResponse::Done
             }
-            SessionCommand::PassTime { .. } => SessionResponse::TimePassed,
+            SessionCommand::PassTime => SessionResponse::Done,
             SessionCommand::Once { key, lifetime, .. } => {
                 if !self.keys.contains_key(key) {
+                    if self.key_budget.is_some_and(|budget| self.keys.len() as u64 >= budget) {
+                        return SessionResponse::Refused(SessionRefusal::TooManyKeys);
+                    }
                     let known =
                         Known { end_ms: self.now_ms + milliseconds(*lifetime), response: self.count() };
                     self.keys.insert(key.clone(), known);

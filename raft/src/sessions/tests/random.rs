@@ -47,10 +47,15 @@ enum Step {
         key: u8,
         lifetime_ms: u64,
     },
-    /// Time passes on all clocks.
+    SetKeyBudget {
+        keys: u64,
+    },
+    /// Time passes.
     Pass {
         ms: u64,
     },
+    /// Another leader is elected.
+    Elect,
     /// One of the two replicas restarts from its snapshot.
     Restart,
 }
@@ -71,6 +76,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Plain),
         6 => (0u8..4, 0u64..1_000).prop_map(|(key, lifetime_ms)| Step::Once { key, lifetime_ms }),
         4 => (1u64..400).prop_map(|ms| Step::Pass { ms }),
+        1 => (0u64..5).prop_map(|keys| Step::SetKeyBudget { keys }),
+        1 => Just(Step::Elect),
         2 => Just(Step::Restart),
     ]
 }
@@ -80,8 +87,6 @@ struct Client {
     session: SessionId,
     next: u64,
     outstanding: BTreeSet<u64>,
-    /// How far its clock is behind or ahead of the correct one.
-    skew_ms: u64,
 }
 
 #[derive(Default)]
@@ -94,6 +99,10 @@ struct World {
     /// The response of each command when it was applied.
     answers: BTreeMap<Bytes, u64>,
     now_ms: u64,
+    /// The time of the last entry.
+    logged_ms: u64,
+    /// The leader's term, and the time from which it counts.
+    term: (u64, u64),
 }
 
 impl World {
@@ -102,16 +111,13 @@ impl World {
             Step::Open { timeout_ms, window, max_sessions } => {
                 let timeout = Duration::from_millis(timeout_ms);
                 let options = SessionOptions { timeout, window, max_sessions };
-                let open = SessionCommand::Open { time_ms: self.now_ms, options };
+                let open = SessionCommand::Open { nonce: self.now_ms, options };
                 let SessionResponse::Opened(session) = self.commit(&open)? else { panic!("not opened") };
-                // The clocks differ by less than a second.
-                let skew_ms = session.0.0 * 397 % 1_000;
-                self.clients.push(Client { session, next: 1, outstanding: BTreeSet::new(), skew_ms });
+                self.clients.push(Client { session, next: 1, outstanding: BTreeSet::new() });
             }
             Step::Send { client } => {
-                let now_ms = self.now_ms;
                 let Some(client) = choose(&mut self.clients, client) else { return Ok(()) };
-                self.sent.push(client.command(now_ms));
+                self.sent.push(client.command());
             }
             Step::Deliver { which } => {
                 let Some(command) = choose(&mut self.sent, which).cloned() else { return Ok(()) };
@@ -124,21 +130,23 @@ impl World {
             }
             Step::KeepAlive { client } => {
                 let Some(client) = choose(&mut self.clients, client) else { return Ok(()) };
-                let command = SessionCommand::KeepAlive { session: client.session, time_ms: self.now_ms };
+                let command = SessionCommand::KeepAlive(client.session);
                 drop(self.commit(&command)?);
             }
             Step::Close { client } => {
                 let Some(client) = choose(&mut self.clients, client) else { return Ok(()) };
-                let command = SessionCommand::Close { session: client.session, time_ms: self.now_ms };
+                let command = SessionCommand::Close(client.session);
                 drop(self.commit(&command)?);
             }
             Step::Plain => drop(self.commit(&SessionCommand::Plain("plain".into()))?),
             Step::Once { key, lifetime_ms } => {
                 let (key, lifetime) = (vec![key].into(), Duration::from_millis(lifetime_ms));
                 let command = "plain".into();
-                drop(self.commit(&SessionCommand::Once { time_ms: self.now_ms, lifetime, key, command })?);
+                drop(self.commit(&SessionCommand::Once { lifetime, key, command })?);
             }
             Step::Pass { ms } => self.now_ms += ms,
+            Step::SetKeyBudget { keys } => drop(self.commit(&SessionCommand::SetKeyBudget(keys))?),
+            Step::Elect => self.term = (self.term.0 + 1, self.logged_ms),
             Step::Restart => self.restarting.restart(),
         }
         Ok(())
@@ -146,9 +154,11 @@ impl World {
 
     /// Applies the next entry of the log. Both replicas and the model must give the same response.
     fn commit(&mut self, command: &SessionCommand) -> Result<SessionResponse<u64>, TestCaseError> {
-        let response = self.steady.apply(command);
-        prop_assert_eq!(&self.restarting.apply(command), &response, "after a restart");
-        prop_assert_eq!(&self.model.response(command), &response, "the model's answer");
+        let (term, elapsed_ms) = (self.term.0, self.now_ms - self.term.1);
+        self.logged_ms = self.now_ms;
+        let response = self.steady.at(term, elapsed_ms).apply(command);
+        prop_assert_eq!(&self.restarting.at(term, elapsed_ms).apply(command), &response, "after a restart");
+        prop_assert_eq!(&self.model.response(command, self.now_ms), &response, "the model's answer");
         Ok(response)
     }
 
@@ -189,7 +199,7 @@ impl World {
 
 impl Client {
     /// Returns a new command, or sometimes an old one that acknowledges all responses that have arrived by now.
-    fn command(&mut self, now_ms: u64) -> SessionCommand {
+    fn command(&mut self) -> SessionCommand {
         let retry = self.outstanding.first().copied().filter(|first| (*first + self.next).is_multiple_of(3));
         let sequence = retry.unwrap_or(self.next);
         self.next = self.next.max(sequence + 1);
@@ -198,7 +208,6 @@ impl Client {
             session: self.session,
             sequence,
             first_outstanding: self.outstanding.first().copied().unwrap(),
-            time_ms: now_ms + self.skew_ms,
             command: self.name(sequence),
         }
     }
@@ -211,7 +220,7 @@ impl Client {
     }
 
     fn name(&self, sequence: u64) -> Bytes {
-        format!("{}/{sequence}", self.session.0).into()
+        format!("{}/{sequence}", self.session.index).into()
     }
 }
 

@@ -1,6 +1,12 @@
 //! Tests a client whose connection to the cluster fails in different ways.
 
-use std::{collections::VecDeque, mem, sync::Arc, thread, time::Duration};
+use std::{
+    collections::VecDeque,
+    mem,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -9,7 +15,7 @@ use super::{
     super::{Session, SessionCommand, SessionError, SessionOptions, SessionResponse, route::Route},
     Replica, Tally, block_on,
 };
-use crate::runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason};
+use crate::runtime::{Completion, Outcome, Refusal, RefusalReason, Ticket, UnknownReason};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -24,6 +30,8 @@ enum Event {
     AnswerLost,
     /// The cluster has ended the command's session.
     SessionEnded,
+    /// The command is refused for a reason that only an operator can remove.
+    DiskFull,
     /// Nothing is wrong.
     Delivered,
 }
@@ -48,15 +56,15 @@ impl Remote {
         let mut replica = self.replica.lock();
         match self.events.lock().pop_front().unwrap_or(Event::Delivered) {
             Event::Unreachable => return Outcome::refused(RefusalReason::Unreachable, None),
+            Event::DiskFull => return Outcome::refused(RefusalReason::StorageFull, None),
             Event::RequestLost => return Outcome::Unknown(UnknownReason::Disconnected),
             Event::AnswerLost => {
                 drop(replica.apply(command));
                 return Outcome::Unknown(UnknownReason::Disconnected);
             }
             Event::SessionEnded => {
-                if let SessionCommand::Apply { session, time_ms, .. } = command {
-                    let close = SessionCommand::Close { session: *session, time_ms: *time_ms };
-                    assert_eq!(replica.apply(&close), SessionResponse::Closed);
+                if let SessionCommand::Apply { session, .. } = command {
+                    assert_eq!(replica.apply(&SessionCommand::Close(*session)), SessionResponse::Closed);
                 }
             }
             Event::Delivered => {}
@@ -168,8 +176,83 @@ fn commands_that_wait_for_a_session_try_again_when_none_could_be_opened() {
     let mut tickets = ["one", "two", "three"].map(|command| session.propose(command));
     assert_eq!(remote.release(), 1);
     *remote.held.lock() = None;
-    // One of them did not fit into the queue, and was refused until there was room.
-    for (ticket, number) in tickets.iter_mut().zip(1..) {
-        assert_eq!(ticket.wait(PATIENCE), Ok(number));
+    let mut responses = tickets.each_mut().map(|ticket| ticket.wait(PATIENCE).unwrap());
+    responses.sort_unstable();
+    assert_eq!(responses, [1, 2, 3]);
+}
+
+/// Returns a session that is open, and has a window of two commands.
+fn narrow_session(remote: &Arc<Remote>) -> Session<Tally> {
+    let options = SessionOptions { window: 2, ..SessionOptions::default() };
+    let session = Session::over(Arc::clone(remote) as _, options);
+    assert_eq!(session.call("first", PATIENCE), Ok(1));
+    session
+}
+
+#[test]
+fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
+    let remote = Arc::new(Remote::default());
+    let session = narrow_session(&remote);
+    *remote.held.lock() = Some(Vec::new());
+    let mut tickets = [(); 5].map(|()| session.propose("command"));
+    assert_eq!([(); 4].map(|()| remote.release()), [2, 2, 1, 0], "nobody waits for the commands");
+    for (ticket, number) in tickets.iter_mut().zip(2..) {
+        assert_eq!(ticket.wait(Duration::ZERO), Ok(number));
+    }
+}
+
+#[test]
+fn a_long_queue_of_commands_that_are_answered_at_once_needs_no_deep_stack() {
+    let remote = Arc::new(Remote::default());
+    let session = narrow_session(&remote);
+    *remote.held.lock() = Some(Vec::new());
+    let mut tickets: Vec<_> = (0..20_000).map(|_| session.propose("command")).collect();
+    let held = remote.held.lock().take().unwrap();
+    held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
+    assert!(tickets.iter_mut().all(|ticket| ticket.wait(Duration::ZERO).is_ok()));
+}
+
+/// Whatever has happened to a command whose ticket is kept, later commands go on, and its result stays right.
+#[test]
+fn a_ticket_that_nobody_waits_for_holds_up_no_later_command() {
+    use Event::{AnswerLost, DiskFull, RequestLost, SessionEnded, Unreachable};
+    let full = SessionError::Refused(Refusal { reason: RefusalReason::StorageFull, leader: None });
+    let full_in_doubt =
+        SessionError::RefusedInDoubt(Refusal { reason: RefusalReason::StorageFull, leader: None });
+    let cases: [(&[Event], &[Result<(), SessionError>]); 6] = [
+        (&[Unreachable], &[Ok(())]),
+        (&[RequestLost], &[Ok(())]),
+        (&[AnswerLost], &[Ok(())]),
+        (&[AnswerLost, SessionEnded], &[Err(SessionError::InDoubt)]),
+        (&[DiskFull], &[Err(full), Ok(())]),
+        (&[AnswerLost, DiskFull], &[Err(full_in_doubt), Err(SessionError::InDoubt)]),
+    ];
+    for (events, results) in cases {
+        let remote = Arc::new(Remote::default());
+        let session = narrow_session(&remote);
+        remote.events.lock().extend(events);
+        let mut kept = session.propose("kept");
+        let begin = Instant::now();
+        while !remote.events.lock().is_empty() {
+            assert!(begin.elapsed() < PATIENCE, "the command is not sent again: {events:?}");
+            thread::yield_now();
+        }
+        (0..5).for_each(|_| assert!(session.call("later", PATIENCE).is_ok(), "{events:?}"));
+        for result in results {
+            assert_eq!(kept.wait(PATIENCE).map(drop), *result, "{events:?}");
+        }
+        assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
+    }
+}
+
+#[test]
+fn sessions_that_are_opened_at_the_same_index_of_different_logs_are_not_confused() {
+    let remote = Arc::new(Remote::default());
+    let (old, new) = (session(&remote), session(&remote));
+    assert_eq!(old.call("a", PATIENCE), Ok(1));
+    *remote.replica.lock() = Replica::default();
+    for (session, command, count) in [(&new, "b", 1), (&old, "c", 2), (&new, "d", 3)] {
+        assert_eq!(session.call(command, PATIENCE), Ok(count));
+        assert_eq!(remote.replica.lock().times(command), 1, "{command}");
     }
 }

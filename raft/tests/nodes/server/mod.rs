@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod capacities;
 mod clients;
 mod directories;
 mod founding;

@@ -10,6 +10,7 @@ use quorate::{
 };
 
 use super::*;
+use crate::wait::eventually;
 
 /// Tokens that expire.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -41,6 +42,9 @@ impl Replicated for Tokens {
 }
 
 const LIFETIME: Duration = Duration::from_secs(4);
+
+/// The log's time is rounded down to this.
+const RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Adds a token through `call`, and waits until it has expired on all replicas. `held` returns how many tokens they have.
 /// It must neither wake a sleeping group nor send a command.
@@ -111,6 +115,51 @@ fn a_group_that_sleeps_is_woken_when_a_value_expires() {
         },
     );
     all_sleep();
+}
+
+/// Returns the time of the state, as a command sees it.
+fn time_of_command(server: &Server<Tokens>) -> Duration {
+    server.call(Keep("none".to_owned(), Duration::ZERO)).unwrap();
+    server.read(|tokens| tokens.now).unwrap()
+}
+
+#[test]
+fn time_stands_still_while_all_servers_are_down() {
+    let data = tempfile::tempdir().unwrap();
+    let start = || Server::open(data.path()).timeout(PATIENCE).start(Tokens::default()).unwrap();
+    let (server, first) = (start(), Instant::now());
+    let before = time_of_command(&server);
+    server.stop().unwrap();
+    let first = first.elapsed();
+    thread::sleep(Duration::from_secs(2));
+    let second = Instant::now();
+    let passed = time_of_command(&start()) - before;
+    let up = first + second.elapsed() + RESOLUTION;
+    assert!(passed <= up, "{passed:?} have passed, but the server was running for only {up:?}");
+}
+
+#[test]
+fn a_new_leader_counts_the_quiet_time_before_the_death_of_the_old_one() {
+    const QUIET: Duration = Duration::from_secs(3);
+    let data = tempfile::tempdir().unwrap();
+    let mut servers = start_all(data.path());
+    // On a busy machine, a follower may lose its leader for a while. That time does not count, so try again.
+    let (before, sent) = eventually("a leader has stayed for the whole quiet time", || {
+        let sent = Instant::now();
+        let before = servers.iter().map(time_of_command).max().unwrap();
+        let last = servers[0].status().core.last_index;
+        wait_until("all have the commands", || servers.iter().all(|one| one.status().core.applied >= last));
+        let changes = || servers.iter().map(|one| one.status().counters.leader_changes).sum::<u64>();
+        let earlier = changes();
+        thread::sleep(QUIET);
+        let have_leader = servers.iter().all(|one| one.status().core.leader.is_some());
+        (have_leader && changes() == earlier).then_some((before, sent))
+    });
+    let leads = |server: &Server<Tokens>| server.status().core.role == RoleKind::Leader;
+    let leader = eventually("one of the servers leads", || servers.iter().position(leads));
+    servers.remove(leader).stop().unwrap();
+    let passed = time_of_command(&servers[0]) - before;
+    assert!(QUIET * 9 / 10 <= passed && passed <= sent.elapsed() + RESOLUTION, "{passed:?} have passed");
 }
 
 /// The same state, stored in a file.

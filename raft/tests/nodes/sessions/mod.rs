@@ -9,9 +9,11 @@ mod cluster;
 use std::{thread, time::Duration};
 
 use quorate::{
-    Outcome,
+    Outcome, StateMachine as _, Term, Timestamp,
     runtime::{RefusalReason, UnknownReason},
-    sessions::{Session, SessionCommand, SessionError, SessionOptions, SessionRefusal, SessionResponse},
+    sessions::{
+        Session, SessionCommand, SessionError, SessionOptions, SessionRefusal, SessionResponse, Sessions,
+    },
 };
 
 use crate::sessions::{
@@ -25,7 +27,6 @@ fn increment(session: &Session<cluster::Counter>, sequence: u64) -> SessionComma
         session: session.id().unwrap(),
         sequence,
         first_outstanding: sequence,
-        time_ms: 0,
         command: "increment".into(),
     }
 }
@@ -88,7 +89,7 @@ fn a_command_in_doubt_whose_session_has_ended_is_told_as_such() {
     assert!(in_doubt.is_in_doubt());
 
     let next = cluster.leader_other_than(Some(leader));
-    let close = SessionCommand::Close { session: session.id().unwrap(), time_ms: 0 };
+    let close = SessionCommand::Close(session.id().unwrap());
     assert_eq!(cluster.apply(next, &close.encode()), SessionResponse::Closed);
     cluster.network.heal_all();
     assert_eq!(in_doubt.wait(PATIENCE), Err(SessionError::InDoubt));
@@ -119,6 +120,20 @@ fn a_program_that_calls_now_and_then_sees_nothing_of_sessions_that_end() {
 }
 
 #[test]
+fn a_timestamp_that_a_client_has_written_does_not_count() {
+    let cluster = Cluster::start();
+    let session = cluster.open(cluster.leader());
+    let id = session.id();
+    for (node, term) in [(cluster.leader(), Term(100)), (cluster.follower(), Term(101))] {
+        let next_year = Timestamp { term, elapsed_ms: 365 * 86_400_000 };
+        let forged = Sessions::<cluster::Counter>::stamp(SessionCommand::PassTime.encode(), next_year);
+        assert_eq!(cluster.apply(node, &forged), SessionResponse::Done);
+        session.call("increment", PATIENCE).unwrap();
+        assert_eq!(session.id(), id, "the session has ended");
+    }
+}
+
+#[test]
 fn a_command_with_a_key_takes_effect_once_across_clients_and_restarts() {
     let cluster = Cluster::start();
     let pay = |session: &Session<_>, order| session.call_once(order, "increment", PATIENCE);
@@ -137,14 +152,12 @@ fn a_response_is_kept_until_its_client_has_heard_it_and_no_longer() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
     let session = cluster.open(leader);
-    let (mut first, mut second) = (session.propose("increment"), session.propose("increment"));
-    second.wait(PATIENCE).unwrap();
-    // The first was not waited for yet, so a copy of it is still answered.
-    let copy = increment(&session, first.sequence());
-    assert!(matches!(cluster.apply(leader, &copy.encode()), SessionResponse::Applied(_)));
+    let mut first = session.propose("increment");
     first.wait(PATIENCE).unwrap();
     assert_eq!(first.wait(PATIENCE), Err(SessionError::Answered));
-    // The next command tells that both were heard.
+    let copy = increment(&session, first.sequence());
+    assert_eq!(cluster.apply(leader, &copy.encode()), SessionResponse::Applied(1));
+    // The next command acknowledges the response.
     session.call("increment", PATIENCE).unwrap();
     let forgotten = SessionResponse::Refused(SessionRefusal::Acknowledged);
     assert_eq!(cluster.apply(leader, &copy.encode()), forgotten);

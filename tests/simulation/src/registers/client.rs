@@ -19,8 +19,6 @@ const SHORT_LIFE: Duration = Duration::from_secs(4);
 const IN_USE: Duration = Duration::from_secs(60);
 /// How long the keys of clients without sessions are remembered. This is longer than any simulation.
 const KEY_LIFETIME: Duration = Duration::from_secs(86_400);
-/// The clock of every fourth client is a year ahead.
-const FAR_AHEAD: Duration = Duration::from_secs(365 * 86_400);
 /// How many of a thousand turns of a client with a session only keep the session alive, or end it.
 const KEEP_ALIVE: u32 = 30;
 const CLOSE: u32 = 10;
@@ -31,8 +29,6 @@ pub(super) struct Client {
     /// Whether it uses sessions. Otherwise, every other command has a key, and commands without a key are only tried
     /// once.
     has_sessions: bool,
-    /// How far its clock is ahead.
-    clock_ahead: Duration,
     session: Option<SessionId>,
     /// When the session last answered, unless it is a short one.
     heard: Option<Duration>,
@@ -70,8 +66,6 @@ impl Client {
         Self {
             number,
             has_sessions: number % 3 != 2,
-            clock_ahead: Duration::from_millis(number * number * 70)
-                + if number % 4 == 1 { FAR_AHEAD } else { Duration::ZERO },
             session: None,
             heard: None,
             has_lost_session: false,
@@ -86,7 +80,6 @@ impl Client {
         if let Some(saying) = &self.saying {
             return Some(saying.bytes.clone());
         }
-        let time_ms = self.time_ms(now);
         let Some(session) = self.session else {
             if !self.has_sessions {
                 return None;
@@ -97,13 +90,13 @@ impl Client {
                 options.timeout = SHORT_LIFE;
                 self.heard = None;
             }
-            return Some(self.say(&SessionCommand::Open { time_ms, options }, None, now));
+            return Some(self.say(&SessionCommand::Open { nonce: random.number(), options }, None, now));
         };
         if random.per_mille(KEEP_ALIVE) {
-            return Some(self.say(&SessionCommand::KeepAlive { session, time_ms }, None, now));
+            return Some(self.say(&SessionCommand::KeepAlive(session), None, now));
         }
         if random.per_mille(CLOSE) {
-            return Some(self.say(&SessionCommand::Close { session, time_ms }, None, now));
+            return Some(self.say(&SessionCommand::Close(session), None, now));
         }
         None
     }
@@ -119,12 +112,11 @@ impl Client {
         self.next += 1;
         let command = match self.session {
             Some(session) => {
-                let time_ms = self.time_ms(now);
-                SessionCommand::Apply { session, sequence, first_outstanding: sequence, time_ms, command }
+                SessionCommand::Apply { session, sequence, first_outstanding: sequence, command }
             }
             None if sequence.is_multiple_of(2) => {
                 let key = Bytes::copy_from_slice(&author.to_le_bytes());
-                SessionCommand::Once { time_ms: self.time_ms(now), lifetime: KEY_LIFETIME, key, command }
+                SessionCommand::Once { lifetime: KEY_LIFETIME, key, command }
             }
             None => SessionCommand::Plain(command),
         };
@@ -137,10 +129,6 @@ impl Client {
         let saying = Saying { bytes: bytes.clone(), change, began: now, is_repeatable, is_in_doubt: false };
         self.saying = Some(saying);
         bytes
-    }
-
-    fn time_ms(&self, now: Duration) -> u64 {
-        u64::try_from((now + self.clock_ahead).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Returns the change whose result is still unknown at the end of the simulation.

@@ -11,6 +11,7 @@
 )]
 
 mod efficiency;
+mod log_time;
 mod planted;
 mod seeds;
 mod servers;

@@ -1,0 +1,161 @@
+//! Measures the log's time with the leader's monotonic clock, for state machines that [measure
+//! time](StateMachine::time_command).
+//!
+//! The leader writes a [`Timestamp`] into each command that it adds to the log. The state machine adds up the
+//! differences between them.
+//!
+//! **The log's time never runs ahead.** Between two commands, it advances by no more than the real time between the
+//! sending of the first and the stamping of the second, apart from rounding and the rates of clocks:
+//!
+//! - Within a term, both timestamps come from one clock, which is read after the command has arrived.
+//! - A new leader counts from the moment when it added the last command of an earlier term to its own log. That is
+//!   after the command was stamped, so no time is counted twice.
+//!
+//! **It falls behind only a little.** A node counts while it knows a leader, also as a follower. So a change of leader
+//! loses the time without a leader, and the time that the last command needed to reach the new leader. If that node was
+//! down or cut off meanwhile, the loss is limited by the [timestamps](REFRESH_MIN) that a leader writes while no command
+//! comes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Driver;
+use crate::{
+    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, Ready, RoleKind, Term},
+    state_machine::{StateMachine, Timestamp},
+};
+
+/// The shortest interval at which a leader writes timestamps while no command comes.
+const REFRESH_MIN: Duration = Duration::from_secs(5);
+
+/// After a longer time without commands, the interval is that time divided by this number. So a group that is idle for
+/// a day writes about a hundred timestamps, and no lease is delayed by more than this fraction of its length.
+const REFRESH_DIVISOR: u32 = 10;
+
+/// The clock with which a node measures the log's time. It stands still while the node knows no leader.
+pub(crate) struct LogClock {
+    stamp: fn(Bytes, Timestamp) -> Bytes,
+    time_command: Bytes,
+    /// The last reading of the machine's monotonic clock.
+    read_at: Duration,
+    has_leader: bool,
+    /// The time that this clock shows. The times below are on this clock.
+    now: Duration,
+    /// When the last command was added to this node's log.
+    last_command: Duration,
+    /// The index of the last entry that was added to this node's log.
+    last_index: LogIndex,
+    /// The term in which this node has last stamped a command, and the time from which that term counts.
+    origin: (Term, Duration),
+    /// When this node has last stamped a command of a client, or the leader has changed.
+    last_request: Duration,
+    /// See [`StateMachine::due_in`]. It counts from the last command that was applied.
+    due_in: Option<Duration>,
+}
+
+impl LogClock {
+    /// Returns the clock for a node with the state machine `S`, or `None` if that does not measure time.
+    pub(super) fn of<S: StateMachine>() -> Option<Box<Self>> {
+        Some(Box::new(Self {
+            stamp: S::stamp,
+            time_command: S::time_command()?,
+            read_at: Duration::ZERO,
+            has_leader: false,
+            now: Duration::ZERO,
+            last_command: Duration::ZERO,
+            last_index: LogIndex::ZERO,
+            origin: (Term::ZERO, Duration::ZERO),
+            last_request: Duration::ZERO,
+            due_in: None,
+        }))
+    }
+
+    fn advance(&mut self, read_at: Duration) {
+        let passed = read_at.saturating_sub(std::mem::replace(&mut self.read_at, read_at));
+        if self.has_leader {
+            self.now += passed;
+        }
+    }
+
+    /// Notes the leader and the new entries in a `Ready`.
+    pub(super) fn on_ready(&mut self, ready: &Ready) {
+        if let Some(leadership) = ready.leadership {
+            self.has_leader = leadership.leader.is_some();
+            self.last_request = self.now;
+        }
+        let mut entries = ready.entries.iter().flat_map(|run| run.iter());
+        if ready.snapshot.is_some() || entries.any(|entry| entry.kind() == EntryKind::Normal) {
+            self.last_command = self.now;
+        }
+        if let Some(last) = ready.entries.last().and_then(Entries::last_id) {
+            self.last_index = last.index;
+        }
+    }
+
+    pub(super) fn on_applied(&mut self, due_in: Option<Duration>) {
+        self.due_in = due_in;
+    }
+
+    /// Writes the current time into a command that this node adds to the log as the leader of `term`.
+    fn stamp(&mut self, term: Term, command: Bytes) -> Bytes {
+        if self.origin.0 != term {
+            self.origin = (term, self.last_command);
+        }
+        let elapsed_ms = u64::try_from((self.now - self.origin.1).as_millis()).unwrap_or(u64::MAX);
+        (self.stamp)(command, Timestamp { term, elapsed_ms })
+    }
+
+    /// Returns the time until the log needs a timestamp without a command.
+    fn until_time_command(&self) -> Duration {
+        let refresh = REFRESH_MIN.max(self.last_command.saturating_sub(self.last_request) / REFRESH_DIVISOR);
+        let wait = self.due_in.map_or(refresh, |due_in| due_in.min(refresh));
+        (self.last_command + wait).saturating_sub(self.now)
+    }
+}
+
+impl Driver {
+    /// Reads the machine's monotonic clock with `now`, if the node measures the log's time. Call this after a command
+    /// or a message has arrived, and before it is added to the log.
+    pub fn read_clock(&mut self, now: impl FnOnce() -> Duration) {
+        if let Some(clock) = &mut self.log_clock {
+            clock.advance(now());
+        }
+    }
+
+    /// Writes the current time into a client's command, if this node leads.
+    pub(super) fn stamp(&mut self, command: &mut Bytes) {
+        if let Some(clock) = &mut self.log_clock
+            && self.raw.role() == RoleKind::Leader
+        {
+            clock.last_request = clock.now;
+            *command = clock.stamp(self.raw.hard_state().term, std::mem::take(command));
+        }
+    }
+
+    /// Does the same for the commands that a follower has forwarded in this message.
+    pub(super) fn stamp_forwarded(&mut self, envelope: &mut Envelope) {
+        let Message::Propose { proposals } = &mut envelope.message else { return };
+        for proposal in proposals.iter_mut().filter(|proposal| proposal.kind == EntryKind::Normal) {
+            self.stamp(&mut proposal.data);
+        }
+    }
+
+    /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
+    pub(super) fn tick_log_time(&mut self) {
+        let Some(clock) = &mut self.log_clock else { return };
+        // Until the whole log is applied, `due_in` may be out of date.
+        let is_applied = self.applied >= clock.last_index;
+        if self.raw.role() == RoleKind::Leader && is_applied && clock.until_time_command().is_zero() {
+            let command = clock.stamp(self.raw.hard_state().term, clock.time_command.clone());
+            // If the proposal is refused, the next tick tries again.
+            let _proposed = self.raw.propose(command);
+        }
+    }
+
+    /// Returns the time after which a leader that falls asleep now must wake up, because its state waits for a time.
+    pub(crate) fn wake_after(&self) -> Option<Duration> {
+        let clock = self.log_clock.as_ref().filter(|clock| clock.due_in.is_some())?;
+        Some(clock.until_time_command())
+    }
+}
