@@ -11,6 +11,7 @@
 //! | [`security`] | A shared secret or TLS, and what each of them protects against |
 //! | [`deployment`] | A program that can be stopped, systemd, containers, and slow networks |
 //! | [`operations`] | The first five minutes of an incident, monitoring, sizes, disks, clocks, updates and backups |
+//! | [`limits`] | Every capacity: its value, the load that reaches it, what happens then, and how to raise it |
 //! | [`recovery`] | What to do when most of the servers have lost their data, and how to take and restore backups |
 //! | [`upgrades`] | Rolling out a new version of your program, with a complete example |
 //! | [`warnings`] | Every warning in the log: what it means, and what to do |
@@ -56,6 +57,10 @@ pub mod deployment {
 
 pub mod operations {
     #![doc = include_str!("operations.md")]
+}
+
+pub mod limits {
+    #![doc = include_str!("limits.md")]
 }
 
 pub mod recovery {
