@@ -10,6 +10,7 @@
 
 mod documents;
 mod known_bugs;
+mod limits;
 mod monitoring;
 mod source;
 mod warnings;

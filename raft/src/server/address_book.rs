@@ -100,7 +100,7 @@ impl AddressBook {
                 set_peer(&**transport, node, &listing.address);
             }
         }
-        let known: Vec<_> = before.removed().collect();
+        let known: BTreeSet<_> = before.removed().collect();
         for node in directory.removed().filter(|node| !known.contains(node) && *node != self.own) {
             transport.refuse_peer(node);
         }

@@ -98,7 +98,8 @@ impl Settings {
             config: Config::new(NodeId(1), 0),
             options: Options::default(),
             disk: DiskOptions::default(),
-            tcp: TcpOptions::default(),
+            // A server receives snapshots into files, so only its disk limits their size.
+            tcp: TcpOptions { max_snapshot_bytes: u64::MAX, ..TcpOptions::default() },
             max_clients: None,
         };
         Self {

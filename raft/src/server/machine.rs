@@ -30,9 +30,6 @@ use crate::{
 /// The state machine of the nodes of servers.
 pub type Machine<R> = Sessions<Replica<R>>;
 
-/// The maximum size of the register in a snapshot. A register with a million groups has this size.
-const REGISTER_BYTES_MAX: u64 = 1 << 28;
-
 /// The user's state and the register.
 pub struct Replica<R: State> {
     state_machine: R::Machine,
@@ -231,12 +228,9 @@ pub(super) fn write_register(register: &[u8], output: &mut dyn Write) -> io::Res
 pub(super) fn read_register(snapshot: &mut dyn Read) -> Result<Vec<u8>, RestoreError> {
     let mut length = [0; 8];
     snapshot.read_exact(&mut length)?;
-    let length = u64::from_le_bytes(length);
-    if length > REGISTER_BYTES_MAX {
-        return Err(RestoreError::new("the directory of servers and groups is larger than possible"));
-    }
+    // The length may be wrong, so allocate only for the bytes that really follow.
     let mut register = Vec::new();
-    snapshot.take(length).read_to_end(&mut register)?;
+    snapshot.take(u64::from_le_bytes(length)).read_to_end(&mut register)?;
     Ok(register)
 }
 

@@ -131,7 +131,7 @@ impl Arguments {
 }
 
 fn builder<R: State>(directory: &Path) -> ServerBuilder<R> {
-    Server::open(directory).tune(|tuning| tuning.tcp.max_snapshot_bytes = u64::MAX)
+    Server::open(directory)
 }
 
 fn start(builder: ServerBuilder<OnDisk<Ledger>>) -> Result<Server<OnDisk<Ledger>>, Failure> {

@@ -14,7 +14,8 @@ const ABSENCE: Duration = Duration::from_secs(5);
 /// How long a starting program may take to attach the node and to set the addresses of all peers.
 const STARTING: Duration = Duration::from_secs(1);
 
-/// The maximum number of alarms. Unknown callers could claim any number of node ids, and each would need an alarm.
+/// Beyond this number of alarms, there are no more for single nodes. Unknown callers could claim any number of node
+/// ids, and each would need an alarm.
 const TROUBLES_MAX: usize = 256;
 
 /// A problem that an operator has to solve.
@@ -78,7 +79,8 @@ impl Alarms {
     pub(super) fn raise(&self, trouble: Trouble) -> bool {
         let now = self.since.elapsed();
         let mut alarms = self.alarms.lock();
-        if alarms.len() >= TROUBLES_MAX && !alarms.contains_key(&trouble) {
+        let is_of_a_node = matches!(trouble, Trouble::Unaddressed(_));
+        if is_of_a_node && alarms.len() >= TROUBLES_MAX && !alarms.contains_key(&trouble) {
             return false;
         }
         alarms.entry(trouble).or_insert_with(|| Alarm::after(trouble.patience())).raise(now)
@@ -127,5 +129,6 @@ mod tests {
             alarms.raise(Trouble::Unaddressed(NodeId(node)));
         }
         assert_eq!(alarms.alarms.lock().len(), TROUBLES_MAX);
+        assert!(alarms.raise(Trouble::Listening), "other kinds of trouble are still reported");
     }
 }

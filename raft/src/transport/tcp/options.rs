@@ -79,7 +79,8 @@ pub struct TcpOptions {
     /// limited.
     pub snapshot_resume_timeout: Duration,
 
-    /// The maximum size of a snapshot that this node accepts, in bytes. Default: 1 GiB.
+    /// The maximum size of a snapshot that this node accepts, in bytes. Default: 1 GiB, and no limit in a
+    /// [`Server`](crate::Server).
     ///
     /// If this is too small, a follower that is far behind can never catch up. An arriving snapshot uses this much
     /// memory, or disk space if there is a [`snapshot_directory`](Self::snapshot_directory).
