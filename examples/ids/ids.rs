@@ -82,7 +82,9 @@ impl Replicated for Ids {
         }
     }
 
-    /// The ids contain the time of the log. It never goes back, and does not depend on correct clocks.
+    /// The ids contain the time of the log. It never goes back, and does not depend on correct clocks. It stands
+    /// still while there is no leader, so the ids from before and after an election may be out of order, by at most the
+    /// length of a lease.
     fn pass_time(&mut self, passed: Duration) {
         self.now += passed;
     }

@@ -4,7 +4,7 @@ use std::{cell::Cell, collections::BTreeSet, ops::Range, rc::Rc, time::Duration}
 
 use quorate::Replicated;
 use quorate_simulator::{
-    Random, Simulation,
+    Faults, Random, Simulation,
     typed::{Done, Step, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,8 @@ const CRASHES: u32 = 50;
 const JUMPS: u32 = 50;
 const JUMP: Duration = Duration::from_millis(400);
 
-/// Two ids that were generated this long after each other must be in order, unless a clock has jumped.
+/// Two ids that were generated this long after each other must be in order, unless a clock has jumped, or the
+/// cluster had no leader.
 const ORDER: Duration = Duration::from_secs(1);
 
 /// An algorithm that generates ids from a lease.
@@ -55,6 +56,8 @@ struct Workers<S, G> {
     state: S,
     workers: Vec<Worker<G>>,
     ids: BTreeSet<u64>,
+    /// Whether the ids must be in order, because the cluster always has a leader.
+    checks_order: bool,
     /// The ids that were generated with correct clocks, and when.
     in_time: Vec<(Duration, u64)>,
     numbers: Vec<Range<u64>>,
@@ -68,6 +71,7 @@ impl<S, G: Making> Workers<S, G> {
             state,
             workers: Vec::new(),
             ids: BTreeSet::new(),
+            checks_order: false,
             in_time: Vec::new(),
             numbers: Vec::new(),
             wrong: None,
@@ -83,7 +87,7 @@ impl<S, G: Making> Workers<S, G> {
         if !self.ids.insert(id) {
             self.wrong = Some(format!("the id {id} was made twice"));
         }
-        if worker.ahead == worker.behind {
+        if self.checks_order && worker.ahead == worker.behind {
             let earlier = self.in_time.iter().take_while(|(made, _)| *made + ORDER < now);
             if let Some((made, greater)) =
                 earlier.max_by_key(|(_, id)| *id).filter(|(_, earlier)| *earlier > id)
@@ -167,6 +171,13 @@ fn no_id_is_made_twice_although_clocks_jump_and_workers_crash() {
     println!("{} ids\n{checked}", total.get());
     // The simulations must have caused enough faults and requests.
     assert!(checked.counts.faults() > 20 && total.get() > 2_000, "{checked}");
+}
+
+#[test]
+fn ids_are_roughly_ordered_by_time_while_there_is_a_leader() {
+    let workers = || Workers::<_, Generator>::new(Ids::new(LEASE), &Rc::default());
+    let calm = |simulation| short(simulation).faults(Faults::none());
+    Simulation::check(1..=5, calm, || typed(Workers { checks_order: true, ..workers() }));
 }
 
 /// The usual algorithm: the time of the clock, the worker's number, and a counter that restarts in each millisecond.

@@ -25,7 +25,7 @@ use super::{
 
 const TASKS: [&str; 2] = ["letters", "invoices"];
 const SERVERS: usize = 3;
-/// One thread in five is suspended before it sends its command, for up to this time.
+/// A thread may be suspended before it sends its command, for up to this time.
 const SUSPENDED: Duration = Duration::from_secs(5);
 
 /// The calls of one worker. They are kept after the worker has ended, because a suspended thread may still send them.
@@ -78,7 +78,9 @@ impl Worker for Simulated {
             None => Command::Start { task, token: self.token },
             Some(Turn { number, .. }) => Command::Finish { task, number },
         };
-        let longest = if self.random.per_mille(200) { SUSPENDED } else { Duration::ZERO };
+        // Workers start rarely, so their starts are suspended more often.
+        let chances = if self.turn.is_none() { 600 } else { 200 };
+        let longest = if self.random.per_mille(chances) { SUSPENDED } else { Duration::ZERO };
         let call = Call { command, turn: self.turn, worker: line.workers };
         line.calls.push_back((now + self.random.duration(Duration::ZERO, longest), call));
         self.is_waiting = true;
@@ -228,7 +230,7 @@ impl Replicated for IgnoresTokens {
 }
 
 fn find(workload: impl Fn() -> Typed, message: &str) {
-    let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();
+    let (seed, violation) = Simulation::first_violation(1..=1_000, short, workload).unwrap();
     println!("seed {seed}: {violation}");
     assert!(violation.message.contains(message), "{violation}");
 }

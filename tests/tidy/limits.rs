@@ -1,6 +1,9 @@
 //! Checks the guide's page of capacities against the constants in the code.
 
-use std::{collections::BTreeSet, fs};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+};
 
 use super::{
     expect_none,
@@ -11,13 +14,18 @@ const PAGE: &str = "raft/src/guide/limits.md";
 const NO_CAPACITY: &str = "not a capacity: ";
 
 /// Returns the constants of the library and the core, as `path: NAME` with their values.
-fn constants() -> Vec<(String, String)> {
-    let mut constants = Vec::new();
+fn constants() -> BTreeMap<String, String> {
+    let mut constants = BTreeMap::new();
     for file in sources() {
         if !["raft/src/", "raft/consensus/src/"].iter().any(|folder| file.path.starts_with(folder)) {
             continue;
         }
-        constants.extend(file.code().filter_map(|(_, line)| {
+        // The constants of tests are indented, or in files of their own.
+        let is_in_library = !file.path.contains("tests");
+        let is_constant =
+            |line: &&String| is_in_library && (line.starts_with("const ") || line.starts_with("pub"));
+        let outermost = file.lines.iter().filter(is_constant).map(String::as_str);
+        constants.extend(file.code().map(|(_, line)| line).chain(outermost).filter_map(|line| {
             let (name, rest) = line.split_once("const ")?.1.split_once(": ")?;
             let value = rest.split_once(" = ")?.1.trim_end_matches(';');
             Some((format!("{}: {name}", file.path), value.to_owned()))

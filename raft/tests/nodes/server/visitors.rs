@@ -57,9 +57,10 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
 /// Returns a request that adds a word, as described in `docs/wire-format.md`.
 fn request_to_add(word: &str) -> Vec<u8> {
     let command = quorate::typed::encode(&add(word)).unwrap();
-    let length = u8::try_from(command.len() + 1).unwrap();
-    // 5 is a command for the log, and 0x20 one that needs no session.
-    frame(REQUEST, &[&[1, 5, length, 0x20][..], &command].concat())
+    // 0x30 is a command that needs no session. The leader fills in the 16 bytes of its timestamp.
+    let command = [&[0x30][..], &[0; 16], &command].concat();
+    // 5 is a command for the log.
+    frame(REQUEST, &[&[1, 5, u8::try_from(command.len()).unwrap()][..], &command].concat())
 }
 
 /// Reads the next answer.
