@@ -24,7 +24,8 @@ impl BackOff {
     pub(crate) fn next(&mut self) -> Duration {
         let span = self.next;
         self.next = span.saturating_mul(2).min(self.max);
-        span.mul_f64(self.random.random_range(0.5..=1.0))
+        let seconds = span.as_secs_f64() * self.random.random_range(0.5..=1.0);
+        Duration::try_from_secs_f64(seconds).unwrap_or(span)
     }
 
     /// Begins again with the shortest pause. Call this when an attempt has succeeded.

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::locks::lock;
+use crate::schedule::later;
 
 /// The requests that this node waits for.
 #[derive(Debug, Default)]
@@ -40,7 +41,7 @@ impl Calls {
     pub(crate) fn begin<T>(self: &Arc<Self>, to: &str, timeout: Duration) -> (i64, Ticket<T>) {
         let (answer, answers) = mpsc::channel();
         let msg_id = self.insert(Asker::Ticket(answer));
-        let end = Instant::now() + timeout;
+        let end = later(Instant::now(), timeout);
         let ticket = Ticket {
             calls: self.clone(),
             msg_id,
@@ -189,6 +190,14 @@ mod tests {
             calls.end(msg_id, answer.clone());
             assert_eq!(calls.is_waiting(msg_id), goes_on, "{answer:?}");
         }
+    }
+
+    #[test]
+    fn a_request_may_have_no_time_limit() {
+        let calls = Arc::new(Calls::default());
+        let (msg_id, ticket) = calls.begin::<serde_json::Value>("n2", Duration::MAX);
+        calls.end(msg_id, Ok("{}".to_owned()));
+        assert!(ticket.wait().is_ok());
     }
 
     #[test]

@@ -3,12 +3,18 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::locks::{lock, wait, wait_for};
 use crate::raw::spawn;
 
 type Job = Box<dyn FnOnce() + Send>;
+
+/// Returns the time `wait` after `from`, or a century after it if that is sooner. An `Instant` cannot express
+/// `Duration::MAX` from now.
+pub(crate) fn later(from: Instant, wait: Duration) -> Instant {
+    from + wait.min(Duration::from_secs(100 * 365 * 24 * 3600))
+}
 
 /// Jobs with the times at which they are due. They must be short, because they run one after another. Clones share the
 /// same jobs.

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::Node;
+use crate::schedule::later;
 
 /// The default timeout for a service. A client of the workload `lin-kv` waits for one second, so the handler still has
 /// time to answer.
@@ -138,7 +139,7 @@ impl KeyValueStore {
     where
         T: Serialize + DeserializeOwned,
     {
-        let end = Instant::now() + self.timeout;
+        let end = later(Instant::now(), self.timeout);
         loop {
             let left = end.saturating_duration_since(Instant::now());
             let store = self.clone().with_timeout(left);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::node::Node;
+use crate::schedule::later;
 
 impl Node {
     /// Passes a message from this node to its own handler, again and again.
@@ -38,7 +39,7 @@ impl Node {
     /// With a [`raw`](crate::raw) handler, this does nothing.
     pub fn every(&self, interval: Duration, message: impl Serialize) {
         if let Some(body) = self.body_to_itself(&message) {
-            repeat(self.clone(), body, interval, Instant::now() + interval);
+            repeat(self.clone(), body, interval, later(Instant::now(), interval));
         }
     }
 
@@ -46,7 +47,7 @@ impl Node {
     pub fn after(&self, delay: Duration, message: impl Serialize) {
         if let Some(body) = self.body_to_itself(&message) {
             let node = self.clone();
-            self.schedule().at(Instant::now() + delay, move || node.handle_own(body, || {}));
+            self.schedule().at(later(Instant::now(), delay), move || node.handle_own(body, || {}));
         }
     }
 
@@ -60,6 +61,8 @@ fn repeat(node: Node, body: String, interval: Duration, due: Instant) {
     let schedule = node.schedule().clone();
     schedule.at(due, move || {
         let (next, message) = (node.clone(), body.clone());
-        node.handle_own(message, move || repeat(next, body, interval, Instant::now().max(due + interval)));
+        node.handle_own(message, move || {
+            repeat(next, body, interval, Instant::now().max(later(due, interval)));
+        });
     });
 }

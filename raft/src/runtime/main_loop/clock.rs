@@ -60,7 +60,7 @@ impl Ticker {
 
     /// Returns whether at least one tick was missed, so that more time has passed than the ticks show.
     pub(crate) fn has_let_out(&self, now: Duration) -> bool {
-        now >= self.next + self.tick
+        now >= self.next.saturating_add(self.tick)
     }
 
     /// Returns whether a tick is due. If so, the caller must process it.

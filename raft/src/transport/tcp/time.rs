@@ -2,13 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+/// A longer wait is shortened to this, which is a century. An `Instant` cannot express `Duration::MAX` from now.
+const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
 /// The time at which an operation on the network fails.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline(Instant);
 
 impl Deadline {
     pub(crate) fn after(wait: Duration) -> Self {
-        Self(Instant::now() + wait)
+        Self(Instant::now() + wait.min(WAIT_MAX))
     }
 
     pub(crate) fn instant(self) -> Instant {
