@@ -25,8 +25,8 @@ const CONNECTIONS_MAX: usize = 64;
 /// The maximum number of reads after the response, each time data arrives.
 const DRAINED_MAX: usize = 16;
 
-/// The maximum duration of a connection, until the last byte of the response is sent.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time in which a request must be complete, and in which the browser must accept more of the response.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the thread closes connections that have lasted too long, and calls `round`.
 pub(super) const ROUND: Duration = Duration::from_secs(1);
@@ -45,6 +45,7 @@ pub(super) struct Visitors {
 
 struct Connection {
     stream: TcpStream,
+    /// When the connection was accepted, or when the browser last accepted a part of the response.
     since: Instant,
     /// The received data.
     request: Vec<u8>,
@@ -77,7 +78,7 @@ impl Visitors {
             let now = Instant::now();
             if now >= next_round {
                 next_round = now + ROUND;
-                self.connections.retain(|_, connection| connection.since.elapsed() < PATIENCE);
+                self.connections.retain(|_, connection| connection.since.elapsed() < TIMEOUT);
                 // An earlier attempt may have failed because no file descriptor was free. The system does not report
                 // that connection again.
                 self.accept();
@@ -142,6 +143,7 @@ impl Connection {
         while let Some(rest) = self.response.as_mut().filter(|rest| !rest.is_empty()) {
             let length = retry(|| self.stream.write(rest))?;
             rest.advance(length);
+            self.since = Instant::now();
             if rest.is_empty() {
                 // If a socket is closed while it has unread data, the last bytes that were written can be lost. So
                 // close only the sending direction first.

@@ -23,7 +23,8 @@ pub enum Kind {
     Message = 1,
     /// Asks whether the other side is alive. Contains 8 bytes, which the answer repeats.
     Ping = 2,
-    /// The answer to a `Ping`, with the same bytes.
+    /// The answer to a `Ping`, with the same bytes. An empty one is sent without a `Ping`, to show that its sender is
+    /// alive while it receives a large frame or prepares an answer.
     Pong = 3,
     /// Starts the transfer of a snapshot. Contains the size of its data, and its message without the data.
     SnapshotHead = 4,
@@ -148,6 +149,11 @@ impl<R: Read> FrameReader<R> {
     pub fn new(reader: R, max_bytes: usize) -> Self {
         let buffer_bytes = BUFFER_BYTES.min(max_bytes.saturating_add(HEADER_LENGTH));
         Self { reader: BufReader::with_capacity(buffer_bytes, reader), max_bytes }
+    }
+
+    /// Returns the connection from which the frames are read.
+    pub(super) fn connection(&mut self) -> &mut R {
+        self.reader.get_mut()
     }
 
     /// Returns whether the next frame has arrived completely, so that [`read_next`](Self::read_next) will not wait.

@@ -2,8 +2,9 @@
 
 use std::{
     cell::OnceCell,
-    io::{self, Write as _},
+    io::{self, Read, Write as _},
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use bytes::BytesMut;
@@ -21,6 +22,7 @@ use super::{
     sockets::OpenSocket,
     sockets::Socket,
     statistics::add,
+    time::Deadline,
     visit::Visitor,
 };
 use crate::{
@@ -107,6 +109,34 @@ fn serve(
     drop(entered);
 }
 
+/// Reads from a caller, and sends it an empty pong if bytes arrive for a while without a ping among them. On a slow
+/// link, pings wait behind large messages. The caller would close the connection, and such a message would never arrive.
+struct Ponging {
+    reading: Reading,
+    writing: Writing,
+    interval: Duration,
+    next_pong: Deadline,
+}
+
+impl Ponging {
+    fn pong(&mut self, body: &[u8]) -> io::Result<()> {
+        self.next_pong = Deadline::after(self.interval);
+        let mut pong = BytesMut::new();
+        frame::put(&mut pong, Kind::Pong, body);
+        self.writing.write_all(&pong)?;
+        self.writing.flush()
+    }
+}
+
+impl Read for Ponging {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.next_pong.has_passed() {
+            self.pong(&[])?;
+        }
+        self.reading.read(buffer)
+    }
+}
+
 /// An accepted caller.
 pub(super) struct Hearing<'a> {
     pub(super) shared: &'a Arc<Shared>,
@@ -153,9 +183,10 @@ impl Hearing<'_> {
     }
 
     /// Delivers messages to the node and answers pings, until the connection fails.
-    fn messages(&self, reading: Reading, mut writing: Writing) -> Result<(), HearingError> {
-        let mut frames = FrameReader::new(reading, self.shared.options.max_message_bytes);
-        let mut answer = BytesMut::new();
+    fn messages(&self, reading: Reading, writing: Writing) -> Result<(), HearingError> {
+        let interval = self.shared.options.idle_timeout / 2;
+        let connection = Ponging { reading, writing, interval, next_pong: Deadline::after(interval) };
+        let mut frames = FrameReader::new(connection, self.shared.options.max_message_bytes);
         let steps = Steps::new();
         loop {
             let mut frame = frames.read_next()?;
@@ -170,10 +201,7 @@ impl Hearing<'_> {
             } else if frame.kind == Kind::Ping {
                 // The answer may have to wait for the connection.
                 steps.carry_out();
-                frame::put(&mut answer, Kind::Pong, &frame.body);
-                writing.write_all(&answer)?;
-                writing.flush()?;
-                answer.clear();
+                frames.connection().pong(&frame.body)?;
             } else if frame.kind == Kind::Beat {
                 let beat = Beat::decode(&frame.body).ok_or(FrameError::Misplaced(frame.kind))?;
                 self.shared.hear_beat(self.node, beat);

@@ -150,6 +150,8 @@ impl Link<'_> {
                     let round_trip = self.since.micros().saturating_sub(asked).max(1);
                     self.peer.counters.round_trip.store(round_trip, Ordering::Relaxed);
                 }
+                // The peer is receiving a large frame, behind which the pings have to wait.
+                Ok(frame) if frame.kind == Kind::Pong && frame.body.is_empty() => {}
                 Ok(frame) => return debug!(self.peer.logger, "unexpected {:?} -> closing", frame.kind),
                 Err(error) => return debug!(self.peer.logger, "no answers: {error} -> closing"),
             }

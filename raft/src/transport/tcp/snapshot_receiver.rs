@@ -112,7 +112,7 @@ impl Conversation<'_> {
                 let is_whole = *body == spool.arrived().checksum.to_be_bytes();
                 return if is_whole { Ok(()) } else { Err(HearingError::SnapshotDamaged) };
             } else if kind != Kind::Ping {
-                // The sender uses pings to show that it is still reading the part which the receiver already has.
+                // The sender uses pings to show that it is still reading the data.
                 return Err(FrameError::Misplaced(kind).into());
             }
         }

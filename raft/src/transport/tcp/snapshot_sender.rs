@@ -8,10 +8,14 @@
 use std::{
     collections::VecDeque,
     io::{self, Write as _},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
     time::Duration,
 };
 
 use bytes::{BufMut, BytesMut};
+use crossbeam_channel::{RecvTimeoutError, bounded};
+use parking_lot::Mutex;
 use slog::{debug, info, warn};
 
 use super::{
@@ -113,11 +117,12 @@ fn send(
     };
     let mut source = Source::open(&snapshot.data).map_err(SendError::Unreadable)?;
     let Connection { reading, writing, terms, open: _open } = dial(shared, peer, Purpose::Snapshot)?;
+    let output = Output { writing: Mutex::new(writing), is_reading_source: AtomicBool::new(false) };
     let mut stream = Stream {
         shared,
         peer,
         message,
-        writing,
+        output: &output,
         answers: FrameReader::new(reading, Prefix::ENCODED_BYTES),
         buffer: BytesMut::new(),
         next_report: Deadline::after(Duration::ZERO),
@@ -125,17 +130,72 @@ fn send(
     };
     stream.head(source.size(), terms.max_message_bytes)?;
     let held = stream.hear(source.size())?;
-    stream.skip(&mut source, held)?;
-    if source.prefix() == held {
-        if held.bytes > 0 {
-            debug!(peer.logger, "the peer has a part of the snapshot -> go on from there"; "bytes" => held.bytes);
+    thread::scope(|scope| {
+        let (_running, ended) = bounded::<()>(0);
+        let output = &output;
+        let ping = move || {
+            while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if output.ping_if_reading() {
+                    shared.report_snapshot(message, SnapshotStatus::Arriving);
+                }
+            }
+        };
+        let name = shared.thread_name(&format!("ping-{}", peer.id));
+        // Without this thread, the transfer fails only if the source is slow.
+        let _started = thread::Builder::new().name(name).spawn_scoped(scope, ping);
+        output.while_reading(|| skip(&mut source, held))?;
+        if source.prefix() == held {
+            if held.bytes > 0 {
+                debug!(peer.logger, "the peer has a part of the snapshot -> go on from there"; "bytes" => held.bytes);
+            }
+        } else {
+            source = output.while_reading(|| Source::open(&snapshot.data))?;
         }
-    } else {
-        source = Source::open(&snapshot.data).map_err(SendError::Unreadable)?;
-    }
-    stream.data(&mut source, back_off)?;
+        stream.data(&mut source, back_off)
+    })?;
     stream.end(&source)?;
     Ok(source.size())
+}
+
+/// Reads the part that the receiver already has, to compare its checksum.
+fn skip(source: &mut Source, held: Prefix) -> io::Result<()> {
+    let mut skipped = vec![0; SKIP_BYTES];
+    let end = held.bytes.min(source.size());
+    while source.position() < end {
+        let bytes = usize::try_from(end - source.position()).map_or(SKIP_BYTES, |left| left.min(SKIP_BYTES));
+        source.read(&mut skipped[..bytes])?;
+    }
+    Ok(())
+}
+
+/// The sending direction of the connection. A disk or a state machine may need long to produce the next piece. A second
+/// thread sends pings meanwhile, so that the receiver does not time out.
+struct Output {
+    writing: Mutex<Writing>,
+    is_reading_source: AtomicBool,
+}
+
+impl Output {
+    fn write(&self, frames: &[u8]) -> io::Result<()> {
+        let mut writing = self.writing.lock();
+        writing.write_all(frames)?;
+        writing.flush()
+    }
+
+    /// Calls `read`, which reads the snapshot's data.
+    fn while_reading<T>(&self, read: impl FnOnce() -> io::Result<T>) -> Result<T, SendError> {
+        self.is_reading_source.store(true, Ordering::Relaxed);
+        let result = read();
+        self.is_reading_source.store(false, Ordering::Relaxed);
+        result.map_err(SendError::Unreadable)
+    }
+
+    /// Sends a ping if the snapshot's data are being read. Returns whether it has done so.
+    fn ping_if_reading(&self) -> bool {
+        let mut ping = BytesMut::new();
+        frame::put(&mut ping, Kind::Ping, &[0; 8]);
+        self.is_reading_source.load(Ordering::Relaxed) && self.write(&ping).is_ok()
+    }
 }
 
 /// The sender's side of the connection.
@@ -143,7 +203,7 @@ struct Stream<'a> {
     shared: &'a Shared,
     peer: &'a Peer,
     message: &'a GroupMessage,
-    writing: Writing,
+    output: &'a Output,
     answers: FrameReader<Reading>,
     buffer: BytesMut,
     next_report: Deadline,
@@ -163,24 +223,6 @@ impl Stream<'_> {
             return Err(TooLarge { bytes, max }.into());
         }
         Ok(self.send(start, kind)?)
-    }
-
-    /// Reads the part that the receiver already has, to compare its checksum.
-    fn skip(&mut self, source: &mut Source, held: Prefix) -> Result<(), SendError> {
-        let mut skipped = vec![0; SKIP_BYTES];
-        let end = held.bytes.min(source.size());
-        while source.position() < end {
-            let bytes =
-                usize::try_from(end - source.position()).map_or(SKIP_BYTES, |left| left.min(SKIP_BYTES));
-            source.read(&mut skipped[..bytes]).map_err(SendError::Unreadable)?;
-            if self.report_progress() {
-                // Send a ping, so that the receiver does not time out.
-                let start = frame::begin(&mut self.buffer);
-                self.buffer.put_u64(source.position());
-                self.send(start, Kind::Ping)?;
-            }
-        }
-        Ok(())
     }
 
     /// Sends the remaining data. The amount of unacknowledged data is limited by [`Pace`].
@@ -215,9 +257,8 @@ impl Stream<'_> {
         let start = frame::begin(&mut self.buffer);
         self.buffer.put_u64(source.position());
         self.buffer.put_bytes(0, bytes);
-        source
-            .read(&mut self.buffer[start + HEADER_LENGTH + POSITION_BYTES..])
-            .map_err(SendError::Unreadable)?;
+        let piece = &mut self.buffer[start + HEADER_LENGTH + POSITION_BYTES..];
+        self.output.while_reading(|| source.read(piece))?;
         Ok(self.send(start, Kind::SnapshotChunk)?)
     }
 
@@ -230,20 +271,17 @@ impl Stream<'_> {
         if answer == Kind::SnapshotReceived { Ok(()) } else { Err(FrameError::Misplaced(answer).into()) }
     }
 
-    /// Reports progress to the node, unless it has just done so. Returns whether it did.
-    fn report_progress(&mut self) -> bool {
-        let is_due = self.next_report.has_passed();
-        if is_due {
+    /// Reports progress to the node, unless it has just done so.
+    fn report_progress(&mut self) {
+        if self.next_report.has_passed() {
             self.next_report = Deadline::after(REPORT_INTERVAL);
             self.shared.report_snapshot(self.message, SnapshotStatus::Arriving);
         }
-        is_due
     }
 
     fn send(&mut self, start: usize, kind: Kind) -> io::Result<()> {
         frame::end(&mut self.buffer, start, kind, None);
-        self.writing.write_all(&self.buffer)?;
-        self.writing.flush()?;
+        self.output.write(&self.buffer)?;
         add(&self.peer.counters.bytes_sent, self.buffer.len());
         self.buffer.clear();
         Ok(())

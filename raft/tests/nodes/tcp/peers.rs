@@ -326,3 +326,16 @@ fn the_last_handle_may_be_dropped_by_a_message() {
     end.recv_timeout(PATIENCE).expect("it ends");
     assert_eq!(statistics.transport().panics, 0);
 }
+
+/// The pings wait behind the message, which takes longer than the idle timeout.
+#[test]
+fn a_large_message_arrives_over_a_slow_link() {
+    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, TcpOptions::default()));
+    let proxy = Proxy::new(two.transport.local_address());
+    one.transport.set_peer(NodeId(2), proxy.address.to_string());
+    one.wait_until_connected(2);
+    proxy.delay(100);
+    one.send(append(1, 2, 1, 45 * (32 << 10)));
+    two.until("it has come", |record| (record.messages.len() == 1).then_some(()));
+    assert_eq!(one.peer(2).connections, 1);
+}

@@ -298,3 +298,28 @@ fn a_thread_that_panics_over_a_snapshot_reports_it_and_sends_the_next() {
     one.until("the next arrives", |record| (reports(record)? == [false, true]).then_some(()));
     assert!(two.record(|record| arrived(record).is_some()));
 }
+
+/// A state machine that needs longer than the idle timeout for the first byte.
+struct Slow;
+
+impl SnapshotSource for Slow {
+    fn size(&self) -> u64 {
+        1
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        let (reader, mut writer) = io::pipe()?;
+        std::thread::spawn(move || {
+            std::thread::sleep(TcpOptions::default().idle_timeout + Duration::from_secs(1));
+            io::Write::write_all(&mut writer, &[7])
+        });
+        Ok(Box::new(reader))
+    }
+}
+
+#[test]
+fn a_snapshot_arrives_although_its_source_is_slow() {
+    let (mut one, _two) = Station::pair(&TcpOptions::default());
+    one.send(snapshot(1, 2, 1, SnapshotData::elsewhere(Slow)));
+    assert_eq!(one.until("it is acknowledged", reports), [true]);
+}
