@@ -109,15 +109,6 @@ impl Cluster {
             let say = if by.len() == 1 { "says" } else { "say" };
             format!("{} {say}: {problem}", by.join(", "))
         }));
-        let clusters: BTreeMap<_, _> = self
-            .reports()
-            .map(|report| (report.cluster, format!("n{} at {}", report.node, report.address)))
-            .collect();
-        if clusters.len() > 1 {
-            let servers: Vec<_> =
-                clusters.iter().map(|(cluster, server)| format!("{server} to {cluster:016x}")).collect();
-            problems.push(format!("these are servers of different clusters: {}", servers.join(", ")));
-        }
         problems
     }
 

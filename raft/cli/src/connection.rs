@@ -18,6 +18,9 @@ pub(crate) struct Connection {
     #[arg(id = "servers", long = "server", short, env = "QUORATE_SERVER", value_name = "ADDRESS")]
     #[arg(value_delimiter = ',', value_parser = address)]
     servers: Vec<String>,
+    /// The id of the cluster, as `quorate status` shows it. Nothing is sent to servers of other clusters
+    #[arg(long, env = "QUORATE_CLUSTER_ID", value_name = "ID", value_parser = cluster_id)]
+    cluster_id: Option<u64>,
     /// The file with the secret that the servers share
     #[arg(long, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
@@ -49,7 +52,10 @@ impl Connection {
                 "name a server of the cluster with --server, or in the environment variable QUORATE_SERVER";
             return Err(Failure::Usage(text.to_owned()));
         }
-        let builder = Admin::of(self.servers.clone());
+        let mut builder = Admin::of(self.servers.clone());
+        if let Some(id) = self.cluster_id {
+            builder = builder.cluster_id(id);
+        }
         if let Some(path) = &self.secret_file {
             return builder.secret_file(path).map_err(Failure::of);
         }
@@ -60,4 +66,9 @@ impl Connection {
             _ => Ok(builder),
         }
     }
+}
+
+fn cluster_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16)
+        .map_err(|_| "write the 16 hexadecimal digits that `quorate status` shows".to_owned())
 }

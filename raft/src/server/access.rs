@@ -10,10 +10,10 @@ use super::{
     call::{Call, reply_of},
     changes::find,
     directory::{Change, ChangeReply},
-    line::Ask,
+    group_line::Ask,
     look::{Look, fetch_state},
     machine::{Machine, Replica, ReplicaResponse},
-    protocol::{Answer, GroupRequest},
+    protocol::{Answer, GroupRequest, Reason},
     register::Order,
     surroundings::Surroundings,
     versions::propose,
@@ -164,29 +164,36 @@ impl<R: State> Access<R> {
         &self,
         look: impl FnOnce(&R::View) -> T + Send + 'static,
     ) -> Reading<T> {
-        if let Some(handle) = self.way.replica() {
-            return Reading::begin(&handle, Consistency::Linearizable, look);
+        match self.way.replica() {
+            Some(handle) => Reading::begin(&handle, Consistency::Linearizable, look),
+            None => self.query_elsewhere(look, Trouble::default()),
         }
+    }
+
+    /// Like [`query`](Self::query), with the state of another server. Notes in `trouble` why that takes long.
+    fn query_elsewhere<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&R::View) -> T + Send + 'static,
+        trouble: Trouble,
+    ) -> Reading<T> {
         let ((completion, ticket), seen) = (Completion::ticket(), ReadResult::default());
         let slot = Arc::clone(&seen);
         let Some(line) = self.way.line() else {
             completion.complete(Outcome::refused(RefusalReason::Stopped, None));
             return Reading::of(ticket, seen);
         };
-        line.ask(&GroupRequest::State).on_done(move |outcome| {
-            completion.complete(match outcome {
-                Outcome::Applied(Answer::State(state)) => match R::Machine::decode_view(&state) {
-                    Ok(state) => {
-                        *slot.lock() = Some(Ok(look(&state)));
-                        Outcome::Applied(())
-                    }
-                    Err(_) => Outcome::refused(RefusalReason::UnknownCommand, None),
-                },
-                Outcome::Applied(Answer::GroupRemoved) => Outcome::refused(RefusalReason::GroupRemoved, None),
-                Outcome::Applied(_) => Outcome::refused(RefusalReason::NoLeader, None),
-                Outcome::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
-                Outcome::Unknown(_) => Outcome::refused(RefusalReason::Unreachable, None),
-            });
+        ask_for_state(line, completion, trouble, move |outcome| match outcome {
+            Outcome::Applied(Answer::State(state)) => match R::Machine::decode_view(&state) {
+                Ok(state) => {
+                    *slot.lock() = Some(Ok(look(&state)));
+                    Outcome::Applied(())
+                }
+                Err(_) => Outcome::refused(RefusalReason::UnknownCommand, None),
+            },
+            Outcome::Applied(Answer::GroupRemoved) => Outcome::refused(RefusalReason::GroupRemoved, None),
+            Outcome::Applied(_) => Outcome::refused(RefusalReason::NoLeader, None),
+            Outcome::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
+            Outcome::Unknown(_) => Outcome::refused(RefusalReason::Unreachable, None),
         });
         Reading::of(ticket, seen)
     }
@@ -241,7 +248,7 @@ impl<R: State> Access<R> {
                 }
                 None => {
                     let look = Arc::clone(&look);
-                    let found = self.query(move |state| look(state)).await;
+                    let found = self.query_elsewhere(move |state| look(state), Arc::clone(&trouble)).await;
                     (found.map(|found| found.map(Ok)), FETCHING)
                 }
             };
@@ -270,6 +277,25 @@ impl<R: State> Clone for Access<R> {
     fn clone(&self) -> Self {
         Self { way: Arc::clone(&self.way), session: self.session.clone(), timeout: self.timeout }
     }
+}
+
+/// Fetches the state, and completes the read with the result of `finish`. Asks again if a server has not begun the read
+/// in time, because its state machine may only be slow.
+fn ask_for_state(
+    line: Arc<dyn Ask>,
+    completion: Completion<()>,
+    trouble: Trouble,
+    finish: impl FnOnce(Outcome<Answer>) -> Outcome<()> + Send + 'static,
+) {
+    Arc::clone(&line).ask(&GroupRequest::State).on_done(move |outcome| match outcome {
+        Outcome::Applied(Answer::Refused { reason: reason @ Reason::ReadTimeout, .. })
+            if !completion.is_abandoned() =>
+        {
+            *trouble.lock() = Some(Refusal::from(reason).into());
+            ask_for_state(line, completion, trouble, finish);
+        }
+        outcome => completion.complete(finish(outcome)),
+    });
 }
 
 fn stopped() -> CallError {

@@ -14,9 +14,10 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
+    cluster_pin::ClusterPin,
     connection_builder::ConnectionBuilder,
-    group_line::Lines,
-    line::{Ask as _, Line},
+    group_line::{Ask as _, GroupLine, Target},
+    line::Lines,
     operation::{OperationError, refused},
     placement::GroupOverview,
     protocol::{Answer, GroupRequest, Reason, Request},
@@ -26,6 +27,7 @@ use crate::{
     back_off::BackOff,
     group::GroupId,
     runtime::{Outcome, Ticket},
+    transport::tcp::HandshakeError,
 };
 
 /// The default timeout for the answers of servers.
@@ -43,6 +45,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_m
 /// removes and replaces them. The command `quorate` is built on it.
 ///
 /// It needs the address of one server that is running, and learns the others from it. Clones share their connections.
+/// Like a [`Client`](super::Client), it [stays with its cluster](crate::guide::clients#a-client-knows-its-cluster).
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -66,7 +69,7 @@ pub struct Admin {
     /// The addresses of the cluster's members when they were last asked. The servers that the user has given may have
     /// been replaced since then.
     members: Arc<Mutex<Vec<String>>>,
-    line: Arc<Line>,
+    line: Arc<GroupLine>,
     lines: Arc<Lines>,
     timeout: Duration,
 }
@@ -88,7 +91,8 @@ impl ConnectionBuilder<Admin> {
     /// Returns the [`Admin`]. It opens a connection only when it is used for the first time.
     #[must_use]
     pub fn connect(self) -> Admin {
-        let (line, lines) = (Line::new(self.addresses.clone(), self.tcp.clone()), Lines::new(self.tcp));
+        let lines = Lines::new(self.tcp, ClusterPin::of_client(self.cluster_id));
+        let line = GroupLine::new(lines.separate(), self.addresses.clone(), Target::Group(GroupId::MAIN));
         Admin { addresses: self.addresses, members: Arc::default(), line, lines, timeout: self.timeout }
     }
 }
@@ -98,6 +102,12 @@ impl Admin {
     /// running.
     pub fn of<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ConnectionBuilder<Self> {
         ConnectionBuilder::new(addresses, TIMEOUT)
+    }
+
+    /// Returns the id of the cluster: see [`Client::cluster_id`](super::Client::cluster_id).
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.lines.pin.id()
     }
 
     /// Asks all servers of the cluster for their reports. The result is sorted by node ids. Servers with an unknown id
@@ -122,7 +132,6 @@ impl Admin {
 
     /// Asks the servers at these addresses, and then those that they list as members.
     fn ask_all(&self, mut next: Vec<String>) -> Vec<AskedServer> {
-        let deadline = Instant::now() + self.timeout;
         let mut listed: BTreeMap<u64, String> = BTreeMap::new();
         let mut asked = BTreeSet::new();
         let mut servers: Vec<AskedServer> = Vec::new();
@@ -130,8 +139,10 @@ impl Admin {
             let fresh = next.into_iter().filter(|address| asked.insert(address.clone()));
             let asking: Vec<_> =
                 fresh.map(|address| (self.lines.to(&address).send(&Request::Report), address)).collect();
+            // Each round has the whole timeout. Otherwise one silent server would leave no time for the next round.
+            let asked_at = Instant::now();
             for (ticket, address) in asking {
-                let report = self.report_of(ticket, &address, deadline);
+                let report = self.report_of(ticket, &address, asked_at);
                 if let Ok(report) = &report {
                     let members = report.members.iter().filter(|member| !member.address.is_empty());
                     listed.extend(members.map(|member| (member.node, member.address.clone())));
@@ -141,16 +152,20 @@ impl Admin {
             next = listed.values().filter(|address| !asked.contains(*address)).cloned().collect();
         }
         for server in &mut servers {
+            if let (Ok(report), Some(expected)) = (&server.report, self.cluster_id())
+                && report.cluster != expected
+            {
+                // It belongs to a predecessor, and has answered before a server of the successor did.
+                server.report =
+                    Err(HandshakeError::OtherCluster { expected, found: report.cluster }.to_string());
+            }
             let listed =
                 listed.iter().find(|(_, address)| **address == server.address).map(|(node, _)| *node);
             server.node = server.report.as_ref().map(|report| report.node).ok().or(listed);
         }
         servers.sort_by_key(|server| (server.node.is_none(), server.node, server.report.is_err()));
         // A server may have been asked under two addresses.
-        servers.dedup_by(|later, earlier| match (&later.report, &earlier.report) {
-            (Ok(later), Ok(earlier)) => (later.cluster, later.node) == (earlier.cluster, earlier.node),
-            _ => later.node.is_some() && later.node == earlier.node,
-        });
+        servers.dedup_by(|later, earlier| later.node.is_some() && later.node == earlier.node);
         servers
     }
 
@@ -158,15 +173,12 @@ impl Admin {
         &self,
         ticket: Ticket<Answer>,
         address: &str,
-        deadline: Instant,
+        asked_at: Instant,
     ) -> Result<ServerReport, String> {
-        match ticket.wait(deadline.saturating_duration_since(Instant::now())) {
+        match ticket.wait(self.timeout.saturating_sub(asked_at.elapsed())) {
             Ok(Outcome::Applied(Answer::Report(json))) => from_json(&json).map_err(|error| error.to_string()),
             Ok(Outcome::Applied(answer)) => Err(in_words(&answer)),
-            Ok(Outcome::NotAccepted(_) | Outcome::Unknown(_)) => {
-                let trouble = self.lines.to(address).trouble_with(address);
-                Err(trouble.unwrap_or_else(|| "it has not answered".to_owned()))
-            }
+            Ok(Outcome::NotAccepted(_) | Outcome::Unknown(_)) => Err(self.lines.to(address).trouble()),
             Err(_) => Err("it has not answered in time".to_owned()),
         }
     }
@@ -193,9 +205,9 @@ impl Admin {
         let servers: BTreeSet<_> = groups.iter().flat_map(|group| &group.servers).cloned().collect();
         let asking: Vec<_> =
             servers.into_iter().map(|server| (self.lines.to(&server).send(&Request::Led), server)).collect();
-        let deadline = Instant::now() + self.timeout;
+        let asked_at = Instant::now();
         for (ticket, server) in asking {
-            let answer = ticket.wait(deadline.saturating_duration_since(Instant::now()));
+            let answer = ticket.wait(self.timeout.saturating_sub(asked_at.elapsed()));
             let Ok(Outcome::Applied(Answer::Led(led))) = answer else { continue };
             for (group, applied) in led {
                 if let Some(group) = places.get(&group).and_then(|place: &usize| groups.get_mut(*place)) {
@@ -222,9 +234,9 @@ impl Admin {
         let request = GroupRequest::Report.to(group);
         let asking: Vec<_> =
             servers.addresses.iter().map(|server| self.lines.to(server).send(&request)).collect();
-        let deadline = Instant::now() + self.timeout;
+        let asked_at = Instant::now();
         for ticket in asking {
-            let answer = ticket.wait(deadline.saturating_duration_since(Instant::now()));
+            let answer = ticket.wait(self.timeout.saturating_sub(asked_at.elapsed()));
             let Ok(Outcome::Applied(Answer::Report(json))) = answer else { continue };
             let report: ReplicaReport = from_json(&json)?;
             let rank = |report: &ReplicaReport| (report.leads(), report.term, report.last);
@@ -245,7 +257,7 @@ impl Admin {
         let (begin, mut pauses) = (Instant::now(), BackOff::new(PAUSE.0, PAUSE.1, 0));
         let mut has_answered = false;
         loop {
-            let outcome = self.line.send(request).wait(self.timeout);
+            let outcome = self.line.send(request.clone()).wait(self.timeout);
             match outcome {
                 Ok(Outcome::Applied(Answer::Impossible(reason))) => return refused(reason),
                 Ok(Outcome::Applied(Answer::NotUnderstood)) => return not_understood(),

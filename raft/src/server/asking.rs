@@ -2,17 +2,19 @@
 
 use std::{
     io::{self, Write as _},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::BytesMut;
 
-use super::protocol::{Answer, Request};
+use super::{
+    cluster_pin::ClusterPin,
+    protocol::{Answer, Request},
+};
 use crate::{
     transport::tcp::{
         DialError, TcpOptions, Visit,
         frame::{self, Frame, FrameError, FrameReader, Kind},
-        visit,
     },
     typed::{self, EncodingError},
 };
@@ -29,19 +31,32 @@ pub(crate) enum AskError {
     NotUnderstood(#[from] EncodingError),
 }
 
-/// Sends a request to the server at `address`, and waits for the answer.
+/// Sends a request to the server at `address`, and waits for the answer. If `cluster` is given, the request
+/// is not sent to a server of another cluster.
 pub(crate) fn ask(
     address: &str,
     options: &TcpOptions,
+    cluster: Option<u64>,
     request: &Request,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Answer, AskError> {
-    let Visit { reading, mut writing, .. } = visit(address, options, patience)?;
+    let (Visit { reading, mut writing, .. }, _) =
+        ClusterPin::of_server(cluster).connect(address, options, timeout)?;
     let mut frames = BytesMut::new();
     frame::put(&mut frames, Kind::Request, &typed::encode(request)?);
     let said = writing.write_all(&frames).and_then(|()| writing.flush());
     said.map_err(FrameError::from)?;
-    answer_of(&FrameReader::new(reading, options.max_message_bytes).read_next()?)
+    let (mut frames, sent) = (FrameReader::new(reading, options.max_message_bytes), Instant::now());
+    loop {
+        let frame = frames.read_next()?;
+        if frame.kind != Kind::Pong {
+            return answer_of(&frame);
+        }
+        // The server is alive, but the caller has other duties, and repeats the request later.
+        if sent.elapsed() >= timeout {
+            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
+        }
+    }
 }
 
 /// Decodes the answer in a frame.

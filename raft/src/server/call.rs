@@ -8,13 +8,17 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+
 use super::{
-    line::Ask,
+    group_line::Ask,
     machine::{Replica, ReplicaResponse},
+    protocol::{Answer, GroupRequest},
+    seen::Seen,
 };
 use crate::{
-    runtime::{RefusalReason, UnknownReason},
-    sessions::{SessionError, SessionTicket},
+    runtime::{Completion, Outcome, Refusal, RefusalReason, Ticket, UnknownReason},
+    sessions::{Route, SessionError, SessionRefusal, SessionResponse, SessionTicket, StoredResponse},
     typed::{CallError, State, Stored},
 };
 
@@ -79,10 +83,56 @@ pub(super) fn error_of(error: SessionError, line: Option<&dyn Ask>) -> CallError
             }
             _ => refusal.into(),
         },
+        SessionError::RefusedInDoubt(Refusal {
+            reason: RefusalReason::OtherCluster { expected, found },
+            ..
+        }) => CallError::Unknown(UnknownReason::OtherCluster { expected, found }),
         SessionError::InDoubt | SessionError::RefusedInDoubt(_) => {
             CallError::Unknown(UnknownReason::Undecided)
         }
         SessionError::TooManyKeys | SessionError::KeyTooLong => CallError::Key(error),
         SessionError::Answered | SessionError::NotUnderstood => CallError::Misunderstood,
+    }
+}
+
+/// Sends the commands of a session to the cluster.
+pub(super) struct ToCluster {
+    pub(super) line: Arc<dyn Ask>,
+    /// What the client has seen of the state.
+    pub(super) seen: Arc<Seen>,
+}
+
+impl<R: StoredResponse> Route<R> for ToCluster {
+    fn propose(&self, command: Bytes) -> Ticket<SessionResponse<R>> {
+        let (mut completion, ticket) = Completion::ticket();
+        let asked = Arc::clone(&self.line).ask(&GroupRequest::Command(command));
+        let seen = Arc::clone(&self.seen);
+        // The command may have been applied even if the user's type panics while the response is decoded.
+        completion.put_in_doubt();
+        asked.on_done(move |outcome| {
+            seen.note(&outcome);
+            completion.complete(outcome.and_then(judge));
+        });
+        ticket
+    }
+}
+
+/// Converts the answer to a command into its outcome.
+pub(super) fn judge<R: StoredResponse>(answer: Answer) -> Outcome<SessionResponse<R>> {
+    match answer {
+        Answer::Applied(response) => match response.into_session() {
+            Ok(response) => Outcome::Applied(response),
+            // The command was applied, but this program has another type for replies.
+            Err(_) => Outcome::Unknown(UnknownReason::Undecided),
+        },
+        Answer::Refused { reason, .. } => Outcome::NotAccepted(reason.of_cluster().into()),
+        Answer::NoMember | Answer::Removed | Answer::NoGroup => {
+            Outcome::refused(RefusalReason::NoLeader, None)
+        }
+        Answer::GroupRemoved => Outcome::refused(RefusalReason::GroupRemoved, None),
+        Answer::NotUnderstood => Outcome::refused(RefusalReason::UnknownCommand, None),
+        // The command was applied, but the reply is too large for a message.
+        Answer::Impossible(_) => Outcome::Applied(SessionResponse::Refused(SessionRefusal::NotUnderstood)),
+        _ => Outcome::Unknown(UnknownReason::Undecided),
     }
 }

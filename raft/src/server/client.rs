@@ -3,10 +3,11 @@
 use std::{borrow::Borrow, fmt, sync::Arc, time::Duration};
 
 use super::{
-    call::{Call, reply_of},
+    call::{Call, ToCluster, reply_of},
+    cluster_pin::ClusterPin,
     connection_builder::ConnectionBuilder,
-    group_line::{GroupLine, Lines, Target},
-    line::{Ask, Line, ToCluster},
+    group_line::{Ask, GroupLine, Target},
+    line::Lines,
     look::{Look, fetch_state},
     machine::Replica,
     protocol::{Answer, GroupRequest},
@@ -22,7 +23,7 @@ use crate::{
 ///
 /// A client begins with the addresses of some servers of the cluster, and learns the others from them. It sends its
 /// requests to the leader. If a server does not answer, the client tries another one, and still no command takes effect
-/// twice.
+/// twice. It sends nothing to servers of [another cluster](crate::guide::clients#a-client-knows-its-cluster).
 ///
 /// Clones share one connection, and can be used by many threads.
 /// ```no_run
@@ -58,9 +59,11 @@ impl<R: State> ConnectionBuilder<Client<R>> {
     /// Returns the client. It opens a connection only when it is used for the first time.
     #[must_use]
     pub fn connect(self) -> Client<R> {
-        let servers = Arc::new((self.addresses.clone(), Lines::new(self.tcp.clone())));
-        let line = Line::new(self.addresses, self.tcp);
-        Client::over(line, Target::Group(GroupId::MAIN), servers, self.timeout)
+        let lines = Lines::new(self.tcp, ClusterPin::of_client(self.cluster_id));
+        let main = Target::Group(GroupId::MAIN);
+        // The main group has its own connections, so that a slow request to another group does not delay it.
+        let line = GroupLine::new(lines.separate(), self.addresses.clone(), main.clone());
+        Client::over(line, main, Arc::new((self.addresses, lines)), self.timeout)
     }
 }
 
@@ -74,6 +77,14 @@ impl<R: State> Client<R> {
     /// Returns a client for servers that run without a secret. For other servers, use [`of`](Self::of).
     pub fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
         Self::of(addresses).connect()
+    }
+
+    /// Returns the id of the client's cluster. It is `None` until a server has answered, unless it was
+    /// [given](ConnectionBuilder::cluster_id). It changes only when the client follows a cluster that was restored or
+    /// recovered from its own. Commands that the old cluster has acknowledged may be lost then.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.servers.1.pin.id()
     }
 
     /// Returns a client for the [group](super::Server::group) with this name. It shares the connections of this client,
@@ -205,9 +216,9 @@ impl<R: State> Client<R> {
     /// # }
     /// ```
     ///
-    /// The reply is never older than `seen`, even if the client has switched to another server. If the state changes
-    /// quickly, the client sees only the result of several changes. If it must see every change, keep a history in the
-    /// state, as the example `watch` does.
+    /// The reply is never older than `seen`, even if the client has switched to another server of its cluster. If the
+    /// state changes quickly, the client sees only the result of several changes. If it must see every change, keep a
+    /// history in the state, as the example `watch` does.
     ///
     /// The server compares the encoded replies. If they contain a `HashMap`, the order of its entries may differ, and
     /// then the reply seems to have changed. Each pending call of this kind uses a connection of its own.

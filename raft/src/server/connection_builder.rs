@@ -14,13 +14,14 @@ pub struct ConnectionBuilder<T> {
     pub(super) addresses: Vec<String>,
     pub(super) tcp: TcpOptions,
     pub(super) timeout: Duration,
+    pub(super) cluster_id: Option<u64>,
     connects: PhantomData<fn() -> T>,
 }
 
 impl<T> ConnectionBuilder<T> {
     pub(super) fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>, timeout: Duration) -> Self {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        Self { addresses, tcp: TcpOptions::default(), timeout, connects: PhantomData }
+        Self { addresses, tcp: TcpOptions::default(), timeout, cluster_id: None, connects: PhantomData }
     }
 
     /// Reads the secret of the cluster from a file. The [servers](super::ServerBuilder::secret_file) have the same
@@ -45,9 +46,20 @@ impl<T> ConnectionBuilder<T> {
         self
     }
 
+    /// Sets the id of the cluster. [`Server::cluster_id`](super::Server::cluster_id) returns it, and `quorate status`
+    /// shows it in hexadecimal. By default, the cluster is that of the first server that answers.
+    ///
+    /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see [the
+    /// guide](crate::guide::clients#a-client-knows-its-cluster).
+    pub fn cluster_id(mut self, id: u64) -> Self {
+        self.cluster_id = Some(id);
+        self
+    }
+
     /// Sets how long the cluster may take to answer a call. Default: 10 seconds for a [`Client`](super::Client), and 5
     /// seconds for an [`Admin`](super::Admin). An [operation](super::Operation) also fails if no server knows a leader
     /// that could begin it within this time. Apart from that, its duration is not limited.
+    /// [`Duration::MAX`] means that there is no limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

@@ -89,13 +89,13 @@ impl Cluster for Shown {
     }
 
     fn ask(&self, address: &str, answered: Box<dyn FnOnce(Result<ServerReport, String>) + Send>) {
-        let (line, address) = (self.groups.ground.lines.to(address), address.to_owned());
+        let line = self.groups.ground.lines.to(address);
         line.send(&Request::Report).on_done(move |outcome| {
             answered(match outcome {
                 Outcome::Applied(Answer::Report(json)) => serde_json::from_slice(&json)
                     .map_err(|error| format!("its report is not understood: {error}")),
                 Outcome::Applied(_) => Err("its release does not support reports".to_owned()),
-                _ => Err(line.trouble_with(&address).unwrap_or_else(|| "it has not answered".to_owned())),
+                _ => Err(line.trouble()),
             });
         });
     }

@@ -34,12 +34,12 @@ const DOWNLOADS_MAX: usize = 16;
 /// The maximum size of a piece, unless messages must be even smaller.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The server answers after this time even if the piece is not ready. Otherwise the visitor would assume that the
-/// server is down.
+/// The server answers after this time even if the piece is not ready. The visitor then asks again, which shows that it
+/// is still there.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// The time after which a visitor gives up if it cannot reach the server.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// A visitor gives up if it cannot reach the server for this time after the first failure.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The shortest and the longest pause between two attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -110,7 +110,6 @@ impl Downloads {
 /// Reads a download from another server.
 pub(super) struct Fetching {
     line: Arc<Line>,
-    address: String,
     id: u64,
     /// The number of the current piece.
     number: u64,
@@ -119,11 +118,11 @@ pub(super) struct Fetching {
 }
 
 impl Fetching {
-    /// Sends `request` to the server at `address`, which begins the download.
-    pub(super) fn begin(line: Arc<Line>, address: &str, request: &Request) -> io::Result<Self> {
-        let (address, piece) = (address.to_owned(), Bytes::new());
-        let refusal = match ask(&line, &address, request)? {
-            Answer::Download(id) => return Ok(Self { line, address, id, number: 0, piece, is_last: false }),
+    /// Sends `request` to the server, which begins the download.
+    pub(super) fn begin(line: Arc<Line>, request: &Request) -> io::Result<Self> {
+        let piece = Bytes::new();
+        let refusal = match ask(&line, request)? {
+            Answer::Download(id) => return Ok(Self { line, id, number: 0, piece, is_last: false }),
             Answer::Impossible(reason) => reason,
             Answer::Refused { reason: Reason::Busy, .. } => {
                 "it already serves the maximum number of downloads".to_owned()
@@ -131,13 +130,13 @@ impl Fetching {
             Answer::Refused { .. } => "it has no replica".to_owned(),
             _ => "its release does not support backups: update it".to_owned(),
         };
-        Err(io::Error::other(format!("{address}: {refusal}")))
+        Err(io::Error::other(format!("{}: {refusal}", line.address)))
     }
 
     fn advance(&mut self) -> io::Result<()> {
         let request = Request::Fetch { download: self.id, piece: self.number + 1 };
         loop {
-            match ask(&self.line, &self.address, &request)? {
+            match ask(&self.line, &request)? {
                 Answer::Piece { bytes, is_last } => {
                     (self.piece, self.is_last) = (bytes, is_last);
                     self.number += 1;
@@ -153,7 +152,7 @@ impl Fetching {
                 _ => {
                     return Err(io::Error::other(format!(
                         "{} runs another version: update it",
-                        self.address
+                        self.line.address
                     )));
                 }
             }
@@ -176,15 +175,18 @@ impl Read for Fetching {
 }
 
 /// Sends a request to a server, and retries for a while if the server cannot be reached.
-fn ask(line: &Arc<Line>, address: &str, request: &Request) -> io::Result<Answer> {
-    let (begin, mut pauses) = (Instant::now(), BackOff::new(PAUSE.0, PAUSE.1, 0));
+fn ask(line: &Arc<Line>, request: &Request) -> io::Result<Answer> {
+    let (mut first_failure, mut pauses) = (None, BackOff::new(PAUSE.0, PAUSE.1, 0));
     loop {
-        if let Ok(Outcome::Applied(answer)) = line.send(request).wait(PATIENCE) {
+        // A piece may take long on a slow link. The connection itself notices if the server is dead.
+        if let Ok(Outcome::Applied(answer)) = line.send(request).wait(Duration::MAX) {
             return Ok(answer);
         }
-        if begin.elapsed() >= PATIENCE {
-            let trouble = line.trouble_with(address).unwrap_or_else(|| "it does not answer".to_owned());
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("{address}: {trouble}")));
+        if first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIMEOUT {
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("{}: {}", line.address, line.trouble()),
+            ));
         }
         thread::sleep(pauses.next());
     }

@@ -1,6 +1,6 @@
 //! Operations that a server carries out for operators who use the command `quorate` or [`Admin`](super::Admin).
 //!
-//! An operation may take minutes, but a caller assumes that a server is down if it is silent for three seconds. So the
+//! An operation may take minutes, and an answer that took so long would delay all later ones on its connection. So the
 //! server answers at once: the first request begins the operation, and each further request gets the answer "in
 //! progress" until the operation has ended. If the server fails meanwhile, the caller sends the request to another one,
 //! which starts the operation again. This is safe, because steps that are already done have no effect.

@@ -73,7 +73,10 @@ impl KnownServers {
 /// Returns what is wrong with a server that gives this answer.
 fn trouble_of(answer: &Answer) -> Option<&'static str> {
     match answer {
-        Answer::Refused { reason: Reason::NoLeader | Reason::ReadTimeout, .. } => Some("it knows no leader"),
+        Answer::Refused { reason: Reason::NoLeader, .. } => Some("it knows no leader"),
+        Answer::Refused { reason: Reason::ReadTimeout, .. } => {
+            Some("it knows no leader, or its state machine is busy")
+        }
         Answer::Refused { reason: Reason::Stopped, .. } => Some("it has stopped"),
         Answer::Unknown => Some("it could not reach a majority of the servers"),
         Answer::NoMember => Some("it does not belong to a cluster yet"),

@@ -1,293 +1,176 @@
-//! The connection of a client to its cluster.
+//! The lines of a client: each leads to one server, and opens a [connection](super::client_connection) when necessary.
 //!
-//! A client has one connection at a time. Every server can forward commands, but the leader answers fastest, so the
-//! client switches to the leader as soon as it knows it. A separate thread connects when there is a request, and then
-//! reads the answers. No other thread blocks: requests are queued until there is a connection.
+//! A separate thread connects when there is a request, and then reads the answers. No other thread blocks: requests are
+//! queued until there is a connection.
 
 use std::{
+    collections::BTreeMap,
     mem,
     sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
-    client_connection::{Asked, Connection},
-    known_servers::{KnownServers, Next},
-    protocol::{Answer, GroupRequest, Request, Servers},
-    seen::Seen,
-    troubles::Troubles,
-    waiting_line::SpareLines,
+    client_connection::{Asked, Connection, QUEUED_MAX},
+    cluster_pin::ClusterPin,
+    protocol::{Answer, Request},
 };
 use crate::{
-    group::GroupId,
-    runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason},
-    sessions::{Route, SessionRefusal, SessionResponse, StoredResponse},
+    runtime::{Completion, RefusalReason, Ticket},
     transport::{
         TcpOptions,
-        tcp::{Reading, Visit, visit},
+        tcp::{DialError, HandshakeError},
     },
 };
 
-/// The timeout for writing a request to the server.
-const WRITE_PATIENCE: Duration = Duration::from_secs(10);
+/// A write fails if the server accepts no byte for this time, although it sends pongs.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The interval at which a client asks which server leads.
-const LEADER_ROUND: Duration = Duration::from_secs(5);
-
-/// The maximum number of requests that wait for a connection.
-const WAITING_MAX: usize = 4_096;
-
-/// Sends requests to a group that has no replica in this process.
-pub(super) trait Ask: Send + Sync {
-    /// Sends a request to a server that can answer it. Does not wait.
-    fn ask(self: Arc<Self>, request: &GroupRequest) -> Ticket<Answer>;
-
-    /// Describes why the servers do not answer, as far as this is known.
-    fn trouble(&self) -> Arc<str>;
-
-    /// Returns another connection to the same group, for a request that [waits](super::waiting_line) for a change.
-    fn for_waiting(&self) -> Arc<dyn Ask>;
-}
-
-/// Sends requests to the servers of a cluster.
-pub(super) struct Line {
+/// One line to each server, created when it is first needed.
+pub(super) struct Lines {
     tcp: TcpOptions,
-    /// Whether it switches to the leader of the main group. Otherwise it stays with the server that it has reached.
-    follows: bool,
-    state: Mutex<State>,
-    spare: SpareLines,
+    pub(super) pin: Arc<ClusterPin>,
+    /// The lines by the servers' addresses.
+    lines: Mutex<BTreeMap<String, Arc<Line>>>,
 }
 
+/// Sends requests to one server, if it belongs to the client's cluster.
+pub(super) struct Line {
+    pub(super) address: String,
+    tcp: TcpOptions,
+    pin: Arc<ClusterPin>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
 struct State {
-    servers: KnownServers,
     connection: Option<Arc<Connection>>,
-    /// Whether a thread is connecting to a server.
-    is_connecting: bool,
+    /// When a thread began to connect to the server, if it is still doing so.
+    connecting_since: Option<Instant>,
     /// Requests that wait for a connection.
     waiting: Vec<Asked>,
-    /// When a server was last asked for the leader.
-    leader_asked: Option<Instant>,
-    troubles: Troubles,
+    /// Why the last attempt to connect has failed.
+    trouble: Option<String>,
+}
+
+impl Lines {
+    pub(super) fn new(tcp: TcpOptions, pin: Arc<ClusterPin>) -> Arc<Self> {
+        Arc::new(Self { tcp, pin, lines: Mutex::default() })
+    }
+
+    /// Returns further lines to the same cluster, with their own connections.
+    pub(super) fn separate(&self) -> Arc<Self> {
+        Self::new(self.tcp.clone(), Arc::clone(&self.pin))
+    }
+
+    /// Returns the line to the server at `address`.
+    pub(super) fn to(&self, address: &str) -> Arc<Line> {
+        let mut lines = self.lines.lock();
+        let new = || {
+            let (address, tcp, pin) = (address.to_owned(), self.tcp.clone(), Arc::clone(&self.pin));
+            Arc::new(Line { address, tcp, pin, state: Mutex::default() })
+        };
+        Arc::clone(lines.entry(address.to_owned()).or_insert_with(new))
+    }
+
+    /// Closes the connections that nobody uses.
+    pub(super) fn close_unused(&self) {
+        self.lines.lock().retain(|_, line| Arc::strong_count(line) > 1);
+    }
 }
 
 impl Line {
-    /// Returns a connection to the leader of the main group. `addresses` contains some servers of the cluster.
-    pub(super) fn new(addresses: Vec<String>, tcp: TcpOptions) -> Arc<Self> {
-        Self::make(addresses, tcp, true)
-    }
-
-    /// Returns a connection to this server only.
-    pub(super) fn to_server(address: String, tcp: TcpOptions) -> Arc<Self> {
-        Self::make(vec![address], tcp, false)
-    }
-
-    fn make(addresses: Vec<String>, tcp: TcpOptions, follows: bool) -> Arc<Self> {
-        let state = State {
-            servers: KnownServers::new(addresses),
-            connection: None,
-            is_connecting: false,
-            waiting: Vec::new(),
-            leader_asked: None,
-            troubles: Troubles::default(),
-        };
-        Arc::new(Self { tcp, follows, state: Mutex::new(state), spare: SpareLines::default() })
-    }
-
     /// Sends a request. Does not wait.
     pub(super) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Answer> {
         let (completion, ticket) = Completion::ticket();
-        let asked = Asked::new(request, completion);
+        let asked = Asked::new(request, completion, &self.pin);
         let mut state = self.state.lock();
+        if let Some(outdated) = state.connection.take_if(|connection| connection.is_outdated()) {
+            outdated.close();
+        }
         if let Some(connection) = state.connection.clone() {
-            let asks_for_leader = state.is_time_to_ask_for_leader();
             drop(state);
             connection.ask(asked);
-            if asks_for_leader {
-                self.ask_for_leader(&connection);
-            }
-        } else if state.waiting.len() >= WAITING_MAX {
+        } else if state.waiting.len() >= QUEUED_MAX {
             drop(state);
             asked.refuse(RefusalReason::Busy);
         } else {
             state.waiting.push(asked);
-            let targets = state.servers.in_order();
-            self.connect(state, targets);
+            self.connect(state);
         }
         ticket
     }
 
-    /// Returns what is wrong with this server.
-    pub(super) fn trouble_with(&self, address: &str) -> Option<String> {
-        self.state.lock().troubles.with(address)
+    /// Returns why a request has got no answer.
+    pub(super) fn trouble(&self) -> String {
+        self.state.lock().trouble.clone().unwrap_or_else(|| "it has not answered".to_owned())
     }
 
-    /// Starts a thread that connects to the first of `targets` that can be reached, unless such a thread is running.
-    fn connect(self: &Arc<Self>, mut state: parking_lot::MutexGuard<'_, State>, targets: Vec<String>) {
-        if mem::replace(&mut state.is_connecting, true) {
+    /// Returns how long requests have been waiting without any of them being answered.
+    pub(super) fn stalled_for(&self) -> Duration {
+        let state = self.state.lock();
+        match &state.connection {
+            Some(connection) => connection.stalled_for(),
+            None => state.connecting_since.map_or(Duration::ZERO, |since| since.elapsed()),
+        }
+    }
+
+    /// Returns whether there is no recent sign that the server is alive.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.state.lock().connection.as_ref().is_none_or(|connection| connection.is_suspect())
+    }
+
+    /// Fails all requests that were not answered yet, so that their callers can try another server.
+    pub(super) fn abort(&self) {
+        let state = self.state.lock();
+        state.connection.iter().for_each(|connection| connection.close());
+        refuse_waiting(state, RefusalReason::Unreachable);
+    }
+
+    /// Starts a thread that connects, unless such a thread is running.
+    fn connect(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.connecting_since.is_some() {
             return;
         }
+        state.connecting_since = Some(Instant::now());
         drop(state);
         let line = Arc::clone(self);
         let thread = thread::Builder::new().name("quorate-client".to_owned());
-        if let Err(error) = thread.spawn(move || line.run(targets)) {
-            let mut state = self.state.lock();
-            state.troubles.note("this program", format!("cannot start a thread: {error}"));
-            Self::give_up_connecting(state);
+        if let Err(error) = thread.spawn(move || line.run()) {
+            self.fail_to_connect(
+                format!("this program cannot start a thread: {error}"),
+                RefusalReason::Unreachable,
+            );
         }
     }
 
     /// Connects, and reads the answers of the server until the connection ends.
-    fn run(self: Arc<Self>, mut targets: Vec<String>) {
-        let (connection, reading) = loop {
-            if let Some(reached) = self.reach(&targets) {
-                break reached;
-            }
-            // Perhaps only the leader cannot be reached, so try the others.
-            let state = self.state.lock();
-            let all = state.servers.in_order();
-            if state.waiting.is_empty() || all.iter().all(|address| targets.contains(address)) {
-                return Self::give_up_connecting(state);
-            }
-            targets = all;
+    fn run(self: Arc<Self>) {
+        let (connection, reading) = match self.pin.connect(&self.address, &self.tcp, WRITE_TIMEOUT) {
+            Ok((visit, generation)) => Connection::new(visit, Arc::clone(&self.pin), generation),
+            Err(error) => return self.fail_to_connect(error.to_string(), reason_of(&error)),
         };
-        let (before, waiting) = {
-            let mut state = self.state.lock();
-            state.is_connecting = false;
-            state.leader_asked = Some(Instant::now());
-            (state.connection.replace(Arc::clone(&connection)), mem::take(&mut state.waiting))
-        };
-        before.iter().for_each(|before| before.retire());
-        waiting.into_iter().for_each(|asked| connection.ask(asked));
-        self.ask_for_leader(&connection);
+        let connected = State { connection: Some(Arc::clone(&connection)), ..State::default() };
+        let before = mem::replace(&mut *self.state.lock(), connected);
+        before.waiting.into_iter().for_each(|asked| connection.ask(asked));
 
         // Keep only a weak reference, so that this thread does not keep the client alive.
         let (max_bytes, line) = (self.tcp.max_message_bytes, Arc::downgrade(&self));
         drop(self);
-        connection.hear(reading, max_bytes, |answer| {
-            if let Some(line) = line.upgrade() {
-                line.note(&connection, answer);
-            }
-        });
+        connection.hear(reading, max_bytes);
         if let Some(line) = line.upgrade() {
-            // Servers close idle connections, so this is a failure only if an answer is missing.
-            let has_failed = connection.owes_answers();
-            if has_failed {
-                line.state.lock().troubles.note(&connection.address, "it has not answered");
-            }
-            line.forget(&connection, has_failed);
+            line.state.lock().connection.take_if(|current| Arc::ptr_eq(current, &connection));
         }
         connection.end();
     }
 
-    /// Connects to the first of these servers that can be reached.
-    fn reach(&self, targets: &[String]) -> Option<(Arc<Connection>, Reading)> {
-        for address in targets {
-            match visit(address, &self.tcp, WRITE_PATIENCE) {
-                Ok(Visit { reading, writing, socket, max_request_bytes }) => {
-                    // No timeout is necessary, because the connection checks whether the server still answers.
-                    let _limit = socket.set_read_timeout(None);
-                    let connection = Connection::new(address.clone(), socket, writing, max_request_bytes);
-                    self.state.lock().troubles.clear(address);
-                    return Some((Arc::new(connection), reading));
-                }
-                Err(error) => self.state.lock().troubles.note(address, error.to_string()),
-            }
-        }
-        None
-    }
-
-    fn give_up_connecting(mut state: parking_lot::MutexGuard<'_, State>) {
-        state.is_connecting = false;
-        let waiting = mem::take(&mut state.waiting);
-        drop(state);
-        // Complete the requests without holding the lock, because callbacks may send new ones.
-        waiting.into_iter().for_each(|asked| asked.refuse(RefusalReason::Unreachable));
-    }
-
-    fn ask_for_leader(self: &Arc<Self>, connection: &Arc<Connection>) {
-        if !self.follows {
-            return;
-        }
-        let (completion, ticket) = Completion::ticket();
-        connection.ask(Asked::new(&Request::Servers, completion));
-        // `note` processes the answer like all others.
-        drop(ticket);
-    }
-
-    /// Chooses the server for further requests, depending on an answer.
-    fn note(self: &Arc<Self>, connection: &Arc<Connection>, answer: &Answer) {
-        if !self.follows {
-            return;
-        }
+    fn fail_to_connect(&self, trouble: String, reason: RefusalReason) {
         let mut state = self.state.lock();
-        if let Answer::Servers(Servers { addresses, leader }) = answer {
-            if leader.is_some() {
-                state.troubles.clear(&connection.address);
-            }
-            if addresses.is_empty() {
-                // The server was just started, and does not know the others yet. Ask again soon: if the client knew
-                // only this server, it would lose the cluster when this server fails.
-                state.leader_asked = None;
-            }
-        }
-        match state.servers.learn(&connection.address, answer) {
-            // Requests go to the previous server until the connection to the leader is ready.
-            Next::Follow(leader) if state.is_current(connection) => self.connect(state, vec![leader]),
-            // Another server may be able to answer.
-            Next::GoOn(trouble) => {
-                state.troubles.note(&connection.address, trouble);
-                drop(state);
-                self.forget(connection, true);
-            }
-            Next::Follow(_) | Next::Stay => {}
-        }
-    }
-
-    /// Abandons a connection. The next request opens a new one, to another server if this one has failed.
-    fn forget(&self, connection: &Arc<Connection>, has_failed: bool) {
-        let mut state = self.state.lock();
-        if state.is_current(connection) {
-            state.connection = None;
-            state.servers.leave(&connection.address, has_failed);
-            drop(state);
-            connection.retire();
-        }
-    }
-}
-
-impl Ask for Line {
-    fn ask(self: Arc<Self>, request: &GroupRequest) -> Ticket<Answer> {
-        self.send(&request.clone().to(GroupId::MAIN))
-    }
-
-    fn trouble(&self) -> Arc<str> {
-        self.state.lock().troubles.to_string().into()
-    }
-
-    fn for_waiting(&self) -> Arc<dyn Ask> {
-        self.spare.take(|| {
-            let addresses = self.state.lock().servers.in_order();
-            Self::make(addresses, self.tcp.clone(), self.follows)
-        })
-    }
-}
-
-impl State {
-    /// Returns whether this connection is currently used for requests.
-    fn is_current(&self, connection: &Arc<Connection>) -> bool {
-        self.connection.as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
-    }
-
-    fn is_time_to_ask_for_leader(&mut self) -> bool {
-        let is_time = self.leader_asked.is_none_or(|asked| asked.elapsed() >= LEADER_ROUND);
-        if is_time {
-            self.leader_asked = Some(Instant::now());
-        }
-        is_time
+        (state.connecting_since, state.trouble) = (None, Some(trouble));
+        refuse_waiting(state, reason);
     }
 }
 
@@ -298,44 +181,17 @@ impl Drop for Line {
     }
 }
 
-/// Sends the commands of a session to the cluster.
-pub(super) struct ToCluster {
-    pub(super) line: Arc<dyn Ask>,
-    /// What the client has seen of the state.
-    pub(super) seen: Arc<Seen>,
+fn refuse_waiting(mut state: MutexGuard<'_, State>, reason: RefusalReason) {
+    let waiting = mem::take(&mut state.waiting);
+    drop(state);
+    // Complete the requests without holding the lock, because callbacks may send new ones.
+    waiting.into_iter().for_each(|asked| asked.refuse(reason));
 }
 
-impl<R: StoredResponse> Route<R> for ToCluster {
-    fn propose(&self, command: Bytes) -> Ticket<SessionResponse<R>> {
-        let (mut completion, ticket) = Completion::ticket();
-        let asked = Arc::clone(&self.line).ask(&GroupRequest::Command(command));
-        let seen = Arc::clone(&self.seen);
-        // The command may have been applied even if the user's type panics while the response is decoded.
-        completion.put_in_doubt();
-        asked.on_done(move |outcome| {
-            seen.note(&outcome);
-            completion.complete(outcome.and_then(judge));
-        });
-        ticket
-    }
-}
-
-/// Converts the answer to a command into its outcome.
-pub(super) fn judge<R: StoredResponse>(answer: Answer) -> Outcome<SessionResponse<R>> {
-    match answer {
-        Answer::Applied(response) => match response.into_session() {
-            Ok(response) => Outcome::Applied(response),
-            // The command was applied, but this program has another type for replies.
-            Err(_) => Outcome::Unknown(UnknownReason::Undecided),
-        },
-        Answer::Refused { reason, .. } => Outcome::NotAccepted(reason.of_cluster().into()),
-        Answer::NoMember | Answer::Removed | Answer::NoGroup => {
-            Outcome::refused(RefusalReason::NoLeader, None)
-        }
-        Answer::GroupRemoved => Outcome::refused(RefusalReason::GroupRemoved, None),
-        Answer::NotUnderstood => Outcome::refused(RefusalReason::UnknownCommand, None),
-        // The command was applied, but the reply is too large for a message.
-        Answer::Impossible(_) => Outcome::Applied(SessionResponse::Refused(SessionRefusal::NotUnderstood)),
-        _ => Outcome::Unknown(UnknownReason::Undecided),
+fn reason_of(error: &DialError) -> RefusalReason {
+    if let DialError::Handshake(HandshakeError::OtherCluster { expected, found }) = *error {
+        RefusalReason::OtherCluster { expected, found }
+    } else {
+        RefusalReason::Unreachable
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::{
     call::error_of,
-    line::Ask,
+    group_line::Ask,
     protocol::{Answer, GroupRequest},
     seen::{ReadConsistency, Seen},
 };
@@ -181,7 +181,7 @@ impl Repeatable<Answer> for Question {
         let (request, view) = match &self.request {
             Request::Current(request) => (request.clone(), None),
             Request::At { command, consistency } => {
-                let view = seen.begin(*consistency);
+                let view = seen.begin(*consistency, self.line.generation());
                 (GroupRequest::LookAt { command: command.clone(), at_least: view.at_least }, Some(view))
             }
         };

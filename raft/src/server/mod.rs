@@ -81,6 +81,7 @@ mod catalogue;
 mod changes;
 mod client;
 mod client_connection;
+mod cluster_pin;
 mod connection_builder;
 #[cfg(feature = "dashboard")]
 mod dashboard;
@@ -192,6 +193,12 @@ impl<R: State> Server<R> {
         let access = Access::new(Arc::new(MainGroup { handle: handle.clone(), book, surroundings }));
         let groups = Arc::clone(&running.groups);
         Self { running: Mutex::new(running), handle, operator, access, groups }
+    }
+
+    /// Returns the id of the cluster, which you can [give to its clients](ConnectionBuilder::cluster_id).
+    #[must_use]
+    pub fn cluster_id(&self) -> u64 {
+        self.operator.founders.cluster()
     }
 
     /// Sets the timeout of [`call`](Self::call), [`read`](Self::read) and similar methods. Default: 10 seconds.

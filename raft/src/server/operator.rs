@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     address_book::AddressBook,
+    asking::AskError,
     catalogue::{GroupChange, GroupReply},
     directory::{Change, ChangeReply, Directory, Newcomer, Standing},
     founding::{Founders, Position},
@@ -25,6 +26,7 @@ use crate::{
     consensus::{Membership, NodeId},
     group::GroupId,
     runtime::{Outcome, StopReason},
+    transport::tcp::{DialError, HandshakeError},
 };
 
 /// The timeout of an operation. It is long, because a new server may have to receive a large state.
@@ -96,7 +98,10 @@ impl Operator {
         let request = Request::Position { from: own, position, clock_ms };
         let store = match self.surroundings.ask(address, &request, ANSWER).await {
             Ok(Answer::Position { position: Position::Joining { store }, .. }) => store,
-            Ok(_) => {
+            Ok(_)
+            | Err(AskError::Unreachable(DialError::Handshake(
+                HandshakeError::OtherCluster { .. } | HandshakeError::PredecessorsUnknown { .. },
+            ))) => {
                 return refused(format!(
                     "the server at {address} is not waiting to be added: start it with an empty directory and `wait_to_be_added`"
                 ));

@@ -193,6 +193,17 @@ pub(crate) struct Admission {
     pub(crate) addresses: BTreeMap<u64, String>,
 }
 
+impl Request {
+    /// Returns whether the request contains an index of the log, which means nothing in another cluster.
+    pub(crate) fn has_log_index(&self) -> bool {
+        matches!(
+            self,
+            Self::LookAt { at_least: Some(1..), .. }
+                | Self::OfGroup { request: GroupRequest::LookAt { at_least: Some(1..), .. }, .. }
+        )
+    }
+}
+
 impl GroupRequest {
     /// Converts this into a request to this group.
     pub(crate) fn to(self, group: GroupId) -> Request {

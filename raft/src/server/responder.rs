@@ -1,6 +1,14 @@
 //! Answers the requests of clients to a group, with the group's replica on this server.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,7 +22,7 @@ use super::{
     replica_handle::ReplicaHandle,
     report::{ReplicaReport, to_json},
     service::{in_words, later, say},
-    surroundings::{Later, Surroundings},
+    surroundings::{Later, Surroundings, until},
     versions::propose,
 };
 use crate::{
@@ -45,9 +53,13 @@ pub(super) struct Responder<'a, R: State> {
 /// The maximum number of bytes in an answer besides the user's data.
 const HEAD_BYTES: usize = 64;
 
-/// After this time, a visitor that waits for a change is told that there was none. Otherwise it would assume that the
-/// server is down.
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
+/// After this time, a visitor that waits for a change is told that there was none. It then asks again, so that a
+/// leader confirms that this server is not cut off.
+pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A read is refused if the state machine has not begun it after this time, so that the visitor can try another server.
+/// This one may be cut off, or its state machine may hang. A read that has begun has no timeout.
+const READ_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the answer if it fits into a message. Otherwise returns an error.
 fn if_it_fits(answer: Answer, max_bytes: usize) -> Answer {
@@ -120,13 +132,16 @@ impl<R: State> Responder<'_, R> {
         let (book, max_bytes, group) =
             (Arc::clone(self.context.book), self.context.max_bytes, self.context.group);
         let seen = Answer::Seen(Some(seen));
-        let look =
-            move |state: &R::View| Some(seen_in::<R>(state, &command)).filter(|answer| *answer != seen);
+        let (is_claimed, timeout) = self.start_timeout();
+        let look = move |state: &R::View| {
+            is_claimed.store(true, Ordering::Relaxed);
+            Some(seen_in::<R>(state, &command)).filter(|answer| *answer != seen)
+        };
         Pending::Waits(Box::pin(async move {
-            let (look, patience) = (Arc::new(look), patience.min(PATIENCE_MAX));
+            let (look, patience) = (Arc::new(look), patience.min(WATCH_TIMEOUT));
             let is_current = || book.note_current_in(group);
-            let found = find(&handle, &look, &*surroundings, patience, is_current).await;
-            say(&in_words(found, &book, |found| match found {
+            let found = until(timeout, find(&handle, &look, &*surroundings, patience, is_current)).await;
+            say(&in_words(found.unwrap_or_else(not_started), &book, |found| match found {
                 Some(Ok(answer)) => if_it_fits(answer, max_bytes),
                 Some(Err(_)) => panicked(),
                 None => Answer::UnderWay,
@@ -163,7 +178,13 @@ impl<R: State> Responder<'_, R> {
     ) -> impl Future<Output = Answer> + Send + 'static {
         let seen = Arc::<Mutex<Option<Answer>>>::default();
         let slot = Arc::clone(&seen);
-        let query = Query::new(move |state: &R::View| *slot.lock() = Some(look(state)));
+        let (is_claimed, timeout) = self.start_timeout();
+        let query = Query::new(move |state: &R::View| {
+            if !is_claimed.swap(true, Ordering::Relaxed) {
+                let answer = look(state);
+                *slot.lock() = Some(answer);
+            }
+        });
         let (ticket, book, max_bytes, group) = (
             self.handle.query_at(query.into(), consistency),
             Arc::clone(self.context.book),
@@ -172,7 +193,7 @@ impl<R: State> Responder<'_, R> {
         );
         async move {
             // If `look` has panicked, there is no answer.
-            in_words(ticket.await, &book, |()| {
+            in_words(until(timeout, ticket).await.unwrap_or_else(not_started), &book, |()| {
                 if consistency == Consistency::Linearizable {
                     book.note_current_in(group);
                 }
@@ -180,6 +201,25 @@ impl<R: State> Responder<'_, R> {
             })
         }
     }
+
+    /// Returns a flag that a read sets when it begins, and a future that is ready if the read has not done so within
+    /// [`READ_START_TIMEOUT`]. The future then sets the flag itself, which cancels the read.
+    ///
+    /// The future needs no timer, because the reception polls it with each pong.
+    fn start_timeout(&self) -> (Arc<AtomicBool>, impl Future<Output = ()> + Send + use<R>) {
+        let (is_claimed, surroundings) =
+            (Arc::<AtomicBool>::default(), Arc::clone(self.context.surroundings));
+        let (flag, deadline) = (Arc::clone(&is_claimed), surroundings.now() + READ_START_TIMEOUT);
+        let timeout = poll_fn(move |_| {
+            let is_cancelled = surroundings.now() >= deadline && !is_claimed.swap(true, Ordering::Relaxed);
+            if is_cancelled { Poll::Ready(()) } else { Poll::Pending }
+        });
+        (flag, timeout)
+    }
+}
+
+fn not_started<T>() -> Outcome<T> {
+    Outcome::refused(RefusalReason::ReadTimeout, None)
 }
 
 /// Returns the state's reply to a read-only command.

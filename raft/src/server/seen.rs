@@ -38,11 +38,6 @@ pub enum ReadConsistency {
     Local,
 }
 
-/// After this number of failures in a row, the next read is linearizable. This is necessary if the cluster was
-/// [recovered](crate::recovery) or restored from a backup. It has a new log then, whose indexes may never reach those
-/// that the client has seen in the old log.
-const FAILURES: u64 = 3;
-
 /// What a client has seen of a state.
 #[derive(Default)]
 pub(super) struct Seen(Mutex<Memory>);
@@ -56,46 +51,47 @@ struct Memory {
     unplaced: u64,
     /// The number of these answers that the state at `index` contains too.
     covered: u64,
-    /// The number of reads that have failed since the last successful one.
-    failures: u64,
+    /// The [generation](super::cluster_pin::ClusterPin::generation) of the cluster to whose log `index` belongs.
+    generation: u64,
 }
 
 /// A read in progress, with what the client had seen when it began.
 pub(super) struct View {
     before: Memory,
+    generation: u64,
     /// The server must have applied the log up to this index. `None` if the read is linearizable.
     pub(super) at_least: Option<u64>,
 }
 
 impl Seen {
-    /// Begins a read.
-    pub(super) fn begin(&self, consistency: ReadConsistency) -> View {
+    /// Begins a read from the cluster of this generation.
+    pub(super) fn begin(&self, consistency: ReadConsistency, generation: u64) -> View {
         let before = *self.0.lock();
-        let is_placed = before.covered == before.unplaced && before.failures < FAILURES;
+        // A successor has a new log, which may never reach the indexes that the client has seen in the old one.
+        let is_placed = before.covered == before.unplaced && before.generation == generation;
         let at_least = match consistency {
             ReadConsistency::Linearizable => None,
             ReadConsistency::Sequential => is_placed.then_some(before.index),
             ReadConsistency::Local => Some(0),
         };
-        View { before, at_least }
+        View { before, generation, at_least }
     }
 
     /// Processes the outcome of a read.
     pub(super) fn end(&self, view: &View, outcome: &Outcome<Answer>) {
+        let &Outcome::Applied(Answer::SeenAt { index, .. }) = outcome else { return };
         let mut memory = self.0.lock();
-        let &Outcome::Applied(Answer::SeenAt { index, .. }) = outcome else {
-            memory.failures = if view.at_least.is_none() { 0 } else { memory.failures + 1 };
-            return;
-        };
-        memory.failures = 0;
-        if view.at_least.is_none() {
+        if view.at_least.is_none() && view.generation >= memory.generation {
             memory.covered = memory.covered.max(view.before.unplaced);
-            if index < view.before.index {
-                // A linearizable read never returns an older state of the same log, so this is a new log.
-                memory.index = index;
+            if view.generation > memory.generation {
+                (memory.generation, memory.index) = (view.generation, 0);
             }
         }
-        memory.index = memory.index.max(index);
+        if view.generation == memory.generation {
+            memory.index = memory.index.max(index);
+        } else {
+            memory.unplaced += 1;
+        }
     }
 
     /// Notes an answer without an index. Call this before the client gets the answer.
@@ -117,10 +113,13 @@ mod tests {
     use ReadConsistency::{Local, Sequential};
 
     use super::*;
-    use crate::runtime::RefusalReason;
 
     fn read(seen: &Seen, consistency: ReadConsistency, index: u64) -> Option<u64> {
-        let view = seen.begin(consistency);
+        read_in(0, seen, consistency, index)
+    }
+
+    fn read_in(generation: u64, seen: &Seen, consistency: ReadConsistency, index: u64) -> Option<u64> {
+        let view = seen.begin(consistency, generation);
         seen.end(&view, &Outcome::Applied(Answer::SeenAt { reply: None, index }));
         view.at_least
     }
@@ -142,7 +141,7 @@ mod tests {
     fn the_first_read_after_a_command_is_linearizable() {
         let seen = Seen::default();
         write(&seen);
-        let during = seen.begin(Sequential);
+        let during = seen.begin(Sequential, 0);
         assert_eq!(during.at_least, None);
         // This command was answered after the read had begun, so the read may not have seen it.
         write(&seen);
@@ -155,12 +154,13 @@ mod tests {
     fn a_client_goes_on_with_a_log_that_begins_anew() {
         let seen = Seen::default();
         assert_eq!(read(&seen, Sequential, 1_000), Some(0));
-        for _ in 0..FAILURES {
-            let view = seen.begin(Sequential);
-            assert_eq!(view.at_least, Some(1_000));
-            seen.end(&view, &Outcome::refused(RefusalReason::ReadTimeout, None));
-        }
-        assert_eq!(read(&seen, Sequential, 20), None);
-        assert_eq!(read(&seen, Sequential, 21), Some(20));
+        let late = seen.begin(Sequential, 0);
+        assert_eq!(read_in(1, &seen, Local, 5), Some(0));
+        assert_eq!(read_in(1, &seen, Sequential, 20), None);
+        assert_eq!(read_in(1, &seen, Sequential, 21), Some(20));
+        // This index may belong to either log.
+        seen.end(&late, &Outcome::Applied(Answer::SeenAt { reply: None, index: 1_001 }));
+        assert_eq!(read_in(1, &seen, Sequential, 22), None);
+        assert_eq!(read_in(1, &seen, Sequential, 22), Some(22));
     }
 }

@@ -53,6 +53,10 @@ pub(super) fn later(answer: impl Future<Output = Answer> + Send + 'static) -> Pe
 }
 
 impl Service for Member {
+    fn knows_predecessors(&self) -> bool {
+        self.operator.book.is_current()
+    }
+
     fn answer(&self, request: &[u8]) -> Pending {
         let Ok(request) = typed::decode(request) else { return say(&Answer::NotUnderstood).into() };
         match request {

@@ -50,6 +50,8 @@ pub(super) struct Skipping<'a> {
     /// The addresses of the other servers of the cluster.
     pub(super) others: BTreeSet<String>,
     pub(super) tcp: &'a TcpOptions,
+    /// The id of the cluster. The servers of other clusters have no vote.
+    pub(super) cluster: u64,
     pub(super) logger: &'a Logger,
     /// The maximum duration. `None` means that there is no limit.
     pub(super) timeout: Option<Duration>,
@@ -82,7 +84,7 @@ impl Skipping<'_> {
         loop {
             let mut missing = BTreeSet::new();
             for address in &self.others {
-                match ask(address, self.tcp, &Request::Skip(index), PATIENCE) {
+                match ask(address, self.tcp, Some(self.cluster), &Request::Skip(index), PATIENCE) {
                     Ok(Answer::Skip(SkipVote::Skips)) => {}
                     Ok(Answer::Skip(SkipVote::HasApplied)) => {
                         return Err(ServerError::AppliedElsewhere { index, address: address.clone() });
@@ -164,7 +166,14 @@ mod tests {
         let (tcp, logger) = (TcpOptions::default(), Logger::root(Discard, o!()));
         let skipping = |others: &[&str]| {
             let others = others.iter().map(|other| (*other).to_owned()).collect();
-            Skipping { listen: None, others, tcp: &tcp, logger: &logger, timeout: Some(Duration::ZERO) }
+            Skipping {
+                listen: None,
+                others,
+                tcp: &tcp,
+                cluster: 1,
+                logger: &logger,
+                timeout: Some(Duration::ZERO),
+            }
         };
         assert_eq!(skipping(&[]).agree(&Skipped::from([7]), &file).unwrap(), Skipped::from([7]));
         // No server answers at these addresses, but no answer is necessary.

@@ -53,12 +53,14 @@ pub(crate) trait Surroundings: Send + Sync {
 /// The real network and the real time.
 pub(crate) struct World {
     tcp: TcpOptions,
+    /// The id of this server's cluster, if it belongs to one. Requests are not sent to servers of other clusters.
+    cluster: Option<u64>,
     clock: SystemClock,
 }
 
 impl World {
-    pub(crate) fn new(tcp: TcpOptions) -> Self {
-        Self { tcp, clock: SystemClock::new() }
+    pub(crate) fn new(tcp: TcpOptions, cluster: Option<u64>) -> Self {
+        Self { tcp, cluster, clock: SystemClock::new() }
     }
 }
 
@@ -70,7 +72,7 @@ impl Surroundings for World {
         request: &'a Request,
         patience: Duration,
     ) -> Later<'a, Result<Answer, AskError>> {
-        Box::pin(async move { ask(address, &self.tcp, request, patience) })
+        Box::pin(async move { ask(address, &self.tcp, self.cluster, request, patience) })
     }
 
     fn pause(&self, length: Duration) -> Later<'static, ()> {
@@ -113,6 +115,16 @@ pub(crate) async fn until<T>(end: impl Future<Output = ()>, future: impl Future<
 
 /// Runs a future on this thread, which is parked while the future is pending.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        if let Some(output) = block_on_timeout(&mut future, Duration::MAX) {
+            return output;
+        }
+    }
+}
+
+/// Like [`block_on`], but returns `None` after `timeout`.
+pub(crate) fn block_on_timeout<F: Future>(future: F, timeout: Duration) -> Option<F::Output> {
     struct Unpark(Thread);
 
     impl Wake for Unpark {
@@ -121,12 +133,12 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
         }
     }
 
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let (waker, clock) = (Waker::from(Arc::new(Unpark(thread::current()))), SystemClock::new());
     let mut future = pin!(future);
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
+            Poll::Ready(output) => return Some(output),
+            Poll::Pending => thread::park_timeout(timeout.checked_sub(clock.now())?),
         }
     }
 }

@@ -3,17 +3,12 @@
 use std::{collections::BTreeMap, fmt};
 
 /// The latest problem with each server, by its address. If no server can answer, the error contains all of them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Troubles(BTreeMap<String, String>);
 
 impl Troubles {
     pub(super) fn note(&mut self, server: &str, trouble: impl Into<String>) {
         self.0.insert(server.to_owned(), trouble.into());
-    }
-
-    /// Returns the latest problem with this server.
-    pub(super) fn with(&self, server: &str) -> Option<String> {
-        self.0.get(server).cloned()
     }
 
     /// Removes the problem with this server, because the server works again.

@@ -11,8 +11,8 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::surroundings::{Later, block_on, until};
-use crate::{sessions::Pause, typed::CallError};
+use super::surroundings::{Later, block_on_timeout};
+use crate::typed::CallError;
 
 /// The error of the latest attempt to read the state. `None` if it was successful.
 pub(super) type Trouble = Arc<Mutex<Option<CallError>>>;
@@ -40,7 +40,7 @@ impl<T> Waiting<T> {
     /// [`CallError::NotYet`] if the closure has returned `None` until the timeout. Any other error tells why the state
     /// could not be read.
     pub fn wait(self, timeout: Duration) -> Result<T, CallError> {
-        let end = block_on(until(Pause::new(timeout), self.search));
+        let end = block_on_timeout(self.search, timeout);
         end.unwrap_or_else(|| Err(self.trouble.lock().take().unwrap_or(CallError::NotYet)))
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{
-    line::Ask,
+    group_line::Ask,
     protocol::{Answer, GroupRequest},
 };
 use crate::runtime::{Completion, Ticket};
@@ -48,6 +48,10 @@ impl Ask for WaitingLine {
 
     fn trouble(&self) -> Arc<str> {
         self.line.trouble()
+    }
+
+    fn generation(&self) -> u64 {
+        self.line.generation()
     }
 
     fn for_waiting(&self) -> Arc<dyn Ask> {

@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, thread, time::Duration};
 
+use parking_lot::Mutex;
+
 use super::{
     Replicated,
     encoding::{EncodingError, encode},
@@ -195,7 +197,18 @@ impl<R: Replicated> TypedHandle<R> {
         consistency: Consistency,
         look: impl FnOnce(&R) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        Reading::begin(&self.handle, consistency, look).wait(self.timeout)
+        let (clock, look) = (SystemClock::new(), Arc::new(Mutex::new(Some(look))));
+        loop {
+            let look = Arc::clone(&look);
+            let look = move |state: &R| look.lock().take().map(|look| look(state));
+            let remaining = || self.timeout.saturating_sub(clock.now());
+            match Reading::begin(&self.handle, consistency, look).wait(remaining()) {
+                // The node has a timeout of its own, which may be shorter. The closure has not run.
+                Err(CallError::NotAccepted(Refusal { reason: RefusalReason::ReadTimeout, .. }))
+                    if !remaining().is_zero() => {}
+                end => return end?.ok_or(CallError::TimedOut),
+            }
+        }
     }
 }
 

@@ -95,3 +95,12 @@ fn top_prints_tables_where_there_is_no_terminal() {
     assert_eq!(ran.output.matches("commands/s  median").count(), 2, "{ran:?}");
     assert!(ran.output.contains(": 1 server, led by n1 at 127."), "{ran:?}");
 }
+
+#[test]
+fn a_command_for_another_cluster_is_not_carried_out() {
+    let cluster = Cluster::of(1);
+    let id = format!("{:016x}", cluster.servers[0].cluster_id());
+    assert!(cluster.run(&["status", "--cluster-id", &id]).output.starts_with(&format!("cluster {id}:")));
+    let ran = cluster.run(&["transfer", "n1", "--cluster-id", "00c0ffee00c0ffee"]);
+    assert!(ran.code == 3 && ran.errors.contains(&id) && ran.errors.contains("00c0ffee00c0ffee"), "{ran:?}");
+}

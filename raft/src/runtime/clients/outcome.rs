@@ -81,6 +81,14 @@ pub enum RefusalReason {
     Stopped,
     /// This process runs no node itself, and could not connect to a server. Nothing was sent.
     Unreachable,
+    /// All servers that the client knows belong to another cluster, which is not a successor of the client's. Nothing
+    /// was sent to them.
+    OtherCluster {
+        /// The id of the client's cluster.
+        expected: u64,
+        /// The id of the servers' cluster.
+        found: u64,
+    },
     /// The [group](crate::server::Group) was removed, together with its state.
     GroupRemoved,
     /// The command belongs to a newer version of the state, which the cluster does not use yet
@@ -114,6 +122,14 @@ pub enum UnknownReason {
     Stopped,
     /// This process runs no node itself, and lost its connection to a server before the server had answered.
     Disconnected,
+    /// The client sent the command to its cluster and got no answer. Now all servers that it knows belong to another
+    /// cluster, to which the command was not sent.
+    OtherCluster {
+        /// The id of the client's cluster.
+        expected: u64,
+        /// The id of the servers' cluster.
+        found: u64,
+    },
 }
 
 impl<T> Outcome<T> {
@@ -215,6 +231,7 @@ impl RefusalReason {
             | Self::UnknownCommand
             | Self::Stopped
             | Self::GroupRemoved
+            | Self::OtherCluster { .. }
             // Neither commands nor queries are refused with these reasons.
             | Self::ConfChange(_)
             | Self::Membership(_)
@@ -275,6 +292,11 @@ impl fmt::Display for RefusalReason {
             Self::Unreachable => {
                 f.write_str("cannot reach any server: check that one is running, and that its address is right")
             }
+            Self::OtherCluster { expected, found } => write!(
+                f,
+                "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
+                 addresses, or create a new client if the cluster was replaced on purpose"
+            ),
             Self::VersionPending => f.write_str(
                 "the command belongs to a version of the state that is not in use yet: update the program on all \
                  servers",
@@ -293,6 +315,13 @@ impl fmt::Display for UnknownReason {
                 return write!(
                     f,
                     "only {applied} of the commands were applied, and the others never will be"
+                );
+            }
+            &Self::OtherCluster { expected, found } => {
+                return write!(
+                    f,
+                    "it got no answer, and now {}",
+                    RefusalReason::OtherCluster { expected, found }
                 );
             }
             Self::Undecided => "the outcome was not decided in time: the command may be applied or not",

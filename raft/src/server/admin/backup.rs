@@ -52,7 +52,7 @@ impl Admin {
     ) -> Result<(), BackupError> {
         let not_taken = |error: &dyn fmt::Display| BackupError::NotTaken(error.to_string());
         let request = Request::Backup { group: None };
-        let fetching = Fetching::begin(self.lines.to(address), address, &request);
+        let fetching = Fetching::begin(self.lines.to(address), &request);
         let copied = backup::copy(fetching.map_err(|error| not_taken(&error))?, output, progress);
         copied.map_err(|failure| match failure {
             Failure::Output(error) => not_taken(&error),

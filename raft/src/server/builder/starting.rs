@@ -11,6 +11,7 @@ use crate::{
         data_directory::{DataDirectory, Stage, new_record},
         error::ServerError,
         lobby::{Answering, Lobby},
+        predecessor::{Identity, identity},
         protocol::Admission,
         recent_events::RecentEvents,
         reception::Reception,
@@ -25,6 +26,10 @@ use crate::{
 /// The maximum number of other servers that may be connected before this one belongs to a cluster.
 const VISITORS_MAX: usize = 64;
 
+/// Founders listen for the nodes of an existing cluster for a little longer than their pause between two attempts to
+/// connect. They assume that it is at most this, because they would never begin if it had no limit.
+const BACK_OFF_MAX: Duration = Duration::from_secs(60);
+
 impl Settings {
     /// Does everything for the start of the server that does not depend on the type of its state.
     pub(super) fn prepare(mut self) -> Result<Prepared, ServerError> {
@@ -34,7 +39,7 @@ impl Settings {
         if let Some(secret) = self.secret.take() {
             self.tuning.tcp.secret = Some(secret?);
         }
-        let world = World::new(self.tuning.tcp.clone());
+        let world = World::new(self.tuning.tcp.clone(), self.stored_cluster());
         let members = block_on(self.rejoining(&address, &world).prepare(self.rejoins))?;
         let rejoins = members.is_some();
         if let Some(members) = members {
@@ -66,6 +71,14 @@ impl Settings {
             known_version,
         };
         parts.prepare()
+    }
+
+    /// Returns the id of the cluster to which the directory belongs, if that can be read.
+    fn stored_cluster(&self) -> Option<u64> {
+        match identity(&*self.file_system, &self.directory) {
+            Ok(Identity::Member { admission, .. }) => Some(admission.founders.cluster()),
+            _ => None,
+        }
     }
 
     /// Returns this server's place in its cluster. A new server creates or joins a cluster first.
@@ -107,6 +120,7 @@ impl Settings {
             listen: self.listen.as_deref(),
             others: admission.addresses.values().filter(is_other).cloned().collect(),
             tcp: &self.tuning.tcp,
+            cluster: admission.founders.cluster(),
             logger: &self.logger,
             timeout: self.timeout,
         };
@@ -194,10 +208,14 @@ impl Settings {
         let mut lobby = Lobby {
             directory,
             address: address.clone(),
-            surroundings: &World::new(tcp.clone()),
+            surroundings: &World::new(tcp.clone(), None),
             answering,
             claimed_by: &|| port.as_ref().and_then(TcpTransport::claimed_by),
-            listens_for: if is_alone { Duration::ZERO } else { tcp.max_back_off.mul_f64(1.25) },
+            listens_for: if is_alone {
+                Duration::ZERO
+            } else {
+                tcp.max_back_off.min(BACK_OFF_MAX).mul_f64(1.25)
+            },
             timeout: self.timeout,
             logger: &self.logger,
         };

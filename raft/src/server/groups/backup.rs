@@ -20,7 +20,7 @@ use crate::{
     runtime::{Export, Outcome, Ticket, milliseconds_since_1970},
     server::{
         downloads::Fetching,
-        group_line::Lines,
+        line::Lines,
         protocol::{Answer, Reason, Request},
         reception::Pending,
         surroundings::block_on,
@@ -84,7 +84,7 @@ impl Groups {
         };
         // Use separate connections, because a server answers the requests on a connection in order, and a piece may
         // take a while.
-        let lines = Lines::new(self.ground.tcp.clone());
+        let lines = self.ground.lines.separate();
         let mut backup = BackupWriter::begin(output, &cluster).map_err(not_written)?;
         for group in std::iter::once(GroupId::MAIN).chain(others) {
             self.add_group(&mut backup, group, &lines)?;
@@ -134,7 +134,7 @@ impl Groups {
         let mut trouble = "no server has a replica".to_owned();
         for address in self.ground.book.servers(group, None).addresses {
             let request = Request::Backup { group: Some(group) };
-            let fetching = Fetching::begin(lines.to(&address), &address, &request);
+            let fetching = Fetching::begin(lines.to(&address), &request);
             let stream = fetching.map_err(RecordError::from).and_then(Stream::open);
             match stream.map_err(Failure::Source).and_then(|stream| backup.copy_group(stream)) {
                 Ok(()) => return Ok(Ok(())),

@@ -11,7 +11,7 @@ use crate::{
     runtime::{Host, Node, Options, StartError, SystemClock},
     server::{
         address_book::AddressBook,
-        group_line::Lines,
+        line::Lines,
         machine::{Machine, Replica},
         recent_events::RecentEvents,
         report::DiskReport,

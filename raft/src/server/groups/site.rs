@@ -19,8 +19,8 @@ use crate::{
     runtime::{Completion, Handle, Node, Outcome, RefusalReason, StopReason, Ticket},
     server::{
         access::Way,
-        group_line::{GroupLine, Target},
-        line::{Ask, ToCluster},
+        call::ToCluster,
+        group_line::{Ask, GroupLine, Target},
         machine::{Machine, Replica, ReplicaResponse},
         replica_handle::ReplicaHandle,
         surroundings::Surroundings,

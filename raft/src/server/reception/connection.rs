@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, ErrorKind, Read as _, Write as _},
+    mem,
     pin::Pin,
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
@@ -23,11 +24,18 @@ const BATCH_MAX: usize = 256;
 /// immediately reaches it.
 const BATCHES_PER_TURN: usize = 4;
 
-/// The connection is closed if the visitor reads nothing of an answer for this time.
-const WRITE_PATIENCE: Duration = Duration::from_secs(10);
+/// After this number of reads for one request, other connections have their turn.
+const READS_PER_TURN: usize = 8;
 
-/// The maximum time between the first and the last byte of a request.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
+/// The number of rounds without pongs for a visitor that waits for a change. There may be thousands of such visitors,
+/// and they expect the answer to take a while.
+const WAITING_ROUNDS: u32 = 4;
+
+/// The connection is closed if the visitor reads nothing of an answer for this time.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The connection is closed if no byte of an incomplete request arrives for this time.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The connection is closed if it is idle for this time. The client opens a new one when it has another request.
 const IDLE_MAX: Duration = Duration::from_secs(600);
@@ -63,10 +71,16 @@ pub(super) struct Connection {
     sent: usize,
     /// The time since which the visitor has not read anything of `output`.
     stalled_since: Option<Instant>,
-    /// The time of the last answer, or of the connection's beginning.
+    /// The time of the last received byte or answer, or of the connection's beginning.
     pub(super) last_used: Instant,
-    /// The time since which a request has been incomplete.
-    incomplete_since: Option<Instant>,
+    /// Whether the connection waits for the rest of a request.
+    is_incomplete: bool,
+    /// Whether bytes have arrived since the last round.
+    has_received: bool,
+    /// The number of rounds in which the visitor has waited since the last answer.
+    waited_rounds: u32,
+    /// Whether a pong must be sent.
+    is_pong_due: bool,
 }
 
 /// When a connection continues.
@@ -97,7 +111,10 @@ impl Connection {
             sent: 0,
             stalled_since: None,
             last_used: Instant::now(),
-            incomplete_since: None,
+            is_incomplete: false,
+            has_received: false,
+            waited_rounds: 0,
+            is_pong_due: false,
         }
     }
 
@@ -114,18 +131,32 @@ impl Connection {
 
     /// Returns the memory that an incomplete request uses.
     pub(super) fn unfinished_bytes(&self) -> usize {
-        if self.incomplete_since.is_some() { self.input.len() + self.raw_input.len() } else { 0 }
+        if self.is_incomplete { self.input.len() + self.raw_input.len() } else { 0 }
+    }
+
+    /// Decides whether the visitor gets a pong in this round. Returns whether there is something to send.
+    ///
+    /// This includes an answer that is stalled. The socket reports room only when a large part of its buffer is free,
+    /// which on a slow link may take longer than [`WRITE_TIMEOUT`].
+    pub(super) fn round(&mut self) -> bool {
+        // If the rest of a request does not arrive, the link is dead in that direction, and the visitor must notice.
+        let is_receiving = mem::take(&mut self.has_received) && self.is_incomplete;
+        if is_receiving || !self.batch.is_empty() {
+            self.waited_rounds = self.waited_rounds.saturating_add(1);
+            let quiet_rounds = if !is_receiving && self.is_idle() { WAITING_ROUNDS } else { 0 };
+            self.is_pong_due = self.waited_rounds > quiet_rounds && self.output.is_empty();
+        }
+        self.is_pong_due || !self.output.is_empty()
     }
 
     /// Returns why the connection must be closed, if the visitor has not done anything for too long.
-    pub(super) fn overdue(&self) -> Option<&'static str> {
-        let is_over =
-            |since: Option<Instant>, patience| since.is_some_and(|since| since.elapsed() >= patience);
-        if is_over(self.stalled_since, WRITE_PATIENCE) {
+    pub(super) fn overdue(&self, now: Instant) -> Option<&'static str> {
+        let is_over = |since: Instant, timeout| now.saturating_duration_since(since) >= timeout;
+        if self.stalled_since.is_some_and(|since| is_over(since, WRITE_TIMEOUT)) {
             Some("it does not read its answers")
-        } else if is_over(self.incomplete_since, REQUEST_PATIENCE) {
+        } else if self.is_incomplete && is_over(self.last_used, READ_TIMEOUT) {
             Some("it does not finish its request")
-        } else if self.is_idle() && self.last_used.elapsed() >= IDLE_MAX {
+        } else if self.is_idle() && is_over(self.last_used, IDLE_MAX) {
             Some("it is idle")
         } else {
             None
@@ -139,11 +170,21 @@ impl Connection {
         max_bytes: usize,
         piece: &mut [u8],
     ) -> Result<Next, FrameError> {
+        if mem::take(&mut self.is_pong_due) {
+            let mut pong = BytesMut::new();
+            frame::put(&mut pong, Kind::Pong, &[]);
+            self.codec.seal(&pong, &mut self.output)?;
+        }
         for _ in 0..BATCHES_PER_TURN {
-            if !self.gather()? || !self.send()? {
+            let is_answered = self.gather()?;
+            if !self.send()? || !is_answered {
                 return Ok(Next::Wait);
             }
+            let mut reads = 0..READS_PER_TURN;
             while !self.take_batch(service, max_bytes)? {
+                if reads.next().is_none() {
+                    return Ok(Next::GoOn);
+                }
                 match self.read(piece)? {
                     Some(0) => return Ok(Next::Close),
                     Some(_) => {}
@@ -169,8 +210,7 @@ impl Connection {
             taken += length;
         }
         self.input.drain(..taken);
-        let is_incomplete = self.batch.is_empty() && !(self.input.is_empty() && self.raw_input.is_empty());
-        self.incomplete_since = is_incomplete.then(|| self.incomplete_since.unwrap_or_else(Instant::now));
+        self.is_incomplete = self.batch.is_empty() && !(self.input.is_empty() && self.raw_input.is_empty());
         if self.input.is_empty() {
             self.input.shrink_to(KEPT_BYTES);
         }
@@ -186,6 +226,7 @@ impl Connection {
                     // If more bytes arrive, there is another event. But there is no second event for the end of the
                     // connection.
                     self.is_readable = read == piece.len() || self.is_ending;
+                    (self.has_received, self.last_used) = (true, Instant::now());
                     self.raw_input.extend_from_slice(piece.get(..read).unwrap_or_default());
                     self.codec.open(&mut self.raw_input, &mut self.input)?;
                     return Ok(Some(read));
@@ -217,7 +258,7 @@ impl Connection {
         let mut frames = BytesMut::with_capacity(length);
         self.answers.drain(..).rev().for_each(|answer| frame::put(&mut frames, Kind::Answer, &answer));
         self.codec.seal(&frames, &mut self.output)?;
-        self.last_used = Instant::now();
+        (self.waited_rounds, self.last_used) = (0, Instant::now());
         Ok(true)
     }
 

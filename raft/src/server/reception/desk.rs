@@ -26,8 +26,9 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The maximum number of events that the operating system reports at a time.
 const EVENTS: usize = 256;
 
-/// The interval of the checks for connections that are [overdue](Connection::overdue).
-const ROUND: Duration = Duration::from_secs(1);
+/// The interval of [pongs](Connection::round), and of the checks for connections that are
+/// [overdue](Connection::overdue).
+const ROUND: Duration = Duration::from_millis(250);
 
 /// All incomplete requests together may use as much memory as this number of requests of the maximum size.
 const UNFINISHED_MAX: usize = 16;
@@ -111,7 +112,7 @@ impl Desk {
         let (mut piece, mut ready, mut unfinished) = (vec![0; PIECE_BYTES], Vec::new(), Vec::new());
         let mut last_round = Instant::now();
         loop {
-            if let Err(error) = self.poll.poll(&mut events, self.patience(&unfinished))
+            if let Err(error) = self.poll.poll(&mut events, self.poll_timeout(&unfinished, last_round))
                 && error.kind() != io::ErrorKind::Interrupted
             {
                 return error!(
@@ -137,7 +138,7 @@ impl Desk {
             }
             if last_round.elapsed() >= ROUND {
                 last_round = Instant::now();
-                self.close_overdue();
+                self.round(last_round, &mut unfinished);
                 if self.lost_clients.clear_if_quiet(self.opened.elapsed()).is_some() {
                     info!(self.logger, # "resolved", "for a minute, all new clients were served");
                 }
@@ -146,13 +147,13 @@ impl Desk {
     }
 
     /// Returns how long to wait for events.
-    fn patience(&self, unfinished: &[usize]) -> Option<Duration> {
+    fn poll_timeout(&self, unfinished: &[usize], last_round: Instant) -> Option<Duration> {
         if !unfinished.is_empty() {
             Some(Duration::ZERO)
         } else if self.connections.is_empty() {
             None
         } else {
-            Some(ROUND)
+            Some(ROUND.saturating_sub(last_round.elapsed()))
         }
     }
 
@@ -195,13 +196,12 @@ impl Desk {
         // Code of the user decodes commands and encodes replies here. If it panics, the other clients must still be
         // served.
         match catch_unwind(AssertUnwindSafe(go_on)) {
-            Ok(Ok(Next::Wait)) => {
+            Ok(Ok(next @ (Next::Wait | Next::GoOn))) => {
                 if connection.unfinished_bytes() > PIECE_BYTES {
                     self.limit_unfinished();
                 }
-                return false;
+                return next == Next::GoOn;
             }
-            Ok(Ok(Next::GoOn)) => return true,
             Ok(Ok(Next::Close)) => {}
             Ok(Err(error)) => debug!(self.logger, "{error} -> closing the connection of a client"),
             Err(panic) => {
@@ -242,10 +242,14 @@ impl Desk {
         }
     }
 
-    fn close_overdue(&mut self) {
+    /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
+    fn round(&mut self, now: Instant, ready: &mut Vec<usize>) {
         let logger = &self.logger;
-        self.connections.retain(|_, connection| {
-            let reason = connection.overdue();
+        self.connections.retain(|number, connection| {
+            if connection.round() {
+                ready.push(*number);
+            }
+            let reason = connection.overdue(now);
             if let Some(reason) = reason {
                 debug!(logger, "closing the connection of a client: {reason}");
             }

@@ -13,7 +13,7 @@ use crate::{
 #[test]
 fn a_start_goes_on_where_the_last_one_was_interrupted() {
     let files: Arc<dyn FileSystem> = Arc::new(LocalFileSystem);
-    let (world, logger) = (World::new(TcpOptions::default()), logging::discard());
+    let (world, logger) = (World::new(TcpOptions::default(), None), logging::discard());
     let names = ["identity", "log", "incarnations"];
     for moved in 0..=names.len() {
         let directory = tempfile::tempdir().unwrap();
@@ -49,7 +49,7 @@ fn a_start_goes_on_where_the_last_one_was_interrupted() {
 #[test]
 fn a_damaged_decision_is_made_again() {
     let files: Arc<dyn FileSystem> = Arc::new(LocalFileSystem);
-    let (world, logger) = (World::new(TcpOptions::default()), logging::discard());
+    let (world, logger) = (World::new(TcpOptions::default(), None), logging::discard());
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let named = ["127.0.0.1:1".to_owned()];

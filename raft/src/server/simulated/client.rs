@@ -9,9 +9,8 @@ use super::{Later, Outside};
 use crate::{
     runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason},
     server::{
-        call::reply_of,
+        call::{judge, reply_of},
         known_servers::{KnownServers, Next},
-        line::judge,
         machine::Replica,
         protocol::{Answer, Request},
     },

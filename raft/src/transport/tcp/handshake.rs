@@ -51,6 +51,13 @@ pub(crate) enum HandshakeError {
         "it belongs to cluster {theirs}, and this node to cluster {ours}: correct the address or the cluster's id"
     )]
     Cluster { theirs: u64, ours: u64 },
+    #[error("it belongs to cluster {found:016x}, and this program to cluster {expected:016x}")]
+    OtherCluster { expected: u64, found: u64 },
+    #[error(
+        "it belongs to cluster {found:016x}, and does not know yet whether that is a successor of this program's \
+         cluster {expected:016x}"
+    )]
+    PredecessorsUnknown { expected: u64, found: u64 },
     #[error("{found} is there where {expected} was expected: correct the address or the node's id")]
     OtherNode { found: NodeId, expected: NodeId },
     #[error(
@@ -103,7 +110,7 @@ impl HandshakeError {
             Self::Foreign => ConnectionRefusal::Foreign,
             Self::Damaged => ConnectionRefusal::Damaged,
             Self::Version(_) | Self::OtherSnapshots => ConnectionRefusal::Version,
-            Self::Cluster { .. } => ConnectionRefusal::Cluster,
+            Self::Cluster { .. } | Self::OtherCluster { .. } => ConnectionRefusal::Cluster,
             Self::OtherNode { .. } => ConnectionRefusal::OtherNode,
             Self::Incarnation { .. } => ConnectionRefusal::Incarnation,
             Self::Twins(_) => ConnectionRefusal::Twins,
@@ -113,7 +120,7 @@ impl HandshakeError {
             Self::Protection { .. } => ConnectionRefusal::Protection,
             Self::Predecessor(_) => ConnectionRefusal::Predecessor,
             Self::Removed(_) => ConnectionRefusal::Removed,
-            Self::NotReady { .. } => ConnectionRefusal::NotReady,
+            Self::NotReady { .. } | Self::PredecessorsUnknown { .. } => ConnectionRefusal::NotReady,
             Self::RefusedByPeer(reason) => *reason,
         }
     }
@@ -145,6 +152,8 @@ pub(super) struct Introduction<'a> {
     pub(super) removed: &'a RwLock<BTreeSet<NodeId>>,
     /// Clusters that have ended, and whose state this node's cluster has taken over.
     pub(super) predecessors: &'a RwLock<BTreeSet<u64>>,
+    /// Whether `predecessors` is complete. A server learns them from its log, some time after its start.
+    pub(super) knows_predecessors: bool,
     /// Whether callers that are not nodes are accepted.
     pub(super) takes_visitors: bool,
     /// The maximum size of a message that this node accepts.
@@ -214,15 +223,23 @@ impl Introduction<'_> {
         }
     }
 
-    /// Performs the handshake as a caller that is not a node.
-    pub(super) fn visit(&self, channel: &mut dyn Channel) -> Result<Terms, HandshakeError> {
+    /// Performs the handshake as a caller that is not a node. Also returns the server's cluster, if it has one.
+    pub(super) fn visit(&self, channel: &mut dyn Channel) -> Result<(Terms, Option<u64>), HandshakeError> {
         self.say(channel, Purpose::Visit.word(), NodeId(0))?;
         let answer = self.hear(channel)?;
         check_version(&answer)?;
-        match answer.word {
-            WELCOME => Ok(Terms::of(&answer)),
-            reason => Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(reason))),
+        let (expected, found) = (self.own.cluster, answer.own.cluster);
+        if answer.word == WELCOME {
+            return Ok((Terms::of(&answer), Some(found).filter(|found| *found != 0)));
         }
+        let refusal = ConnectionRefusal::of(answer.word);
+        Err(if refusal == ConnectionRefusal::Cluster {
+            HandshakeError::OtherCluster { expected, found }
+        } else if refusal == ConnectionRefusal::NotReady && expected != 0 && found != 0 && found != expected {
+            HandshakeError::PredecessorsUnknown { expected, found }
+        } else {
+            HandshakeError::RefusedByPeer(refusal)
+        })
     }
 
     /// Performs the handshake with a caller. `is_ours` returns whether a node is one of the peers.
@@ -256,13 +273,8 @@ impl Introduction<'_> {
         check_version(call)?;
         let (node, purpose) = (call.own.node, Purpose::of(call.word));
         if purpose == Some(Purpose::Visit) {
-            let visitor = Caller { node: NodeId(0), purpose: Purpose::Visit };
-            // A server that is still starting will accept visitors a moment later.
-            return if self.takes_visitors {
-                Ok(visitor)
-            } else {
-                Err(HandshakeError::NotReady { cluster: 0 })
-            };
+            self.check_visitor(call.own.cluster)?;
+            return Ok(Caller { node: NodeId(0), purpose: Purpose::Visit });
         }
         if self.own.node == NodeId(0) {
             return Err(HandshakeError::NotReady { cluster: call.own.cluster });
@@ -284,6 +296,19 @@ impl Introduction<'_> {
             Some(purpose @ (Purpose::Messages | Purpose::Snapshot)) => Ok(Caller { node, purpose }),
             None if call.word == OLDER_SNAPSHOT => Err(HandshakeError::OtherSnapshots),
             Some(Purpose::Visit) | None => Err(HandshakeError::Foreign),
+        }
+    }
+
+    /// Checks a visitor that expects the cluster `theirs`, or any cluster if that is 0.
+    fn check_visitor(&self, theirs: u64) -> Result<(), HandshakeError> {
+        let ours = self.own.cluster;
+        let is_ours =
+            theirs == 0 || ours == 0 || theirs == ours || self.predecessors.read().contains(&theirs);
+        match (self.takes_visitors, is_ours) {
+            (true, true) => Ok(()),
+            (true, false) if self.knows_predecessors => Err(HandshakeError::Cluster { theirs, ours }),
+            // A server that is still starting may accept this visitor a moment later.
+            _ => Err(HandshakeError::NotReady { cluster: 0 }),
         }
     }
 

@@ -152,6 +152,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use parking_lot::{Mutex, RwLock};
@@ -168,6 +169,7 @@ use self::{
 pub(crate) use self::{
     channel::{Reading, Writing},
     dial::DialError,
+    handshake::HandshakeError,
     sockets::Socket,
     visit::{Codec, Reception, Visit, Visitor, visit},
 };
@@ -269,7 +271,9 @@ impl TcpTransport {
             beats: RwLock::default(),
             incarnations,
             life,
-            processes: PeerProcesses::new(4 * options.max_back_off.max(options.handshake_timeout)),
+            processes: PeerProcesses::new(
+                options.max_back_off.max(options.handshake_timeout).saturating_mul(4),
+            ),
             removed: RwLock::default(),
             predecessors: RwLock::default(),
             claimed_by: AtomicU64::new(0),
@@ -328,7 +332,8 @@ impl TcpTransport {
     }
 
     /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of that cluster
-    /// are told so when they connect. They are refused in any case, like the nodes of all other clusters.
+    /// are told so when they connect. They are refused in any case, like the nodes of all other clusters. Clients of
+    /// that cluster are accepted.
     pub fn succeed(&self, cluster: u64) {
         self.running.0.predecessors.write().insert(cluster);
     }
@@ -418,11 +423,11 @@ impl Shared {
         self.inboxes.clear();
         let (reception, beats) = (self.reception.write().take(), self.beats.write().take());
         drop((reception, beats));
-        let deadline = Deadline::after(2 * self.options.connect_timeout);
+        let deadline = Deadline::after(self.options.connect_timeout.saturating_mul(2));
         let mut left = usize::MAX;
         while left > 0 && !deadline.has_passed() {
             listener::wake(self.local_address);
-            left = self.threads.wait(self.options.connect_timeout / 10);
+            left = self.threads.wait((self.options.connect_timeout / 10).min(Duration::from_secs(1)));
         }
         if is_news && left > 0 {
             warn!(self.logger, "{left} network threads have not ended in time, and will end later");

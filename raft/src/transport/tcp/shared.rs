@@ -189,6 +189,7 @@ impl Shared {
 
     /// Returns the data that this node needs for a handshake.
     pub(super) fn introduction(&self) -> Introduction<'_> {
+        let reception = self.reception();
         Introduction {
             own: self.identity,
             life: self.life,
@@ -196,7 +197,8 @@ impl Shared {
             processes: &self.processes,
             removed: &self.removed,
             predecessors: &self.predecessors,
-            takes_visitors: self.reception.read().is_some(),
+            knows_predecessors: reception.as_ref().is_some_and(|reception| reception.knows_predecessors()),
+            takes_visitors: reception.is_some(),
             max_message_bytes: u32::try_from(self.options.max_message_bytes).unwrap_or(u32::MAX),
             idle: self.options.idle_timeout,
             deadline: Deadline::after(self.options.handshake_timeout),

@@ -5,7 +5,10 @@ use std::{
     io::{self, IoSlice, Read, Write},
     net::{Shutdown, TcpStream},
     ops::Deref,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -13,11 +16,21 @@ use parking_lot::Mutex;
 /// A socket that several threads share. It needs only one file descriptor. `TcpStream::try_clone` would need one for
 /// each clone, so that unknown callers could use up the descriptors of the process sooner.
 #[derive(Clone)]
-pub(crate) struct Socket(Arc<TcpStream>);
+pub(crate) struct Socket(Arc<SharedSocket>);
+
+struct SharedSocket {
+    stream: TcpStream,
+    received_bytes: AtomicU64,
+}
 
 impl Socket {
     pub(super) fn new(socket: TcpStream) -> Self {
-        Self(Arc::new(socket))
+        Self(Arc::new(SharedSocket { stream: socket, received_bytes: AtomicU64::new(0) }))
+    }
+
+    /// Returns the number of bytes that were read. It grows even while an encrypted record is still incomplete.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.0.received_bytes.load(Ordering::Relaxed)
     }
 
     /// Shuts the socket down. Reads and writes of all threads end.
@@ -34,7 +47,7 @@ impl Socket {
 
 /// A weak reference to a socket.
 #[derive(Default)]
-pub(super) struct WeakSocket(Weak<TcpStream>);
+pub(super) struct WeakSocket(Weak<SharedSocket>);
 
 impl WeakSocket {
     /// Shuts the socket down if it is still open.
@@ -49,23 +62,25 @@ impl Deref for Socket {
     type Target = TcpStream;
 
     fn deref(&self) -> &TcpStream {
-        &self.0
+        &self.0.stream
     }
 }
 
 impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        (&*self.0).read(buffer)
+        let read = (&self.0.stream).read(buffer)?;
+        self.0.received_bytes.fetch_add(read as u64, Ordering::Relaxed);
+        Ok(read)
     }
 }
 
 impl Write for Socket {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        (&*self.0).write(buffer)
+        (&self.0.stream).write(buffer)
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        (&*self.0).write_vectored(slices)
+        (&self.0.stream).write_vectored(slices)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -24,6 +24,10 @@ use crate::consensus::NodeId;
 pub(crate) trait Reception: Send + Sync {
     /// Accepts a new visitor. Must not block.
     fn welcome(&self, visitor: Visitor);
+
+    /// Returns whether the transport was told all [predecessors](super::TcpTransport::succeed) of the cluster. Until
+    /// then, visitors that expect another cluster are asked to try again later.
+    fn knows_predecessors(&self) -> bool;
 }
 
 /// The connection of a visitor, after the handshake.
@@ -75,16 +79,25 @@ pub(crate) struct Visit {
     pub(crate) socket: Socket,
     /// The maximum size of a request that the server accepts.
     pub(crate) max_request_bytes: usize,
+    /// The id of the server's cluster. `None` if the server does not belong to one yet.
+    pub(crate) cluster: Option<u64>,
 }
 
 /// Connects to the server at `address`, which may be a host name. The timeouts of `options` apply. Later reads and
-/// writes fail after `patience`.
-pub(crate) fn visit(address: &str, options: &TcpOptions, patience: Duration) -> Result<Visit, DialError> {
+/// writes fail after `timeout`.
+///
+/// If a cluster is `expected`, servers of other clusters refuse the connection, except those of its successors.
+pub(crate) fn visit(
+    address: &str,
+    options: &TcpOptions,
+    timeout: Duration,
+    expected: Option<u64>,
+) -> Result<Visit, DialError> {
     let socket = Socket::new(reach(address, options.connect_timeout, || false)?);
     socket.set_nodelay(true).map_err(HandshakeError::from)?;
     let deadline = Deadline::after(options.handshake_timeout);
     let mut channel = channel::call(options, socket.clone(), 0, NodeId(0), deadline)?;
-    let nobody = Identity { cluster: 0, node: NodeId(0), incarnation: 0 };
+    let nobody = Identity { cluster: expected.unwrap_or(0), node: NodeId(0), incarnation: 0 };
     let introduction = Introduction {
         own: nobody,
         life: 0,
@@ -92,14 +105,15 @@ pub(crate) fn visit(address: &str, options: &TcpOptions, patience: Duration) -> 
         processes: &PeerProcesses::new(options.max_back_off),
         removed: &Default::default(),
         predecessors: &Default::default(),
+        knows_predecessors: false,
         takes_visitors: false,
         max_message_bytes: u32::try_from(options.max_message_bytes).unwrap_or(u32::MAX),
         idle: options.idle_timeout,
         deadline,
     };
-    let max_request_bytes = introduction.visit(&mut *channel)?.max_message_bytes;
-    let (reading, writing) = channel.split(patience).map_err(HandshakeError::from)?;
-    Ok(Visit { reading, writing, socket, max_request_bytes })
+    let (terms, cluster) = introduction.visit(&mut *channel)?;
+    let (reading, writing) = channel.split(timeout).map_err(HandshakeError::from)?;
+    Ok(Visit { reading, writing, socket, max_request_bytes: terms.max_message_bytes, cluster })
 }
 
 impl Caller {

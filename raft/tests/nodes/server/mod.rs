@@ -3,11 +3,14 @@
 mod admin;
 mod backup;
 mod clients;
+mod cluster_ids;
 mod directories;
 mod founding;
 mod groups;
 mod leadership;
+mod liveness;
 mod members;
+mod no_limit;
 mod on_disk;
 mod recovery;
 mod rejoining;
@@ -53,6 +56,7 @@ impl Replicated for Words {
     fn apply(&mut self, command: Command) -> u64 {
         match command {
             Command::Add(word) => {
+                liveness::hold_up(&word);
                 let count = self.0.entry(word).or_default();
                 *count += 1;
                 *count
@@ -64,7 +68,10 @@ impl Replicated for Words {
 
     fn look(&self, command: &Command) -> Option<u64> {
         match command {
-            Command::Count(word) => Some(self.0.get(word).copied().unwrap_or_default()),
+            Command::Count(word) => {
+                liveness::hold_up(word);
+                Some(self.0.get(word).copied().unwrap_or_default())
+            }
             Command::Add(_) | Command::Panic => None,
         }
     }

@@ -10,6 +10,7 @@ use std::{
 
 use super::*;
 
+const PONG: u8 = 3;
 const REQUEST: u8 = 11;
 const ANSWER: u8 = 12;
 
@@ -66,6 +67,9 @@ fn request_to_add(word: &str) -> Vec<u8> {
 fn answer(visitor: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut header = [0; 9];
     visitor.read_exact(&mut header)?;
+    if header[8] == PONG {
+        return answer(visitor);
+    }
     assert_eq!(header[8], ANSWER);
     let length = u32::from_be_bytes(header[4..8].try_into().unwrap());
     let mut body = vec![0; length.try_into().unwrap()];

@@ -10,7 +10,7 @@ mod clusters;
 mod groups;
 mod handshakes;
 mod peers;
-mod proxy;
+pub(crate) mod proxy;
 mod recorder;
 mod secret;
 mod sleep;

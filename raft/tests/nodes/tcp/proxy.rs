@@ -34,6 +34,10 @@ struct State {
     snapshot_delay: AtomicU64,
     /// How many pieces are still to be damaged.
     damage: AtomicU64,
+    /// The number of connections so far.
+    connections: AtomicU64,
+    /// Connections with a smaller number than this pass nothing on.
+    first_alive: AtomicU64,
     open: Mutex<Vec<TcpStream>>,
 }
 
@@ -65,6 +69,16 @@ impl Proxy {
     /// Keeps connections open and passes nothing on.
     pub(crate) fn stall(&self) {
         self.state.is_stalled.store(true, Ordering::Relaxed);
+    }
+
+    /// Like [`stall`](Self::stall), but only for the connections that are open now, and for ever.
+    pub(crate) fn stall_open(&self) {
+        self.state.first_alive.store(self.connections(), Ordering::Relaxed);
+    }
+
+    /// Returns the number of connections so far.
+    pub(crate) fn connections(&self) -> u64 {
+        self.state.connections.load(Ordering::Relaxed)
     }
 
     /// Holds each piece for a while.
@@ -105,14 +119,18 @@ impl State {
         self.open.lock().extend([one.0, one.1]);
         let (there, back) = (Arc::clone(self), Arc::clone(self));
         let (caller_end, server_end) = other;
-        thread::spawn(move || there.pump(caller_end, server, true));
-        thread::spawn(move || back.pump(server_end, caller, false));
+        let number = self.connections.fetch_add(1, Ordering::Relaxed);
+        thread::spawn(move || there.pump(number, caller_end, server, true));
+        thread::spawn(move || back.pump(number, server_end, caller, false));
     }
 
-    fn pump(&self, mut from: TcpStream, mut to: TcpStream, is_forward: bool) {
+    fn pump(&self, number: u64, mut from: TcpStream, mut to: TcpStream, is_forward: bool) {
         let mut piece = vec![0; 32 << 10];
         let (mut passed, mut is_snapshot) = (0, false);
         while let Ok(count @ 1..) = from.read(&mut piece) {
+            if number < self.first_alive.load(Ordering::Relaxed) {
+                continue;
+            }
             if is_forward && passed == 0 {
                 is_snapshot = count > PURPOSE && piece[PURPOSE] == SNAPSHOT;
             }

@@ -1,0 +1,109 @@
+//! `Duration::MAX` means that there is no limit, in every timeout and option.
+
+use quorate::{
+    Config, MemNetwork, MemStorage, Node, NodeId, Options,
+    server::{Admin, ReadConsistency::Sequential, Tuning},
+    sessions::{Session, SessionOptions, Sessions},
+    typed::{self, Typed},
+};
+use slog::{Discard, Logger, o};
+
+use super::*;
+
+const MAX: Duration = Duration::MAX;
+
+fn without_limits(tuning: &mut Tuning) {
+    let tcp = &mut tuning.tcp;
+    (tcp.connect_timeout, tcp.handshake_timeout, tcp.idle_timeout) = (MAX, MAX, MAX);
+    (tcp.max_back_off, tcp.snapshot_resume_timeout, tuning.options.stop_timeout) = (MAX, MAX, MAX);
+}
+
+fn count() -> Command {
+    Command::Count("a".to_owned())
+}
+
+#[test]
+fn servers_groups_clients_and_admins_work_without_limits() {
+    let (data, [first, second]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let start = |builder: ServerBuilder<Words>| {
+        let server = builder.timeout(MAX).tune(without_limits).start(Words::default()).unwrap();
+        server.with_timeout(MAX).with_key_lifetime(MAX)
+    };
+    let one = start(server(data.path(), &first));
+    assert_eq!((one.call(add("a")), one.call_once("1", add("a"))), (Ok(1), Ok(2)));
+    assert_eq!(one.propose(add("a")).unwrap().wait(MAX), Ok(3));
+    assert_eq!((one.read(|_| 1), one.query(|_| 1).wait(MAX)), (Ok(1), Ok(1)));
+    assert_eq!((one.read_when(|_| Some(1)), one.query_when(|_| Some(1)).wait(MAX)), (Ok(1), Ok(1)));
+    assert_eq!(one.call_once("1", add("a")), Ok(2));
+
+    let two = start(server(data.path(), &second).join(&first));
+    for (server, key) in [(&one, "1"), (&two, "2")] {
+        let group = server.group("orders").on([&first]).timeout(MAX).start(Words::default()).unwrap();
+        let group = group.with_timeout(MAX).with_key_lifetime(MAX);
+        group.call(add("a")).unwrap();
+        let added = group.call_once(key, add("a"));
+        assert_eq!([group.look(count()), group.look_when_changed(count(), &0)], [added.clone(), added]);
+        assert_eq!((group.read(|_| 1), group.read_when(|_| Some(1))), (Ok(1), Ok(1)));
+    }
+
+    let client = Client::<Words>::of([&first]).secret(secret()).timeout(MAX).connect().with_key_lifetime(MAX);
+    assert_eq!((client.call(add("a")), client.call_once("2", add("a"))), (Ok(4), Ok(5)));
+    let reads = [
+        client.look(count()),
+        client.look_at(Sequential, count()),
+        client.look_when_changed(count(), &0),
+        client.query(count()).unwrap().wait(MAX),
+        client.read(|words| words.0["a"]),
+    ];
+    assert_eq!(reads, [const { Ok(5) }; 5]);
+
+    let admin = Admin::of([&first]).secret(secret()).timeout(MAX).connect();
+    assert_eq!((admin.reports().unwrap().len(), admin.groups().unwrap().len()), (2, 1));
+    admin.group("orders").unwrap();
+    admin.transfer(&second).wait(MAX).unwrap();
+    admin.backup(data.path().join("backup"), |_| {}).wait(MAX).unwrap();
+    [two, one].iter().for_each(|server| server.stop().unwrap());
+}
+
+#[test]
+fn a_server_works_whose_ticks_and_pauses_never_end() {
+    let (data, [address, absent]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let builder = server(data.path(), &address).tune(without_limits);
+    let server = builder.tune(|tuning| (tuning.options.tick, tuning.tcp.min_back_off) = (MAX, MAX));
+    let server = server.start(Words::default()).unwrap().with_timeout(PATIENCE);
+    assert_eq!(server.call(add("a")), Ok(1));
+    server.stop().unwrap();
+
+    let founder = super::server(data.path(), &absent).cluster([&address, &absent]).tune(without_limits);
+    let error = founder.timeout(Duration::ZERO).start(Words::default()).map(drop).unwrap_err();
+    assert!(matches!(error, ServerError::TimedOut(_)), "{error}");
+}
+
+#[test]
+fn nodes_and_sessions_work_without_limits() {
+    let (id, logger) = (NodeId(1), Logger::root(Discard, o!()));
+    let options = Options { stop_timeout: MAX, read_timeout_ticks: 1, ..Options::default() };
+    let parts = || (MemStorage::with_voters([id]), MemNetwork::new().transport(id));
+
+    let (storage, transport) = parts();
+    let machine = Typed::<Words>::default();
+    let node = Node::start(Config::new(id, 1), options.clone(), machine, storage, transport, logger.clone())
+        .unwrap();
+    let words = node.handle().typed().with_timeout(MAX);
+    // The election takes longer than the node's own timeout for reads.
+    assert_eq!((words.read(|_| 1), words.call(&add("a"))), (Ok(1), Ok(1)));
+    assert!(words.propose(&add("a")).wait(MAX).is_ok());
+    node.stop().unwrap();
+
+    let (storage, transport) = parts();
+    let machine = Sessions::new(Typed::<Words>::default());
+    let node = Node::start(Config::new(id, 1), options, machine, storage, transport, logger).unwrap();
+    let options = SessionOptions { timeout: MAX, ..SessionOptions::default() };
+    let session = Session::open(node.handle(), options, MAX).unwrap().with_key_lifetime(MAX);
+    let command = || typed::encode(&add("a")).unwrap();
+    assert_eq!(session.call(command(), MAX).unwrap().0, 1);
+    assert_eq!(session.propose(command()).wait(MAX).unwrap().0, 2);
+    (0..2).for_each(|_| assert_eq!(session.call_once("key", command(), MAX).unwrap().0, 3));
+    session.close(MAX).unwrap();
+    node.stop().unwrap();
+}
