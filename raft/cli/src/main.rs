@@ -70,6 +70,9 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         Command::SpreadLeaders { connection, waiting } => {
             operations::spread_leaders(&connection.admin()?, &waiting, output)
         }
+        Command::KeyBudget { connection, keys, group } => {
+            operations::set_key_budget(&connection.admin()?, group.as_deref(), keys, output)
+        }
         Command::Inspect { path, json } if path.is_file() => backup::inspect(&path, json, output),
         Command::Inspect { path, json } => inspect::run(&path, json, output),
         Command::Backup { connection, file, waiting } => {

@@ -1,4 +1,4 @@
-//! `quorate add`, `remove`, `replace`, `transfer` and `spread-leaders`.
+//! `quorate add`, `remove`, `replace`, `transfer`, `spread-leaders` and `key-budget`.
 
 use quorate::server::Admin;
 
@@ -89,6 +89,17 @@ pub(crate) fn transfer(
 pub(crate) fn spread_leaders(admin: &Admin, waiting: &Waiting, output: &mut Output) -> Result<(), Failure> {
     waiting.for_end_of(admin.spread_leaders(), "distributing the leaders of the groups", || None)?;
     output.line("all servers lead about the same number of groups")
+}
+
+pub(crate) fn set_key_budget(
+    admin: &Admin,
+    group: Option<&str>,
+    keys: u64,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    admin.set_key_budget(group, keys)?;
+    let subject = group.map_or_else(|| "the cluster".to_owned(), |group| format!("the group {group}"));
+    output.line(format_args!("{subject} remembers up to {keys} keys"))
 }
 
 /// Describes what the leader is doing with a new server.

@@ -120,6 +120,17 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Set how many keys of `call_once` the cluster remembers at most
+    KeyBudget {
+        /// The number of keys. A steady load needs its calls per second times the lifetime of a key in seconds
+        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        keys: u64,
+        /// Set the budget of this group instead
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Show the contents of a server's log, or of a backup, and whether it is damaged. Changes nothing, so the server
     /// may be running
     Inspect {

@@ -224,9 +224,7 @@ impl Admin {
     /// # Errors
     /// [`OperationError`] if there is no such group, or no server could answer.
     pub fn group(&self, name: &str) -> Result<ReplicaReport, OperationError> {
-        let Answer::Group(group) = self.ask(&Request::FindGroup(name.to_owned()))? else {
-            return refused(format!("there is no group {name}"));
-        };
+        let group = self.find_group(name)?;
         let Answer::Servers(servers) = self.ask(&GroupRequest::Servers.to(group))? else {
             return not_understood();
         };
@@ -250,6 +248,13 @@ impl Admin {
                 "none of the servers with a replica of it answers: {servers}"
             ))
         })
+    }
+
+    fn find_group(&self, name: &str) -> Result<GroupId, OperationError> {
+        let Answer::Group(group) = self.ask(&Request::FindGroup(name.to_owned()))? else {
+            return refused(format!("there is no group {name}"));
+        };
+        Ok(group)
     }
 
     /// Asks the servers one after the other, until one of them knows a leader and answers.

@@ -142,6 +142,14 @@ impl GroupLine {
         }
     }
 
+    /// Returns the addresses of all servers that are known, beginning with the one that is currently used.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        let state = self.state.lock();
+        let mut addresses = state.servers.in_order();
+        addresses.sort_by_key(|address| !state.is_current(address));
+        addresses
+    }
+
     /// Looks up the group with this name, and sends the request to it.
     fn find_and_ask(self: &Arc<Self>, name: &str, request: GroupRequest) -> Ticket<Answer> {
         let (completion, ticket) = Completion::ticket();
@@ -342,12 +350,7 @@ impl Ask for GroupLine {
     }
 
     fn for_waiting(&self) -> Arc<dyn Ask> {
-        self.spare.take(|| {
-            let state = self.state.lock();
-            let mut addresses = state.servers.in_order();
-            addresses.sort_by_key(|address| !state.is_current(address));
-            Self::new(self.lines.separate(), addresses, self.target.clone())
-        })
+        self.spare.take(|| Self::new(self.lines.separate(), self.addresses(), self.target.clone()))
     }
 }
 

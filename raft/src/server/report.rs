@@ -11,6 +11,7 @@ use crate::{
     consensus::{NodeId, RoleKind},
     group::{GroupId, server_of},
     runtime::{Clock as _, MemberReport, NodeStatus, Totals, milliseconds_since_1970},
+    state_machine::KeyUsage,
 };
 
 /// The status of a server at one moment. [`Server::report`](super::Server::report) returns it for the local server, and
@@ -202,13 +203,23 @@ impl Operator {
             groups: groups.report(),
             disk: DiskReport { is_full: status.is_storage_full, ..*ground.disk.lock() },
             totals,
-            problems: status.problems(),
+            problems: status.problems().into_iter().chain(groups.key_problem()).collect(),
             events: ground.events.list(),
         }
     }
 }
 
 impl Groups {
+    /// Describes the first group on this server whose budget of keys is nearly exhausted.
+    fn key_problem(&self) -> Option<String> {
+        let is_high = |status: &NodeStatus| status.key_usage.is_some_and(KeyUsage::is_high);
+        let (group, _) = self.statuses().into_iter().find(|(_, status)| is_high(status))?;
+        let name = self.ground.book.groups.read().group(group)?.name.clone();
+        Some(format!(
+            "`call_once` uses most of the keys of the group {name}: raise the budget with `quorate key-budget --group`"
+        ))
+    }
+
     fn report(&self) -> GroupsReport {
         let mut report = GroupsReport::default();
         for (_, status) in self.statuses() {

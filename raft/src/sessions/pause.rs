@@ -22,6 +22,9 @@ pub(crate) struct Pause {
     end: End,
 }
 
+/// Longer pauses are cut to this, because an [`Instant`] cannot be arbitrarily late.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
+
 /// The end of a pause, and a unique number.
 type End = (Instant, u64);
 
@@ -50,7 +53,7 @@ impl Pause {
     /// Begins a pause.
     pub(crate) fn new(length: Duration) -> Self {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
-        Self { end: (Instant::now() + length, NUMBER.fetch_add(1, Ordering::Relaxed)) }
+        Self { end: (Instant::now() + length.min(CENTURY), NUMBER.fetch_add(1, Ordering::Relaxed)) }
     }
 }
 

@@ -50,3 +50,30 @@ fn servers_are_added_replaced_and_removed() {
     assert_eq!(last.code, 1, "{last:?}");
     assert!(last.errors.contains("the last member of its cluster"), "{last:?}");
 }
+
+#[test]
+fn a_budget_of_keys_that_runs_out_is_reported_and_raised() {
+    let cluster = Cluster::of(1);
+    let server = &cluster.servers[0];
+    let group = server.group("orders").timeout(PATIENCE).start(()).unwrap().with_timeout(PATIENCE);
+    let set = |arguments: &[&str]| {
+        let arguments = [&["key-budget"], arguments].concat();
+        wait_until("the budget is set", || cluster.run(&arguments).code == 0);
+    };
+    set(&["1"]);
+    set(&["1", "--group", "orders"]);
+    server.call_once("one", ()).unwrap();
+    group.call_once("one", ()).unwrap();
+    assert!(server.call_once("two", ()).is_err() && group.call_once("two", ()).is_err());
+    wait_until("both problems are reported", || {
+        let status = cluster.run(&["status"]).output;
+        status.contains("uses 1 of 1 keys") && status.contains("keys of the group orders")
+    });
+
+    set(&["100", "--group", "orders"]);
+    assert!(server.call_once("two", ()).is_err() && group.call_once("two", ()).is_ok());
+    set(&["100"]);
+    cluster.wait_until_all_is_well();
+    let missing = cluster.run(&["key-budget", "100", "--group", "invoices"]);
+    assert!(missing.code == 1 && missing.errors.contains("there is no group invoices"), "{missing:?}");
+}

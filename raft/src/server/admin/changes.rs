@@ -1,18 +1,24 @@
 //! Changes of the cluster that an [`Admin`] asks for.
 
-use std::{thread, time::Instant};
+use std::{sync::Arc, thread, time::Instant};
 
 use rand::{TryRngCore as _, rngs::OsRng};
 
 use super::{Admin, AskedServer, PATIENCE, PAUSE, not_understood, unreachable};
 use crate::{
     back_off::BackOff,
+    group::GroupId,
     runtime::Outcome,
     server::{
+        call::{ToCluster, error_of},
+        group_line::{GroupLine, Target},
         instructions::Instruction,
+        machine::Replica,
         operation::{Operation, OperationError, refused},
         protocol::{Answer, Request},
     },
+    sessions::{Session, SessionOptions},
+    typed::CallError,
 };
 
 impl Admin {
@@ -68,6 +74,25 @@ impl Admin {
     /// [`Server::spread_leaders`](crate::server::Server::spread_leaders).
     pub fn spread_leaders(&self) -> Operation {
         self.operate(|_| Ok(Instruction::SpreadLeaders))
+    }
+
+    /// Sets how many keys of `call_once` the cluster remembers at most: see
+    /// [`Server::set_key_budget`](crate::Server::set_key_budget). With the name of a `group`, sets the budget of that
+    /// group instead.
+    ///
+    /// # Errors
+    /// [`OperationError`] if there is no such group, or if there was no answer. It is safe to call this again.
+    pub fn set_key_budget(&self, group: Option<&str>, keys: u64) -> Result<(), OperationError> {
+        let group = group.map_or(Ok(GroupId::MAIN), |name| self.find_group(name))?;
+        let line = GroupLine::new(Arc::clone(&self.lines), self.line.addresses(), Target::Group(group));
+        let route = ToCluster { line: Arc::clone(&line) as _, seen: Arc::default() };
+        // The type of the state does not matter, because the command is not passed to it.
+        let session = Session::<Replica<()>>::over(Arc::new(route), SessionOptions::default());
+        session.set_key_budget(keys, self.timeout).map_err(|error| match error_of(error, Some(&*line)) {
+            CallError::Unreachable(trouble) => OperationError::Unreachable(trouble.to_string()),
+            CallError::TimedOut => OperationError::GivenUp,
+            error => OperationError::Refused(error.to_string()),
+        })
     }
 
     /// Has a server carry out an instruction, and waits for the result on a separate thread.
