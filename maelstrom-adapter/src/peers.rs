@@ -228,6 +228,8 @@ impl Serialize for Body<'_> {
                 body.serialize_entry("rejected", &rejected.0)?;
                 body.serialize_entry("last", &Position::of(*hint))?;
             }
+            Message::VerifyMatch { matched, .. } => body.serialize_entry("matched", &matched.index.0)?,
+            Message::EntriesLost { hint, .. } => body.serialize_entry("last", &Position::of(*hint))?,
             Message::SnapshotRequest { snapshot } => {
                 body.serialize_entry("last", &Position::of(snapshot.last))?;
             }

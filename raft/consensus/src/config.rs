@@ -68,8 +68,8 @@ pub struct Config {
     /// A leader then sends new entries, and heartbeats for reads, only to as many voters as a quorum needs, and to
     /// followers whose clients wait for them. The others get everything with the next regular heartbeat. With five
     /// voters and few clients, this saves about half of all messages. In return, a follower that fails delays entries
-    /// until the next heartbeat, and the other followers are behind by up to a heartbeat. All nodes must have the same
-    /// setting, and nodes of other libraries do not support it.
+    /// until the next heartbeat, and the other followers are behind by up to two heartbeats. All nodes must have the
+    /// same setting, and nodes of other libraries do not support it.
     pub thrifty: bool,
 
     /// The maximum size of the entries in one append message, in bytes. A single entry may be larger. Default: 1 MiB.

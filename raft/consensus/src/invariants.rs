@@ -280,7 +280,10 @@ fn check_runs(runs: &[Entries]) -> Option<LogIndex> {
 fn is_promise(message: &Message) -> bool {
     matches!(
         message,
-        Message::VoteRequest { .. } | Message::VoteResponse { .. } | Message::AppendAccepted { .. }
+        Message::VoteRequest { .. }
+            | Message::VoteResponse { .. }
+            | Message::AppendAccepted { .. }
+            | Message::EntriesLost { .. }
     )
 }
 
@@ -320,6 +323,8 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         | Message::VoteResponse { granted: false, .. }
         | Message::AppendAccepted { .. }
         | Message::AppendRejected { .. }
+        | Message::VerifyMatch { .. }
+        | Message::EntriesLost { .. }
         | Message::HeartbeatResponse { .. }
         | Message::Propose { .. }
         | Message::ProposeRefused { .. }

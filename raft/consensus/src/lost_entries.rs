@@ -11,19 +11,22 @@
 //!    Or an append shows that the log has another entry there.
 //! 2. It asks the leader to append an entry for it, a **marker**. Everything that this node has ever acknowledged is
 //!    before the marker in the leader's log.
-//! 3. The leader notices the loss when the node refuses an append after an entry that it had acknowledged. The leader
-//!    then sends everything from there on again (`Progress::on_rejected`).
+//! 3. The leader suspects the loss when the node refuses an append after an entry that it had acknowledged. But the
+//!    network may have delayed that rejection. So the leader asks the node whether it still has the entry
+//!    ([`Message::VerifyMatch`]). If the node has not noticed the loss yet, it does now. Only if it answers that the entry
+//!    is lost, the leader discards its acknowledgements, and sends the entries again.
 //! 4. When the marker arrives, nothing is missing any more. The same is true when an entry of a later term arrives: the
 //!    leader of that term was elected without this node's vote, so it has all committed entries.
 
-use slog::{info, warn};
+use slog::{debug, info, warn};
 
 use super::{
     entries::Entries,
     entry::{EntryKind, ForwardId, Proposal},
+    error::StepError,
     message::Message,
     raft::Raft,
-    types::{LogIndex, NodeId, Term, Tick},
+    types::{EntryId, LogIndex, NodeId, Term, Tick},
 };
 
 /// How far this node's log is known to be equal to that of its leader.
@@ -68,23 +71,77 @@ impl Raft {
         self.lost_entries.is_some()
     }
 
-    /// The leader says that the entry at `commit` is committed here, but the log does not have it.
-    pub(super) fn on_loss(&mut self, leader: NodeId, commit: LogIndex) {
+    /// On a leader, asks a follower whether it still has the last entry that it has acknowledged.
+    pub(super) fn verify_match(&mut self, follower: NodeId) -> Result<(), StepError> {
+        let progress = self.heard_from(follower)?;
+        let (index, losses) = (progress.matched, progress.losses);
+        // If the entry is compacted, the follower gets a snapshot, which replaces whatever it may have lost.
+        if let Some(term) = self.log.term(index)? {
+            debug!(
+                self.logger,
+                "{follower} rejects an entry that it has acknowledged -> ask whether it still holds it"
+            );
+            self.send(follower, Message::VerifyMatch { matched: EntryId { term, index }, losses });
+        }
+        Ok(())
+    }
+
+    /// The leader says that this node has acknowledged `matched`. That was before the leader sent the message, so it
+    /// does not matter how late the message is: if the entry is missing now, it was lost.
+    pub(super) fn on_verify_match(
+        &mut self,
+        leader: NodeId,
+        matched: EntryId,
+        losses: u32,
+    ) -> Result<(), StepError> {
+        if matched.index <= self.log.committed() || self.log.contains(matched)? {
+            return Ok(());
+        }
+        self.on_loss(leader, matched.index);
+        let hint = self.log.last_at_most(matched.index, matched.term)?;
+        // After this answer, the leader will not tell this node about the loss again. So the node must not forget the
+        // loss in a crash.
+        self.send_after_write(leader, Message::EntriesLost { hint, losses });
+        Ok(())
+    }
+
+    /// On a leader, handles the answer of a follower that has really lost entries.
+    pub(super) fn on_entries_lost(
+        &mut self,
+        from: NodeId,
+        hint: EntryId,
+        losses: u32,
+    ) -> Result<(), StepError> {
+        let candidate = self.log.last_at_most(hint.index, hint.term)?;
+        let progress = self.heard_from(from)?;
+        let matched = progress.matched;
+        if !progress.on_entries_lost(losses, candidate.index) {
+            self.ignore(from, "entries_lost", "this loss is known already");
+            return Ok(());
+        }
+        warn!(
+            self.logger,
+            "{from} no longer holds entry {matched}, which it had acknowledged -> send it everything from {} on; \
+             see whether its disk was lost, or restored from an older copy",
+            candidate.index.next()
+        );
+        Ok(())
+    }
+
+    /// The leader shows that this node has acknowledged the entry at `index`, but the log does not have it.
+    pub(super) fn on_loss(&mut self, leader: NodeId, index: LogIndex) {
         debug_assert!(
             self.follows(leader),
             "{leader} tells of a loss in term {}, and does not lead it",
             self.term
         );
         let committed = self.log.committed();
-        debug_assert!(
-            commit >= committed,
-            "entry {commit} counts as lost, and {committed} is committed here"
-        );
+        debug_assert!(index >= committed, "entry {index} counts as lost, and {committed} is committed here");
         if self.lost_entries.is_none() {
             warn!(
                 self.logger,
-                "{leader} knows entry {commit} to be committed here, and the log does not hold it: the disk was emptied, or \
-                 restored from an older copy -> do not vote until the leader has sent again what is missing"
+                "{leader} knows that this node has acknowledged entry {index}, and the log does not hold it: the disk was \
+                 emptied, or restored from an older copy -> do not vote until the leader has sent again what is missing"
             );
             self.lost_entries = Some(Box::new(LostEntries::since(self.term)));
             // This node may also have lost its vote. In this term, only the leader can have got it.

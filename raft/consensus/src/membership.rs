@@ -12,7 +12,7 @@
 //! with other ways.
 
 use bytes::Bytes;
-use slog::{debug, info};
+use slog::{debug, error, info};
 
 use super::{
     entry::{EntryKind, Proposal},
@@ -44,13 +44,19 @@ impl Raft {
             return Err(ConfChangeError::TransferringLeadership { to });
         }
         self.membership.after(change)?;
-        let id = self.append_own(EntryKind::ConfChange, change.to_data());
+        let id = self.append_change(change.clone());
         // Two changes that are not applied could be decided by majorities that have no node in common.
         debug_assert!(
             self.is_changing_membership(),
             "the change at {id} does not keep others from being proposed"
         );
         Ok(id)
+    }
+
+    /// Appends a change together with the membership to which it applies, for nodes that join with empty storage.
+    fn append_change(&mut self, change: ConfChange) -> EntryId {
+        let change = ConfChange { base: Some(Box::new(self.membership.clone())), ..change };
+        self.append_own(EntryKind::ConfChange, change.to_data())
     }
 
     /// Handles a change that a follower of another library has forwarded. Followers of this library refuse changes
@@ -81,7 +87,15 @@ impl Raft {
         if self.log.is_restoring() {
             return self.apply_overtaken_change(change);
         }
-        let membership = self.membership.after_committed(change)?;
+        let membership = self.membership.after_committed(change).inspect_err(|error| {
+            if *error == ChangeError::NotFounded {
+                error!(
+                    self.logger,
+                    "this node does not know the members of its cluster, so it can never lead: a leader of raft-rs has \
+                     added it, and its storage was empty -> start it with the founding members in its storage"
+                );
+            }
+        })?;
         debug!(self.logger, "a change of membership is committed -> put it in force";
             "membership" => %membership);
         self.membership = membership;
@@ -99,7 +113,7 @@ impl Raft {
             self.overtaken.is_some(),
             "a snapshot waits to be restored, and the earlier membership is lost"
         );
-        let membership = self.overtaken.as_deref().unwrap_or(&self.membership).after(change)?;
+        let membership = self.overtaken.as_deref().unwrap_or(&self.membership).after_committed(change)?;
         debug!(self.logger, "a snapshot has brought a later membership -> keep that"; "membership" => %self.membership);
         self.overtaken = Some(Box::new(membership.clone()));
         Ok(membership)
@@ -138,21 +152,26 @@ impl Raft {
         if !self.is_leader() {
             return;
         }
+        self.settled = self.settled();
         let by = self.append_own(EntryKind::Blank, Bytes::new()).index;
-        // The change itself is not reported as applied yet, so it is after this index.
-        let applied = self.log.applied();
-        if let Role::Leader(leader) = &mut self.role
-            && leader.settling.replace(by).is_none()
-        {
-            self.settled = self.settled.max(applied);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.settling = Some(by);
+            // A leader's log has at most one change that is not applied, so that is the one which has taken effect.
+            leader.change_in_force = self.log.latest_change();
         }
     }
 
-    /// The index up to which all changes of membership are settled that this node has put in force. If this node does
-    /// not lead, this is as of the time when it last led.
+    /// The index up to which all changes of membership are settled. If this node does not lead, this is as of the time
+    /// when it last led.
     pub(super) fn settled(&self) -> LogIndex {
-        let is_settled = self.role.as_leader().is_some_and(|leader| leader.settling.is_none());
-        if is_settled { self.settled.max(self.log.applying()) } else { self.settled }
+        let Some(leader) = self.role.as_leader().filter(|leader| leader.settling.is_none()) else {
+            return self.settled;
+        };
+        // A change that was handed out has not even begun to settle until the driver puts it in force. This node may
+        // have stepped down by then.
+        let (change, applying) = (self.log.latest_change(), self.log.applying());
+        let is_in_force = change <= leader.change_in_force.max(self.log.applied());
+        self.settled.max(if is_in_force { applying } else { applying.min(change.previous()) })
     }
 
     /// The commit index has advanced. Checks whether this settles the latest changes.
@@ -183,7 +202,7 @@ impl Raft {
             && self.log.committed() >= leader.first_of_term;
         if is_due {
             debug!(self.logger, "the joint configuration is in force -> leave it");
-            self.append_own(EntryKind::ConfChange, ConfChange::leave_joint().to_data());
+            self.append_change(ConfChange::leave_joint());
         }
         is_due
     }

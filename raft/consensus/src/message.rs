@@ -94,6 +94,23 @@ pub enum Message {
         /// The last entry of the follower that could also be in the leader's log (the optimization in §5.3).
         hint: EntryId,
     },
+    /// *Leader → follower.* Asks whether the follower still has an entry that it has acknowledged, because it has also
+    /// rejected an append after that entry. If it has the entry, the rejection was late, and it does not answer.
+    VerifyMatch {
+        /// The last entry that the follower has acknowledged.
+        matched: EntryId,
+        /// How many losses of this follower the leader has handled. The answer contains the same number, so that the
+        /// leader can ignore a late answer about a loss that it has repaired already.
+        losses: u32,
+    },
+    /// *Follower → leader.* Answers a [`VerifyMatch`](Self::VerifyMatch): the follower's disk has lost the entry. It is
+    /// sent only when the follower has stored on disk that it must not vote.
+    EntriesLost {
+        /// The last entry of the follower that could also be in the leader's log.
+        hint: EntryId,
+        /// That of the request.
+        losses: u32,
+    },
     /// *Leader → follower.* The leader has compacted entries that the follower still needs, so it sends its snapshot
     /// instead (§7).
     SnapshotRequest {
@@ -177,6 +194,7 @@ impl Message {
     pub const fn shows_leader(&self) -> bool {
         match self {
             Self::AppendRequest { .. }
+            | Self::VerifyMatch { .. }
             | Self::SnapshotRequest { .. }
             | Self::Heartbeat { .. }
             | Self::CommitNotice { .. }
@@ -187,6 +205,7 @@ impl Message {
             | Self::VoteResponse { .. }
             | Self::AppendAccepted { .. }
             | Self::AppendRejected { .. }
+            | Self::EntriesLost { .. }
             | Self::HeartbeatResponse { .. }
             | Self::Propose { .. }
             | Self::ProposeRefused { .. }
@@ -208,6 +227,8 @@ impl Message {
             Self::AppendRequest { .. } => "append_request",
             Self::AppendAccepted { .. } => "append_accepted",
             Self::AppendRejected { .. } => "append_rejected",
+            Self::VerifyMatch { .. } => "verify_match",
+            Self::EntriesLost { .. } => "entries_lost",
             Self::SnapshotRequest { .. } => "snapshot_request",
             Self::Heartbeat { .. } => "heartbeat",
             Self::HeartbeatResponse { .. } => "heartbeat_response",
@@ -254,6 +275,10 @@ impl fmt::Display for Message {
             Self::AppendRejected { rejected, hint } => {
                 write!(f, "AppendRejected rejected={rejected} hint={hint}")
             }
+            Self::VerifyMatch { matched, losses } => {
+                write!(f, "VerifyMatch matched={matched} losses={losses}")
+            }
+            Self::EntriesLost { hint, losses } => write!(f, "EntriesLost hint={hint} losses={losses}"),
             Self::SnapshotRequest { snapshot } => write!(f, "SnapshotRequest last={}", snapshot.last),
             Self::Heartbeat { commit, echo } => write!(f, "Heartbeat commit={commit}{echo}"),
             Self::HeartbeatResponse { echo } => write!(f, "HeartbeatResponse{echo}"),

@@ -33,7 +33,9 @@ use super::{
 ///     time::{Duration, Instant},
 /// };
 ///
-/// use quorate_consensus::{Entry, Envelope, MemStorage, RawNode, StorageWriter};
+/// use quorate_consensus::{
+///     ConfChange, Entry, EntryKind, Envelope, MemStorage, RawNode, StepError, StorageWriter,
+/// };
 ///
 /// enum Input {
 ///     Message(Envelope),
@@ -50,27 +52,62 @@ use super::{
 ///     let mut next_tick = Instant::now();
 ///     loop {
 ///         match inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-///             Ok(Input::Message(envelope)) => node.step(envelope)?,
-///             Ok(Input::Propose(command)) => drop(node.propose(command)?),
-///             Err(RecvTimeoutError::Timeout) => {
-///                 node.tick();
-///                 next_tick += Duration::from_millis(100);
+///             Ok(Input::Message(envelope)) => match node.step(envelope) {
+///                 Ok(()) => {}
+///                 Err(StepError::Storage(error)) => return Err(error.into()),
+///                 Err(error) => eprintln!("ignored a message: {error}"),
+///             },
+///             Ok(Input::Propose(command)) => {
+///                 // Refusals are normal, for example during an election. Tell the client to try again.
+///                 if let Err(error) = node.propose(command) {
+///                     eprintln!("refused a proposal: {error}");
+///                 }
 ///             }
+///             Err(RecvTimeoutError::Timeout) => {}
 ///             Err(RecvTimeoutError::Disconnected) => return Ok(()),
+///         }
+///         // Look at the clock in every turn. Under steady input, `recv_timeout` never times out.
+///         if Instant::now() >= next_tick {
+///             node.tick();
+///             next_tick = Instant::now() + Duration::from_millis(100);
 ///         }
 ///         while node.has_ready() {
 ///             let mut ready = node.ready()?;
 ///             ready.messages.drain(..).for_each(&mut send); // promise nothing
 ///             storage.write(&ready)?; // durable from here on
 ///             ready.messages_after_write.drain(..).for_each(&mut send); // promise what was written
-///             ready.committed.iter().flatten().for_each(&mut apply);
+///             for entry in ready.committed.iter().flatten() {
+///                 match entry.kind() {
+///                     EntryKind::Normal => apply(entry),
+///                     EntryKind::Blank => {}
+///                     EntryKind::ConfChange => {
+///                         let change = ConfChange::from_data(entry.data()).ok_or("the log is damaged")?;
+///                         node.apply_conf_change(&change)?;
+///                     }
+///                 }
+///             }
 ///             node.advance(ready);
 ///         }
 ///     }
 /// }
+/// # use quorate_consensus::{Config, NodeId};
+/// # // The node gets input all the time. It must refuse proposals, elect itself, and then apply one.
+/// # fn main() -> Result<(), Box<dyn Error>> {
+/// # let storage = MemStorage::with_voters([NodeId(1)]);
+/// # let config = Config { election_ticks: 2, ..Config::new(NodeId(1), 1) };
+/// # let node = RawNode::new(config, storage.clone(), slog::Logger::root(slog::Discard, slog::o!()))?;
+/// # let ((sender, inbox), (applied, done)) = (std::sync::mpsc::sync_channel(4096), std::sync::mpsc::channel());
+/// # let client = std::thread::spawn(move || {
+/// #     (0..10_000_000).any(|_| sender.send(Input::Propose(vec![1])).is_ok() && done.try_recv().is_ok())
+/// # });
+/// # run(node, storage, &inbox, drop, |_| drop(applied.send(())))?;
+/// # assert!(client.join().unwrap());
+/// # Ok(())
+/// # }
 /// ```
 ///
-/// This loop leaves out snapshots and changes of membership. [`Ready`] describes what they need.
+/// This loop leaves out snapshots: [`Ready`] describes what they need. The example `five_mem_nodes` in the repository is
+/// a whole program with five such loops.
 ///
 /// [`advance`](Self::advance) reports that everything in a `Ready` is done. A program that writes to disk on another
 /// thread does not call it. It goes on calling [`ready`](Self::ready), and reports its progress with
@@ -97,7 +134,9 @@ impl RawNode {
     /// Creates a node from what `storage` holds. It starts as a follower, in the term in which it has stopped.
     ///
     /// The membership comes from `storage` too. For a new cluster, begin with the same voters in the storage of every
-    /// node ([`MemStorage::with_voters`](crate::MemStorage::with_voters)).
+    /// node ([`MemStorage::with_voters`](crate::MemStorage::with_voters)). A node that joins later may begin with empty
+    /// storage ([`MemStorage::new`](crate::MemStorage::new)). It learns the membership from the log. Take no snapshot on
+    /// such a node while its [`membership`](Self::membership) is still empty, because no other node would accept it.
     ///
     /// # Errors
     /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no crash can
@@ -443,32 +482,6 @@ impl RawNode {
     #[must_use]
     pub fn awaits_applied(&self) -> bool {
         self.raft.awaits_applied()
-    }
-
-    /// Whether this node is idle, so that its driver may stop ticking it until something happens.
-    ///
-    /// A follower is idle if it knows its leader, and its whole log is committed and applied. A leader is idle if, as
-    /// far as it knows, this is also true of its followers. Followers that `is_silent` names are left out, but the
-    /// others must be a quorum together with the leader. In both cases nothing else may be under way, such as a read or
-    /// a transfer.
-    ///
-    /// Before a driver stops ticking a leader, it must call [`expire_lease`](Self::expire_lease). While it does not
-    /// tick a follower, it has to find out in another way whether the leader still runs.
-    #[must_use]
-    pub fn is_at_rest(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
-        !self.has_ready() && self.raft.is_at_rest(is_silent)
-    }
-
-    /// The index up to which all changes of membership are settled that were [put in force](Self::apply_conf_change) on
-    /// this node. Once a change is settled, any majority of the new voters can elect a leader, and servers that were
-    /// removed may be switched off.
-    ///
-    /// A change is settled soon after the leader has applied it. Tell an operator only then that it is done. A node
-    /// that loses leadership before that does not learn of it. In that case, look at the membership on the new leader,
-    /// and propose the change again if it is missing there.
-    #[must_use]
-    pub fn settled(&self) -> LogIndex {
-        self.raft.settled()
     }
 }
 

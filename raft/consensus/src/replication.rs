@@ -3,7 +3,7 @@
 //! In the order of the conversation: what the leader sends, how a follower answers, and how the leader handles the
 //! answers.
 
-use slog::{debug, warn};
+use slog::debug;
 
 use super::{
     config::Config,
@@ -369,11 +369,7 @@ impl Raft {
             Rejection::Behind => {
                 debug!(self.logger, "{from} lacks entry {rejected} and hints {hint} -> probe from {next}");
             }
-            Rejection::Lost => warn!(
-                self.logger,
-                "{from} no longer holds entry {rejected}, which it had acknowledged -> send it everything from {next} on; \
-                 see whether its disk was lost, or restored from an older copy"
-            ),
+            Rejection::Acknowledged => self.verify_match(from)?,
             Rejection::Stale => self.ignore(from, "append_rejected", "it answers an append since superseded"),
         }
         Ok(())
@@ -388,7 +384,7 @@ impl Raft {
     }
 
     /// Notes that a follower has answered, and returns its progress.
-    fn heard_from(&mut self, from: NodeId) -> Result<&mut Progress, StepError> {
+    pub(super) fn heard_from(&mut self, from: NodeId) -> Result<&mut Progress, StepError> {
         let now = self.now;
         let progress = self.role.progress_mut(from).ok_or(StepError::UnknownPeer { from })?;
         progress.recent_active = true;

@@ -56,6 +56,8 @@ pub(super) struct Leader {
     pub(super) has_sent_timeout_now: bool,
     /// Until this entry is committed, the latest changes of membership are not settled: see `membership.rs`.
     pub(super) settling: Option<LogIndex>,
+    /// The latest change of membership that this leader has put in force. It may not be reported as applied yet.
+    pub(super) change_in_force: LogIndex,
     /// The blank entry with which the leader has opened its term. All later entries are of this term too, and all
     /// earlier ones are not.
     pub(super) first_of_term: LogIndex,
@@ -258,6 +260,7 @@ impl Raft {
             // Every committed change that this node knows of is applied. Otherwise it would not have started the
             // election.
             settling: Some(opening.index),
+            change_in_force: LogIndex::ZERO,
             first_of_term: opening.index,
             uncommitted_bytes: 0,
             // The blank entry does not count against the limit for proposals.

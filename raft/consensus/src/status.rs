@@ -101,6 +101,32 @@ impl RawNode {
         &self.raft.membership
     }
 
+    /// Whether this node is idle, so that its driver may stop ticking it until something happens.
+    ///
+    /// A follower is idle if it knows its leader, and its whole log is committed and applied. A leader is idle if, as
+    /// far as it knows, this is also true of its followers. Followers that `is_silent` names are left out, but the
+    /// others must be a quorum together with the leader. In both cases nothing else may be under way, such as a read or
+    /// a transfer.
+    ///
+    /// Before a driver stops ticking a leader, it must call [`expire_lease`](Self::expire_lease). While it does not
+    /// tick a follower, it has to find out in another way whether the leader still runs.
+    #[must_use]
+    pub fn is_at_rest(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
+        !self.has_ready() && self.raft.is_at_rest(is_silent)
+    }
+
+    /// The index up to which all changes of membership are settled. Compare it with the index of a change's entry. Once
+    /// a change is settled, any majority of the new voters can elect a leader, and servers that were removed may be
+    /// switched off.
+    ///
+    /// A change is settled soon after the leader has [put it in force](Self::apply_conf_change). Tell an operator only
+    /// then that it is done. A node that loses leadership before that does not learn of it. In that case, look at the
+    /// membership on the new leader, and propose the change again if it is missing there.
+    #[must_use]
+    pub fn settled(&self) -> LogIndex {
+        self.raft.settled()
+    }
+
     /// Everything about this node, for people and for tests.
     #[must_use]
     pub fn status(&self) -> Status {

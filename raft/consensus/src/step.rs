@@ -135,6 +135,8 @@ impl Raft {
             | Message::VoteResponse { .. }
             | Message::AppendAccepted { .. }
             | Message::AppendRejected { .. }
+            | Message::VerifyMatch { .. }
+            | Message::EntriesLost { .. }
             | Message::HeartbeatResponse { .. }
             | Message::CommitNotice { .. }
             | Message::ConfirmRead { .. }
@@ -176,6 +178,7 @@ impl Raft {
             (Message::AppendRequest { previous, entries, commit }, Follower) => {
                 return self.on_append_request(from, previous, entries, commit);
             }
+            (Message::VerifyMatch { matched, losses }, Follower) => return self.on_verify_match(from, matched, losses),
             (Message::SnapshotRequest { snapshot }, Follower) => return self.on_snapshot_request(from, snapshot),
             (Message::Heartbeat { commit, echo }, Follower) => return self.on_heartbeat(from, commit, echo),
             (Message::CommitNotice { commit }, Follower) => return self.on_commit_notice(from, commit),
@@ -187,6 +190,7 @@ impl Raft {
             (Message::AppendRejected { rejected, hint }, Leader) => {
                 return self.on_append_rejected(from, rejected, hint);
             }
+            (Message::EntriesLost { hint, losses }, Leader) => return self.on_entries_lost(from, hint, losses),
             (Message::HeartbeatResponse { echo }, Leader) => return self.on_heartbeat_response(from, &echo),
 
             (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
@@ -202,7 +206,7 @@ impl Raft {
             (Message::PreVoteResponse { .. }, Follower | Candidate | Leader)
             | (Message::VoteResponse { .. }, Follower | PreCandidate | Leader)
             | (Message::AppendAccepted { .. }, Follower | PreCandidate | Candidate)
-            | (Message::AppendRejected { .. }, Follower | PreCandidate | Candidate)
+            | (Message::AppendRejected { .. } | Message::EntriesLost { .. }, Follower | PreCandidate | Candidate)
             | (Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
             | (Message::TransferRequest, Follower | PreCandidate | Candidate)
             | (Message::ProposeRefused { .. }, Leader)
@@ -210,7 +214,7 @@ impl Raft {
             // These were handled or refused by `step` already.
             | (Message::Propose { .. }, Follower | PreCandidate | Candidate | Leader)
             | (Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)
-            | (Message::AppendRequest { .. }, PreCandidate | Candidate | Leader)
+            | (Message::AppendRequest { .. } | Message::VerifyMatch { .. }, PreCandidate | Candidate | Leader)
             | (Message::SnapshotRequest { .. }, PreCandidate | Candidate | Leader)
             | (Message::Heartbeat { .. } | Message::CommitNotice { .. }, PreCandidate | Candidate | Leader)
             | (Message::ConfirmRead { .. }, PreCandidate | Candidate | Leader) => {

@@ -5,7 +5,7 @@
 //! chooses who gets what:
 //!
 //! - **Entries** are sent to as many voters as a quorum needs, and to followers whose clients wait for them. The others
-//!   get them instead of the next regular heartbeat.
+//!   get them instead of the next regular heartbeat, in as many windows as it takes.
 //! - **Commit notices** are sent at once only to the follower that has forwarded the command.
 //! - **Regular heartbeats** are not sent to followers that have just answered something else.
 //! - **Reads** are confirmed by as few nodes as make a quorum: see `reads.rs`.
@@ -39,9 +39,12 @@ impl Raft {
             progress.next <= last && is_replicating(progress) && !is_awaited
         };
         let mut held_back: Vec<_> = leader.progress.iter().filter(can_wait).map(|(node, _)| node).collect();
-        // All other followers will soon have the last entry, unless they fail.
+        // All other followers will soon have the last entry, unless they fail. But one whose window is full may be far
+        // behind, and commits must not wait until it has caught up.
+        let gets_last =
+            |progress: &Progress| is_replicating(progress) && (progress.next > last || progress.may_append());
         let will_hold = |held_back: &[NodeId], node| {
-            node == self.id || !held_back.contains(&node) && progress_of(node).is_some_and(is_replicating)
+            node == self.id || !held_back.contains(&node) && progress_of(node).is_some_and(gets_last)
         };
         while !held_back.is_empty() && !self.membership.voters.is_quorum(|node| will_hold(&held_back, node)) {
             let is_promising = |node: &NodeId| {
@@ -88,7 +91,7 @@ impl Raft {
             {
                 continue;
             }
-            progress.contact.on_due();
+            progress.contact.on_due(last);
             // If entries are sent with the next `Ready`, no heartbeat is needed.
             let is_sent_entries = !is_overdue && progress.next <= last && progress.may_append();
             if !is_sent_entries || lease_reads || is_held_up {

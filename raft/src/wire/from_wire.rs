@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, CONFIRM_READ, EMPTY_COMMAND, WireError, proto};
+use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, CONFIRM_READ, EMPTY_COMMAND, VERIFY_MATCH, WireError, proto};
 use crate::consensus::{
     ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, Joint, LogIndex,
     Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters,
@@ -24,6 +24,7 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
     let id = EntryId::new(wire.log_term, wire.index);
     let committed = Some(EntryId::new(wire.commit_term, wire.commit)).filter(|id| id.index > LogIndex::ZERO);
     let (index, commit, granted) = (LogIndex(wire.index), LogIndex(wire.commit), !wire.reject);
+    let losses = u32::try_from(wire.reject_hint).unwrap_or(u32::MAX);
     Ok(match kind {
         Type::Hup => return Err(unknown),
         Type::RequestPreVote => Message::PreVoteRequest { last: id, priority: wire.priority, committed },
@@ -50,6 +51,8 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
             let reader = NodeId(wire.reject_hint);
             Message::ConfirmRead { reader, token: token(wire.entries, "confirm_read")?, index }
         }
+        Type::Heartbeat if &wire.context[..] == VERIFY_MATCH => Message::VerifyMatch { matched: id, losses },
+        Type::HeartbeatResponse if wire.reject => Message::EntriesLost { hint: id, losses },
         Type::Heartbeat => Message::Heartbeat { commit, echo: Echo(wire.context) },
         Type::HeartbeatResponse => Message::HeartbeatResponse { echo: Echo(wire.context) },
         Type::Propose if wire.reject => Message::ProposeRefused {
@@ -113,7 +116,8 @@ fn change(data: Bytes) -> Result<ConfChange, WireError> {
         Wire::Explicit => Transition::Explicit,
     };
     let steps: Result<_, _> = wire.changes.iter().map(|c| step(c.change_type, c.node_id)).collect();
-    Ok(ConfChange { transition, steps: steps?, context: wire.context })
+    let base = wire.base.map(|base| membership(base, "change of membership")).transpose()?;
+    Ok(ConfChange { transition, steps: steps?, context: wire.context, base: base.map(Box::new) })
 }
 
 fn step(change_type: i32, node: u64) -> Result<ChangeStep, WireError> {
@@ -150,10 +154,10 @@ fn snapshot(wire: Option<proto::Snapshot>) -> Result<Snapshot, WireError> {
         return Err(missing("the index of the snapshot's last entry"));
     }
     let last = EntryId::new(metadata.term, metadata.index);
-    Ok(Snapshot { last, membership: membership(members)?, data: wire.data.into() })
+    Ok(Snapshot { last, membership: membership(members, "snapshot_request")?, data: wire.data.into() })
 }
 
-fn membership(wire: proto::ConfState) -> Result<Membership, WireError> {
+fn membership(wire: proto::ConfState, message: &'static str) -> Result<Membership, WireError> {
     let ids = |mut nodes: Vec<u64>| -> Vec<NodeId> {
         nodes.sort_unstable();
         nodes.dedup();
@@ -166,7 +170,7 @@ fn membership(wire: proto::ConfState) -> Result<Membership, WireError> {
         return Err(WireError::Nobody);
     }
     if wire.voters.is_empty() {
-        return Err(WireError::Missing { message: "snapshot_request", field: "a voter in its membership" });
+        return Err(WireError::Missing { message, field: "a voter in its membership" });
     }
     let voters =
         Joint { incoming: Voters::new(ids(wire.voters)), outgoing: Voters::new(ids(wire.voters_outgoing)) };

@@ -52,6 +52,9 @@ pub(super) struct ConfChangeV2 {
     pub(super) changes: Vec<ConfChangeSingle>,
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) context: Bytes,
+    /// raft-rs does not have this field. It skips it, and passes the data of the entry on unchanged.
+    #[prost(message, optional, tag = "100")]
+    pub(super) base: Option<ConfState>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]

@@ -34,8 +34,9 @@ fn change() -> impl Strategy<Value = ConfChange> {
         1 => ChangeStep::AddLearner(NodeId(node)),
         _ => ChangeStep::Remove(NodeId(node)),
     });
-    (transition, prop::collection::vec(step, 0..4), bytes())
-        .prop_map(|(transition, steps, context)| ConfChange { transition, steps, context })
+    let base = prop::option::of(membership().prop_map(Box::new));
+    (transition, prop::collection::vec(step, 0..4), bytes(), base)
+        .prop_map(|(transition, steps, context, base)| ConfChange { transition, steps, context, base })
 }
 
 fn proposal() -> impl Strategy<Value = Proposal> {
@@ -112,6 +113,8 @@ fn message() -> impl Strategy<Value = Message> {
         }),
         index().prop_map(|matched| Message::AppendAccepted { matched }),
         (index(), entry_id()).prop_map(|(rejected, hint)| Message::AppendRejected { rejected, hint }),
+        (entry_id(), any::<u32>()).prop_map(|(matched, losses)| Message::VerifyMatch { matched, losses }),
+        (entry_id(), any::<u32>()).prop_map(|(hint, losses)| Message::EntriesLost { hint, losses }),
         snapshot().prop_map(|snapshot| Message::SnapshotRequest { snapshot }),
         (index(), bytes()).prop_map(|(commit, echo)| Message::Heartbeat { commit, echo: Echo(echo) }),
         bytes().prop_map(|echo| Message::HeartbeatResponse { echo: Echo(echo) }),

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
-use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, CONFIRM_READ, EMPTY_COMMAND, proto};
+use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, CONFIRM_READ, EMPTY_COMMAND, VERIFY_MATCH, proto};
 use crate::consensus::{
     ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, LogIndex, Membership, Message, NodeId,
     Proposal, Snapshot, Transition,
@@ -50,6 +50,13 @@ fn body(message: &Message) -> proto::Message {
             log_term: hint.term.0,
             ..of_type(Type::AppendResponse)
         },
+        Message::VerifyMatch { matched, losses } => proto::Message {
+            context: Bytes::from_static(VERIFY_MATCH),
+            ..about_loss(Type::Heartbeat, *matched, *losses)
+        },
+        Message::EntriesLost { hint, losses } => {
+            proto::Message { reject: true, ..about_loss(Type::HeartbeatResponse, *hint, *losses) }
+        }
         Message::SnapshotRequest { snapshot: state } => {
             proto::Message { snapshot: Some(snapshot(state)), ..of_type(Type::Snapshot) }
         }
@@ -113,6 +120,11 @@ fn answer(kind: proto::MessageType, granted: bool, committed: Option<EntryId>) -
     proto::Message { reject: !granted, commit: index.0, commit_term: term.0, ..of_type(kind) }
 }
 
+/// Creates the question whether a follower has lost entries, or the answer.
+fn about_loss(kind: proto::MessageType, id: EntryId, losses: u32) -> proto::Message {
+    proto::Message { reject_hint: u64::from(losses), ..positioned(kind, id) }
+}
+
 /// Creates a heartbeat, or a message that is encoded as a heartbeat and recognized by its context.
 fn heartbeat(commit: LogIndex, context: Bytes) -> proto::Message {
     proto::Message { commit: commit.0, context, ..of_type(proto::MessageType::Heartbeat) }
@@ -154,7 +166,8 @@ fn conf_change(data: &Bytes) -> Bytes {
         Transition::Explicit => proto::ConfChangeTransition::Explicit,
     };
     let changes = change.steps.iter().map(single).collect();
-    let wire = proto::ConfChangeV2 { transition: transition.into(), changes, context: change.context };
+    let base = change.base.as_deref().map(conf_state);
+    let wire = proto::ConfChangeV2 { transition: transition.into(), changes, context: change.context, base };
     Bytes::from(wire.encode_to_vec())
 }
 

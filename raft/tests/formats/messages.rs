@@ -25,6 +25,7 @@ fn entries() -> Entries {
             ChangeStep::Remove(NodeId(1)),
         ],
         context: bytes("why"),
+        base: None,
     };
     let change = Proposal { kind: EntryKind::ConfChange, context: Context::NONE, data: change.to_data() };
     let id = |index| EntryId::new(3, index);

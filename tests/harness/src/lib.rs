@@ -25,7 +25,7 @@ pub use cluster::Cluster;
 pub use machine::Machine;
 pub use membership::{add_learner, add_voter, remove};
 pub use network::Network;
-pub use node::{Node, Pace};
+pub use node::{ChangeTiming, Node, Pace};
 
 use bytes::Bytes;
 use quorate_consensus::{Entries, Entry, EntryId, Envelope, Message, NodeId, Term};

@@ -1,11 +1,11 @@
 //! Changes the membership of a cluster.
 
 use quorate_consensus::{
-    ChangeStep, ConfChange, ConfChangeError, Config, EntryId, EntryKind, LogIndex, Membership, NodeId,
-    RawNode, Storage, Transition,
+    ChangeStep, ConfChange, ConfChangeError, Config, EntryId, EntryKind, LogIndex, MemStorage, Membership,
+    NodeId, RawNode, Storage, Transition,
 };
 
-use crate::Cluster;
+use crate::{Cluster, Node, Pace};
 
 /// Returns the step that makes a node a voter.
 #[must_use]
@@ -36,6 +36,11 @@ impl Cluster {
     /// Does the same, and `change` can modify the configuration of each node.
     pub fn with_spares_and_config(voters: u64, spares: u64, change: impl FnMut(&mut Config)) -> Self {
         Self::build(&Membership::of_voters((1..=voters).map(NodeId)), spares, change, |_, _| {})
+    }
+
+    /// Replaces a node by one that has empty storage, and does not even know the founding members.
+    pub fn start_empty(&mut self, id: u64) {
+        *self.node(id) = Node::new(Config::new(NodeId(id), id), MemStorage::new(), Pace::AtOnce);
     }
 
     /// Proposes a change at a node. The messages are on the network afterwards.

@@ -26,6 +26,15 @@ enum Apply {
     Entries(Entries),
 }
 
+/// When a pipelined node puts a change of membership in force. `docs/ready.md` allows both.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeTiming {
+    /// When the state machine applies the entry.
+    OnApply,
+    /// As soon as a `Ready` hands the entry out, as the runtime does.
+    OnHandOut,
+}
+
 /// One node. Its disk survives crashes, and unfinished writes do not.
 pub struct Node {
     config: Config,
@@ -36,8 +45,17 @@ pub struct Node {
     synced: HardState,
     lives: u64,
     writes: VecDeque<Box<Ready>>,
+    /// The writes that are on the disk, and that the core was not told about yet.
+    unreported_writes: VecDeque<Box<Ready>>,
     written: u64,
     applies: VecDeque<Apply>,
+    /// The last entry that the state machine has applied, if the core was not told about it yet.
+    unreported_apply: Option<LogIndex>,
+    change_timing: ChangeTiming,
+    /// The results of the changes that are in force, and whose entries the state machine has not applied yet.
+    early_changes: VecDeque<Option<Membership>>,
+    /// The last entry that was searched for a change when it was handed out.
+    searched: LogIndex,
     /// The state machine.
     pub machine: Machine,
     /// The membership when the disk was new. Together with it, the one after the last entry that the state machine has
@@ -70,8 +88,13 @@ impl Node {
             disk,
             lives: 0,
             writes: VecDeque::new(),
+            unreported_writes: VecDeque::new(),
             written: 0,
             applies: VecDeque::new(),
+            unreported_apply: None,
+            change_timing: ChangeTiming::OnApply,
+            early_changes: VecDeque::new(),
+            searched: LogIndex::ZERO,
             machine: Machine::default(),
             reads: Vec::new(),
             forwards: Vec::new(),
@@ -144,6 +167,34 @@ impl Node {
         self.pace = pace;
     }
 
+    /// Sets when the node puts changes of membership in force while it is pipelined.
+    ///
+    /// # Panics
+    /// Panics if there are unfinished jobs.
+    pub fn set_change_timing(&mut self, timing: ChangeTiming) {
+        assert!(!self.is_busy(), "the timing changes between Readys");
+        self.change_timing = timing;
+    }
+
+    /// Returns the last entry up to which all changes of membership were passed to the core.
+    #[must_use]
+    pub fn changes_applied(&self) -> LogIndex {
+        self.searched.max(self.machine.index())
+    }
+
+    /// Returns [`RawNode::settled`], or 0 if the node is down.
+    #[must_use]
+    pub fn settled(&self) -> LogIndex {
+        self.raw.as_ref().map_or(LogIndex::ZERO, RawNode::settled)
+    }
+
+    /// Returns the commit index that the node would know after a crash.
+    #[must_use]
+    pub fn durable_commit(&self) -> LogIndex {
+        let snapshot = Storage::snapshot(&self.disk).map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
+        self.synced.commit.max(snapshot)
+    }
+
     /// Takes one `Ready` and handles it as far as the pace allows. Returns the messages that can be sent now, or `None`
     /// if there is no `Ready`.
     ///
@@ -168,11 +219,14 @@ impl Node {
                 self.write(&ready);
                 self.applies.extend(ready.snapshot.clone().map(Apply::Restore));
                 self.applies.extend(ready.committed.iter().cloned().map(Apply::Entries));
-                while self.apply_next().is_some() {}
+                while self.apply_next(usize::MAX).is_some() {}
                 self.written = ready.number;
                 self.raw().advance(ready);
             }
             Pace::OnRequest => {
+                if self.change_timing == ChangeTiming::OnHandOut {
+                    ready.committed.iter().flatten().for_each(|entry| self.change_early(entry));
+                }
                 self.applies.extend(ready.committed.drain(..).map(Apply::Entries));
                 self.writes.push_back(ready);
             }
@@ -194,12 +248,28 @@ impl Node {
 
     /// Finishes the oldest `count` writes, and reports them together. Returns the messages that waited for them.
     pub fn finish_writes(&mut self, count: usize) -> Vec<Envelope> {
-        let finished: Vec<_> = self.writes.drain(..count.min(self.writes.len())).collect();
+        self.write_without_report(count);
+        self.report_writes(usize::MAX)
+    }
+
+    /// Carries out the oldest `count` writes, and does not tell the core yet.
+    pub fn write_without_report(&mut self, count: usize) {
+        for _ in 0..count {
+            let Some(ready) = self.writes.pop_front() else { return };
+            self.write(&ready);
+            self.unreported_writes.push_back(ready);
+        }
+    }
+
+    /// Reports the oldest `count` writes that were carried out, with one call. Returns the messages that waited for
+    /// them.
+    pub fn report_writes(&mut self, count: usize) -> Vec<Envelope> {
+        let finished: Vec<_> =
+            self.unreported_writes.drain(..count.min(self.unreported_writes.len())).collect();
         let Some(last) = finished.last() else { return Vec::new() };
         let number = last.number;
         let mut sent = Vec::new();
         for mut ready in finished {
-            self.write(&ready);
             self.applies.extend(ready.snapshot.take().map(Apply::Restore));
             sent.append(&mut ready.messages_after_write);
         }
@@ -221,32 +291,60 @@ impl Node {
 
     /// Finishes the next `count` jobs of the state machine, and reports them together.
     pub fn finish_applies(&mut self, count: usize) {
-        if let Some(index) = (0..count).filter_map(|_| self.apply_next()).last() {
+        (0..count).for_each(|_| self.apply_without_report(usize::MAX));
+        self.report_applied();
+    }
+
+    /// Carries out the next job of the state machine, or its first `max_entries` entries, and does not tell the core
+    /// yet.
+    pub fn apply_without_report(&mut self, max_entries: usize) {
+        self.unreported_apply = self.apply_next(max_entries).or(self.unreported_apply);
+    }
+
+    /// Tells the core how far the state machine has come.
+    pub fn report_applied(&mut self) {
+        if let Some(index) = self.unreported_apply.take() {
             self.raw().on_applied(index);
         }
     }
 
-    fn apply_next(&mut self) -> Option<LogIndex> {
+    fn apply_next(&mut self, max_entries: usize) -> Option<LogIndex> {
         match self.applies.pop_front()? {
             Apply::Restore(snapshot) => {
                 self.machine.restore(&snapshot);
                 self.membership = snapshot.membership;
             }
-            Apply::Entries(entries) => entries.iter().for_each(|entry| self.apply(entry)),
+            Apply::Entries(entries) => {
+                entries.iter().take(max_entries).for_each(|entry| self.apply(entry));
+                let next = self.machine.index().next();
+                if let Some(last) = entries.last_id().map(|id| id.index).filter(|last| *last >= next) {
+                    self.applies.push_front(Apply::Entries(entries.slice(next, last)));
+                }
+            }
         }
         Some(self.machine.index())
     }
 
     fn apply(&mut self, entry: &Entry) {
         self.machine.apply(entry);
-        if entry.kind() == EntryKind::ConfChange {
-            // An invalid change has no effect on any node.
-            let applied =
-                ConfChange::from_data(entry.data()).map(|change| self.raw().apply_conf_change(&change));
-            if let Some(Ok(membership)) = applied {
-                self.membership = membership;
-            }
+        if entry.kind() == EntryKind::ConfChange
+            && let Some(membership) = self.early_changes.pop_front().unwrap_or_else(|| self.change(entry))
+        {
+            self.membership = membership;
         }
+    }
+
+    fn change_early(&mut self, entry: &Entry) {
+        self.searched = entry.id.index;
+        if entry.kind() == EntryKind::ConfChange {
+            let membership = self.change(entry);
+            self.early_changes.push_back(membership);
+        }
+    }
+
+    /// Puts the change in `entry` in force. Returns `None` for an invalid change, which has no effect on any node.
+    fn change(&mut self, entry: &Entry) -> Option<Membership> {
+        self.raw().apply_conf_change(&ConfChange::from_data(entry.data())?).ok()
     }
 
     /// Returns how many jobs of the state machine are not finished.
@@ -258,15 +356,20 @@ impl Node {
     /// Returns whether there are unfinished jobs of the disk or the state machine.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        !self.writes.is_empty() || !self.applies.is_empty()
+        let has_reports = !self.unreported_writes.is_empty() || self.unreported_apply.is_some();
+        !self.writes.is_empty() || !self.applies.is_empty() || has_reports
     }
 
     /// Crashes the process. Unfinished writes are lost, and so is everything that did not have to be durable.
     pub fn crash(&mut self) {
         self.raw = None;
         self.writes.clear();
+        self.unreported_writes.clear();
         self.written = 0;
         self.applies.clear();
+        self.unreported_apply = None;
+        self.early_changes.clear();
+        self.searched = LogIndex::ZERO;
         self.disk.set_hard_state(self.synced);
         self.reads.clear();
         self.forwards.clear();

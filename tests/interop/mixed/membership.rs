@@ -227,3 +227,19 @@ fn removed_leader_tells_its_successor_what_is_committed() {
         assert_eq!(cluster.leader(), Some(2), "{mixture}");
     }
 }
+
+/// Our leader writes the membership into a change. raft-rs ignores that, and passes it on when it leads.
+#[test]
+fn node_with_empty_storage_learns_the_members_through_raft_rs() {
+    let mut cluster = Cluster::with_spares("ottto", &[1, 2, 3]);
+    cluster.start_empty(5);
+    cluster.elect(1);
+    cluster.change(1, &ConfChange::single(AddLearner(id(4))));
+    cluster.pass(3);
+    cluster.crash(1);
+    cluster.pass(60);
+    let leader = cluster.leader().expect("n2 and n3 are a quorum");
+    cluster.change(leader, &ConfChange::single(AddVoter(id(5))));
+    cluster.pass(5);
+    assert_members(&cluster, &[2, 3, 4, 5], &[1, 2, 3, 5], &[4]);
+}

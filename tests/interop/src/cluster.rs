@@ -105,6 +105,16 @@ impl Cluster {
         }
     }
 
+    /// Replaces a node by one of this library whose storage is empty, so that it does not know the founding members.
+    ///
+    /// # Panics
+    /// Panics if there is no such node.
+    pub fn start_empty(&mut self, id: u64) {
+        let position = usize::try_from(id).expect("a small number") - 1;
+        self.kinds[position] = Kind::Ours;
+        self.nodes[position] = Box::new(Ours::new(id, id, &Settings::default(), &[], &[]));
+    }
+
     /// Returns one node.
     pub fn node(&mut self, id: u64) -> &mut dyn Node {
         let position = usize::try_from(id).unwrap() - 1;

@@ -16,9 +16,10 @@ pub(crate) struct Contact {
     /// The last entry of each batch of commands that the follower has forwarded, until it knows that they are
     /// committed. Oldest first.
     passed_on: Queue<LogIndex>,
-    /// Clients of the follower wait to read until it has this entry.
-    reads_from: LogIndex,
-    /// Everything that the follower lacks is to be sent with the next `Ready`.
+    /// The entries up to here are sent as fast as the window allows. Either clients of the follower wait for them to
+    /// read, or they were in the log when a regular heartbeat was due.
+    due_up_to: LogIndex,
+    /// The latest entries and the commit index are to be sent with the next `Ready`.
     is_due: bool,
 }
 
@@ -43,15 +44,18 @@ impl Contact {
 
     /// Clients of the follower wait to read until it has the entry at `index`.
     pub(crate) fn on_read(&mut self, index: LogIndex) {
-        self.reads_from = self.reads_from.max(index);
+        self.due_up_to = self.due_up_to.max(index);
     }
 
-    /// A regular heartbeat is due.
-    pub(crate) fn on_due(&mut self) {
+    /// A regular heartbeat is due, and the log ends at `last`.
+    pub(crate) fn on_due(&mut self, last: LogIndex) {
         self.is_due = true;
+        // The entries may not fit into one window. If the rest waited for the next heartbeat, the follower would get
+        // only one window for each heartbeat, and fall behind for ever under a greater load.
+        self.due_up_to = self.due_up_to.max(last);
     }
 
-    /// The follower was sent everything that it waits for, and knows that everything up to `commit` is committed.
+    /// The follower was sent what fits into its window, and knows that everything up to `commit` is committed.
     pub(crate) fn on_told(&mut self, commit: LogIndex) {
         self.is_due = false;
         while self.passed_on.front().is_some_and(|last| *last <= commit) {
@@ -71,7 +75,7 @@ impl Contact {
 
     /// Whether the follower needs entries at once. `next` is the first one that it lacks.
     pub(crate) fn waits_for_entry(&self, next: LogIndex) -> bool {
-        self.is_due || self.reads_from >= next || self.passed_on.back().is_some_and(|last| *last >= next)
+        self.is_due || self.due_up_to >= next || self.passed_on.back().is_some_and(|last| *last >= next)
     }
 
     /// Whether the follower must learn at once that everything up to `commit` is committed.

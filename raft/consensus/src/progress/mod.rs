@@ -35,6 +35,10 @@ pub struct Progress {
     pub recent_active: bool,
     /// The latest round of heartbeats that the follower has answered, for reads (thesis §6.4).
     pub(crate) acknowledged_round: u64,
+    /// How often the follower has lost entries while this node leads: see [`Message::VerifyMatch`].
+    ///
+    /// [`Message::VerifyMatch`]: crate::Message::VerifyMatch
+    pub(crate) losses: u32,
     /// Used by a [thrifty](crate::Config::thrifty) leader, to decide what it must send at once.
     pub(crate) contact: Contact,
 }
@@ -102,6 +106,7 @@ impl Progress {
             inquiry: Inquiry::Unneeded,
             recent_active: false,
             acknowledged_round: 0,
+            losses: 0,
             contact: Contact::default(),
         }
     }
@@ -182,24 +187,34 @@ impl Progress {
             }
             return Rejection::Stale;
         }
-        let agreed = candidate.min(rejected.previous());
-        if rejected > self.matched {
-            // The leader does not go back before `matched`, because the rejection may be late.
-            self.probe_from(agreed.max(self.matched).next());
-            // Otherwise the leader would send the same append again, for ever.
-            debug_assert!(
-                self.next <= rejected,
-                "entry {rejected} is missing, and the next append begins at {}",
-                self.next
-            );
-            return Rejection::Behind;
+        if rejected <= self.matched {
+            return Rejection::Acknowledged;
         }
-        // The follower had acknowledged this entry, and does not have it any more. Its earlier acknowledgements do not
-        // count any longer, and everything is sent again. The rejection may also be late, from a time before the
-        // follower had the entry. Then this does no harm, because the follower will acknowledge the entries again.
-        self.matched = agreed;
-        self.probe_from(agreed.next());
-        Rejection::Lost
+        // The leader does not go back before `matched`, because the rejection may be late.
+        self.probe_from(candidate.min(rejected.previous()).max(self.matched).next());
+        // Otherwise the leader would send the same append again, for ever.
+        debug_assert!(
+            self.next <= rejected,
+            "entry {rejected} is missing, and the next append begins at {}",
+            self.next
+        );
+        Rejection::Behind
+    }
+
+    /// The follower has confirmed that it has lost entries. The logs can be equal up to `candidate` at most. Returns
+    /// whether this is news, and not another report of a loss that was handled already.
+    pub(crate) fn on_entries_lost(&mut self, losses: u32, candidate: LogIndex) -> bool {
+        if losses != self.losses {
+            return false;
+        }
+        self.losses = self.losses.wrapping_add(1);
+        // None of its acknowledgements counts any longer, because its disk may now have other entries at any index.
+        self.matched = LogIndex::ZERO;
+        // A snapshot that is under way replaces the follower's log anyway.
+        if !matches!(self.state, ProgressState::Snapshot { .. }) {
+            self.probe_from(candidate.next());
+        }
+        true
     }
 
     /// The last entry of the oldest append that is not answered.
@@ -376,8 +391,9 @@ pub(crate) enum Rejection {
     Stale,
     /// The follower's log ends earlier than the leader had assumed, or has other entries.
     Behind,
-    /// The follower has lost entries that it had acknowledged.
-    Lost,
+    /// The follower has acknowledged the same entry. Either the rejection is older than that acknowledgement, or the
+    /// follower has lost the entry. The rejection does not show which, so the leader has to ask.
+    Acknowledged,
 }
 
 #[cfg(test)]

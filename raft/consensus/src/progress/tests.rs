@@ -73,11 +73,14 @@ fn a_rejection_never_sends_the_leader_below_what_matches() {
 #[test]
 fn a_follower_that_lost_what_it_had_acknowledged_counts_for_no_more_than_it_holds() {
     let mut progress = replicating(5, 6);
-    assert_eq!(progress.on_rejected(LogIndex(5), LogIndex(2)), Rejection::Lost);
-    assert_eq!((progress.matched, progress.next), (LogIndex(2), LogIndex(3)));
-    progress.on_append_sent(LogIndex(5), 10);
-    assert_eq!(progress.on_rejected(LogIndex(2), LogIndex(9)), Rejection::Lost);
-    assert_eq!((progress.matched, progress.next), (LogIndex(1), LogIndex(2)), "each time it is fewer");
+    let before = progress.clone();
+    assert_eq!(progress.on_rejected(LogIndex(5), LogIndex(2)), Rejection::Acknowledged);
+    assert_eq!(progress, before, "the rejection may be late");
+    assert!(progress.on_entries_lost(0, LogIndex(2)));
+    assert_eq!((progress.matched, progress.next), (LogIndex::ZERO, LogIndex(3)));
+    progress.on_accepted(LogIndex(5));
+    assert!(!progress.on_entries_lost(0, LogIndex(2)), "the same report arrives again");
+    assert_eq!(progress.matched, LogIndex(5));
 }
 
 #[test]

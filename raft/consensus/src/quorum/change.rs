@@ -18,7 +18,15 @@ pub struct ConfChange {
     pub steps: Vec<ChangeStep>,
     /// Any bytes. The proposer gets them back when the change is applied.
     pub context: Bytes,
+    /// The membership to which the change applies. Leave this `None` in a proposal: the leader fills it in.
+    ///
+    /// The founding members are in no entry of the log. So this is how a node that has joined with empty storage learns
+    /// who the members are. A change that a leader of raft-rs has appended does not have it.
+    pub base: Option<Box<Membership>>,
 }
+
+/// Set in the first byte of an encoded change if it has a [`base`](ConfChange::base).
+const HAS_BASE: u8 = 0x80;
 
 /// How a change leads from the old membership to the new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -57,7 +65,8 @@ pub enum ChangeError {
     /// The change would leave no voters.
     #[error("the change would remove the last voter")]
     NoVoters,
-    /// The membership is empty. A change would make the node that it adds a cluster of its own.
+    /// The membership is empty, and the change has no [`base`](ConfChange::base) because a leader of raft-rs has
+    /// appended it. The change would make the node that it adds a cluster of its own.
     #[error("nobody votes here yet: start this node from the founding membership, or wait for a snapshot")]
     NotFounded,
     /// 0 is not a valid id.
@@ -74,7 +83,7 @@ impl ConfChange {
 
     /// A change of several steps.
     pub fn of(steps: impl IntoIterator<Item = ChangeStep>, transition: Transition) -> Self {
-        Self { transition, steps: steps.into_iter().collect(), context: Bytes::new() }
+        Self { transition, steps: steps.into_iter().collect(), ..Self::default() }
     }
 
     /// The change that leaves a joint configuration.
@@ -94,15 +103,16 @@ impl ConfChange {
     }
 
     /// Encodes the change as the data of an entry: the transition, the number of steps, the kind and the node of each
-    /// step, and then the context.
+    /// step, the base if there is one, and then the context.
     #[must_use]
     pub fn to_data(&self) -> Bytes {
         let mut data = BytesMut::with_capacity(5 + 9 * self.steps.len() + self.context.len());
-        data.put_u8(match self.transition {
+        let transition = match self.transition {
             Transition::Auto => 0,
             Transition::Implicit => 1,
             Transition::Explicit => 2,
-        });
+        };
+        data.put_u8(if self.base.is_some() { transition | HAS_BASE } else { transition });
         data.put_u32(u32::try_from(self.steps.len()).unwrap_or(u32::MAX));
         for step in &self.steps {
             let (kind, node) = match step {
@@ -112,6 +122,9 @@ impl ConfChange {
             };
             data.put_u8(kind);
             data.put_u64(node.0);
+        }
+        if let Some(base) = &self.base {
+            put_membership(&mut data, base);
         }
         data.put_slice(&self.context);
         let data = data.freeze();
@@ -123,7 +136,8 @@ impl ConfChange {
     #[must_use]
     pub fn from_data(data: &Bytes) -> Option<Self> {
         let mut data = data.clone();
-        let transition = match data.try_get_u8().ok()? {
+        let first = data.try_get_u8().ok()?;
+        let transition = match first & !HAS_BASE {
             0 => Transition::Auto,
             1 => Transition::Implicit,
             2 => Transition::Explicit,
@@ -141,8 +155,30 @@ impl ConfChange {
                 _ => return None,
             });
         }
-        Some(Self { transition, steps, context: data })
+        let base = if first & HAS_BASE == 0 { None } else { Some(Box::new(take_membership(&mut data)?)) };
+        Some(Self { transition, steps, context: data, base })
     }
+}
+
+/// Encodes four lists of nodes, each after its length, and then `auto_leave`.
+fn put_membership(data: &mut BytesMut, membership: &Membership) {
+    let Membership { voters, learners, learners_next, auto_leave } = membership;
+    for nodes in [voters.incoming.nodes(), voters.outgoing.nodes(), learners, learners_next] {
+        data.put_u32(u32::try_from(nodes.len()).unwrap_or(u32::MAX));
+        nodes.iter().for_each(|node| data.put_u64(node.0));
+    }
+    data.put_u8(u8::from(*auto_leave));
+}
+
+fn take_membership(data: &mut Bytes) -> Option<Membership> {
+    let mut nodes = || -> Option<Vec<NodeId>> {
+        let count = data.try_get_u32().ok()?;
+        (0..count).map(|_| data.try_get_u64().ok().map(NodeId)).collect()
+    };
+    let voters = Joint { incoming: Voters::new(nodes()?), outgoing: Voters::new(nodes()?) };
+    let (learners, learners_next) = (nodes()?, nodes()?);
+    let auto_leave = data.try_get_u8().ok().filter(|byte| *byte <= 1)? == 1;
+    Some(Membership { voters, learners, learners_next, auto_leave })
 }
 
 impl Membership {
@@ -157,11 +193,18 @@ impl Membership {
         if change.steps.iter().any(|step| node(step).0 == 0) {
             return Err(ChangeError::ZeroId);
         }
-        self.after_committed(change)
+        self.after_steps(change)
     }
 
     /// The same for a committed change. It may come from a leader of another library, which allows more.
+    ///
+    /// If the change has a base, that counts instead of this membership. The two differ only on a node that was not
+    /// started with the founding members.
     pub(crate) fn after_committed(&self, change: &ConfChange) -> Result<Self, ChangeError> {
+        change.base.as_deref().unwrap_or(self).after_steps(change)
+    }
+
+    fn after_steps(&self, change: &ConfChange) -> Result<Self, ChangeError> {
         if self.voters.incoming.nodes().is_empty() {
             return Err(ChangeError::NotFounded);
         }

@@ -30,7 +30,20 @@ struct Held {
     snapshot: Option<Snapshot>,
 }
 
+impl Default for MemStorage {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl MemStorage {
+    /// Creates empty storage, for a node that joins a running cluster. The node learns who the members are from the
+    /// first [change of membership](crate::RawNode::apply_conf_change) in the log, or from a snapshot.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::with_membership(Membership::default())
+    }
+
     /// Creates the storage for a node of a new cluster. All nodes must be given the same voters.
     pub fn with_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self::with_membership(Membership::of_voters(voters))

@@ -1,7 +1,9 @@
 //! Nodes whose disk has lost entries that they had acknowledged.
 
-use harness::{Cluster, envelope, log_of};
-use quorate_consensus::{CampaignError, Echo, EntryId, LogIndex, Message, NodeId, RawNode, StepError};
+use harness::{Cluster, envelope, kind, log_of};
+use quorate_consensus::{
+    CampaignError, Echo, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, StepError,
+};
 
 const ELECTION: u32 = 10;
 
@@ -171,4 +173,91 @@ fn second_leader_of_a_term_is_refused() {
     cluster.step(envelope(3, 2, 1, heartbeat));
     assert!(matches!(cluster.refused[..], [StepError::SecondLeader { .. }]));
     assert_eq!(cluster.status(2).leader, Some(NodeId(1)));
+}
+
+/// Delivers all messages and the answers to them. Returns copies of those that `from` has sent.
+fn record(cluster: &mut Cluster, from: u64) -> Vec<Envelope> {
+    let mut sent = Vec::new();
+    while let Some(message) = cluster.network.in_flight.pop_front() {
+        sent.extend((message.from.0 == from).then(|| message.clone()));
+        cluster.step(message);
+    }
+    sent
+}
+
+/// Delivers each message again. The leader n1 must keep what n2 has acknowledged, and send it no entries.
+fn expect_no_effect(cluster: &mut Cluster, late: &[Envelope]) {
+    assert!(late.iter().any(|message| kind(message) == "append_rejected"));
+    let matched = cluster.progress(1, 2).matched;
+    for message in late {
+        cluster.step(message.clone());
+        assert_eq!(cluster.progress(1, 2).matched, matched, "after {message}");
+        for sent in record(cluster, 1) {
+            let has_entries =
+                matches!(&sent.message, Message::AppendRequest { entries, .. } if !entries.is_empty());
+            assert!(!has_entries && kind(&sent) != "snapshot_request", "{sent} follows {message}");
+        }
+        assert!(!cluster.status(2).hard_state.has_lost_entries, "after {message}");
+    }
+}
+
+/// An earlier version of this library had this bug: a rejection arrived after the follower had acknowledged the entry.
+/// The leader warned about a lost disk, and sent the log again, or a snapshot.
+#[test]
+fn late_rejection_is_not_taken_for_a_lost_disk() {
+    for (is_compacted, is_probing) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut cluster = Cluster::of(3);
+        cluster.elect(1);
+        cluster.propose(1, "lost on the way");
+        cluster.network.take(|message| message.to == NodeId(2));
+        cluster.settle();
+        cluster.tick(1, 1);
+        let late = record(&mut cluster, 2);
+        assert_eq!(cluster.progress(1, 2).matched, LogIndex(2));
+        if is_compacted {
+            cluster.compact(1);
+        }
+        if is_probing {
+            cluster.on(1, |node| node.report_unreachable(NodeId(2)));
+        }
+        let rejections: Vec<_> = late.into_iter().filter(|m| kind(m) == "append_rejected").collect();
+        expect_no_effect(&mut cluster, &rejections);
+    }
+}
+
+/// The messages with which a node has reported a real loss say nothing about the time after the repair. A second loss
+/// is noticed like the first.
+#[test]
+fn each_loss_is_repaired_once() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    let mut late = Vec::new();
+    for _ in 0..2 {
+        cluster.wipe(2);
+        cluster.tick(1, 1);
+        late.extend(record(&mut cluster, 2));
+        assert_eq!(cluster.terms(2), cluster.terms(1));
+        expect_no_effect(&mut cluster, &late);
+    }
+}
+
+/// No heartbeat shows the loss of an entry that is not committed yet. But the leader counts the acknowledgement, so the
+/// node must not vote until it has the entry again.
+#[test]
+fn loss_of_an_uncommitted_entry_is_noticed_by_both_sides() {
+    let mut cluster = Cluster::of(5);
+    cluster.elect(1);
+    cluster.partition(&[&[1, 2], &[3, 4, 5]]);
+    cluster.propose(1, "a");
+    cluster.settle();
+    cluster.restore_older_disk(2, 1);
+    cluster.lose("propose");
+    cluster.propose(1, "b");
+    cluster.settle();
+    assert_eq!(cluster.terms(2), cluster.terms(1));
+    assert!(cluster.status(2).hard_state.has_lost_entries);
+    cluster.heal();
+    cluster.pass(2 * ELECTION);
+    assert!(!cluster.status(2).hard_state.has_lost_entries);
+    assert_eq!(cluster.applied(2), ["a", "b"]);
 }

@@ -1,7 +1,7 @@
 //! Failures immediately after a membership change was reported as settled.
 
 use harness::{Cluster, add_voter, remove};
-use quorate_consensus::{ChangeStep, LogIndex};
+use quorate_consensus::{ChangeStep, LogIndex, RawNode};
 
 const ELECTION: u32 = 10;
 
@@ -104,4 +104,26 @@ fn j30_change_that_nobody_else_knows_of_is_not_settled() {
     cluster.settle();
     assert!(cluster.node(1).raw().settled() >= change.index);
     assert_eq!(cluster.node(2).raw().settled(), LogIndex::ZERO, "only the leader finds out");
+}
+
+/// An earlier version of this library had this bug: a change counted as settled from the moment when it was handed out
+/// until it was applied. A leader that stepped down in between kept that answer for ever.
+#[test]
+fn j30_change_that_is_applied_after_stepping_down_is_not_settled() {
+    let mut cluster = Cluster::of(4);
+    cluster.elect(1);
+    cluster.hold_writes(1);
+    let change = cluster.change(1, [remove(4)]);
+    cluster.finish_write(1);
+    cluster.deliver(|_| true);
+    let answers = cluster.network.take(|_| true);
+    cluster.isolate(1);
+    answers.into_iter().for_each(|answer| cluster.step(answer));
+    assert_eq!((cluster.committed(1), cluster.node(1).waiting_applies()), (change.index.0, 1));
+    assert!(cluster.node(1).settled() < change.index, "the change is only handed out");
+    cluster.on(1, RawNode::step_down);
+    cluster.finish_writes(1);
+    assert_eq!(cluster.membership(1), "voters=[n1 n2 n3]");
+    assert!(cluster.committed(2) < change.index.0);
+    assert!(cluster.node(1).settled() < change.index, "only n1 knows that the change is committed");
 }

@@ -1,7 +1,7 @@
 //! After the storm: nothing fails any more, and the cluster must come to rest.
 
 use harness::Node;
-use quorate_consensus::{ConfChange, Envelope, Membership, NodeId, Proposed, RawNode};
+use quorate_consensus::{ConfChange, Envelope, Membership, NodeId, Proposed, RawNode, Status};
 
 use crate::world::World;
 
@@ -46,6 +46,7 @@ impl World {
             };
             world.members().all(agrees).then_some(())
         });
+        self.expect_followers_to_keep_up();
         // Each accepted id has ended, or ends when its time is up.
         self.wait_for("every read, forward and transfer to end", |world| {
             let nobody_waits = world.clients.nobody_waits() && world.reads.nobody_waits();
@@ -53,6 +54,24 @@ impl World {
         });
         self.oracle.check_end(self.members());
         self.expect_silence();
+    }
+
+    /// The leader commits more between two heartbeats than fits into a window. Every member must have all of it a few
+    /// heartbeats later, also those that a thrifty leader has let wait.
+    fn expect_followers_to_keep_up(&mut self) {
+        let at = self.wait_for("a leader", |world| world.leader());
+        for _ in 0..20 {
+            self.propose(at, 60);
+            self.deliver_everything();
+        }
+        let Status { last_index, hard_state, .. } = self.nodes[at].status();
+        (0..3).for_each(|_| self.calm_tick());
+        // A node that was cut off may still have a newer term, and depose the leader.
+        if self.nodes[at].leads() && self.nodes[at].status().hard_state.term == hard_state.term {
+            for Status { id, last_index: held, .. } in self.members().map(Node::status) {
+                assert!(held >= last_index, "{id} does not keep up: it has {held} of {last_index} entries");
+            }
+        }
     }
 
     /// Who leads the newest term of those that lead, if it will go on doing so: it has committed in its term, and
@@ -114,6 +133,10 @@ impl World {
     /// One tick of every clock; then everything is delivered, written and applied.
     fn calm_tick(&mut self) {
         (0..self.nodes.len()).for_each(|at| self.tick(at));
+        self.deliver_everything();
+    }
+
+    fn deliver_everything(&mut self) {
         for _ in 0..Self::MESSAGES_MAX + 5 * self.network.in_flight.len() {
             for at in 0..self.nodes.len() {
                 self.carry_out_everything(at);

@@ -1,7 +1,6 @@
 //! The operator who changes the membership, at any time and in any way that is allowed.
 
-use harness::Node;
-use quorate_consensus::{ChangeStep, ConfChange, ConfChangeError, Membership, RoleKind, Storage, Transition};
+use quorate_consensus::{ChangeStep, ConfChange, ConfChangeError, RoleKind, Transition};
 use rand::Rng;
 
 use crate::world::World;
@@ -32,10 +31,8 @@ impl World {
         let at = self.any_node();
         let node = self.nodes[at].id();
         match self.random.random_range(0..8) {
-            // Before a snapshot has told a node who votes, it could not stand for election; a cluster of such
-            // nodes would have no leader ever.
-            0..4 if knows_who_votes(&self.nodes[at]) => ChangeStep::AddVoter(node),
-            0..6 => ChangeStep::AddLearner(node),
+            0..4 => ChangeStep::AddVoter(node),
+            4..6 => ChangeStep::AddLearner(node),
             _ => ChangeStep::Remove(node),
         }
     }
@@ -72,10 +69,4 @@ impl World {
         let leaders: Vec<_> = (0..self.nodes.len()).filter(|at| self.nodes[*at].leads()).collect();
         if leaders.is_empty() { None } else { Some(leaders[self.dice(leaders.len())]) }
     }
-}
-
-fn knows_who_votes(node: &Node) -> bool {
-    let is_told = |membership: &Membership| *membership != Membership::default();
-    let from_snapshot = Storage::snapshot(node.disk()).is_ok_and(|snapshot| is_told(&snapshot.membership));
-    from_snapshot || is_told(node.founding())
 }

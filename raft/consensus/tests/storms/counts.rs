@@ -10,13 +10,14 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// All that is counted, and must happen.
-    const ALL: [&str; 57] = [
+    const ALL: [&str; 60] = [
         "elections",
         "leaders",
         "entries committed",
         "snapshots installed",
         "messages lost",
         "messages doubled",
+        "reports delayed",
         "crashes",
         "crashes in a joint configuration",
         "links cut",
@@ -39,6 +40,7 @@ impl Counts {
         "leaders removed",
         "spares added",
         "unfounded nodes added",
+        "leaders that began with empty storage",
         "snapshots in a joint configuration",
         "changes refused: not leader",
         "changes refused: in flight",
@@ -58,6 +60,7 @@ impl Counts {
         "proposals held back by a transfer",
         "campaigns called for",
         "leaders told to step down",
+        "leaders that stepped down with a change to apply",
         "leaders forgotten",
         "reads on a leader",
         "reads on a follower",

@@ -3,6 +3,8 @@
 //! A seed decides everything: how many nodes, how they are configured, and then, one step at a time, which
 //! message arrives, late, twice or never, whose clock ticks, who crashes and loses what it had not written,
 //! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to lead.
+//! It also decides the order of the calls that `docs/ready.md` leaves to the driver: how many writes and entries are
+//! finished together, how late they are reported, and when a change of membership is put in force.
 //! After each step the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes.
 //! Then the storm ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say but
 //! heartbeats.

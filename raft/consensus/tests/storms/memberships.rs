@@ -7,13 +7,15 @@ use quorate_consensus::{
     ChangeStep, ConfChange, Entry, EntryKind, LogIndex, Membership, NodeId, Ready, Status, Transition,
 };
 
-use crate::{counts::Counts, profile::Founding};
+use crate::{counts::Counts, profile::Founding, world::position_of};
 
 /// Every membership that was ever committed.
 pub(crate) struct Memberships {
     /// Each with the entry that made it, the founding one first.
     sequence: Vec<(LogIndex, Membership)>,
-    /// They know of no membership until a snapshot tells them.
+    /// The position in `sequence` of the latest change that a node has called settled.
+    settled: usize,
+    /// They know of no membership until a change or a snapshot tells them.
     unfounded: BTreeSet<NodeId>,
     spares: BTreeSet<NodeId>,
     /// Who has ever been removed.
@@ -35,6 +37,7 @@ impl Memberships {
     pub(crate) fn of(founding: &Founding) -> Self {
         Self {
             sequence: vec![(LogIndex::ZERO, founding.membership.clone())],
+            settled: 0,
             unfounded: founding.unfounded.iter().copied().collect(),
             spares: founding.spares.iter().copied().collect(),
             removed: BTreeSet::new(),
@@ -47,7 +50,7 @@ impl Memberships {
         &self.sequence[self.sequence.len() - 1].1
     }
 
-    fn position(&self, index: LogIndex) -> usize {
+    pub(crate) fn position(&self, index: LogIndex) -> usize {
         self.sequence.partition_point(|(made, _)| *made <= index) - 1
     }
 
@@ -147,11 +150,12 @@ impl Memberships {
     /// In force is what the entries make that were applied here, and nothing else.
     pub(crate) fn check_in_force(&self, node: &Node, status: &Status) {
         let id = node.id();
-        let is_unfounded =
-            |membership: &Membership| self.unfounded.contains(&id) && *membership == Membership::default();
+        let is_unfounded = |membership: &Membership, index: LogIndex| {
+            self.unfounded.contains(&id) && self.position(index) == 0 && *membership == Membership::default()
+        };
         let with_machine = node.membership();
         assert!(
-            with_machine == self.at(node.machine.index()) || is_unfounded(with_machine),
+            with_machine == self.at(node.machine.index()) || is_unfounded(with_machine, node.machine.index()),
             "{id} has applied up to {}, and keeps {with_machine}",
             node.machine.index()
         );
@@ -159,11 +163,26 @@ impl Memberships {
         let is_snapshot = |membership: &Membership| {
             delivered.clone().any(|last| *last > status.applied && membership == self.at(*last))
         };
-        let in_force = &status.membership;
+        let (in_force, applied) = (&status.membership, node.changes_applied());
         assert!(
-            in_force == self.at(status.applied) || is_unfounded(in_force) || is_snapshot(in_force),
-            "{id} has applied up to {}, and goes by {in_force}",
-            status.applied
+            in_force == self.at(applied) || is_unfounded(in_force, applied) || is_snapshot(in_force),
+            "{id} has applied the changes up to {applied}, and goes by {in_force}"
+        );
+    }
+
+    /// If a node calls a change settled, a quorum of the new voters would know after a crash that it is committed.
+    pub(crate) fn check_settled(&mut self, node: &Node, nodes: &[Node]) {
+        let position = self.position(node.settled());
+        if position <= self.settled {
+            return;
+        }
+        self.settled = position;
+        let (change, membership) = &self.sequence[position];
+        let knows = |voter| nodes[position_of(voter)].durable_commit() >= *change;
+        assert!(
+            is_quorum(membership, knows),
+            "{} calls the change at {change} settled, and no quorum of {membership} knows that it is committed",
+            node.id()
         );
     }
 
@@ -180,16 +199,26 @@ impl Memberships {
     pub(crate) fn check_elected(
         &self,
         status: &Status,
+        changes_applied: LogIndex,
         last_committed_before: LogIndex,
         voted: impl Fn(NodeId) -> bool,
     ) {
         let (id, term) = (status.id, status.hard_state.term);
         let in_force = &status.membership;
         // By the time we look, it may have applied one more change.
-        let mut possible = self.around(status.applied).iter().map(|(_, membership)| membership);
+        let mut possible = self.around(changes_applied).iter().map(|(_, membership)| membership);
         assert!(possible.any(|by| is_quorum(by, &voted)), "{id} leads term {term} without a quorum's votes");
-        let (applied, committed) = (self.position(status.applied), self.position(last_committed_before));
+        let (applied, committed) = (self.position(changes_applied), self.position(last_committed_before));
         assert!(applied + 1 >= committed, "{id} leads term {term} by an outdated membership: {in_force}");
+    }
+
+    /// Whether the node knows that a change is committed, and has not put it in force.
+    pub(crate) fn has_change_to_apply(&self, node: &Node) -> bool {
+        self.position(node.status().hard_state.commit) > self.position(node.changes_applied())
+    }
+
+    pub(crate) fn is_unfounded(&self, node: NodeId) -> bool {
+        self.unfounded.contains(&node)
     }
 
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {

@@ -30,6 +30,8 @@ pub(crate) struct Oracle {
     logs: BTreeMap<NodeId, Vec<EntryId>>,
     /// Each node's term, commit index and applied index when it was last looked at.
     progress: BTreeMap<NodeId, (Term, LogIndex, LogIndex)>,
+    /// What each follower has acknowledged to the leader of a term, for each membership of that leader.
+    matched: BTreeMap<(Term, usize, NodeId), LogIndex>,
     /// The highest index that any node has ever known to be committed.
     known_committed: LogIndex,
 }
@@ -47,6 +49,7 @@ impl Oracle {
             checked: 0,
             logs,
             progress: BTreeMap::new(),
+            matched: BTreeMap::new(),
             known_committed: LogIndex::ZERO,
         }
     }
@@ -145,6 +148,7 @@ impl Oracle {
         if let Message::VoteResponse { granted: true, .. } = &envelope.message {
             self.vote(from, term, to, disk);
         }
+        assert!(!disk.hard_state().has_lost_entries, "{from} assumes that its disk has lost entries");
         if let Message::AppendAccepted { matched } = &envelope.message {
             let (held, last) = (disk.hard_state(), disk.last_index().unwrap());
             assert!(held.term >= term, "the term is not durable: {envelope}");
@@ -181,9 +185,10 @@ impl Oracle {
         if status.role == RoleKind::Leader {
             match self.leaders.get(&term) {
                 Some(first) => assert_eq!(*first, id, "two nodes lead term {term}"),
-                None => self.check_elected(&status, counts),
+                None => self.check_elected(node, &status, counts),
             }
             self.check_counted(&status);
+            self.check_matched(node, &status);
         }
         let now = (term, status.hard_state.commit, status.applied);
         let before = self.progress.insert(id, now).unwrap_or(now);
@@ -207,13 +212,31 @@ impl Oracle {
         }
     }
 
+    /// No disk loses anything in a storm. So a leader never discards an acknowledgement, however late a rejection is.
+    fn check_matched(&mut self, leader: &Node, status: &Status) {
+        // A follower that is removed and added again begins anew.
+        let membership = self.memberships.position(leader.changes_applied());
+        for (follower, progress) in &status.progress {
+            let key = (status.hard_state.term, membership, *follower);
+            let before = self.matched.insert(key, progress.matched).unwrap_or_default();
+            assert!(
+                progress.matched >= before,
+                "{} assumes that {follower} has lost entry {before}",
+                status.id
+            );
+        }
+    }
+
     /// A node leads a term in which nobody was seen to lead.
-    fn check_elected(&mut self, status: &Status, counts: &mut Counts) {
+    fn check_elected(&mut self, node: &Node, status: &Status, counts: &mut Counts) {
         let (id, term) = (status.id, status.hard_state.term);
         let voted = |voter| voter == id || self.votes.get(&(voter, term)) == Some(&id);
         let earlier = self.committed.iter().rev().find(|(_, committed_in)| *committed_in < term);
         let earlier = earlier.map_or(LogIndex::ZERO, |(entry, _)| entry.id.index);
-        self.memberships.check_elected(status, earlier, voted);
+        self.memberships.check_elected(status, node.changes_applied(), earlier, voted);
+        if self.memberships.is_unfounded(id) {
+            counts.count("leaders that began with empty storage");
+        }
         counts.count("leaders");
         if self.memberships.has_uncommitted_change(id) {
             counts.count("leaders elected with a change in the log");

@@ -74,6 +74,7 @@ pub(crate) struct Weather {
     pub(crate) crashes: u32,
     pub(crate) cuts: u32,
     pub(crate) quick_disks: u32,
+    pub(crate) late_reports: u32,
 }
 
 impl Weather {
@@ -87,6 +88,7 @@ impl Weather {
             crashes: random.random_range(0..4) * force,
             cuts: random.random_range(0..8) * force,
             quick_disks: random.random_range(30..=100),
+            late_reports: random.random_range(0..50),
         }
     }
 }

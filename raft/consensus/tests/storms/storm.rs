@@ -112,18 +112,54 @@ impl World {
 
     fn disk_writes(&mut self) {
         let at = self.perhaps_busy_node();
-        if self.runs(at) {
-            self.finish_write(at);
-            self.perhaps_act(at);
+        if !self.runs(at) {
+            return;
         }
+        let count = self.few();
+        self.nodes[at].write_without_report(count);
+        if self.reports_now() {
+            let count = if self.chance(80) { usize::MAX } else { 1 };
+            let sent = self.nodes[at].report_writes(count);
+            self.send(at, sent);
+        }
+        self.perhaps_act(at);
     }
 
     fn state_machine_applies(&mut self) {
         let at = self.perhaps_busy_node();
-        if self.runs(at) {
-            self.nodes[at].finish_apply();
-            self.perhaps_act(at);
+        if !self.runs(at) {
+            return;
         }
+        // Chance alone would rarely end a leadership between the hand-out of a change and its application.
+        if self.nodes[at].leads()
+            && self.oracle.memberships.has_change_to_apply(&self.nodes[at])
+            && self.fails(10)
+        {
+            self.counts.count("leaders that stepped down with a change to apply");
+            self.call(at, "step down", RawNode::step_down);
+        }
+        for _ in 0..self.few() {
+            let max_entries = if self.chance(80) { usize::MAX } else { 1 };
+            self.nodes[at].apply_without_report(max_entries);
+        }
+        if self.reports_now() {
+            self.nodes[at].report_applied();
+        }
+        self.perhaps_act(at);
+    }
+
+    /// How many jobs a disk or a state machine carries out together.
+    fn few(&mut self) -> usize {
+        if self.chance(80) { 1 } else { self.dice(4) }
+    }
+
+    /// Whether the core is told at once what was written or applied. Otherwise, any other calls may come first.
+    fn reports_now(&mut self) -> bool {
+        let is_late = self.chance(self.weather.late_reports);
+        if is_late {
+            self.counts.count("reports delayed");
+        }
+        !is_late
     }
 
     /// Where disks are quick, one that has something to do; else any.

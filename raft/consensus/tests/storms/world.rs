@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use harness::{Network, Node, Pace};
+use harness::{ChangeTiming, Network, Node, Pace};
 use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId, StepError};
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;
@@ -66,7 +66,11 @@ impl World {
                 }
                 let is_at_once = random.random_bool(f64::from(are_at_once) / 2.0);
                 let pace = if is_at_once { Pace::AtOnce } else { Pace::OnRequest };
-                Node::new(config, MemStorage::with_membership(membership), pace)
+                let mut node = Node::new(config, MemStorage::with_membership(membership), pace);
+                if random.random_bool(0.5) {
+                    node.set_change_timing(ChangeTiming::OnHandOut);
+                }
+                node
             })
             .collect();
         let bound = profile.has_leases.then_some(shared.election_ticks);
@@ -176,7 +180,7 @@ impl World {
         self.send(at, sent);
     }
 
-    fn send(&mut self, at: usize, messages: Vec<Envelope>) {
+    pub(crate) fn send(&mut self, at: usize, messages: Vec<Envelope>) {
         for message in &messages {
             self.oracle.on_sent(message, self.nodes[at].disk(), &mut self.counts);
         }
@@ -187,6 +191,7 @@ impl World {
     pub(crate) fn check(&mut self) {
         for node in &self.nodes {
             self.oracle.check_node(node, &mut self.counts);
+            self.oracle.memberships.check_settled(node, &self.nodes);
         }
     }
 }

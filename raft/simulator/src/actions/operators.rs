@@ -258,7 +258,7 @@ impl<W: Workload> World<W> {
 
     fn order_change(&mut self, at: usize, change: ConfChange) {
         let completion = self.begin_errand(at);
-        self.give_order(at, Order::ChangeMembership { change, completion });
+        self.give_order(at, Order::ChangeMembership { change: Box::new(change), completion });
     }
 
     fn begin_errand(&mut self, at: usize) -> Completion<Membership> {

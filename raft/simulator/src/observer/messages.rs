@@ -44,6 +44,7 @@ impl Observer {
                 self.check_snapshot(from, snapshot.last, &snapshot.membership)
             }
             Message::ConfirmRead { index, .. } => self.check_speaks_as_leader(from, term, *index),
+            Message::VerifyMatch { .. } => self.check_speaks_as_leader(from, term, LogIndex::ZERO),
             Message::TimeoutNow => {
                 self.elections.tell_to_stand(to, term, counts);
                 self.check_speaks_as_leader(from, term, LogIndex::ZERO)
@@ -52,6 +53,7 @@ impl Observer {
             | Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
             | Message::AppendRejected { .. }
+            | Message::EntriesLost { .. }
             | Message::Propose { .. }
             | Message::ProposeRefused { .. }
             | Message::TransferRequest

@@ -22,6 +22,8 @@ pub(super) fn is_quorum(config: &Membership, agrees: impl Fn(NodeId) -> bool) ->
 
 /// Returns the configuration after a committed change. An invalid change has no effect.
 pub(super) fn changed(config: &Membership, change: &ConfChange) -> Membership {
+    // Amendment 13.
+    let config = change.base.as_deref().unwrap_or(config);
     let is_joint = !config.voters.outgoing.nodes().is_empty();
     let leaves_joint = change.steps.is_empty() && change.transition == Transition::Auto;
     if leaves_joint != is_joint {

@@ -195,8 +195,14 @@ impl Specified {
                 let known = server.match_index.entry(from).or_default();
                 *known = matched.max(known).to_owned();
             }
-            Message::AppendRejected { rejected, .. } if server.state == State::Leader => {
-                return self.take_back(from, *rejected, node);
+            // Amendment 10.
+            Message::VerifyMatch { matched, .. }
+                if matched.index > server.commit_index && !server.log.holds(*matched) =>
+            {
+                server.reply(from, Reply::Lost);
+            }
+            Message::EntriesLost { .. } if server.state == State::Leader => {
+                return self.take_back(from, node);
             }
             _ => {}
         }
@@ -252,18 +258,16 @@ impl Specified {
         }
     }
 
-    /// Amendment 10: a follower refuses an append after an entry that it had acknowledged.
-    fn take_back(&mut self, from: NodeId, rejected: LogIndex, node: &RawNode) -> Result<(), String> {
+    /// Amendment 10: a follower says that it has lost entries. The leader may ignore that, because it may be old news.
+    fn take_back(&mut self, from: NodeId, node: &RawNode) -> Result<(), String> {
         let known = self.server.match_index.entry(from).or_default();
-        if rejected <= *known {
-            let progress = node.status().progress;
-            let actual = progress.iter().find(|(node, _)| *node == from).map_or(*known, |(_, of)| of.matched);
-            allowed(actual == *known || actual < rejected, || {
-                format!("{from} refuses after {rejected}, and {actual} is taken for acknowledged")
-            })?;
-            *known = actual;
-            self.has_refused = true;
-        }
+        let progress = node.status().progress;
+        let actual = progress.iter().find(|(node, _)| *node == from).map_or(*known, |(_, of)| of.matched);
+        allowed(actual == *known || actual == LogIndex::ZERO, || {
+            format!("{from} has lost entries, and {actual} is taken for acknowledged")
+        })?;
+        *known = actual;
+        self.has_refused = true;
         Ok(())
     }
 
@@ -298,7 +302,10 @@ impl Specified {
         self.server.log.begin_write(ready.number);
         let owed = std::mem::take(&mut self.server.replies);
         let is_promise = |(_, _, reply): &&(NodeId, Term, Reply)| {
-            matches!(reply, Reply::VoteRequest { .. } | Reply::Vote { .. } | Reply::Accepted { .. })
+            matches!(
+                reply,
+                Reply::VoteRequest { .. } | Reply::Vote { .. } | Reply::Accepted { .. } | Reply::Lost
+            )
         };
         compare_replies(owed.iter().filter(is_promise), ready.messages_after_write.iter())?;
         let is_refusal = |envelope: &&Envelope| {
@@ -367,7 +374,8 @@ fn compare_replies<'a>(
                 Reply::Rejected { rejected, hint },
                 Message::AppendRejected { rejected: told, hint: hinted },
             ) => (rejected, hint) == (told, hinted),
-            (Reply::Heartbeat, Message::HeartbeatResponse { .. }) => true,
+            (Reply::Heartbeat, Message::HeartbeatResponse { .. })
+            | (Reply::Lost, Message::EntriesLost { .. }) => true,
             _ => false,
         };
         allowed(is_same && (owed_to, owed_in) == (to, term), || {

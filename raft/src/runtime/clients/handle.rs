@@ -190,7 +190,7 @@ impl<S: StateMachine> Handle<S> {
     /// until it has caught up. [`add_voter`](Self::add_voter) avoids that.
     pub fn change_membership(&self, change: ConfChange) -> Ticket<Membership> {
         let (completion, ticket) = Completion::ticket();
-        self.request(Request::ChangeMembership { change, completion });
+        self.request(Request::ChangeMembership { change: Box::new(change), completion });
         ticket
     }
 

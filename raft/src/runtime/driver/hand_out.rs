@@ -176,7 +176,7 @@ impl Driver {
 
     /// Begins a snapshot if the log has grown enough since the last one.
     fn begin_snapshot_if_due(&mut self) {
-        if !self.compaction.take_due(self.handed_out.index) {
+        if !self.knows_members() || !self.compaction.take_due(self.handed_out.index) {
             return;
         }
         let last = self.handed_out;
@@ -185,6 +185,12 @@ impl Driver {
         // of entry `last`.
         let request = self.compaction.request(last, self.raw.status().membership);
         self.apply_jobs.push(ApplyJob::BeginSnapshot(request));
+    }
+
+    /// A node that has joined with empty storage does not know the members until it applies the first change. A snapshot
+    /// from that time would have no voters, and no follower would accept it if this node became the leader.
+    fn knows_members(&self) -> bool {
+        !self.raw.membership().voters.incoming.nodes().is_empty()
     }
 
     /// Begins a copy of the state if a follower needs a snapshot and the storage has none to send.

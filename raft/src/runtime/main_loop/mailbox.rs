@@ -66,7 +66,7 @@ pub enum Request {
     ProposeAll { commands: Vec<Bytes>, client: Client },
     ProposeInTerm { term: Term, command: Bytes, client: Client },
     Query { questions: Questions, consistency: Consistency, client: Client },
-    ChangeMembership { change: ConfChange, completion: Completion<Membership> },
+    ChangeMembership { change: Box<ConfChange>, completion: Completion<Membership> },
     Operate { goal: MembershipGoal, completion: Completion<Membership> },
     TransferLeader { to: NodeId, completion: Completion<()> },
     Export { completion: Completion<Export> },

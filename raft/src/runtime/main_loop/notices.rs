@@ -88,6 +88,8 @@ fn told(envelope: &Envelope) -> Option<LogIndex> {
         | Message::VoteResponse { .. }
         | Message::AppendAccepted { .. }
         | Message::AppendRejected { .. }
+        | Message::VerifyMatch { .. }
+        | Message::EntriesLost { .. }
         | Message::SnapshotRequest { .. }
         | Message::HeartbeatResponse { .. }
         | Message::Propose { .. }

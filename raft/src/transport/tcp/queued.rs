@@ -78,6 +78,8 @@ fn weight(message: &Message) -> usize {
         | Message::VoteResponse { .. }
         | Message::AppendAccepted { .. }
         | Message::AppendRejected { .. }
+        | Message::VerifyMatch { .. }
+        | Message::EntriesLost { .. }
         | Message::CommitNotice { .. }
         | Message::TransferRequest
         | Message::TimeoutNow => 0,

@@ -29,6 +29,7 @@ fn any_change() -> impl Strategy<Value = ConfChange> {
     let steps = prop::collection::vec(any_step(), 0..4);
     let context = prop::collection::vec(any::<u8>(), 0..4);
     (transition, steps, context).prop_map(|(transition, steps, context)| ConfChange {
+        base: None,
         transition,
         steps,
         context: Bytes::from(context),

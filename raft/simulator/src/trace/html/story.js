@@ -19,6 +19,7 @@ const TOPICS = {
   PreVoteRequest: "election", PreVoteResponse: "election", VoteRequest: "election", VoteResponse: "election",
   TransferRequest: "election", TimeoutNow: "election",
   AppendRequest: "append", AppendAccepted: "append", AppendRejected: "append", CommitNotice: "append",
+  VerifyMatch: "append", EntriesLost: "append",
   Heartbeat: "heartbeat", HeartbeatResponse: "heartbeat",
   SnapshotRequest: "snapshot",
   Propose: "forward", ProposeRefused: "forward", ReadIndex: "forward", ConfirmRead: "forward", ReadIndexResponse: "forward",

@@ -59,3 +59,19 @@ fn j24_new_voter_catches_up_by_snapshot_alone() {
     assert_eq!(cluster.node(4).counters.snapshots_restored, 1);
     assert_eq!(text(ticket.try_take()), "voters=[n1 n2 n3 n4]");
 }
+
+/// If this node became the leader, no follower would accept a snapshot without voters from it.
+#[test]
+fn node_with_empty_storage_makes_no_snapshot_until_it_knows_the_members() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.propose_many(1);
+    let storage = MemStorage::new();
+    let config = Config { max_committed_bytes_per_ready: 0, ..Config::new(NodeId(4), 4) };
+    cluster.nodes.push(Member::new(config, &storage, &short_log()));
+    cluster.storages.push(storage.clone());
+    cluster.change(1, &add_voter(4)).on_done(drop);
+    cluster.tick(3);
+    cluster.make_snapshot(4).unwrap();
+    let snapshot = StorageWriter::snapshot(&storage).unwrap().unwrap();
+    assert_eq!(snapshot.membership.to_string(), "voters=[n1 n2 n3 n4]");
+}
