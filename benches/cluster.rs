@@ -178,8 +178,8 @@ impl Cluster {
             let path = directory.join(id.to_string());
             let storage = DiskStorage::open(path, founders, DiskOptions::default(), logger.clone())?;
             let identity = Identity { cluster: 1, node: id, incarnation: storage.incarnation() };
-            let transport =
-                TcpTransport::bind("127.0.0.1:0", identity, TcpOptions::default(), logger.clone())?;
+            let tcp = TcpOptions { incarnations_in_memory: true, ..TcpOptions::default() };
+            let transport = TcpTransport::bind("127.0.0.1:0", identity, tcp, logger.clone())?;
             parts.push((id, storage, transport));
         }
         let addresses: Vec<_> =

@@ -64,7 +64,7 @@ impl Protection {
             Self::Nothing => None,
             Self::Secret => Some(Secret::from_bytes("known to all nodes").expect("it is long enough")),
         };
-        TcpOptions { secret, ..TcpOptions::default() }
+        TcpOptions { secret, incarnations_in_memory: true, ..TcpOptions::default() }
     }
 }
 

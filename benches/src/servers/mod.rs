@@ -69,8 +69,8 @@ impl Servers {
             let directory = directory.join(id.0.to_string());
             let log = DiskLog::open(directory.join("log"), DiskOptions::default(), logging::discard())?;
             let identity = Identity { cluster: 1, node: id, incarnation: log.incarnation() };
-            let transport =
-                TcpTransport::bind("127.0.0.1:0", identity, TcpOptions::default(), logging::discard())?;
+            let tcp = TcpOptions { incarnations_in_memory: true, ..TcpOptions::default() };
+            let transport = TcpTransport::bind("127.0.0.1:0", identity, tcp, logging::discard())?;
             let (options, config) = (Options::default(), Config::new(id, 1));
             let [heartbeat, election] =
                 [config.heartbeat_ticks, config.election_ticks].map(|ticks| options.tick * ticks);

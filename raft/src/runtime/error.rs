@@ -4,7 +4,7 @@ use std::{any::Any, fmt, io, sync::Arc};
 
 use super::options::OptionsError;
 use crate::{
-    consensus::{LogIndex, NewError, StorageError},
+    consensus::{LogIndex, NewError, NodeId, StorageError},
     state_machine::{ApplyError, RestoreError, StateError, UnknownCommand},
 };
 
@@ -52,6 +52,15 @@ pub enum StartError {
         contains: LogIndex,
         /// The index of the last entry in the log.
         log: LogIndex,
+    },
+    /// The storage is empty, but the node [has voted or replicated entries](crate::Transport::has_participated) before.
+    #[error(
+        "{node} has voted or replicated entries before, but its storage is empty, so acknowledged commands could be lost: \
+         start it with its old storage. Or remove it from the cluster, and add it under a new id"
+    )]
+    StorageLost {
+        /// The id of the node.
+        node: NodeId,
     },
     /// The node could append entries that are too large for a message of its transport.
     #[error(

@@ -3,7 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use parking_lot::RwLock;
@@ -16,6 +19,9 @@ use crate::consensus::{Envelope, Message, NodeId, SnapshotStatus};
 /// The sender's thread delivers a message directly to the receiver's inbox. As on a real network, a message is lost
 /// without an error if the receiver does not exist or the link is cut. For snapshots, the network reports to the sender
 /// whether they have arrived.
+///
+/// A node that has voted or replicated entries on this network must keep its storage. It does not start again with empty
+/// storage, unless you call [`forget`](Self::forget).
 ///
 /// # Two nodes, one link
 /// ```
@@ -38,6 +44,8 @@ struct Hub {
     nodes: BTreeMap<NodeId, Arc<dyn Inbox>>,
     /// The cut links, as sender and receiver. Messages over them are lost.
     cuts: BTreeSet<(NodeId, NodeId)>,
+    /// For each id, [`Transport::has_participated`].
+    participants: BTreeMap<NodeId, Arc<AtomicBool>>,
 }
 
 impl MemNetwork {
@@ -50,7 +58,16 @@ impl MemNetwork {
     /// Returns the transport with which to start `node`.
     #[must_use]
     pub fn transport(&self, node: NodeId) -> MemTransport {
-        MemTransport { node, hub: Arc::clone(&self.hub) }
+        let has_participated = Arc::clone(self.hub.write().participants.entry(node).or_default());
+        MemTransport { node, hub: Arc::clone(&self.hub), has_participated }
+    }
+
+    /// Allows `node` to start with empty storage, with the next [`transport`](Self::transport).
+    ///
+    /// This is safe if the node was removed from its cluster. **Otherwise acknowledged commands can be lost**, because the
+    /// node may help to elect a leader that does not have them.
+    pub fn forget(&self, node: NodeId) {
+        self.hub.write().participants.remove(&node);
     }
 
     /// Delivers messages for `node` to `inbox` from now on. Replaces the inbox that the node had before.
@@ -102,6 +119,7 @@ impl fmt::Debug for MemNetwork {
 pub struct MemTransport {
     node: NodeId,
     hub: Arc<RwLock<Hub>>,
+    has_participated: Arc<AtomicBool>,
 }
 
 impl Transport for MemTransport {
@@ -109,11 +127,29 @@ impl Transport for MemTransport {
         if messages.is_empty() {
             return;
         }
+        if !self.has_participated() && messages.iter().any(needs_storage) {
+            self.has_participated.store(true, Ordering::Relaxed);
+        }
         let hub = self.hub.read();
         for envelope in messages.drain(..) {
             hub.carry(self.node, envelope);
         }
     }
+
+    fn has_participated(&self) -> bool {
+        self.has_participated.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether a node sends this message only after it has stored a term.
+fn needs_storage(envelope: &Envelope) -> bool {
+    matches!(
+        envelope.message,
+        Message::VoteRequest { .. }
+            | Message::VoteResponse { .. }
+            | Message::AppendRequest { .. }
+            | Message::AppendAccepted { .. }
+    )
 }
 
 impl Hub {

@@ -36,6 +36,15 @@ pub trait Transport: Send {
         GroupId::MAIN
     }
 
+    /// Returns whether the transport knows that a node with this id has voted or replicated entries before. Such a node
+    /// does not start with empty storage, because it would break its promises. The default is false.
+    ///
+    /// A transport between processes cannot know this. It should make the peers refuse a node that has lost its storage,
+    /// as [`TcpTransport`] does.
+    fn has_participated(&self) -> bool {
+        false
+    }
+
     /// Returns the maximum number of file descriptors that the transport uses. When a node starts, it warns if the
     /// process may not open that many. The default is 0.
     fn max_descriptors(&self) -> usize {

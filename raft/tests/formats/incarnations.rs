@@ -19,6 +19,7 @@ const FILES: [&str; 1] = ["incarnations-1"];
 
 fn bind(node: u64, incarnation: u64, options: TcpOptions) -> TcpTransport {
     let identity = Identity { cluster: 7, node: NodeId(node), incarnation };
+    let options = TcpOptions { incarnations_in_memory: true, ..options };
     TcpTransport::bind("127.0.0.1:0", identity, options, logging::discard()).unwrap()
 }
 

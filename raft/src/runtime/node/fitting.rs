@@ -1,9 +1,13 @@
-//! Checks that a node's configuration, its transport and the limits of the process fit together.
+//! Checks that a node's configuration, its storage, its transport and the limits of the process fit together.
 
 use slog::{Logger, warn};
 
 use crate::runtime::error::StartError;
-use crate::{consensus::Config, shortage::max_descriptors, transport::Transport};
+use crate::{
+    consensus::{Config, NodeId, Storage as _, StorageWriter, Term},
+    shortage::max_descriptors,
+    transport::Transport,
+};
 
 /// The maximum size of a message without its entries.
 const ENVELOPE_BYTES: usize = 4 << 10;
@@ -28,6 +32,18 @@ pub(crate) fn check_message_size(config: &Config, transport: &impl Transport) ->
         }),
         None => Ok(()),
     }
+}
+
+/// Checks that the storage is not empty if the transport knows that the node has used storage before.
+pub(crate) fn check_storage_is_not_lost(
+    node: NodeId,
+    storage: &impl StorageWriter,
+    transport: &impl Transport,
+) -> Result<(), StartError> {
+    if transport.has_participated() && storage.reader().initial_state()?.hard_state.term == Term::ZERO {
+        return Err(StartError::StorageLost { node });
+    }
+    Ok(())
 }
 
 /// Returns how many file descriptors are left for the rest of the program, such as the clients of a server. This is the
@@ -56,7 +72,7 @@ pub(crate) fn check_descriptors(transport: &impl Transport, logger: &Logger) {
 mod tests {
     use super::*;
     use crate::{
-        consensus::{Envelope, MemStorage, NodeId},
+        consensus::{Envelope, MemStorage},
         runtime::{Node, Options, journal::Journal},
         transport::TcpOptions,
     };

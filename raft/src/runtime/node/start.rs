@@ -8,7 +8,7 @@ use super::{
     Node,
     effects::NodeEffects,
     end::{Alive, Ended},
-    fitting::{check_descriptors, check_message_size},
+    fitting::{check_descriptors, check_message_size, check_storage_is_not_lost},
     port::{ApplyPort, WritePort},
     running::{Parts, RunningNode},
     slow_turns::SlowTurns,
@@ -46,6 +46,7 @@ pub(crate) fn start<S: StateMachine>(
 ) -> Result<Node<S>, StartError> {
     let logger = logger.new(o!("node" => config.id.to_string()));
     check_message_size(&config, &transport)?;
+    check_storage_is_not_lost(config.id, &storage, &transport)?;
     check_descriptors(&transport, &logger);
     let heartbeat = options.tick.saturating_mul(config.heartbeat_ticks);
     let slow_turns = SlowTurns::new(heartbeat, logger.clone());

@@ -44,6 +44,13 @@ pub enum TcpError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// The options name no file for the peers' incarnations.
+    #[error(
+        "after a restart, this node could not recognize a peer that has lost its data, and acknowledged commands could \
+         be lost. Set `TcpOptions::incarnations` to a file in the node's data directory; or, if no node is ever started \
+         again, set `TcpOptions::incarnations_in_memory`"
+    )]
+    NoIncarnationsFile,
     /// The file with the peers' incarnations cannot be read.
     #[error("cannot read the peers' incarnations in {}: {source}; restore the file, or delete it if no peer has lost its \
              data", path.display())]

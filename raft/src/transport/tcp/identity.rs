@@ -15,6 +15,9 @@ pub struct Identity {
     /// A random number that was chosen when the node's storage was created, and is stored there. If a node comes back
     /// with another one, it has lost its data, including votes and entries that it had acknowledged. Its peers then
     /// refuse it.
+    ///
+    /// Take it from [`DiskStorage::incarnation`](crate::DiskStorage::incarnation). For storage in memory, draw a new
+    /// random number whenever you create the storage. **With a constant, nobody notices the loss.**
     pub incarnation: u64,
 }
 

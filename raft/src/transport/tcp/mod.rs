@@ -8,7 +8,8 @@
 //!   connection only carries the answer to the greeting and the answers to pings.
 //! - Both sides check the version of the protocol, the cluster, the node, and the incarnation of its storage
 //!   ([`Identity`]). If a node comes back with an empty disk under its old id, all peers that have met it before refuse
-//!   it.
+//!   it. They remember it across their own restarts in the file [`TcpOptions::incarnations`]. A peer that has never
+//!   been connected to the node cannot notice the loss, so give a node with an empty disk a new id in any case.
 //! - Each process chooses a random number when it starts, and sends it in its greetings. If two processes alternately
 //!   connect with the id and the storage of the same node, somebody has started a copy of its data directory. This is
 //!   dangerous, because together they could vote twice. All peers then log an error, and accept neither process until
@@ -41,12 +42,15 @@
 //!
 //! # A cluster of three
 //! ```
-//! use std::io::Read;
+//! use std::{
+//!     hash::{BuildHasher as _, RandomState},
+//!     io::Read,
+//! };
 //!
 //! use bytes::Bytes;
 //! use quorate::{
-//!     Config, LogIndex, MemStorage, Node, NodeId, Options, RestoreError, SnapshotWriter, StateMachine, TcpOptions,
-//!     TcpTransport, transport::tcp::Identity,
+//!     Config, DiskOptions, DiskStorage, LogIndex, Membership, Node, NodeId, Options, RestoreError, SnapshotWriter,
+//!     StateMachine, TcpOptions, TcpTransport, transport::tcp::Identity,
 //! };
 //! use slog::{Discard, Logger, o};
 //!
@@ -79,19 +83,25 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let logger = Logger::root(Discard, o!());
 //! let voters = [1, 2, 3].map(NodeId);
-//! let mut transports = Vec::new();
+//! # let data = tempfile::tempdir()?;
+//! # let data = data.path();
+//! let (mut storages, mut transports) = (Vec::new(), Vec::new());
 //! for node in voters {
+//!     let (directory, founders) = (data.join(node.to_string()), Membership::of_voters(voters));
+//!     let storage = DiskStorage::open(directory.join("log"), founders, DiskOptions::default(), logger.clone())?;
+//!     let identity = Identity { cluster: 7, node, incarnation: storage.incarnation() };
+//!     let options = TcpOptions { incarnations: Some(directory.join("incarnations")), ..TcpOptions::default() };
 //!     // Port 0 means any free port. A real node needs a port that its peers know.
-//!     let identity = Identity { cluster: 7, node, incarnation: 1000 + node.0 };
-//!     transports.push(TcpTransport::bind("127.0.0.1:0", identity, TcpOptions::default(), logger.clone())?);
+//!     transports.push(TcpTransport::bind("127.0.0.1:0", identity, options, logger.clone())?);
+//!     storages.push(storage);
 //! }
 //! let mut nodes = Vec::new();
-//! for (node, transport) in voters.into_iter().zip(&transports) {
+//! for ((node, storage), transport) in voters.into_iter().zip(storages).zip(&transports) {
 //!     for (peer, other) in voters.into_iter().zip(&transports) {
 //!         transport.set_peer(peer, other.local_address().to_string());
 //!     }
-//!     let config = Config::new(node, node.0);
-//!     let storage = MemStorage::with_voters(voters);
+//!     // The seed must be different for every node and every start.
+//!     let config = Config::new(node, RandomState::new().hash_one(node));
 //!     let sender = transport.sender();
 //!     let started = Node::start(config, Options::default(), Count(0), storage, sender, logger.clone())?;
 //!     transport.attach(started.handle());
@@ -198,7 +208,7 @@ struct Running(Arc<Shared>);
 impl TcpTransport {
     /// Creates a transport that listens on `listen`. It does not connect to any peer yet. Without a
     /// [secret](TcpOptions::secret) and without TLS, it only listens on addresses that other machines cannot reach,
-    /// unless [`TcpOptions::insecure`] is set.
+    /// unless [`TcpOptions::insecure`] is set. It needs a file for [`TcpOptions::incarnations`].
     ///
     /// # Errors
     /// Returns a [`TcpError`] if the transport cannot be started. No thread is left running then.
@@ -214,6 +224,9 @@ impl TcpTransport {
     ) -> Result<Self, TcpError> {
         if identity.node == NodeId(0) {
             return Err(TcpError::Identity);
+        }
+        if options.incarnations.is_none() && !options.incarnations_in_memory {
+            return Err(TcpError::NoIncarnationsFile);
         }
         Self::listen(listen, identity, options, &logger)
     }

@@ -6,7 +6,8 @@ use super::secret::Secret;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
 
-/// The options of a TCP transport. The defaults work for most clusters.
+/// The options of a TCP transport. The defaults work for most clusters, but a transport that you
+/// [bind](super::TcpTransport::bind) yourself also needs a file for [`incarnations`](Self::incarnations).
 #[derive(Clone, Debug)]
 pub struct TcpOptions {
     /// The timeout of an attempt to connect, for each IP address of the peer's name. Default: 2 s.
@@ -90,10 +91,18 @@ pub struct TcpOptions {
     /// kept in memory.
     pub snapshot_directory: Option<PathBuf>,
 
-    /// The file in which to store the incarnations of peers, for example in the node's data directory. With it, a peer
-    /// that has lost its data is refused even if this node was restarted in the meantime. Default: none, so that
-    /// incarnations are only kept in memory.
+    /// The file in which to store the [incarnations](super::Identity::incarnation) of peers, for example in the node's
+    /// data directory. With it, a peer that has lost its data is refused even if this node was restarted in the meantime.
+    /// Default: none. The transport does not start without a file, unless
+    /// [`incarnations_in_memory`](Self::incarnations_in_memory) is set. A [`Server`](crate::Server) sets it by itself.
     pub incarnations: Option<PathBuf>,
+
+    /// Whether the transport may run without a file for [`incarnations`](Self::incarnations). Default: false.
+    ///
+    /// **Acknowledged commands can then be lost**: after a restart, this node accepts a peer that has lost its data, and
+    /// the two can elect a leader that lacks committed entries. Use this only if no node is ever started again, for
+    /// example in tests and benchmarks.
+    pub incarnations_in_memory: bool,
 
     /// The address at which other nodes can reach this one, as `host:port`. Default: none.
     ///
@@ -136,6 +145,7 @@ impl Default for TcpOptions {
             max_snapshot_bytes: 1 << 30,
             snapshot_directory: None,
             incarnations: None,
+            incarnations_in_memory: false,
             address: None,
             secret: None,
             #[cfg(feature = "tls")]

@@ -115,9 +115,9 @@ impl Cluster {
         self.nodes.insert(id, node);
     }
 
-    /// Starts a node that is not a member yet. Its storage contains the membership of the three founders.
+    /// Starts a node that is not a member yet. Its storage is empty.
     pub(crate) fn join(&mut self, id: NodeId) {
-        self.storages.insert(id, MemStorage::with_voters([1, 2, 3].map(NodeId)));
+        self.storages.insert(id, MemStorage::new());
         self.start_node(id);
     }
 

@@ -5,6 +5,7 @@
 
 mod administration;
 mod cluster;
+mod empty_storage;
 mod ends;
 mod host;
 mod leadership;

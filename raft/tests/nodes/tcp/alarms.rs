@@ -6,7 +6,7 @@ use crate::{
     log::Log,
     server::free_addresses,
     tcp::{
-        cluster::identity,
+        cluster::{identity, in_memory},
         recorder::{Station, notice},
         wait::eventually,
     },
@@ -16,7 +16,8 @@ use crate::{
 fn a_transport_whose_messages_no_node_takes_says_what_is_missing_and_when_it_is_there() {
     let log = Log::default();
     let unattached =
-        TcpTransport::bind("127.0.0.1:0", identity(1), TcpOptions::default(), log.logger()).unwrap();
+        TcpTransport::bind("127.0.0.1:0", identity(1), in_memory(TcpOptions::default()), log.logger())
+            .unwrap();
     let mut other = Station::new(2, TcpOptions::default());
     other.transport.set_peer(NodeId(1), unattached.local_address().to_string());
     let mut number = 0;
@@ -35,7 +36,8 @@ fn a_transport_whose_messages_no_node_takes_says_what_is_missing_and_when_it_is_
 fn a_peer_without_an_address_is_named_until_there_is_one() {
     let log = Log::default();
     let transport =
-        TcpTransport::bind("127.0.0.1:0", identity(1), TcpOptions::default(), log.logger()).unwrap();
+        TcpTransport::bind("127.0.0.1:0", identity(1), in_memory(TcpOptions::default()), log.logger())
+            .unwrap();
     let mut sender = transport.sender();
     eventually("it says which address is missing", || {
         sender.send(&mut vec![notice(1, 2, 1)]);
@@ -50,14 +52,16 @@ fn a_peer_without_an_address_is_named_until_there_is_one() {
 fn a_peer_that_is_absent_for_seconds_is_one_warning_until_it_is_there() {
     let log = Log::default();
     let transport =
-        TcpTransport::bind("127.0.0.1:0", identity(1), TcpOptions::default(), log.logger()).unwrap();
+        TcpTransport::bind("127.0.0.1:0", identity(1), in_memory(TcpOptions::default()), log.logger())
+            .unwrap();
     let [address] = free_addresses();
     transport.set_peer(NodeId(2), &address);
     eventually("it says who is absent", || {
         (log.count(&format!("cannot connect to n2 at {address}")) > 0).then_some(())
     });
     let peer =
-        TcpTransport::bind(&address, identity(2), TcpOptions::default(), Log::default().logger()).unwrap();
+        TcpTransport::bind(&address, identity(2), in_memory(TcpOptions::default()), Log::default().logger())
+            .unwrap();
     let connected = format!("connected to n2 at {address}, after ");
     eventually("it says that the peer is there", || (log.count(&connected) > 0).then_some(()));
     assert_eq!((log.count("cannot connect"), log.count(&connected)), (1, 1), "{:#?}", log.lines());

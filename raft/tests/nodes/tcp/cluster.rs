@@ -79,14 +79,19 @@ pub(crate) fn logger() -> Logger {
     Logger::root(Discard, o!())
 }
 
+/// Allows a transport to run without a file of incarnations.
+pub(crate) fn in_memory(options: TcpOptions) -> TcpOptions {
+    TcpOptions { incarnations_in_memory: true, ..options }
+}
+
 /// A transport of `node` on a free port.
 pub(crate) fn transport(node: u64, options: TcpOptions) -> TcpTransport {
-    TcpTransport::bind("127.0.0.1:0", identity(node), options, logger()).unwrap()
+    TcpTransport::bind("127.0.0.1:0", identity(node), in_memory(options), logger()).unwrap()
 }
 
 /// A transport of `node` at an address that was free a moment ago.
 pub(crate) fn transport_at(address: SocketAddr, node: u64) -> TcpTransport {
-    TcpTransport::bind(address, identity(node), TcpOptions::default(), logger()).unwrap()
+    TcpTransport::bind(address, identity(node), in_memory(TcpOptions::default()), logger()).unwrap()
 }
 
 pub(crate) fn identity(node: u64) -> Identity {

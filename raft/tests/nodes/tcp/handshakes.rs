@@ -8,7 +8,7 @@ use quorate::{
 };
 
 use crate::tcp::{
-    cluster::{identity, logger},
+    cluster::{identity, in_memory, logger},
     recorder::Station,
     strangers::{Greeting, stranger, until_closed},
     wait::eventually,
@@ -132,6 +132,17 @@ impl Drop for Folder {
     }
 }
 
+/// An earlier version of this library had this bug: by default, a node forgot the incarnations of its peers when it
+/// restarted. An emptied node and a lagging one restarted together, and elected a leader without an acknowledged write.
+#[test]
+fn c17_a_transport_forgets_incarnations_only_if_it_is_told_to() {
+    let error = TcpTransport::bind("127.0.0.1:0", identity(1), TcpOptions::default(), logger()).unwrap_err();
+    assert!(matches!(error, TcpError::NoIncarnationsFile), "{error}");
+    for told in ["`TcpOptions::incarnations`", "`TcpOptions::incarnations_in_memory`"] {
+        assert!(error.to_string().contains(told), "{error}");
+    }
+}
+
 #[test]
 fn c17_a_node_that_lost_its_disk_is_refused_by_peers_that_were_restarted_meanwhile() {
     let folder = Folder(std::env::temp_dir().join(format!("quorate-handshakes-{}", std::process::id())));
@@ -166,7 +177,7 @@ fn a_node_that_is_refused_is_not_let_in_until_it_is_named_again() {
 
 #[test]
 fn a_transport_without_protection_listens_only_where_no_other_machine_reaches_it() {
-    let bind = |options| TcpTransport::bind("0.0.0.0:0", identity(1), options, logger());
+    let bind = |options| TcpTransport::bind("0.0.0.0:0", identity(1), in_memory(options), logger());
     let error = bind(TcpOptions::default()).unwrap_err();
     assert!(matches!(error, TcpError::Unprotected(_)), "{error}");
     let error = error.to_string();
@@ -181,11 +192,12 @@ fn a_transport_without_protection_listens_only_where_no_other_machine_reaches_it
 #[test]
 fn what_cannot_listen_says_so() {
     let taken = Station::new(1, TcpOptions::default());
-    let bind =
-        |address: String, node| TcpTransport::bind(address, identity(node), TcpOptions::default(), logger());
+    let bind = |address: String, node| {
+        TcpTransport::bind(address, identity(node), in_memory(TcpOptions::default()), logger())
+    };
     assert!(matches!(bind(taken.address(), 2), Err(TcpError::Listen(_))));
     assert!(matches!(bind("127.0.0.1:0".to_owned(), 0), Err(TcpError::Identity)));
     let tcp = TcpOptions { max_queue_bytes: 0, ..TcpOptions::default() };
-    let unsound = TcpTransport::bind("127.0.0.1:0", identity(1), tcp, logger());
+    let unsound = TcpTransport::bind("127.0.0.1:0", identity(1), in_memory(tcp), logger());
     assert!(matches!(unsound, Err(TcpError::Options(_))));
 }

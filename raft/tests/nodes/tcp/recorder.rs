@@ -11,7 +11,7 @@ use quorate::{
 };
 
 use crate::tcp::{
-    cluster::{identity, logger},
+    cluster::{identity, in_memory, logger},
     wait::eventually,
 };
 
@@ -61,7 +61,7 @@ impl Station {
     }
 
     pub(crate) fn with_identity(identity: Identity, options: TcpOptions) -> Self {
-        let transport = TcpTransport::bind("127.0.0.1:0", identity, options, logger()).unwrap();
+        let transport = TcpTransport::bind("127.0.0.1:0", identity, in_memory(options), logger()).unwrap();
         let recorder = Recorder::default();
         transport.attach(recorder.clone());
         Self { sender: transport.sender(), transport, recorder }
