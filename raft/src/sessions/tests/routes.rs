@@ -79,6 +79,12 @@ impl Remote {
         held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
         count
     }
+
+    /// Sends the responses that were held back, and all later ones at once.
+    fn stop_holding(&self) {
+        let held = self.held.lock().take().expect("answers are held back");
+        held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
+    }
 }
 
 impl Route<u64> for Remote {
@@ -175,7 +181,7 @@ fn commands_that_wait_for_a_session_try_again_when_none_could_be_opened() {
     remote.events.lock().push_back(Event::Unreachable);
     let mut tickets = ["one", "two", "three"].map(|command| session.propose(command));
     assert_eq!(remote.release(), 1);
-    *remote.held.lock() = None;
+    remote.stop_holding();
     let mut responses = tickets.each_mut().map(|ticket| ticket.wait(PATIENCE).unwrap());
     responses.sort_unstable();
     assert_eq!(responses, [1, 2, 3]);
@@ -207,8 +213,7 @@ fn a_long_queue_of_commands_that_are_answered_at_once_needs_no_deep_stack() {
     let session = narrow_session(&remote);
     *remote.held.lock() = Some(Vec::new());
     let mut tickets: Vec<_> = (0..20_000).map(|_| session.propose("command")).collect();
-    let held = remote.held.lock().take().unwrap();
-    held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
+    remote.stop_holding();
     assert!(tickets.iter_mut().all(|ticket| ticket.wait(Duration::ZERO).is_ok()));
 }
 
