@@ -80,10 +80,10 @@
 //! do not wait longer.
 //!
 //! # Supported types
-//! Requests and states are encoded as [MessagePack](https://msgpack.org), with the names of fields and variants. So you
+//! Requests and states are [encoded](quorate::typed#which-types) with the names of their fields and variants. So you
 //! can use all of serde's attributes, `serde_json::Value`, and maps with any keys. If a node's directory has requests
-//! from an earlier version of your program, the node can read them if new fields have `#[serde(default)]` and no
-//! variant was removed. If the leader has a newer version and accepts a request that this version does not know, the
+//! from an earlier version of your program, the node can read them if new fields have `#[serde(default)]` and no field
+//! or variant was removed. If the leader has a newer version and accepts a request that this version does not know, the
 //! node stops. It continues when the newer version is started.
 //!
 //! `apply` must do the same on all nodes. So do not use clocks, random numbers, or the order of a `HashMap`.
@@ -91,7 +91,6 @@
 mod cluster;
 mod data_directory;
 mod detours;
-mod encoding;
 mod lossy_file_system;
 mod names;
 mod options;

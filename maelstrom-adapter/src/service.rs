@@ -15,7 +15,6 @@ use slog::{Logger, info, o, warn};
 
 use crate::cluster::Cluster;
 use crate::data_directory::{self, Kept};
-use crate::encoding::write;
 use crate::names::with_names;
 use crate::options::NodeOptions;
 use crate::peers::{Arrival, Links, PeerError, PeerTransport};
@@ -112,17 +111,17 @@ impl<S: Replicated> Service<S> {
             }
             drop(in_flight);
         };
-        let mut command = Vec::new();
-        if let Err(error) = write(request, &mut command) {
-            return answer(Err(crash(&error)));
-        }
+        let command = match quorate::typed::encode(request) {
+            Ok(command) => command,
+            Err(error) => return answer(Err(crash(&error))),
+        };
         // The initial state is good enough for this, because it only matters whether there is an answer, and not which
         // one.
         let only_looks = unless_it_panics(|| self.state.look(request).is_some()).unwrap_or(false);
         if only_looks {
-            look(handle, command.into(), answer);
+            look(handle, command, answer);
         } else {
-            propose(handle, command.into(), answer);
+            propose(handle, command, answer);
         }
     }
 }

@@ -1,14 +1,12 @@
 //! The state machine that contains a replicated state.
 
-use std::any::type_name;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
+use quorate::typed::{decode, decode_command, encode};
 use quorate::{ApplyError, LogIndex, Replicated, RestoreError, SnapshotWriter, StateMachine, UnknownCommand};
-
-use crate::encoding::{read, write};
 
 /// The backup of the state is replaced after this number of commands, or after this number of bytes of commands.
 const COMMANDS_MAX: usize = 1000;
@@ -42,7 +40,7 @@ impl<S: Replicated> Guarded<S> {
     /// Restores the state.
     fn recover(&mut self) {
         self.state = self.earlier.clone();
-        for command in self.since.iter().filter_map(|command| read(&**command).ok()) {
+        for command in self.since.iter().filter_map(|command| decode_command(command).ok()) {
             self.state.apply(command);
         }
     }
@@ -63,11 +61,11 @@ impl<S: Replicated> StateMachine for Guarded<S> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        read::<S::Command>(&**command).map(drop).map_err(UnknownCommand::new)
+        decode_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
     fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
-        let request = read(&**command).map_err(UnknownCommand::new)?;
+        let request = decode_command(command).map_err(UnknownCommand::new)?;
         let reply = unless_it_panics(|| self.state.apply(request));
         if reply.is_ok() {
             self.remember(command);
@@ -78,30 +76,19 @@ impl<S: Replicated> StateMachine for Guarded<S> {
     }
 
     fn query(&self, command: Bytes) -> Self::Answer {
-        let Ok(request) = read(&*command) else { return Ok(None) };
+        let Ok(request) = decode_command(&command) else { return Ok(None) };
         unless_it_panics(|| self.state.look(&request))
     }
 
     fn snapshot(&self) -> SnapshotWriter {
         let state = self.state.clone();
-        Box::new(move |output| {
-            let mut bytes = Vec::new();
-            write(&state, &mut bytes).map_err(io::Error::other)?;
-            // If the state cannot be read again, this should be noticed while the log still exists.
-            read::<S>(&*bytes).map_err(|error| {
-                io::Error::other(format!(
-                    "a {} cannot be read after it was written: {error}",
-                    type_name::<S>()
-                ))
-            })?;
-            output.write_all(&bytes)
-        })
+        Box::new(move |output| output.write_all(&encode(&state).map_err(io::Error::other)?))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        *self = Self::new(read(&*bytes).map_err(RestoreError::new)?);
+        *self = Self::new(decode(&bytes).map_err(RestoreError::new)?);
         Ok(())
     }
 }
@@ -153,9 +140,7 @@ mod tests {
 
     fn apply(machine: &mut Guarded<Map>, request: Value) -> Result<Value> {
         let request: Request = serde_json::from_value(request).unwrap();
-        let mut command = Vec::new();
-        write(&request, &mut command).unwrap();
-        machine.apply(LogIndex(1), &command.into()).flatten()
+        machine.apply(LogIndex(1), &encode(&request).unwrap()).flatten()
     }
 
     fn put(number: usize) -> Value {
@@ -194,10 +179,10 @@ mod tests {
 
     #[test]
     fn a_command_of_another_version_is_unknown_and_changes_nothing() {
-        let mut command = Vec::new();
-        write(&json!({ "type": "clear" }), &mut command).unwrap();
-        let command = Bytes::from(command);
-        assert!(Guarded::<Map>::check(&command).is_err());
-        assert!(Guarded::new(Map::default()).try_apply(LogIndex(1), &command).is_err());
+        for command in [json!({ "type": "clear" }), json!({ "type": "remove", "keys": [], "all": true })] {
+            let command = encode(&command).unwrap();
+            assert!(Guarded::<Map>::check(&command).is_err());
+            assert!(Guarded::new(Map::default()).try_apply(LogIndex(1), &command).is_err());
+        }
     }
 }

@@ -193,7 +193,17 @@ pub trait StateMachine: Send + 'static {
     /// So keep a large state in a persistent map (crates `rpds`, `imbl`). A clone of such a map shares its memory with
     /// the original, and takes no time. An `Arc` around a map of the standard library does not help: the next
     /// [`apply`](Self::apply) would have to copy the whole map in `Arc::make_mut`.
+    ///
+    /// The node removes the log behind a snapshot if the closure succeeds. So it should fail if
+    /// [`restore`](Self::restore) could not read its output.
     fn snapshot(&self) -> SnapshotWriter;
+
+    /// Begins a copy of the state for a [backup](crate::runtime::Handle::export). By default, this is a
+    /// [`snapshot`](Self::snapshot). A backup may be the only copy that is left when it is needed, so a state machine
+    /// can verify it here in ways that are too expensive for every snapshot.
+    fn export(&self) -> SnapshotWriter {
+        self.snapshot()
+    }
 
     /// Replaces the whole state with the one in the snapshot. It need not read the snapshot to its end.
     ///

@@ -75,7 +75,8 @@ struct Place {
     chain: u32,
 }
 
-/// Opens a backup and verifies all of it.
+/// Opens a backup and verifies all of its checksums. The server that has written it has verified that its program can
+/// decode the states in it.
 ///
 /// # Errors
 /// Returns [`BackupError::Damaged`] if any part of the file is missing or has changed.

@@ -7,14 +7,17 @@ use std::{
 
 use bytes::BytesMut;
 
-use super::protocol::{Answer, Request};
+use super::{
+    codec,
+    protocol::{Answer, Request},
+};
 use crate::{
     transport::tcp::{
         DialError, TcpOptions, Visit,
         frame::{self, Frame, FrameError, FrameReader, Kind},
         visit,
     },
-    typed::{self, EncodingError},
+    typed::EncodingError,
 };
 
 /// The reasons why there is no answer.
@@ -38,7 +41,7 @@ pub(crate) fn ask(
 ) -> Result<Answer, AskError> {
     let Visit { reading, mut writing, .. } = visit(address, options, patience)?;
     let mut frames = BytesMut::new();
-    frame::put(&mut frames, Kind::Request, &typed::encode(request)?);
+    frame::put(&mut frames, Kind::Request, &codec::encode(request)?);
     let said = writing.write_all(&frames).and_then(|()| writing.flush());
     said.map_err(FrameError::from)?;
     answer_of(&FrameReader::new(reading, options.max_message_bytes).read_next()?)
@@ -49,7 +52,7 @@ pub(crate) fn answer_of(frame: &Frame) -> Result<Answer, AskError> {
     if frame.kind != Kind::Answer {
         return Err(FrameError::Misplaced(frame.kind).into());
     }
-    Ok(typed::decode(&frame.body)?)
+    Ok(codec::decode(&frame.body)?)
 }
 
 impl From<io::Error> for AskError {

@@ -64,6 +64,7 @@ pub(super) fn reply_of<T>(
     match end {
         Ok(ReplicaResponse::Reply(Stored(reply))) => Ok(reply),
         Ok(ReplicaResponse::Skipped) => Err(CallError::Skipped),
+        Ok(ReplicaResponse::NotEncoded(reason)) => Err(CallError::ReplyNotEncoded(reason)),
         Ok(ReplicaResponse::Change(_) | ReplicaResponse::Groups(_)) => Err(CallError::Misunderstood),
         Err(error) => Err(error_of(error, line)),
     }

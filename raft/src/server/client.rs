@@ -142,7 +142,7 @@ impl<R: State> Client<R> {
     /// it as a future.
     ///
     /// # Errors
-    /// [`CallError::Encoding`] if the command's type cannot be encoded.
+    /// [`CallError::Encoding`] if the command cannot be encoded.
     pub fn propose(&self, command: impl Borrow<R::Command>) -> Result<Call<R>, CallError> {
         let ticket = self.session.propose(typed::encode(command.borrow())?);
         Ok(Call::new(ticket, Some(Arc::clone(&self.line))))
@@ -161,7 +161,7 @@ impl<R: State> Client<R> {
     /// it as a future.
     ///
     /// # Errors
-    /// [`CallError::Encoding`] if the command's type cannot be encoded.
+    /// [`CallError::Encoding`] if the command cannot be encoded.
     pub fn query(&self, command: impl Borrow<R::Command>) -> Result<Look<R>, CallError> {
         let request = GroupRequest::Look(typed::encode(command.borrow())?);
         Ok(Look::new(Arc::clone(&self.line), request, Arc::clone(&self.seen)))
@@ -210,7 +210,8 @@ impl<R: State> Client<R> {
     /// state, as the example `watch` does.
     ///
     /// The server compares the encoded replies. If they contain a `HashMap`, the order of its entries may differ, and
-    /// then the reply seems to have changed. Each pending call of this kind uses a connection of its own.
+    /// then the reply seems to have changed. The same happens if the server's replies have other fields than this
+    /// program's. Each pending call of this kind uses a connection of its own.
     ///
     /// # Errors
     /// [`CallError::NotYet`] if the reply has not changed until the timeout: in that case, call this again. Otherwise

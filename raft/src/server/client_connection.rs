@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::{
     asking::answer_of,
+    codec,
     protocol::{Answer, Request},
 };
 use crate::{
@@ -25,7 +26,6 @@ use crate::{
         Reading, Socket, Writing,
         frame::{self, FrameReader, Kind},
     },
-    typed,
 };
 
 /// If a server has not answered a request and sends nothing for this time, the client switches to another one.
@@ -86,7 +86,7 @@ impl Asked {
     pub(super) fn new(request: &Request, completion: Completion<Answer>) -> Self {
         let mut bytes = BytesMut::new();
         // Encoding cannot fail, because requests contain only strings, numbers and bytes.
-        frame::put(&mut bytes, Kind::Request, &typed::encode(request).unwrap_or_default());
+        frame::put(&mut bytes, Kind::Request, &codec::encode(request).unwrap_or_default());
         Self { request: bytes, completion }
     }
 

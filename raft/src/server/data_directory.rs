@@ -12,7 +12,7 @@
 //! ```
 //!
 //! `identity` contains a CRC-32 of the rest of the file (4 bytes, little-endian), and then an
-//! [encoded](crate::typed::encode()) [`Record`]. The file is always replaced as a whole, so that after a crash it is
+//! [encoded](super::codec) [`Record`]. The file is always replaced as a whole, so that after a crash it is
 //! either the old or the new one.
 
 use std::{
@@ -24,12 +24,12 @@ use std::{
 use rand::{TryRngCore as _, rngs::OsRng};
 use serde::{Deserialize, Serialize};
 
-use super::{error::ServerError, founding::Founders, protocol::Admission, versions::Versions};
+use super::{codec, error::ServerError, founding::Founders, protocol::Admission, versions::Versions};
 use crate::{
     replaced_file,
     runtime::milliseconds_since_1970,
     storage::{FileSystem, sync_directories_above},
-    typed::{self, EncodingError, States},
+    typed::States,
 };
 
 /// The data directory of a server. No other process can use it at the same time.
@@ -151,7 +151,7 @@ pub(super) fn new_record() -> io::Result<Record> {
 
 /// Writes `record` into the directory at `path`.
 pub(super) fn write(files: &dyn FileSystem, path: &Path, record: &Record) -> io::Result<()> {
-    let record = typed::encode(record).map_err(io::Error::other)?;
+    let record = codec::encode(record).map_err(io::Error::other)?;
     replaced_file::write(files, &path.join("identity"), &replaced_file::with_checksum(&record))
 }
 
@@ -159,14 +159,8 @@ pub(super) fn write(files: &dyn FileSystem, path: &Path, record: &Record) -> io:
 pub(super) fn decode(bytes: &[u8], path: &Path) -> Result<Record, ServerError> {
     let damaged = || ServerError::Damaged(path.join("identity"));
     let record = replaced_file::check(bytes).ok_or_else(damaged)?;
-    typed::decode(record).map_err(|error| match error {
-        EncodingError::UnknownFormat(_) | EncodingError::OtherType | EncodingError::TrailingBytes => {
-            ServerError::Newer(path.to_owned())
-        }
-        EncodingError::NotSerialized | EncodingError::UnsuitableType | EncodingError::StaysOnDisk => {
-            damaged()
-        }
-    })
+    // The checksum is right, so another release has written these bytes.
+    codec::decode(record).map_err(|_| ServerError::Newer(path.to_owned()))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     catalogue::{Catalogue, GroupChange},
+    codec::{decode, encode},
     data_directory::{Record, Stage},
     directory::{Change, Newcomer},
     founding::{Founder, Founders, Position},
@@ -18,11 +19,7 @@ use super::{
     successor::Succession,
     versions::Knowledge,
 };
-use crate::{
-    consensus::NodeId,
-    group::GroupId,
-    typed::{decode, encode},
-};
+use crate::{consensus::NodeId, group::GroupId};
 
 /// The files with the encoded values of each version, beginning with the oldest.
 const REQUESTS: [&str; 1] = ["server-requests-1"];

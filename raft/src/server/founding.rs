@@ -28,11 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use blake2::{Blake2s256, Digest as _};
 use serde::{Deserialize, Serialize};
 
-use super::error::JoinError;
-use crate::{
-    consensus::{Membership, NodeId},
-    typed,
-};
+use super::{codec, error::JoinError};
+use crate::consensus::{Membership, NodeId};
 
 /// One of the servers with which a cluster begins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -119,7 +116,7 @@ impl Founders {
     /// Returns the id of the cluster.
     pub(crate) fn cluster(&self) -> u64 {
         // Encoding cannot fail, because founders contain only strings and numbers.
-        let bytes = typed::encode(self).unwrap_or_default();
+        let bytes = codec::encode(self).unwrap_or_default();
         let hash: [u8; 32] = Blake2s256::digest(&bytes).into();
         let first = hash.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         // 0 means that there is no cluster.

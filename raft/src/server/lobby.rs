@@ -7,6 +7,7 @@ use slog::{Logger, warn};
 
 use super::{
     asking::AskError,
+    codec,
     data_directory::{DataDirectory, Stage},
     directory::Newcomer,
     error::{JoinError, ServerError, list},
@@ -17,7 +18,7 @@ use super::{
     surroundings::{Surroundings, are_apart},
     versions::Knowledge,
 };
-use crate::{alarm::Alarm, back_off::BackOff, group::GroupId, runtime::milliseconds_since_1970, typed};
+use crate::{alarm::Alarm, back_off::BackOff, group::GroupId, runtime::milliseconds_since_1970};
 
 /// The shortest and the longest pause before the other servers are asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -99,7 +100,7 @@ impl Answering {
 impl Service for Answering {
     fn answer(&self, request: &[u8]) -> Pending {
         let reply = |request| self.reply(request, milliseconds_since_1970());
-        say(&typed::decode(request).map_or(Answer::NotUnderstood, reply)).into()
+        say(&codec::decode(request).map_or(Answer::NotUnderstood, reply)).into()
     }
 }
 

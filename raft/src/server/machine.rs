@@ -8,11 +8,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     address_book::AddressBook,
     catalogue::GroupReply,
     changes::{Changes, ReplicaQuery},
+    codec,
     directory::{ChangeReply, Directory},
     register::{Order, OrderReply, Register},
     skipping::Skipped,
@@ -56,6 +58,9 @@ pub enum ReplicaResponse<T> {
     Skipped,
     /// The reply of the catalogue of groups.
     Groups(GroupReply),
+    /// The command was applied, but the reply of the user's state could not be encoded for this reason. Only decoding
+    /// creates this: the state machine keeps the reply itself until it restores a snapshot.
+    NotEncoded(Arc<str>),
 }
 
 impl<R: State> Replica<R> {
@@ -89,7 +94,7 @@ impl<R: State> Replica<R> {
     fn after_register(&self, write_state: SnapshotWriter) -> SnapshotWriter {
         let register = self.register.encode();
         Box::new(move |output| {
-            write_register(register.as_ref().map_err(|error| io::Error::other(*error))?, output)?;
+            write_register(register.as_ref().map_err(|error| io::Error::other(error.clone()))?, output)?;
             write_state(output)
         })
     }
@@ -206,6 +211,10 @@ impl<R: State> StateMachine for Replica<R> {
         self.after_register(self.state_machine.snapshot())
     }
 
+    fn export(&self) -> SnapshotWriter {
+        self.after_register(self.state_machine.export())
+    }
+
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
         let register = self.register.decode(&read_register(snapshot)?)?;
         // Check the version before reading the user's state, because an older program may not know its type.
@@ -248,27 +257,35 @@ fn unless_empty(snapshot: &mut dyn Read) -> io::Result<Option<Box<dyn Read + '_>
 }
 
 /// The first byte is 0 for a reply of the user's state, 1 for one of the directory, 2 for a skipped command, and 3 for
-/// a reply of the catalogue. The encoded reply follows.
+/// a reply of the catalogue. The encoded reply follows. After 4 follows the reason why a reply could not be encoded.
 impl<T> StoredResponse for ReplicaResponse<T>
 where
-    T: Clone,
-    Stored<T>: StoredResponse,
+    T: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Reply(reply) => {
+            Self::Reply(Stored(reply)) => {
+                let start = out.len();
                 out.push(0);
-                reply.encode(out);
+                if let Err(error) = typed::append(reply, out) {
+                    // The command cannot be undone, and one reply must not prevent snapshots.
+                    out.truncate(start);
+                    Self::NotEncoded(error.to_string().into()).encode(out);
+                }
             }
             Self::Change(reply) => {
                 out.push(1);
                 // Encoding cannot fail, because replies of the directory contain only numbers.
-                out.extend_from_slice(&typed::encode(reply).unwrap_or_default());
+                out.extend_from_slice(&codec::encode(reply).unwrap_or_default());
             }
             Self::Skipped => out.push(2),
             Self::Groups(reply) => {
                 out.push(3);
-                out.extend_from_slice(&typed::encode(reply).unwrap_or_default());
+                out.extend_from_slice(&codec::encode(reply).unwrap_or_default());
+            }
+            Self::NotEncoded(reason) => {
+                out.push(4);
+                out.extend_from_slice(reason.as_bytes());
             }
         }
     }
@@ -276,9 +293,10 @@ where
     fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
         match bytes.first() {
             Some(0) => Stored::<T>::decode(bytes.slice(1..)).map(Self::Reply),
-            Some(1) => typed::decode(&bytes.slice(1..)).map(Self::Change).map_err(RestoreError::new),
+            Some(1) => codec::decode(&bytes.slice(1..)).map(Self::Change).map_err(RestoreError::new),
             Some(2) if bytes.len() == 1 => Ok(Self::Skipped),
-            Some(3) => typed::decode(&bytes.slice(1..)).map(Self::Groups).map_err(RestoreError::new),
+            Some(3) => codec::decode(&bytes.slice(1..)).map(Self::Groups).map_err(RestoreError::new),
+            Some(4) => Ok(Self::NotEncoded(String::from_utf8_lossy(&bytes[1..]).into())),
             _ => Err(RestoreError::new("a response has an unknown kind")),
         }
     }

@@ -81,6 +81,7 @@ mod catalogue;
 mod changes;
 mod client;
 mod client_connection;
+mod codec;
 mod connection_builder;
 #[cfg(feature = "dashboard")]
 mod dashboard;

@@ -1,6 +1,6 @@
 //! The requests that clients and other servers send to a server, and its answers: see `docs/wire-format.md`.
 //!
-//! They are [encoded](crate::typed::encode()) like commands. Add new variants at the end.
+//! They are [encoded](super::codec) with postcard. Add new variants at the end.
 
 use std::collections::BTreeMap;
 
@@ -364,7 +364,7 @@ impl From<Reason> for Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed;
+    use crate::server::codec;
 
     #[test]
     fn what_clients_say_has_the_bytes_that_are_documented() {
@@ -381,7 +381,7 @@ mod tests {
             (Request::Groups { after: GroupId(5) }, &[1, 14, 5]),
         ];
         for (request, bytes) in requests {
-            assert_eq!(typed::encode(&request).unwrap(), bytes, "{request:?}");
+            assert_eq!(codec::encode(&request).unwrap(), bytes, "{request:?}");
         }
         let servers = Servers { addresses: vec!["a:1".to_owned()], leader: Some("a:1".to_owned()) };
         let answers: [(Answer, &[u8]); 8] = [
@@ -395,7 +395,7 @@ mod tests {
             (Answer::Report("{}".into()), &[1, 18, 2, b'{', b'}']),
         ];
         for (answer, bytes) in answers {
-            assert_eq!(typed::encode(&answer).unwrap(), bytes, "{answer:?}");
+            assert_eq!(codec::encode(&answer).unwrap(), bytes, "{answer:?}");
         }
     }
 }

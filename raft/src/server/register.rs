@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::{
     address_book::AddressBook,
     catalogue::{Catalogue, GroupChange, GroupReply},
+    codec,
     directory::{Change, ChangeReply, Directory},
     successor::Succession,
 };
 use crate::{
     sessions::SessionCommand,
     state_machine::{RestoreError, UnknownCommand},
-    typed::{self, EncodingError},
+    typed::EncodingError,
 };
 
 /// The first bytes of the commands for the register, beginning with [`Change`]s of the directory and [`GroupChange`]s.
@@ -77,10 +78,10 @@ impl Order {
     pub(super) fn encode(&self) -> Bytes {
         // Encoding cannot fail, because the commands contain only strings and numbers.
         let (first, encoded) = match self {
-            Self::Change(change) => (CHANGE, typed::encode(change).unwrap_or_default()),
-            Self::Groups(change) => (GROUP_CHANGE, typed::encode(change).unwrap_or_default()),
-            Self::Succeed(succession) => (SUCCEED, typed::encode(succession).unwrap_or_default()),
-            Self::BeginVersion(version) => (BEGIN_VERSION, typed::encode(version).unwrap_or_default()),
+            Self::Change(change) => (CHANGE, codec::encode(change).unwrap_or_default()),
+            Self::Groups(change) => (GROUP_CHANGE, codec::encode(change).unwrap_or_default()),
+            Self::Succeed(succession) => (SUCCEED, codec::encode(succession).unwrap_or_default()),
+            Self::BeginVersion(version) => (BEGIN_VERSION, codec::encode(version).unwrap_or_default()),
         };
         [&[first][..], &encoded].concat().into()
     }
@@ -93,10 +94,10 @@ impl Order {
     /// Decodes a command. Returns `None` if it is not for the register.
     pub(super) fn decode(command: &[u8]) -> Option<Result<Self, UnknownCommand>> {
         let order = match command.split_first()? {
-            (&CHANGE, change) => typed::decode(change).map(Self::Change),
-            (&GROUP_CHANGE, change) => typed::decode(change).map(Self::Groups),
-            (&SUCCEED, succession) => typed::decode(succession).map(Self::Succeed),
-            (&BEGIN_VERSION, version) => typed::decode(version).map(Self::BeginVersion),
+            (&CHANGE, change) => codec::decode(change).map(Self::Change),
+            (&GROUP_CHANGE, change) => codec::decode(change).map(Self::Groups),
+            (&SUCCEED, succession) => codec::decode(succession).map(Self::Succeed),
+            (&BEGIN_VERSION, version) => codec::decode(version).map(Self::BeginVersion),
             _ => return None,
         };
         Some(order.map_err(UnknownCommand::new))
@@ -171,13 +172,13 @@ impl Register {
                 let catalogue = book.groups.read();
                 // Releases that do not support groups can read the register as long as there are none.
                 match (has_annex, catalogue.is_new()) {
-                    (true, _) => typed::encode(&(directory, &*catalogue, annex)),
-                    (false, false) => typed::encode(&(directory, &*catalogue)),
-                    (false, true) => typed::encode(directory),
+                    (true, _) => codec::encode(&(directory, &*catalogue, annex)),
+                    (false, false) => codec::encode(&(directory, &*catalogue)),
+                    (false, true) => codec::encode(directory),
                 }
             }
-            Content::Group { epoch } if has_annex => typed::encode(&(epoch, annex)),
-            Content::Group { epoch } => typed::encode(epoch),
+            Content::Group { epoch } if has_annex => codec::encode(&(epoch, annex)),
+            Content::Group { epoch } => codec::encode(epoch),
         }
     }
 
@@ -185,17 +186,17 @@ impl Register {
     pub(super) fn decode(&self, bytes: &[u8]) -> Result<Restored, RestoreError> {
         // Older forms end earlier, so exactly one of the forms can be decoded.
         let restored = match &self.content {
-            Content::Cluster { .. } => typed::decode(bytes)
+            Content::Cluster { .. } => codec::decode(bytes)
                 .or_else(|_| {
-                    typed::decode(bytes)
+                    codec::decode(bytes)
                         .map(|(directory, catalogue)| (directory, catalogue, Annex::default()))
                 })
                 .or_else(|_| {
-                    typed::decode(bytes).map(|directory| (directory, Catalogue::default(), Annex::default()))
+                    codec::decode(bytes).map(|directory| (directory, Catalogue::default(), Annex::default()))
                 })
                 .map(|(directory, catalogue, annex)| Restored::Cluster(directory, catalogue, annex)),
-            Content::Group { .. } => typed::decode(bytes)
-                .or_else(|_| typed::decode(bytes).map(|epoch| (epoch, Annex::default())))
+            Content::Group { .. } => codec::decode(bytes)
+                .or_else(|_| codec::decode(bytes).map(|epoch| (epoch, Annex::default())))
                 .map(|(epoch, annex)| Restored::Group(epoch, annex)),
         };
         restored.map_err(RestoreError::new)
@@ -253,9 +254,9 @@ mod tests {
         let book = || Arc::new(AddressBook::new(crate::NodeId(1), directory.clone(), &[].into(), None));
         let new = || Register::of_cluster(directory.clone(), book());
         let clusters = [
-            (typed::encode(&directory), Catalogue::default(), Annex::default()),
-            (typed::encode(&(&directory, &catalogue)), catalogue.clone(), Annex::default()),
-            (typed::encode(&(&directory, &catalogue, &annex)), catalogue, annex.clone()),
+            (codec::encode(&directory), Catalogue::default(), Annex::default()),
+            (codec::encode(&(&directory, &catalogue)), catalogue.clone(), Annex::default()),
+            (codec::encode(&(&directory, &catalogue, &annex)), catalogue, annex.clone()),
         ];
         for (bytes, catalogue, annex) in clusters {
             let (bytes, mut register) = (bytes.unwrap(), new());
@@ -265,7 +266,7 @@ mod tests {
             assert_eq!(register.encode().unwrap(), bytes);
         }
         for (bytes, annex) in
-            [(typed::encode(&300_u64), Annex::default()), (typed::encode(&(300_u64, &annex)), annex)]
+            [(codec::encode(&300_u64), Annex::default()), (codec::encode(&(300_u64, &annex)), annex)]
         {
             let (bytes, mut register) = (bytes.unwrap(), Register::of_group(1));
             register.restore(register.decode(&bytes).unwrap());

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use slog::{Logger, info, warn};
 
 use super::{
+    codec,
     error::ServerError,
     groups::Groups,
     operator::Operator,
@@ -45,7 +46,6 @@ use crate::{
     replaced_file,
     runtime::NodeStatus,
     storage::FileSystem,
-    typed,
 };
 
 /// The shortest and the longest pause before the server asks the others again.
@@ -293,7 +293,7 @@ impl Rejoining<'_> {
         let path = self.path.join("rejoining");
         match replaced_file::read(&**self.files, &path) {
             Ok(bytes) => {
-                let decision = replaced_file::check(&bytes).and_then(|bytes| typed::decode(bytes).ok());
+                let decision = replaced_file::check(&bytes).and_then(|bytes| codec::decode(bytes).ok());
                 decision.map(Some).ok_or(ServerError::Damaged(path))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -302,7 +302,7 @@ impl Rejoining<'_> {
     }
 
     fn write_decision(&self, decision: &Decision) -> Result<(), ServerError> {
-        let encoded = typed::encode(decision).map_err(|error| self.failed(io::Error::other(error)))?;
+        let encoded = codec::encode(decision).map_err(|error| self.failed(io::Error::other(error)))?;
         let contents = replaced_file::with_checksum(&encoded);
         let written = replaced_file::write(&**self.files, &self.path.join("rejoining"), &contents);
         written.map_err(|source| self.failed(source))

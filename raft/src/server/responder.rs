@@ -184,9 +184,12 @@ impl<R: State> Responder<'_, R> {
 
 /// Returns the state's reply to a read-only command.
 fn seen_in<R: State>(state: &R::View, command: &Bytes) -> Answer {
-    let Ok(command) = typed::decode::<R::Command>(command) else { return Answer::NotUnderstood };
+    let Ok(command) = typed::decode_command::<R::Command>(command) else { return Answer::NotUnderstood };
     let reply = R::look(state, &command).map(|reply| typed::encode(&reply));
-    reply.transpose().map_or(Answer::NotUnderstood, Answer::Seen)
+    match reply.transpose() {
+        Ok(reply) => Answer::Seen(reply),
+        Err(error) => Answer::Impossible(format!("the reply cannot be encoded: {error}")),
+    }
 }
 
 fn panicked() -> Answer {

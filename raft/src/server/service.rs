@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{
     address_book::AddressBook,
+    codec,
     directory::{Change, ChangeReply, Newcomer},
     founding::{Founders, Position},
     groups::Groups,
@@ -25,7 +26,6 @@ use super::{
 use crate::{
     group::GroupId,
     runtime::{Outcome, Refusal},
-    typed,
 };
 
 /// Answers the requests of visitors.
@@ -45,7 +45,7 @@ const GROUPS_MAX: usize = 1_000;
 /// Encodes an answer.
 pub(super) fn say(answer: &Answer) -> Bytes {
     // Encoding cannot fail, because answers contain only strings, numbers and bytes.
-    typed::encode(answer).unwrap_or_default()
+    codec::encode(answer).unwrap_or_default()
 }
 
 pub(super) fn later(answer: impl Future<Output = Answer> + Send + 'static) -> Pending {
@@ -54,7 +54,7 @@ pub(super) fn later(answer: impl Future<Output = Answer> + Send + 'static) -> Pe
 
 impl Service for Member {
     fn answer(&self, request: &[u8]) -> Pending {
-        let Ok(request) = typed::decode(request) else { return say(&Answer::NotUnderstood).into() };
+        let Ok(request) = codec::decode(request) else { return say(&Answer::NotUnderstood).into() };
         match request {
             Request::Command(command) => self.answer_main(GroupRequest::Command(command)),
             Request::Look(command) => self.answer_main(GroupRequest::Look(command)),

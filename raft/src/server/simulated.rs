@@ -24,6 +24,7 @@ use super::{
     address_book::{AddressBook, Peers},
     asking::AskError,
     builder::founders,
+    codec,
     data_directory::{DataDirectory, Record, Stage, decode},
     directory::{Directory, Standing},
     error::ServerError,
@@ -48,7 +49,7 @@ use crate::{
     sessions::Sessions,
     storage::FileSystem,
     transport::{TcpOptions, tcp::DialError},
-    typed::{self, MachineOf as _, State},
+    typed::{MachineOf as _, State},
 };
 
 /// The maximum size of an answer.
@@ -115,8 +116,8 @@ impl Surroundings for Simulated {
         patience: Duration,
     ) -> Later<'a, Result<Answer, AskError>> {
         Box::pin(async move {
-            match self.0.ask(address, typed::encode(request)?, patience).await {
-                Outcome::Applied(answer) => Ok(typed::decode(&answer)?),
+            match self.0.ask(address, codec::encode(request)?, patience).await {
+                Outcome::Applied(answer) => Ok(codec::decode(&answer)?),
                 Outcome::NotAccepted(_) => {
                     Err(DialError::Unanswered(io::ErrorKind::ConnectionRefused.into()).into())
                 }
@@ -181,7 +182,7 @@ impl Door {
     fn of_newcomer(answering: Arc<Answering>, outside: Arc<dyn Outside>) -> Self {
         Self(Arc::new(move |request| {
             let reply = |request| answering.reply(request, outside.clock_ms());
-            say(&typed::decode(request).map_or(Answer::NotUnderstood, reply)).into()
+            say(&codec::decode(request).map_or(Answer::NotUnderstood, reply)).into()
         }))
     }
 }

@@ -16,6 +16,7 @@ use slog::{Logger, warn};
 use super::{
     asking::ask,
     builder::bind,
+    codec,
     error::{ServerError, list},
     protocol::{Answer, Reason, Request, SkipVote},
     reception::{Pending, Reception, Service},
@@ -28,7 +29,6 @@ use crate::{
     runtime::{Clock as _, SystemClock},
     storage::LocalFileSystem,
     transport::{TcpOptions, TcpTransport},
-    typed,
 };
 
 /// The shortest and the longest pause before the server asks the others again.
@@ -125,7 +125,7 @@ struct Told(Skipped);
 
 impl Service for Told {
     fn answer(&self, request: &[u8]) -> Pending {
-        say(&match typed::decode(request) {
+        say(&match codec::decode(request) {
             Ok(Request::Skip(index)) if self.0.contains(&index) => Answer::Skip(SkipVote::Skips),
             Ok(Request::Skip(_)) => Answer::Skip(SkipVote::WasNotTold),
             Ok(_) => Answer::Refused { reason: Reason::Stopped, leader: None },
@@ -142,12 +142,12 @@ fn read(file: &Path) -> Result<Skipped, ServerError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Skipped::new()),
         Err(source) => return Err(ServerError::Directory { path: file.to_owned(), source }),
     };
-    let skipped = replaced_file::check(&bytes).and_then(|skipped| typed::decode(skipped).ok());
+    let skipped = replaced_file::check(&bytes).and_then(|skipped| codec::decode(skipped).ok());
     skipped.ok_or_else(|| ServerError::Damaged(file.to_owned()))
 }
 
 fn write(file: &Path, skipped: &Skipped) -> io::Result<()> {
-    let skipped = typed::encode(skipped).map_err(io::Error::other)?;
+    let skipped = codec::encode(skipped).map_err(io::Error::other)?;
     replaced_file::write(&LocalFileSystem, file, &replaced_file::with_checksum(&skipped))
 }
 

@@ -34,6 +34,7 @@ use slog::{Logger, warn};
 
 use super::{
     address_book::AddressBook,
+    codec,
     directory::Standing,
     error::ServerError,
     machine::{Machine, Replica, ReplicaResponse},
@@ -50,7 +51,7 @@ use crate::{
     runtime::{Completion, Handle, Outcome, RefusalReason, Ticket},
     sessions::SessionResponse,
     storage::FileSystem,
-    typed::{self, State},
+    typed::State,
 };
 
 /// The timeout for the answer of another server. It is short, because stopping this server waits for the answer.
@@ -128,7 +129,7 @@ impl Versions {
     pub(super) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, ServerError> {
         let needed: BTreeMap<GroupId, u32> = match replaced_file::read(&*files, &path) {
             Ok(bytes) => {
-                let needed = replaced_file::check(&bytes).and_then(|needed| typed::decode(needed).ok());
+                let needed = replaced_file::check(&bytes).and_then(|needed| codec::decode(needed).ok());
                 needed.ok_or_else(|| ServerError::Damaged(path.clone()))?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
@@ -238,7 +239,7 @@ impl Versions {
             needed.filter(|(_, needed)| *needed > 1).collect()
         };
         if needed != file.needed {
-            let encoded = typed::encode(&needed).map_err(io::Error::other)?;
+            let encoded = codec::encode(&needed).map_err(io::Error::other)?;
             replaced_file::write(&*file.files, &file.path, &replaced_file::with_checksum(&encoded))?;
             file.needed = needed;
         }

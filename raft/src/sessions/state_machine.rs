@@ -266,6 +266,10 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         self.after_table(self.state_machine.snapshot())
     }
 
+    fn export(&self) -> SnapshotWriter {
+        self.after_table(self.state_machine.export())
+    }
+
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
         let mut buffered = BufReader::new(snapshot);
         let table = snapshot::read(&mut buffered)?;

@@ -52,9 +52,13 @@ pub enum CallError {
     /// [sessions](crate::sessions).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
-    /// The command's type cannot be encoded, or cannot be decoded again. The command was not proposed.
+    /// The command [cannot be encoded](super#which-types), and was not proposed. Or the result of a read cannot be
+    /// decoded.
     #[error(transparent)]
     Encoding(#[from] EncodingError),
+    /// The command has taken effect, but the server could not [encode](super#which-types) its reply. The text says why.
+    #[error("the command was applied, so do not send it again, but its reply cannot be encoded: {0}")]
+    ReplyNotEncoded(Arc<str>),
     /// [`Replicated::look`] does not answer this command, for example because it changes the state. Nothing was done.
     #[error("`Replicated::look` does not answer this command: use `call`, or answer the command there")]
     NotReadOnly,
@@ -88,7 +92,7 @@ impl CallError {
     #[must_use]
     pub const fn may_have_taken_effect(&self) -> bool {
         match self {
-            Self::Unknown(_) | Self::TimedOut | Self::Misunderstood => true,
+            Self::Unknown(_) | Self::TimedOut | Self::Misunderstood | Self::ReplyNotEncoded(_) => true,
             Self::NotAccepted(_)
             | Self::Unreachable(_)
             | Self::Encoding(_)
@@ -142,11 +146,6 @@ impl<R: Replicated> TypedHandle<R> {
                 Err(CallError::NotAccepted(refusal)) => refusal,
                 Err(error) => return Err(error),
             };
-            if refusal.reason == RefusalReason::UnknownCommand {
-                // The same version of the program has encoded the command, so the command is not too new. Its type
-                // cannot be decoded.
-                return Err(EncodingError::UnsuitableType.into());
-            }
             let pause = back_off.next();
             if !refusal.reason.will_pass() || pause >= remaining() {
                 return Err(refusal.into());

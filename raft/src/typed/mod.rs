@@ -54,31 +54,41 @@
 //! the whole state takes too long, keep it in a database, and implement [`Durable`] instead.
 //!
 //! # Which types
-//! Commands, replies and states are encoded with [postcard](https://postcard.jamesmunns.com/wire-format), after one
-//! byte for the format. This encoding is compact and specified, and has not changed since postcard 1.0. It does not
-//! contain the names of fields and variants. So serde's attributes `tag`, `untagged`, `flatten` and
-//! `skip_serializing_if` do not work, and neither do types that can hold any value, such as `serde_json::Value`.
+//! Commands, replies and states are encoded in [CBOR](https://www.rfc-editor.org/rfc/rfc8949), with the names of their
+//! fields and variants. Any ordinary serde type works, including those with `tag`, `untagged`, `flatten` or
+//! `skip_serializing_if`, `serde_json::Value`, `Option<Option<T>>`, and maps with keys of any type.
 //!
-//! A command of such a type is [refused](EncodingError::UnsuitableType). If the type of the state is unsuitable, the
-//! node cannot take snapshots, and the log keeps growing. The node's logger warns about this, and
-//! [`Counters::snapshots_failed`](crate::runtime::Counters::snapshots_failed) counts the failures. To detect the
-//! problem early, each process decodes its first snapshot again, which needs memory for one more copy of the state.
-//! Debug builds do this with every snapshot. So let your tests take a few snapshots
-//! ([`Options::compact_after_bytes`](crate::Options::compact_after_bytes)).
+//! **A value is preserved or refused, never changed.** The library decodes each value again when it encodes it, and
+//! compares the two. It refuses a value if
 //!
-//! If a type contains itself, such as a tree of boxes, its `Deserialize` must limit the depth. Otherwise a malicious
-//! command can overflow the stack.
+//! - it is nested more than 128 levels deep. Each struct, tuple, list, map and variant with data is a level, and a
+//!   variant with named or several fields is two. The limit keeps a command from overflowing the stack of a server;
+//! - it cannot be decoded, such as an empty list with `skip_serializing_if` but without `default`, or a 128-bit integer
+//!   inside `tag`, `untagged` or `flatten`, where serde does not support it;
+//! - it would be decoded as another value, such as a variant of an untagged enum that an earlier variant also matches.
+//!
+//! | refused value | what happens |
+//! |---|---|
+//! | a command | The call returns [`CallError::Encoding`], and nothing is sent |
+//! | a reply | The command has taken effect. A caller that would need the encoded reply gets [`CallError::ReplyNotEncoded`] |
+//! | the state | Snapshots and backups fail, so the log is kept and grows. The logger warns, and [`Counters::snapshots_failed`](crate::runtime::Counters::snapshots_failed) counts the failures. Change the value with a command, or correct the type and restart |
+//!
+//! The comparison sees what `Serialize` shows of a value. So it cannot notice that a field with `skip` is lost, or that
+//! an untagged enum inside the value has two variants with the same fields and types.
 //!
 //! # Changing the types
 //! The log and the sessions contain values that earlier versions of your program have encoded. During an update, old
 //! and new servers run at the same time. A [`Server`](crate::Server) switches to a new [version](Replicated::VERSION)
 //! when all servers know it: [the guide](crate::guide::upgrades) shows how. In any case, follow these rules:
 //!
-//! - **Make commands and replies enums, and add new variants at the end.** Do not change the existing variants, or the
-//!   types in them.
-//! - **If the fields of the state change, it can no longer read earlier snapshots**, and the node does not start
-//!   ([`RestoreError`](crate::RestoreError)). To avoid this, make the state an enum with one variant for each version,
-//!   or give it the attribute `#[serde(from = "Versions", into = "Versions")]` with such an enum.
+//! - **Fields and variants are known by their names**, and their order does not matter. To rename one, keep the old name
+//!   on the wire with `#[serde(rename)]`. The fields of tuples have no names, so never reorder them.
+//! - **Give a new field `#[serde(default)]`**, so that earlier commands, replies and snapshots can still be decoded.
+//! - **A command with a field that a server does not have is unknown there**, like one with a new variant. It is never
+//!   applied without that field. So never remove a field from a command. Give a new one `skip_serializing_if` too, so
+//!   that older servers know the commands that do not use it.
+//! - Do not use `#[serde(other)]` in commands. An older server would apply a new variant as that one.
+//! - In replies and states, fields that the program does not have are ignored.
 //!
 //! If you build a [`Node`](crate::Node) yourself, it does not agree on versions with the others. Then never change what
 //! `apply` does with an existing command, and update all nodes before any client uses a new command. A node refuses
@@ -88,7 +98,7 @@
 //!
 //! # Exactly once
 //! With [`Sessions`], a command takes effect once even if it is sent several times. There, you [encode](encode())
-//! commands yourself, and a reply is a [`Stored`]:
+//! commands yourself, and a reply is a [`Stored`]. While a session stores a reply that cannot be encoded, snapshots fail.
 //!
 //! ```
 //! # use std::time::Duration;
@@ -102,7 +112,6 @@
 //! [`Sessions`]: crate::sessions::Sessions
 //! [`StateMachine`]: crate::StateMachine
 
-mod decodable;
 mod encoding;
 mod handle;
 mod on_disk;
@@ -112,12 +121,14 @@ mod state;
 mod state_machine;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use encoding::{EncodingError, decode, encode};
+pub(crate) use encoding::append;
+pub use encoding::{EncodingError, decode, decode_command, encode};
 pub(crate) use handle::result_of;
 pub use handle::{CallError, TypedHandle};
 pub use on_disk::{DatabaseError, Durable, OnDisk};
@@ -150,6 +161,13 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// continue as before until all of them know the new version. Then they all switch to it at the same entry of the
     /// log: see [the guide](crate::guide::upgrades).
     const VERSION: u32 = 1;
+
+    /// Whether each snapshot and backup is decoded again while it is written, and compared with the state. This needs
+    /// memory for one more copy of the state, and more than doubles the processor time of a snapshot.
+    ///
+    /// Turn it off only if you cannot afford that, and the state has only [plain types](self#which-types). Otherwise a
+    /// snapshot that cannot be decoded replaces the log, and **no server can be restarted**.
+    const VERIFY_SNAPSHOTS: bool = true;
 
     /// Applies one command.
     ///

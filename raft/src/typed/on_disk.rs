@@ -1,6 +1,7 @@
 //! Replicated states that store their data durably themselves, for example in an embedded database.
 
 use std::{
+    any::type_name,
     error::Error,
     io::{self, Read},
     panic::panic_any,
@@ -13,10 +14,11 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    encoding::{EncodingError, decode},
+    encoding::{EncodingError, decode_command},
     place::Place,
     state::{MachineOf, State},
     state_machine::{Query, Stored},
+    verify::write_and_verify,
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
@@ -61,6 +63,12 @@ pub trait Durable: Send + Sized + 'static {
 
     /// The latest version of the state that this program knows: see [`Replicated::VERSION`](super::Replicated::VERSION).
     const VERSION: u32 = 1;
+
+    /// Whether each backup is [restored](Self::restore) into a temporary directory while it is written, to verify that
+    /// this is possible. The server's disk needs room for one more copy of the state meanwhile.
+    ///
+    /// If you turn this off, test your backups yourself, by restoring them and starting a server.
+    const VERIFY_BACKUPS: bool = true;
 
     /// Applies one command, like [`Replicated::apply`](super::Replicated::apply). It must be just as **deterministic**.
     ///
@@ -172,7 +180,8 @@ impl<D: Durable> OnDisk<D> {
     ///
     /// The directory is inside the server's data directory, and each replica of a group has its own. It must contain
     /// all files of the state, and no other files. The library deletes its contents when the replica leaves this
-    /// server, or receives a new state from another server.
+    /// server, or receives a new state from another server. To [verify a backup](Durable::VERIFY_BACKUPS), it opens a
+    /// second state in another directory, while the first one is in use.
     pub fn new<E: Into<DatabaseError>>(open: impl Fn(&Path) -> Result<D, E> + Send + Sync + 'static) -> Self {
         Self { open: Arc::new(move |directory| open(directory).map_err(Into::into)) }
     }
@@ -268,11 +277,11 @@ impl<D: Durable> StateMachine for DurableMachine<D> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode::<D::Command>(command).map(drop).map_err(UnknownCommand::new)
+        decode_command::<D::Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
     fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
-        let command = decode(command).map_err(UnknownCommand::new)?;
+        let command = decode_command(command).map_err(UnknownCommand::new)?;
         Ok(Stored(self.state()?.apply(command).map_err(StateError::new)?))
     }
 
@@ -319,14 +328,37 @@ impl<D: Durable> StateMachine for DurableMachine<D> {
         })
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        let mut format = [0];
-        snapshot.read_exact(&mut format)?;
-        if format != [FORMAT] {
-            return Err(RestoreError::new("it is not the snapshot of a state on disk"));
+    fn export(&self) -> SnapshotWriter {
+        let write = self.snapshot();
+        if !D::VERIFY_BACKUPS {
+            return write;
         }
-        self.reopen().and_then(|state| state.restore(snapshot)).map_err(RestoreError::new)
+        let (open, place) = (self.open.clone(), self.place.clone());
+        Box::new(move |output| {
+            let directory = place.temporary_directory()?;
+            let restore = |snapshot: &mut dyn Read| {
+                read_format(snapshot)?;
+                (open.open)(directory.path())?.restore(snapshot)
+            };
+            write_and_verify(output, &write, restore)?.map_err(|error| {
+                io::Error::other(format!(
+                    "the copy of the state, a {}, cannot be restored: {error}",
+                    type_name::<D>()
+                ))
+            })
+        })
     }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        read_format(snapshot).and_then(|()| self.reopen()?.restore(snapshot)).map_err(RestoreError::new)
+    }
+}
+
+/// Reads the first byte of a snapshot.
+fn read_format(snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+    let mut format = [0];
+    snapshot.read_exact(&mut format)?;
+    if format == [FORMAT] { Ok(()) } else { Err("it is not the snapshot of a state on disk".into()) }
 }
 
 #[cfg(test)]

@@ -3,12 +3,16 @@
 //! ```text
 //! states/7-4294967298/              the state of group 7's replica 4294967298, in a format that only the user's code knows
 //! states/7-4294967298.unfinished    exists while the state in that directory is incomplete: until its first commit
+//! states/7-4294967298-temporary-0/  a copy that is restored to verify a backup
 //! ```
 
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use crate::{
@@ -26,12 +30,19 @@ pub struct States {
 }
 
 /// The directory of one replica's state.
+#[derive(Clone)]
 pub struct Place {
     states: States,
     group: GroupId,
     path: PathBuf,
     /// A marker file. While it exists, the state in the directory is incomplete.
     unfinished: PathBuf,
+}
+
+/// An empty directory beside a [`Place`], which is removed when this is dropped.
+pub(super) struct TemporaryDirectory {
+    files: Arc<dyn FileSystem>,
+    path: PathBuf,
 }
 
 impl States {
@@ -110,8 +121,32 @@ impl Place {
         self.states.files.sync_directory(&self.states.path)
     }
 
+    /// Creates a temporary directory. If the process ends before it is removed, [`enter`](Self::enter) removes it.
+    pub(super) fn temporary_directory(&self) -> io::Result<TemporaryDirectory> {
+        // Several backups may be written at the same time.
+        static CREATED: AtomicU64 = AtomicU64::new(0);
+        let mut path = self.path.clone().into_os_string();
+        path.push(format!("-temporary-{}", CREATED.fetch_add(1, Ordering::Relaxed)));
+        let directory = TemporaryDirectory { files: self.files(), path: path.into() };
+        directory.files.create_directories(&directory.path)?;
+        Ok(directory)
+    }
+
     /// Makes the names of the files in the directory durable, because not every database does this itself.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.states.files.sync_directory(&self.path)
+    }
+}
+
+impl TemporaryDirectory {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for TemporaryDirectory {
+    fn drop(&mut self) {
+        // If this fails, the directory only uses disk space until the replica is started again.
+        let _removed = self.files.remove_directory(&self.path);
     }
 }

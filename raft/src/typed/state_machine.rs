@@ -1,12 +1,9 @@
 //! The state machine that contains a replicated type.
 
 use std::{
-    io::Read,
+    any::type_name,
+    io::{self, Read},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
     time::Duration,
 };
 
@@ -15,8 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Replicated,
-    decodable::require_decodable,
-    encoding::{append, decode, read, write},
+    encoding::{EncodingError, append, decode, decode_command, read, write, write_verified},
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
@@ -29,8 +25,6 @@ use crate::{
 #[derive(Default, Debug)]
 pub struct Typed<R> {
     state: R,
-    /// Whether an encoded state was decoded again successfully in this process.
-    is_decodable: Arc<AtomicBool>,
 }
 
 /// A reply of [`Replicated::apply`]. This wrapper lets [`Sessions`](crate::sessions::Sessions) store replies of any
@@ -66,7 +60,7 @@ impl<R: Replicated> Typed<R> {
     /// Creates a state machine that begins with `state`, which must be the same on all nodes.
     #[must_use]
     pub fn new(state: R) -> Self {
-        Self { state, is_decodable: Arc::default() }
+        Self { state }
     }
 
     /// Returns the state, as far as this node has applied the log.
@@ -84,7 +78,7 @@ impl<R: Replicated> Typed<R> {
         &mut self,
         command: &Bytes,
     ) -> Result<Option<Stored<R::Reply>>, ApplyError> {
-        let command = decode(command).map_err(UnknownCommand::new)?;
+        let command = decode_command(command).map_err(UnknownCommand::new)?;
         let mut state = self.state.clone();
         let applied = catch_unwind(AssertUnwindSafe(|| state.apply(command)));
         Ok(applied.ok().map(|reply| {
@@ -105,11 +99,11 @@ impl<R: Replicated> StateMachine for Typed<R> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode::<R::Command>(command).map(drop).map_err(UnknownCommand::new)
+        decode_command::<R::Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
     fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
-        let command = decode(command).map_err(UnknownCommand::new)?;
+        let command = decode_command(command).map_err(UnknownCommand::new)?;
         Ok(Stored(self.state.apply(command)))
     }
 
@@ -127,19 +121,21 @@ impl<R: Replicated> StateMachine for Typed<R> {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (state, is_decodable) = (self.state.clone(), Arc::clone(&self.is_decodable));
+        let state = self.state.clone();
         Box::new(move |output| {
-            // The check takes as long as the snapshot itself, so release builds make it only once.
-            if cfg!(debug_assertions) || !is_decodable.load(Ordering::Relaxed) {
-                require_decodable(&state)?;
-                is_decodable.store(true, Ordering::Relaxed);
-            }
-            write(&state, output)
+            let written =
+                if R::VERIFY_SNAPSHOTS { write_verified(&state, output) } else { write(&state, output) };
+            written.map_err(|error| match error.downcast::<EncodingError>() {
+                Ok(error) => {
+                    io::Error::other(format!("the state, a {}, cannot be encoded: {error}", type_name::<R>()))
+                }
+                Err(error) => error,
+            })
         })
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        self.state = read(snapshot)?;
+        self.state = read(snapshot).map_err(RestoreError::new)?;
         Ok(())
     }
 }
@@ -149,10 +145,9 @@ where
     T: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     fn encode(&self, out: &mut Vec<u8>) {
-        let start = out.len();
-        let decoded = append(&self.0, out).and_then(|()| decode::<T>(&out[start..]).map(drop));
         // This panic ends only the snapshot that is being written. The node continues without it, and keeps its log.
-        assert_eq!(decoded, Ok(()), "a reply cannot be decoded after it was encoded: see `quorate::typed`");
+        // Servers do not call this method: they store the error instead of the reply.
+        assert_eq!(append(&self.0, out), Ok(()), "a reply cannot be encoded");
     }
 
     fn decode(bytes: Bytes) -> Result<Self, RestoreError> {

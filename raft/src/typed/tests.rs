@@ -1,14 +1,13 @@
-//! Tests of the encoding: documented bytes, damaged bytes, and types that cannot be encoded.
+//! Tests of the encoding: documented bytes, damaged bytes, and outputs that fail.
 
 use std::{
     collections::BTreeMap,
-    fmt,
     io::{self, Read},
 };
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::*;
 use crate::{
@@ -29,19 +28,7 @@ struct Name(String);
 
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl de::Visitor<'_> for Visitor {
-            type Value = Name;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a name")
-            }
-
-            fn visit_str<E: de::Error>(self, name: &str) -> Result<Name, E> {
-                Ok(Name(name.to_owned()))
-            }
-        }
-        deserializer.deserialize_str(Visitor)
+        <&str>::deserialize(deserializer).map(|name| Self(name.to_owned()))
     }
 }
 
@@ -95,16 +82,19 @@ fn the_bytes_of_commands_and_states_stay_as_they_are() {
         ratio: 0.5,
         note: Some([7, 200].into()),
     };
+    let set_bytes = b"\x02\xa1\x63Set\xa4\x66number\x22\x64tags\x82\x82\x61a\xf5\x82\x62\xc3\x9f\xf4\
+        \x65ratio\xfb\x3f\xe0\0\0\0\0\0\0\x64note\xd8\x40\x42\x07\xc8";
     let pinned: [(Command, &[u8]); 3] = [
-        (Command::Clear, &[1, 0]),
-        (put(300, "ab"), &[1, 1, 0xac, 2, 2, b'a', b'b']),
-        (set, &[1, 2, 5, 2, 1, b'a', 1, 2, 0xc3, 0x9f, 0, 0, 0, 0, 0, 0, 0, 0xe0, 0x3f, 1, 2, 7, 200]),
+        (Command::Clear, b"\x02\x65Clear"),
+        (put(300, "ab"), b"\x02\xa1\x63Put\x82\x19\x01\x2c\x62ab"),
+        (set, set_bytes),
     ];
     for (command, bytes) in pinned {
         assert_eq!(encode(&command), Ok(Bytes::from_static(bytes)), "{command:?}");
         assert_eq!(decode(bytes), Ok(command));
     }
-    let state = [1, 2, 1, 3, b'o', b'n', b'e', 0xac, 2, 0, 1, 0];
+    assert_eq!(encode(&Some(None::<u8>)).unwrap(), &b"\x02\xdaSome\xf6"[..]);
+    let state = *b"\x02\xa2\x65names\xa2\x01\x63one\x19\x01\x2c\x60\x64last\x60";
     assert_eq!(snapshot(&Typed::new(names())), state);
     let mut restored = Typed::<Names>::default();
     restored.restore(&mut &state[..]).unwrap();
@@ -124,7 +114,8 @@ fn bytes_that_are_cut_short_or_too_long_or_of_another_format_are_an_error() {
     let (command, state) = (encode(&put(300, "ab")).unwrap(), snapshot(&Typed::new(names())));
     let restore = |bytes: &[u8]| Typed::<Names>::default().restore(&mut &*bytes);
     for length in 0..command.len() {
-        assert_eq!(decode::<Command>(&command[..length]), Err(EncodingError::OtherType), "{length} bytes");
+        let cut_short = EncodingError::OtherType("they end too early".into());
+        assert_eq!(decode::<Command>(&command[..length]), Err(cut_short), "{length} bytes");
     }
     for length in 0..state.len() {
         assert!(restore(&state[..length]).is_err(), "{length} bytes");
@@ -132,9 +123,10 @@ fn bytes_that_are_cut_short_or_too_long_or_of_another_format_are_an_error() {
     assert_eq!(decode::<Command>(&[&command[..], &[0]].concat()), Err(EncodingError::TrailingBytes));
     let error = restore(&[&state[..], &[0]].concat()).unwrap_err().to_string();
     assert!(error.contains("bytes follow the value"), "{error}");
-    assert_eq!(decode::<Command>(&[2, 0]), Err(EncodingError::UnknownFormat(2)));
-    assert!(restore(&[&[2], &state[1..]].concat()).is_err());
-    assert_eq!(decode::<Command>(&[1, 3]), Err(EncodingError::OtherType), "there is no such variant");
+    assert_eq!(decode::<Command>(&[1, 0]), Err(EncodingError::UnknownFormat(1)));
+    assert!(restore(&[&[1], &state[1..]].concat()).is_err());
+    let error = decode::<Command>(b"\x02\x63Get").unwrap_err().to_string();
+    assert!(error.contains("unknown variant `Get`"), "{error}");
 }
 
 /// An output that always fails, like a full or broken disk.
@@ -170,31 +162,6 @@ fn storage_hears_its_own_error_when_a_snapshot_cannot_be_written() {
     assert!(error.contains("timed out"), "{error}");
 }
 
-/// A type that works with JSON, but not with an encoding without names.
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct Unfit {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    note: Option<u64>,
-}
-
-impl Replicated for Unfit {
-    type Command = Self;
-    type Reply = Self;
-
-    fn apply(&mut self, command: Self) -> Self {
-        command
-    }
-}
-
-#[test]
-fn a_type_that_does_not_come_back_gets_neither_into_the_log_nor_into_a_snapshot() {
-    assert!(Typed::<Unfit>::check(&encode(&Unfit { note: None }).unwrap()).is_err());
-    let mut output = Vec::new();
-    let error = Typed::<Unfit>::default().snapshot()(&mut output).unwrap_err().to_string();
-    assert!(error.contains("Unfit cannot be decoded after it was encoded"), "{error}");
-    assert!(output.is_empty(), "nothing of it was written");
-}
-
 #[test]
 fn sessions_keep_replies_and_pass_on_what_is_not_known() {
     let mut sessions = Sessions::<Typed<Names>>::default();
@@ -212,7 +179,7 @@ fn sessions_keep_replies_and_pass_on_what_is_not_known() {
     restored.restore(&mut &snapshot(&sessions)[..]).unwrap();
     assert_eq!(restored.apply(LogIndex(4), &second), before, "the same reply, and nothing done");
 
-    for newer in [apply(3, Bytes::from_static(&[1, 9])), SessionCommand::Plain("?".into()).encode()] {
+    for newer in [apply(3, Bytes::from_static(b"\x02\x63Get")), SessionCommand::Plain("?".into()).encode()] {
         assert!(Sessions::<Typed<Names>>::check(&newer).is_err());
         assert!(restored.try_apply(LogIndex(5), &newer).is_err());
     }
@@ -223,21 +190,12 @@ fn sessions_keep_replies_and_pass_on_what_is_not_known() {
 proptest! {
     #[test]
     fn any_bytes_are_a_command_and_a_state_or_an_error(tail in prop::collection::vec(any::<u8>(), 0..80)) {
-        let bytes = Bytes::from([&[1][..], &tail].concat());
+        let bytes = Bytes::from([&[2][..], &tail].concat());
         let known = Typed::<Names>::check(&bytes).is_ok();
         let applied = Typed::<Names>::default().try_apply(LogIndex(1), &bytes);
         prop_assert_eq!(applied.is_ok(), known);
         let mut restored = Typed::<Names>::default();
         let streamed = restored.restore(&mut &bytes[..]).is_ok().then(|| restored.state().clone());
         prop_assert_eq!(streamed, decode(&bytes).ok(), "read in pieces as in one");
-    }
-
-    #[test]
-    fn what_was_encoded_comes_back(names in prop::collection::btree_map(any::<u64>(), ".*", 0..20), last: Option<String>) {
-        let names = names.into_iter().map(|(key, name)| (key, Name(name))).collect();
-        let state = Names { names, last };
-        let mut restored = Typed::<Names>::default();
-        restored.restore(&mut &snapshot(&Typed::new(state.clone()))[..]).unwrap();
-        prop_assert_eq!(restored.state(), &state);
     }
 }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use mio::{Events, Interest, Poll, Token, net::TcpStream};
 use quorate::{
     internals::frame::{self, Kind},
@@ -18,7 +18,6 @@ use quorate::{
     typed::encode,
 };
 use quorate_examples::kv_store::Command;
-use serde::Serialize;
 
 use super::{
     failure::LoadError,
@@ -35,16 +34,20 @@ const PIECE_BYTES: usize = 16 << 10;
 const GREETING_BYTES: usize = 64;
 const HEAD_BYTES: usize = 9;
 
-/// What is asked, with the numbers of `docs/wire-format.md`.
-#[derive(Serialize)]
-enum Request {
-    _0,
-    _1,
-    _2,
-    _3,
-    _4,
-    Command(Bytes),
-    Look(Bytes),
+/// The beginning of a request with a command, and of one with a read: the format, and the number in `docs/wire-format.md`.
+const COMMAND: [u8; 2] = [1, 5];
+const LOOK: [u8; 2] = [1, 6];
+
+/// Returns a request that contains `command` after its length, which has seven bits in each byte.
+fn request(head: [u8; 2], command: &[u8]) -> Vec<u8> {
+    let (mut request, mut length) = (head.to_vec(), command.len());
+    while length >= 0x80 {
+        request.push(length.to_le_bytes()[0] | 0x80);
+        length >>= 7;
+    }
+    request.push(length.to_le_bytes()[0]);
+    request.extend_from_slice(command);
+    request
 }
 
 /// Does all of the load at one server, which should lead.
@@ -115,11 +118,11 @@ impl Connection {
             Operation::Put => {
                 let command = encode(&Command::Put { key, value: self.value.clone(), expires: None })
                     .unwrap_or_default();
-                Request::Command(SessionCommand::Plain(command).encode())
+                request(COMMAND, &SessionCommand::Plain(command).encode())
             }
-            Operation::Read => Request::Look(encode(&Command::Get { key }).unwrap_or_default()),
+            Operation::Read => request(LOOK, &encode(&Command::Get { key }).unwrap_or_default()),
         };
-        frame::put(&mut self.output, Kind::Request, &encode(&request).unwrap_or_default());
+        frame::put(&mut self.output, Kind::Request, &request);
     }
 
     /// Sends what the system takes. It tells when it takes more.

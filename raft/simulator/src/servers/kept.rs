@@ -192,7 +192,7 @@ impl Durable for Ledger {
         // A crash may have left it behind.
         let _unused = files.remove(&new);
         let file = files.open(&new, OpenMode::CreateNew)?;
-        file.write_all_at(&typed::encode(&(note, &*self))?, 0)?;
+        file.write_all_at(&typed::encode(&(note.to_vec(), self.clone()))?, 0)?;
         file.sync_all()?;
         Ok(files.rename(&new, path)?)
     }

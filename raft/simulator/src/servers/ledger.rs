@@ -18,6 +18,7 @@ const LIMITS: Limits = Limits { time: Duration::MAX, configurations: 1_000_000 }
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     /// For each version after the first, how many commands were applied before it began.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     began: Vec<usize>,
     /// A digest of all commands. Each version calculates it differently.
     digest: u64,
@@ -26,6 +27,7 @@ pub(crate) struct Ledger {
     registers: BTreeMap<u8, u64>,
     applied: BTreeSet<u64>,
     /// The number of a command that was applied twice.
+    #[serde(skip_serializing_if = "Option::is_none")]
     twice: Option<u64>,
     /// Where it is stored.
     #[serde(skip)]

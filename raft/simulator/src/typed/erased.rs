@@ -153,7 +153,7 @@ fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Option<String> {
     serde_json::to_string(&typed::decode::<T>(bytes).ok()?).ok()
 }
 
-fn encoded(value: &impl Serialize) -> Bytes {
+fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
     let encoded = typed::encode(value);
     encoded
         .unwrap_or_else(|error| fail(&format!("a command, a reply or the state cannot be encoded: {error}")))

@@ -126,7 +126,8 @@ impl Driver {
         if self.alarms.no_snapshots.raise(self.time()) {
             warn!(
                 self.logger,
-                "cannot make a snapshot, so the log keeps growing: {error}; check whether the disk has room for one"
+                "cannot make a snapshot, so the log keeps growing: {error}; unless the state is the problem, \
+                 check whether the disk has room for one"
             );
         }
     }

@@ -180,7 +180,7 @@ impl<S: StateMachine> Applier<S> {
             }
             ApplyJob::Export(ExportPlan { last, membership, completion }) => {
                 *self.clients.export.lock() = Some(completion);
-                let export = Export { last, membership, write: self.copy(last)? };
+                let export = Export { last, membership, write: self.copy_with(last, S::export)? };
                 let completion = self.clients.export.lock().take();
                 if let Some(completion) = completion {
                     completion.complete(Outcome::Applied(export));
@@ -221,12 +221,20 @@ impl<S: StateMachine> Applier<S> {
     /// # Errors
     /// [`StopReason`] if the state machine could not commit. It must not be used after that.
     pub fn copy(&mut self, last: EntryId) -> Result<SnapshotWriter, StopReason> {
+        self.copy_with(last, S::snapshot)
+    }
+
+    fn copy_with(
+        &mut self,
+        last: EntryId,
+        begin: fn(&S) -> SnapshotWriter,
+    ) -> Result<SnapshotWriter, StopReason> {
         if last < self.contains {
             // The log has lost entries, and has not received them again yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
         }
         self.commit(last)?;
-        Ok(self.state_machine.snapshot())
+        Ok(begin(&self.state_machine))
     }
 
     fn apply(&mut self, batch: CommittedEntries, report: &mut ApplyReport) -> Result<(), StopReason> {

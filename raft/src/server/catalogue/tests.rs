@@ -4,7 +4,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg32;
 
 use super::*;
-use crate::{consensus::Membership, group::replica_on, typed};
+use crate::{consensus::Membership, group::replica_on, server::codec};
 
 fn servers(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
     ids.into_iter().collect()
@@ -158,7 +158,7 @@ fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twic
                 );
                 assert!(entry.is_settled || catalogue.unsettled().any(|(other, _)| other == group));
             }
-            let restored: Catalogue = typed::decode(&typed::encode(&catalogue).unwrap()).unwrap();
+            let restored: Catalogue = codec::decode(&codec::encode(&catalogue).unwrap()).unwrap();
             assert_eq!(restored, catalogue, "seed {seed}");
         }
     }

@@ -51,7 +51,8 @@ use crate::{
     consensus::{NodeId, StorageError},
     group::{GroupId, server_of},
     runtime::{NodeStatus, RefusalReason, milliseconds_since_1970},
-    typed::{self, State},
+    server::codec,
+    typed::State,
 };
 
 /// The maximum length of a group's name in bytes.
@@ -264,7 +265,7 @@ impl Groups {
             Pending::Known(answer) => answer.unwrap_or_default(),
             Pending::Later(answer) | Pending::Large(answer) | Pending::Waits(answer) => block_on(answer),
         };
-        typed::decode(&answer).unwrap_or(Answer::NotUnderstood)
+        codec::decode(&answer).unwrap_or(Answer::NotUnderstood)
     }
 
     /// Returns the id of the group with this name, which must exist.

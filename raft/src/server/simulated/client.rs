@@ -10,6 +10,7 @@ use crate::{
     runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason},
     server::{
         call::reply_of,
+        codec,
         known_servers::{KnownServers, Next},
         line::judge,
         machine::Replica,
@@ -127,7 +128,7 @@ impl RemoteLine {
         let (completion, ticket) = Completion::ticket();
         let next = || self.servers.lock().in_order().first().cloned().unwrap_or_default();
         let address = self.current.lock().get_or_insert_with(next).clone();
-        let request = typed::encode(request).unwrap_or_default();
+        let request = codec::encode(request).unwrap_or_default();
         let line = Arc::clone(self);
         self.outside.ask(&address, request, SILENCE).on_done(move |outcome| {
             let answer = outcome.and_then(answer_in);
@@ -160,7 +161,7 @@ impl RemoteLine {
 /// Decodes an answer. If this fails, the outcome is the same as for a broken connection.
 #[expect(clippy::needless_pass_by_value, reason = "a future is mapped with it")]
 fn answer_in(bytes: Bytes) -> Outcome<Answer> {
-    typed::decode(&bytes).map_or(Outcome::Unknown(UnknownReason::Disconnected), Outcome::Applied)
+    codec::decode(&bytes).map_or(Outcome::Unknown(UnknownReason::Disconnected), Outcome::Applied)
 }
 
 /// Sends the commands of a session to the cluster.

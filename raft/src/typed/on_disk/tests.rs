@@ -71,7 +71,7 @@ fn open(states: &Path, node: u64) -> (DurableMachine<Lines>, Option<Vec<u8>>) {
 }
 
 fn apply(machine: &mut DurableMachine<Lines>, line: &str) {
-    machine.try_apply(LogIndex(1), &crate::typed::encode(line).unwrap()).unwrap();
+    machine.try_apply(LogIndex(1), &crate::typed::encode(&line.to_owned()).unwrap()).unwrap();
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod rejoining;
 mod skipping;
 mod story;
 mod time;
+mod types;
 mod visitors;
 mod waiting;
 

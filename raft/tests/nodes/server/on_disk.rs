@@ -38,7 +38,7 @@ impl Durable for Book {
     fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> {
         self.note = Some(note.to_vec());
         let new = self.path.with_extension("new");
-        fs::write(&new, typed::encode(&(&self.words, &self.note))?)?;
+        fs::write(&new, typed::encode(&(self.words.clone(), self.note.clone()))?)?;
         Ok(fs::rename(&new, &self.path)?)
     }
 
@@ -55,7 +55,7 @@ impl Durable for Book {
         let mut words = Vec::new();
         snapshot.read_to_end(&mut words)?;
         self.words = typed::decode(&words)?;
-        Ok(())
+        if self.words.0.contains_key("illegible") { Err("a word is illegible".into()) } else { Ok(()) }
     }
 }
 
@@ -155,4 +155,17 @@ fn a_cluster_with_its_state_on_disk_goes_on_with_a_backup() {
     let new = start(builder(&path(1), &addresses[1]));
     assert_eq!(new.read(count).unwrap(), 100);
     assert_eq!(group(&new, "orders").call(add("word")).unwrap(), 101);
+}
+
+#[test]
+fn a_state_on_disk_that_cannot_be_restored_gets_no_backup() {
+    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let (path, file) = (data.path().join("server"), data.path().join("backup"));
+    let server = start(builder(&path, &address));
+    server.call(add("illegible")).unwrap();
+    let error = server.backup(&file).wait(PATIENCE).unwrap_err().to_string();
+    assert!(error.contains("a word is illegible"), "{error}");
+    assert!(!file.exists());
+    assert_eq!(fs::read_dir(path.join("states")).unwrap().count(), 1, "the restored copy was removed");
+    assert_eq!(server.call(add("illegible")), Ok(2));
 }

@@ -149,7 +149,7 @@ impl Durable for Stored {
 
     fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> {
         self.note = Some(note.to_vec());
-        Ok(fs::write(&self.path, typed::encode(&(&self.tokens, &self.note))?)?)
+        Ok(fs::write(&self.path, typed::encode(&(self.tokens.clone(), self.note.clone()))?)?)
     }
 
     fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError> {

@@ -37,7 +37,7 @@ pub(super) fn welcome(client: &mut TcpStream) {
 }
 
 /// Connects to a server as a client. The test can then send arbitrary bytes.
-fn visit(address: &str) -> TcpStream {
+pub(super) fn visit(address: &str) -> TcpStream {
     let mut visitor = TcpStream::connect(address).unwrap();
     visitor.write_all(&greeting(4)).unwrap();
     let mut answer = [0; 64];
@@ -56,10 +56,20 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
 
 /// Returns a request that adds a word, as described in `docs/wire-format.md`.
 fn request_to_add(word: &str) -> Vec<u8> {
-    let command = quorate::typed::encode(&add(word)).unwrap();
-    let length = u8::try_from(command.len() + 1).unwrap();
+    request_to_propose(&quorate::typed::encode(&add(word)).unwrap())
+}
+
+fn request_to_propose(command: &[u8]) -> Vec<u8> {
     // 5 is a command for the log, and 0x20 one that needs no session.
-    frame(REQUEST, &[&[1, 5, length, 0x20][..], &command].concat())
+    let mut request = vec![1, 5];
+    prost::encode_length_delimiter(command.len() + 1, &mut request).unwrap();
+    frame(REQUEST, &[&request[..], &[0x20], command].concat())
+}
+
+/// Proposes any bytes as a command, and returns the answer.
+pub(super) fn propose(visitor: &mut TcpStream, command: &[u8]) -> Vec<u8> {
+    visitor.write_all(&request_to_propose(command)).unwrap();
+    answer(visitor).unwrap()
 }
 
 /// Reads the next answer.

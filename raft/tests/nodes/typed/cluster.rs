@@ -18,11 +18,12 @@ pub(crate) enum OldCommand {
     Unfit(Unfit),
 }
 
-/// Can be encoded, but not decoded.
+/// A small `Long` would be decoded as a `Short`.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Unfit {
-    Number(u8),
+    Short(u8),
+    Long(u64),
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

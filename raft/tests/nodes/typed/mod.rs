@@ -150,7 +150,7 @@ fn a_command_that_does_not_come_back_from_its_bytes_is_refused_with_the_reason()
     let mut cluster = Cluster::led_by(1, options());
     let nodes = [1, 2, 3].map(|id| cluster.start::<OldQueue>(id));
     let queue = nodes[0].handle().typed().with_timeout(PATIENCE);
-    let unfit = OldCommand::Unfit(cluster::Unfit::Number(1));
-    assert_eq!(queue.call(&unfit), Err(CallError::Encoding(EncodingError::UnsuitableType)));
+    let unfit = OldCommand::Unfit(cluster::Unfit::Long(1));
+    assert!(matches!(queue.call(&unfit), Err(CallError::Encoding(EncodingError::NotPreserved(_)))));
     assert_eq!(queue.call(&add("job")), Ok(1));
 }

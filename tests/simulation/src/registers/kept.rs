@@ -71,7 +71,7 @@ impl StateMachine for Kept {
         match self {
             Self::InMemory(registers) => registers.try_apply(index, command),
             Self::OnDisk(machine) => {
-                let command = typed::encode(&(index.0, command)).map_err(StateError::new)?;
+                let command = typed::encode(&(index.0, command.clone())).map_err(StateError::new)?;
                 machine.try_apply(index, &command).map(|response| response.0)
             }
         }

@@ -1,0 +1,38 @@
+//! Limits how deeply values are nested, because serde needs stack for each level.
+//!
+//! The limits are part of the format. If they depended on the size of a thread's stack, one server would accept a
+//! command that another one cannot apply.
+
+use super::error::{EncodingError, Error};
+
+/// The two kinds of nesting, which are counted separately.
+#[derive(Clone, Copy)]
+pub(super) enum Level {
+    /// An array or a map.
+    Container,
+    /// `Some`, or a newtype struct. These usually have no bytes of their own, so without a limit, a recursive type
+    /// could descend forever without reading anything.
+    Wrapper,
+}
+
+/// The number of levels of each kind that may still be entered.
+pub(super) struct Depth([u16; 2]);
+
+impl Depth {
+    /// The limit for containers is that of `serde_json`. Each of them may be in an `Option` and in a newtype.
+    pub(super) const fn new() -> Self {
+        Self([128, 256])
+    }
+
+    #[inline]
+    pub(super) fn enter(&mut self, level: Level) -> Result<(), Error> {
+        let left = &mut self.0[level as usize];
+        *left = left.checked_sub(1).ok_or_else(|| Error::from(EncodingError::TooDeep))?;
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn leave(&mut self, level: Level) {
+        self.0[level as usize] += 1;
+    }
+}

@@ -1,0 +1,395 @@
+//! Reads CBOR as serde's data model.
+//!
+//! The bytes may come from anywhere. So the [depth](super::depth) is limited, and no length in them is trusted: memory
+//! is allocated for a string only as its bytes arrive.
+
+use std::borrow::Cow;
+
+use cbor4ii::core::{
+    dec::{self, Decode, Read as _, Reference},
+    major, marker,
+    types::{Array, Bytes, Map, Negative, Tag, UncheckedStr},
+};
+use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, Visitor, value::SeqDeserializer};
+
+use super::{
+    BYTE_LIST_TAG, FORMAT, SOME_TAG,
+    depth::{Depth, Level},
+    error::{EncodingError, Error},
+    input::Input,
+};
+
+/// A collection is told to reserve memory for at most this many elements, whatever length its bytes claim.
+const RESERVED_ELEMENTS_MAX: usize = 256;
+
+/// The tags of CBOR for positive and negative integers with more than 64 bits.
+const BIG_POSITIVE_TAG: u64 = 2;
+const BIG_NEGATIVE_TAG: u64 = 3;
+
+/// The first byte of a tag whose number has four bytes, such as [`SOME_TAG`].
+const SOME_TAG_HEAD: u8 = 0xda;
+
+/// The first bytes of the shortest and the longest text whose length is part of that byte.
+const SHORT_TEXT_FIRST: u8 = 0x60;
+const SHORT_TEXT_LAST: u8 = 0x77;
+
+pub(super) struct Deserializer<'de> {
+    input: Input<'de>,
+    depth: Depth,
+    /// Whether the type has skipped an item, or has read one without saying what it expects. Serde does the latter to
+    /// buffer items, and may drop them later.
+    pub(super) may_have_ignored: bool,
+}
+
+impl<'de> Deserializer<'de> {
+    /// Reads the format at the beginning of `input`.
+    pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
+        let mut deserializer = Self { input, depth: Depth::new(), may_have_ignored: false };
+        match deserializer.peek()? {
+            FORMAT => deserializer.input.advance(1),
+            other => return Err(EncodingError::UnknownFormat(other).into()),
+        }
+        Ok(deserializer)
+    }
+
+    /// Decodes a value, which must end with the input.
+    pub(super) fn read_all<T: de::Deserialize<'de>>(&mut self) -> Result<T, Error> {
+        let value = T::deserialize(&mut *self)?;
+        if self.available()? == 0 { Ok(value) } else { Err(EncodingError::TrailingBytes.into()) }
+    }
+
+    /// Returns the number of bytes that can be read without waiting. For a slice, these are all that are left.
+    pub(super) fn available(&mut self) -> Result<usize, Error> {
+        Ok(self.input.fill(1)?.as_ref().len())
+    }
+
+    #[inline]
+    pub(super) fn peek(&mut self) -> Result<u8, Error> {
+        self.input.fill(1)?.as_ref().first().copied().ok_or_else(|| Error::custom("they end too early"))
+    }
+
+    #[inline]
+    fn take<T: Decode<'de>>(&mut self) -> Result<T, Error> {
+        Ok(T::decode(&mut self.input)?)
+    }
+
+    fn nested<T>(
+        &mut self,
+        level: Level,
+        read: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.depth.enter(level)?;
+        let value = read(self);
+        self.depth.leave(level);
+        value
+    }
+
+    /// Reads the array or map that comes next. `read` must read all of its elements.
+    pub(super) fn container<T>(
+        &mut self,
+        read: impl FnOnce(&mut Elements<'_, 'de>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut elements = self.begin_container()?;
+        let value = read(&mut elements);
+        elements.deserializer.depth.leave(Level::Container);
+        if value.is_ok() && elements.has_next()? {
+            return Err(Error::custom("there are more elements than the type has"));
+        }
+        value
+    }
+
+    #[inline]
+    fn begin_container(&mut self) -> Result<Elements<'_, 'de>, Error> {
+        let is_map = dec::if_major(self.peek()?) == major::MAP;
+        let left = if is_map { Map::len(&mut self.input)? } else { Array::len(&mut self.input)? };
+        self.depth.enter(Level::Container)?;
+        Ok(Elements { deserializer: self, left })
+    }
+
+    /// Passes the next item to `visitor`, whatever it is. Items that contain no others are read in other methods, so
+    /// that each level of nesting needs little stack in debug builds.
+    fn item<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        match dec::if_major(self.peek()?) {
+            major::ARRAY => self.container(|elements| visitor.visit_seq(elements)),
+            major::MAP => self.container(|entries| visitor.visit_map(entries)),
+            major::TAG => self.tagged(visitor),
+            major::STRING => self.text(visitor),
+            _ => self.scalar(visitor),
+        }
+    }
+
+    /// Reads a text. Most are short names of fields, so these are taken directly from the input.
+    #[inline]
+    fn text<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        let available = self.input.fill(1)?;
+        let end = match available.as_ref() {
+            [first @ SHORT_TEXT_FIRST..=SHORT_TEXT_LAST, ..] => usize::from(first - SHORT_TEXT_FIRST) + 1,
+            _ => usize::MAX,
+        };
+        let value = match available {
+            Reference::Long(bytes) if end <= bytes.len() => visitor.visit_borrowed_str(utf8(&bytes[1..end])?),
+            Reference::Short(bytes) if end <= bytes.len() => visitor.visit_str(utf8(&bytes[1..end])?),
+            Reference::Long(_) | Reference::Short(_) => {
+                return visit_text(self.take::<UncheckedStr<_>>()?.0, visitor);
+            }
+        };
+        self.input.advance(end);
+        value
+    }
+
+    fn scalar<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        let first = self.peek()?;
+        match (dec::if_major(first), first) {
+            (major::UNSIGNED, _) => visitor.visit_u64(self.take()?),
+            (major::NEGATIVE, _) => {
+                let number = -1 - i128::from(self.take::<Negative<u64>>()?.0);
+                match i64::try_from(number) {
+                    Ok(number) => visitor.visit_i64(number),
+                    Err(_) => visitor.visit_i128(number),
+                }
+            }
+            (major::BYTES, _) => visit_bytes(self.take::<Bytes<_>>()?.0, visitor),
+            (_, marker::FALSE | marker::TRUE) => visitor.visit_bool(self.take()?),
+            (_, marker::F32) => visitor.visit_f32(self.take()?),
+            (_, marker::F64) => visitor.visit_f64(self.take()?),
+            (_, marker::NULL) => {
+                self.input.advance(1);
+                visitor.visit_unit()
+            }
+            _ => Err(Error::custom(format_args!("no item begins with {first:#04x}"))),
+        }
+    }
+
+    fn tagged<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        match Tag::tag(&mut self.input)? {
+            SOME_TAG => self.nested(Level::Wrapper, |inner| visitor.visit_some(inner)),
+            BYTE_LIST_TAG => {
+                let Bytes::<Cow<'_, [u8]>>(bytes) = self.take()?;
+                de::Deserializer::deserialize_any(SeqDeserializer::new(bytes.iter().copied()), visitor)
+            }
+            BIG_POSITIVE_TAG => visitor.visit_u128(self.big_number()?),
+            BIG_NEGATIVE_TAG => visitor.visit_i128(-1 - self.big_number::<i128>()?),
+            tag => Err(Error::custom(format_args!("the tag {tag} is not known"))),
+        }
+    }
+
+    fn big_number<T: TryFrom<u128>>(&mut self) -> Result<T, Error> {
+        let Bytes::<Cow<'_, [u8]>>(digits) = self.take()?;
+        let add = |number: u128, digit: &u8| Some(number.checked_mul(256)? | u128::from(*digit));
+        let number = digits.iter().try_fold(0, add).and_then(|number| number.try_into().ok());
+        number.ok_or_else(|| Error::custom("a number has more than 128 bits"))
+    }
+
+    /// Reads the head of an option, and returns whether it is `Some`.
+    fn is_some(&mut self) -> Result<bool, Error> {
+        match self.peek()? {
+            marker::NULL => {
+                self.input.advance(1);
+                Ok(false)
+            }
+            // The other tags have a shorter head, and belong to the value inside.
+            SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => {
+                Err(Error::custom("a tag is not known"))
+            }
+            _ => Ok(true),
+        }
+    }
+
+    pub(super) fn skip(&mut self) -> Result<(), Error> {
+        self.item(IgnoredAny).map(drop)
+    }
+}
+
+#[inline]
+fn utf8(bytes: &[u8]) -> Result<&str, Error> {
+    str::from_utf8(bytes).map_err(Error::custom)
+}
+
+fn visit_text<'de, V: Visitor<'de>>(text: Cow<'de, [u8]>, visitor: V) -> Result<V::Value, Error> {
+    match text {
+        Cow::Borrowed(text) => visitor.visit_borrowed_str(utf8(text)?),
+        Cow::Owned(text) => visitor.visit_string(String::from_utf8(text).map_err(Error::custom)?),
+    }
+}
+
+fn visit_bytes<'de, V: Visitor<'de>>(bytes: Cow<'de, [u8]>, visitor: V) -> Result<V::Value, Error> {
+    match bytes {
+        Cow::Borrowed(bytes) => visitor.visit_borrowed_bytes(bytes),
+        Cow::Owned(bytes) => visitor.visit_byte_buf(bytes),
+    }
+}
+
+/// Implements methods that pass the next item to the visitor, which checks its type.
+macro_rules! items {
+    ($($method:ident($($type:ty),*))*) => {$(
+        fn $method<V: Visitor<'de>>(self, $(_: $type,)* visitor: V) -> Result<V::Value, Error> {
+            self.item(visitor)
+        }
+    )*};
+}
+
+impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
+    type Error = Error;
+
+    items! {
+        deserialize_bool() deserialize_f32() deserialize_f64() deserialize_char()
+        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+        deserialize_string() deserialize_byte_buf() deserialize_unit() deserialize_unit_struct(&str)
+        deserialize_seq() deserialize_tuple(usize) deserialize_tuple_struct(&str, usize)
+        deserialize_map() deserialize_struct(&str, &[&str])
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.may_have_ignored = true;
+        self.item(visitor)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_any(visitor)
+    }
+
+    /// The keys of a flattened map may have any type.
+    #[inline]
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if dec::if_major(self.peek()?) == major::STRING { self.text(visitor) } else { self.item(visitor) }
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if dec::if_major(self.peek()?) != major::STRING {
+            return self.item(visitor);
+        }
+        let UncheckedStr(text) = self.take()?;
+        visit_text(self.input.lend(text), visitor)
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if dec::if_major(self.peek()?) != major::BYTES {
+            return self.item(visitor);
+        }
+        let Bytes(bytes) = self.take()?;
+        visit_bytes(self.input.lend(bytes), visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.is_some()? {
+            self.nested(Level::Wrapper, |inner| visitor.visit_some(inner))
+        } else {
+            visitor.visit_none()
+        }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+        self.nested(Level::Wrapper, |inner| visitor.visit_newtype_struct(inner))
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, Error> {
+        if dec::if_major(self.peek()?) != major::MAP {
+            return visitor.visit_enum(Variant { deserializer: self, has_data: false });
+        }
+        self.container(|entries| {
+            if !entries.has_next()? {
+                return Err(Error::custom("the name of a variant is missing"));
+            }
+            visitor.visit_enum(Variant { deserializer: entries.deserializer, has_data: true })
+        })
+    }
+
+    /// The same as for the serializer.
+    fn is_human_readable(&self) -> bool {
+        true
+    }
+}
+
+/// The elements of an array, or the entries of a map.
+pub(super) struct Elements<'d, 'de> {
+    pub(super) deserializer: &'d mut Deserializer<'de>,
+    /// `None` if a break follows the last one.
+    left: Option<usize>,
+}
+
+impl Elements<'_, '_> {
+    /// Returns whether another element follows. If so, the caller must read it.
+    #[inline]
+    pub(super) fn has_next(&mut self) -> Result<bool, Error> {
+        if self.left.is_none() && dec::is_break(&mut self.deserializer.input)? {
+            self.left = Some(0);
+        }
+        let has_next = self.left != Some(0);
+        self.left = self.left.map(|left| left.saturating_sub(1));
+        Ok(has_next)
+    }
+}
+
+impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
+    type Error = Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        if self.has_next()? { seed.deserialize(&mut *self.deserializer).map(Some) } else { Ok(None) }
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        self.left.map(|left| left.min(RESERVED_ELEMENTS_MAX))
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        de::SeqAccess::next_element_seed(self, seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(&mut *self.deserializer)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        de::SeqAccess::size_hint(self)
+    }
+}
+
+/// The name of an enum's variant, and its data if it has any.
+struct Variant<'d, 'de> {
+    deserializer: &'d mut Deserializer<'de>,
+    has_data: bool,
+}
+
+impl<'d, 'de> Variant<'d, 'de> {
+    fn data(self) -> Result<&'d mut Deserializer<'de>, Error> {
+        if self.has_data {
+            Ok(self.deserializer)
+        } else {
+            Err(Error::custom("the data of a variant are missing"))
+        }
+    }
+}
+
+impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
+        Ok((seed.deserialize(&mut *self.deserializer)?, self))
+    }
+}
+
+impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        if self.has_data { Err(Error::custom("a variant has data, and its type has none")) } else { Ok(()) }
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self.data()?)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _length: usize, visitor: V) -> Result<V::Value, Error> {
+        self.data()?.item(visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, _fields: &[&str], visitor: V) -> Result<V::Value, Error> {
+        self.data()?.item(visitor)
+    }
+}

@@ -1,0 +1,353 @@
+//! Tests that values are preserved or refused, that unknown fields are found, and that no bytes exhaust the stack or the
+//! memory.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    fmt::{self, Debug},
+    net::IpAddr,
+    thread,
+};
+
+use proptest::{collection, option, prelude::*};
+use serde::{Deserialize, de};
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Has every type of serde's data model, and every kind of null directly inside an option.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Any {
+    Unit,
+    Scalars(bool, char, String, Bytes, Vec<u8>, IpAddr),
+    Integers((i8, i16, i32, i64), (u8, u16, u32, u64)),
+    Wide(i128, u128),
+    Floats(Bits<f32>, Bits<f64>),
+    Nulls(Option<Option<Option<()>>>, Option<UnitStruct>, Option<Newtype<Option<u8>>>, Option<Value>),
+    Option(Option<Box<Self>>),
+    List(Vec<Self>),
+    Map(BTreeMap<(i8, Option<bool>), Self>),
+    Struct {
+        pair: Pair,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rest: Option<Box<Self>>,
+    },
+    Tagged(Box<Tagged>),
+    Adjacent(Box<Adjacent>),
+    Flattened(Box<Flattened>),
+    Untagged(Untagged),
+}
+
+/// A float whose `Debug` output tells all NaNs apart.
+#[derive(Clone, Serialize, Deserialize)]
+struct Bits<F>(F);
+
+impl Debug for Bits<f32> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.to_bits().fmt(f)
+    }
+}
+
+impl Debug for Bits<f64> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.to_bits().fmt(f)
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct UnitStruct;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Newtype<T>(T);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Pair(u8, [i16; 2]);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Tagged {
+    Empty,
+    Full { any: Any },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "type", content = "content")]
+enum Adjacent {
+    Full(Any),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Flattened {
+    name: u8,
+    #[serde(flatten)]
+    rest: BTreeMap<String, Any>,
+}
+
+/// Some values of each later variant are decoded as an earlier one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged {
+    Short(u8),
+    Long(u64),
+    Char(char),
+    Text(String),
+    Unit(()),
+    Option(Option<()>),
+}
+
+/// With `is_awkward`, the values include those that serde itself cannot decode.
+fn any_value(is_awkward: bool) -> impl Strategy<Value = Any> {
+    let json =
+        prop_oneof![Just(Value::Null), any::<(i64, bool)>().prop_map(|pair| json!({ "a": [pair, null] }))];
+    let bits = (any::<u32>(), any::<u64>(), any::<bool>());
+    let plain =
+        prop_oneof![
+            Just(Any::Unit),
+            Just(Any::Tagged(Box::new(Tagged::Empty))),
+            any::<(bool, char, String, Vec<u8>, Vec<u8>, IpAddr)>()
+                .prop_map(|(a, b, c, d, e, f)| Any::Scalars(a, b, c, d.into(), e, f)),
+            (any::<(i8, i16, i32, i64)>(), any::<(u8, u16, u32, u64)>())
+                .prop_map(|(a, b)| Any::Integers(a, b)),
+            bits.prop_map(|(a, b, is_nan)| {
+                let (a, b) = if is_nan { (a | 0x7f80_0000, b | 0x7ff << 52) } else { (a, b) };
+                Any::Floats(Bits(f32::from_bits(a)), Bits(f64::from_bits(b)))
+            }),
+            (any::<(Option<Option<Option<()>>>, bool, Option<Option<u8>>)>(), option::of(json))
+                .prop_map(|((a, b, c), d)| Any::Nulls(a, b.then_some(UnitStruct), c.map(Newtype), d)),
+        ];
+    let untagged = prop_oneof![
+        (0..512_u64).prop_map(Untagged::Long),
+        ".{0,2}".prop_map(Untagged::Text),
+        any::<Option<()>>().prop_map(Untagged::Option),
+    ];
+    let wide = (any::<(i128, u128)>(), 0..128).prop_map(|((a, b), shift)| Any::Wide(a >> shift, b >> shift));
+    let awkward = prop_oneof![wide, untagged.prop_map(Any::Untagged)];
+    let leaf = if is_awkward { prop_oneof![3 => plain, 1 => awkward].boxed() } else { plain.boxed() };
+    // The key `name` collides with the field beside the flattened map.
+    let key = if is_awkward { "name|[a-c]" } else { "[a-c]" };
+    leaf.prop_recursive(4, 24, 3, move |inner| {
+        let boxed = option::of(inner.clone().prop_map(Box::new));
+        prop_oneof![
+            boxed.clone().prop_map(Any::Option),
+            collection::vec(inner.clone(), 0..3).prop_map(Any::List),
+            collection::btree_map(any::<(i8, Option<bool>)>(), inner.clone(), 0..3).prop_map(Any::Map),
+            (any::<(u8, [i16; 2])>(), boxed)
+                .prop_map(|((a, b), rest)| Any::Struct { pair: Pair(a, b), rest }),
+            inner.clone().prop_map(|any| Any::Tagged(Box::new(Tagged::Full { any }))),
+            inner.clone().prop_map(|any| Any::Adjacent(Box::new(Adjacent::Full(any)))),
+            collection::btree_map(key, inner, 0..3)
+                .prop_map(|rest| Any::Flattened(Box::new(Flattened { name: 1, rest }))),
+        ]
+    })
+}
+
+/// Returns whether `value` is accepted. Panics if it is changed, or if commands and states are treated differently.
+fn is_preserved<T: Serialize + DeserializeOwned + Debug>(value: &T) -> bool {
+    let mut snapshot = Vec::new();
+    let is_written = write_verified(value, &mut snapshot).is_ok();
+    let Ok(bytes) = encode(value) else {
+        assert!(!is_written, "{value:?}");
+        return false;
+    };
+    assert!(is_written && snapshot == bytes, "{value:?}");
+    for decoded in [decode_command::<T>(&bytes).unwrap(), read(&mut &bytes[..]).unwrap()] {
+        assert_eq!(format!("{decoded:?}"), format!("{value:?}"));
+    }
+    true
+}
+
+proptest! {
+    #[test]
+    fn ordinary_values_are_preserved(value in any_value(false), wide: (i128, u128), shift in 0..128) {
+        prop_assert!(is_preserved(&value), "{:?}", encode(&value));
+        prop_assert!(is_preserved(&Any::Wide(wide.0 >> shift, wide.1 >> shift)));
+    }
+
+    #[test]
+    fn any_value_is_preserved_or_refused(value in any_value(true)) {
+        is_preserved(&value);
+    }
+
+    #[test]
+    fn damaged_bytes_are_a_value_or_an_error(value in any_value(false), changes: [(usize, u8); 2]) {
+        let mut bytes = encode(&value).unwrap().to_vec();
+        let length = bytes.len();
+        changes.iter().for_each(|(at, byte)| bytes[at % length] = *byte);
+        let (whole, streamed) = (decode::<Any>(&bytes).ok(), read::<Any>(&mut &bytes[..]).ok());
+        prop_assert_eq!(format!("{whole:?}"), format!("{streamed:?}"));
+        prop_assert!(decode_command::<Any>(&bytes).is_err() || whole.is_some());
+    }
+}
+
+#[test]
+fn a_value_that_would_change_is_refused() {
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Limit {
+        #[serde(default = "ten", skip_serializing_if = "Option::is_none")]
+        limit: Option<u8>,
+    }
+    fn ten() -> Option<u8> {
+        Some(10)
+    }
+    #[derive(Debug, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Payment {
+        Deposit { cents: u8 },
+        Withdrawal { cents: u8 },
+    }
+    assert!(is_preserved(&Limit { limit: Some(3) }) && !is_preserved(&Limit { limit: None }));
+    assert!(is_preserved(&Payment::Deposit { cents: 1 }) && !is_preserved(&Payment::Withdrawal { cents: 1 }));
+    assert!(is_preserved(&[Untagged::Long(256)]) && !is_preserved(&[Untagged::Long(255)]));
+}
+
+#[test]
+fn large_values_and_hash_collections_are_preserved() {
+    let map: HashMap<u32, HashSet<u32>> = (0..50).map(|key| (key, (0..key).collect())).collect();
+    let value = (map, "x".repeat(3 * BUFFER_BYTES), vec![200_u8; 2 * BUFFER_BYTES]);
+    let mut snapshot = Vec::new();
+    write_verified(&value, &mut snapshot).unwrap();
+    assert_eq!(read(&mut &snapshot[..]).ok().as_ref(), Some(&value));
+    assert_eq!(encode(&value).unwrap(), snapshot);
+    assert_eq!(encode(&vec![200_u8; 1_000]).unwrap().len(), 1_006, "a byte for each byte");
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Order {
+    Clear,
+    Put {
+        #[serde(alias = "name")]
+        key: u8,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ttl: Option<u8>,
+        #[serde(default)]
+        tags: HashSet<u8>,
+    },
+    Delete {
+        #[serde(flatten)]
+        target: Target,
+    },
+    Batch {
+        orders: Vec<Self>,
+    },
+}
+
+#[derive(Serialize, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Target {
+    key: u8,
+}
+
+/// Returns the field of `command` that `T` does not know.
+fn unknown_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<String> {
+    let bytes = encode(command).unwrap();
+    assert!(decode::<T>(&bytes).is_ok(), "replies and states may have unknown fields");
+    decode_command::<T>(&bytes).err().map(|error| {
+        let EncodingError::UnknownField(name) = error else { panic!("{error}") };
+        name.to_string()
+    })
+}
+
+#[test]
+fn an_unknown_field_of_a_command_is_found_wherever_it_is() {
+    assert_eq!(
+        unknown_field::<Vec<Target>>(&json!([{ "key": 1 }, { "key": 1, "ttl": null }])).unwrap(),
+        "ttl"
+    );
+    let put = json!({ "type": "Put", "key": 1, "ttl": 5 });
+    for order in [
+        json!({ "type": "Clear", "ttl": 5 }),
+        json!({ "type": "Delete", "key": 1, "ttl": { "seconds": [5] } }),
+        // Another variant in the same list knows a field with this name and value.
+        json!({ "type": "Batch", "orders": [put, { "type": "Delete", "key": 1, "ttl": 5 }, put] }),
+    ] {
+        assert_eq!(unknown_field::<Order>(&order).as_deref(), Some("ttl"), "{order}");
+    }
+    let keyed =
+        encode(&BTreeMap::from([(BTreeMap::from([("key".to_owned(), 1), ("ttl".to_owned(), 5)]), ())]));
+    assert!(decode_command::<BTreeMap<Target, ()>>(&keyed.unwrap()).is_err());
+}
+
+#[test]
+fn a_field_that_is_encoded_differently_here_is_known() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    struct Named {}
+    assert_eq!(unknown_field::<Named>(&json!({ "type": "Named" })), None);
+    let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": [1, 2, 3, 4, 5] });
+    let batch = json!({ "type": "Batch", "orders": [put, put, { "type": "Put", "key": 2 }] });
+    assert_eq!(unknown_field::<Order>(&batch), None);
+}
+
+#[test]
+fn no_depth_overflows_the_stack() {
+    /// Has no bytes of its own at any level.
+    #[derive(Serialize, Deserialize)]
+    struct Chain(Option<Box<Self>>);
+
+    fn deepest(wrap: impl Fn(Any) -> Any) -> usize {
+        let mut value = Any::Unit;
+        for depth in 0.. {
+            value = wrap(value);
+            match encode(&value) {
+                Ok(bytes) => assert!(decode_command::<Any>(&bytes).is_ok()),
+                Err(EncodingError::TooDeep) => return depth,
+                Err(error) => panic!("{error}"),
+            }
+        }
+        unreachable!()
+    }
+    let test = || {
+        assert_eq!(deepest(|any| Any::List(vec![any])), 64);
+        assert_eq!(deepest(|any| Any::Option(Some(Box::new(any)))), 128);
+        assert_eq!(deepest(|any| Any::Tagged(Box::new(Tagged::Full { any }))), 64);
+        let flattened = |any| Flattened { name: 1, rest: [("a".to_owned(), any)].into() };
+        assert_eq!(deepest(|any| Any::Flattened(Box::new(flattened(any)))), 64);
+
+        // Arrays, arrays without a length, maps as keys and as values, and `Some`.
+        for level in [&b"\x81"[..], b"\x9f", b"\xa1", b"\xa1\x61a", b"\xdaSome"] {
+            let nested = [b"\x02\xa1\x61a", &level.repeat(100_000)[..]].concat();
+            assert_eq!(decode::<Target>(&nested).err(), Some(EncodingError::TooDeep), "skipped");
+            assert_eq!(decode::<Tagged>(&nested).err(), Some(EncodingError::TooDeep), "buffered");
+            assert!(decode::<Value>(&nested).is_err() && read::<Untagged>(&mut &nested[..]).is_err());
+        }
+        assert_eq!(decode::<Chain>(&[FORMAT, 5]).err(), Some(EncodingError::TooDeep));
+    };
+    // Half of what threads have by default.
+    thread::Builder::new().stack_size(1 << 20).spawn(test).unwrap().join().unwrap();
+}
+
+#[test]
+fn a_value_is_refused_before_encoding_overflows_the_stack() {
+    struct Endless;
+    impl Serialize for Endless {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            [Self].serialize(serializer)
+        }
+    }
+    assert!(write(&Endless, &mut io::sink()).unwrap_err().to_string().contains("nested"));
+}
+
+#[test]
+fn no_memory_is_reserved_for_a_length_that_is_only_claimed() {
+    /// Trusts the length, as the collections of some crates do.
+    struct Trusting;
+    impl<'de> de::Visitor<'de> for Trusting {
+        type Value = usize;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a list")
+        }
+
+        fn visit_seq<A: de::SeqAccess<'de>>(self, list: A) -> Result<usize, A::Error> {
+            Err(de::Error::custom(Vec::<u64>::with_capacity(list.size_hint().unwrap()).capacity()))
+        }
+    }
+    let huge = |head: &[u8]| [&[FORMAT], head, &(1_u64 << 60).to_be_bytes()].concat();
+    let list = huge(b"\x9b");
+    let reserved =
+        de::Deserializer::deserialize_seq(&mut Deserializer::new(Input::Slice(&list)).unwrap(), Trusting);
+    assert_eq!(EncodingError::from(reserved.unwrap_err()), EncodingError::OtherType("256".into()));
+    // Bytes, a text, an array, a map, a list of bytes, and a large number.
+    for head in [&b"\x5b"[..], b"\x7b", b"\x9b", b"\xbb", b"\xd8\x40\x5b", b"\xc2\x5b"] {
+        assert!(decode::<Value>(&huge(head)).is_err() && read::<Value>(&mut &huge(head)[..]).is_err());
+    }
+}

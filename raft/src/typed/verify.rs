@@ -1,0 +1,59 @@
+//! Reads a snapshot back while it is written.
+//!
+//! Whether a state can be decoded depends on its value, and not only on its type. Without this check, a snapshot that
+//! cannot be read would be noticed only when it is needed. By then, every node would have removed the log that the
+//! snapshot replaces, and the backups would have the same fault.
+
+use std::{
+    io::{self, Read, Write},
+    thread,
+};
+
+use crate::pipe::{PipeWriter, pipe};
+
+/// Calls `write` with `output`, and returns the result of `verify`, which reads the same bytes on another thread. So the
+/// bytes are never all in memory. If `verify` fails, the output may be incomplete.
+///
+/// # Errors
+/// The error of `write`, unless `verify` has caused it by failing.
+pub(super) fn write_and_verify<T: Send, E: Send>(
+    output: &mut dyn Write,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    verify: impl FnOnce(&mut dyn Read) -> Result<T, E> + Send,
+) -> io::Result<Result<T, E>> {
+    let (pipe, mut source) = pipe();
+    let verify = move || {
+        let verified = verify(&mut source)?;
+        // A reader need not read to the end, and writing must continue without it. This pipe never fails.
+        let _rest = io::copy(&mut source, &mut io::sink());
+        Ok(verified)
+    };
+    thread::scope(|scope| {
+        let verifier = thread::Builder::new().name("quorate-verify".into()).spawn_scoped(scope, verify)?;
+        let mut tee = Tee { output, pipe, has_verifier_failed: false };
+        let written = write(&mut tee);
+        let has_verifier_failed = tee.has_verifier_failed;
+        drop(tee);
+        let verified = verifier.join().map_err(|_| io::Error::other("reading the state back has panicked"));
+        if has_verifier_failed { verified } else { written.and(verified) }
+    })
+}
+
+/// Passes the same bytes to the output and to the verifier.
+struct Tee<'a> {
+    output: &'a mut dyn Write,
+    pipe: PipeWriter,
+    has_verifier_failed: bool,
+}
+
+impl Write for Tee<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.output.write(bytes)?;
+        self.pipe.write_all(&bytes[..written]).inspect_err(|_| self.has_verifier_failed = true)?;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
