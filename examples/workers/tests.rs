@@ -150,12 +150,16 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
         let Some(call) = line.under_way.take() else { return };
         let reply = match (done.result, done.command) {
             (Ok(Some(turn)), Command::Start { task, token }) => {
-                let later = self.started.range((task.clone(), turn.number)..(task.clone(), u64::MAX)).next();
-                assert!(
-                    later.is_none_or(|(_, later)| token <= *later),
-                    "{token} starts {task} after {later:?}"
-                );
-                self.started.insert((task, turn.number), token);
+                // Replies may arrive in any order, so compare with the workers before and after this one.
+                let (first, own, last) =
+                    ((task.clone(), 0), (task.clone(), turn.number), (task.clone(), u64::MAX));
+                if let Some((_, earlier)) = self.started.range(&first..&own).next_back() {
+                    assert!(*earlier <= token, "{token} starts {task} after {earlier}");
+                }
+                if let Some((_, later)) = self.started.range(&own..&last).next() {
+                    assert!(token <= *later, "{later} starts {task} after {token}");
+                }
+                self.started.insert(own, token);
                 Ok(turn)
             }
             (Ok(Some(turn)), Command::Finish { task, .. }) => {
