@@ -9,6 +9,7 @@ use bytes::BytesMut;
 
 use super::{
     cluster_pin::ClusterPin,
+    codec,
     protocol::{Answer, Request},
 };
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
         DialError, TcpOptions, Visit,
         frame::{self, Frame, FrameError, FrameReader, Kind},
     },
-    typed::{self, EncodingError},
+    typed::EncodingError,
 };
 
 /// The reasons why there is no answer.
@@ -43,7 +44,7 @@ pub(crate) fn ask(
     let (Visit { reading, mut writing, .. }, _) =
         ClusterPin::of_server(cluster).connect(address, options, timeout)?;
     let mut frames = BytesMut::new();
-    frame::put(&mut frames, Kind::Request, &typed::encode(request)?);
+    frame::put(&mut frames, Kind::Request, &codec::encode(request)?);
     let said = writing.write_all(&frames).and_then(|()| writing.flush());
     said.map_err(FrameError::from)?;
     let (mut frames, sent) = (FrameReader::new(reading, options.max_message_bytes), Instant::now());
@@ -64,7 +65,7 @@ pub(crate) fn answer_of(frame: &Frame) -> Result<Answer, AskError> {
     if frame.kind != Kind::Answer {
         return Err(FrameError::Misplaced(frame.kind).into());
     }
-    Ok(typed::decode(&frame.body)?)
+    Ok(codec::decode(&frame.body)?)
 }
 
 impl From<io::Error> for AskError {

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use super::{
     asking::answer_of,
     cluster_pin::ClusterPin,
+    codec,
     protocol::{Answer, Request},
 };
 use crate::{
@@ -30,7 +31,6 @@ use crate::{
         Reading, Socket, Visit, Writing,
         frame::{self, FrameReader, Kind},
     },
-    typed,
 };
 
 /// The interval at which a client checks a server that owes answers. Silence is counted in checks and not in time, so
@@ -110,7 +110,7 @@ impl Asked {
     pub(super) fn new(request: &Request, completion: Completion<Answer>, pin: &ClusterPin) -> Self {
         let mut bytes = BytesMut::new();
         // Encoding cannot fail, because requests contain only strings, numbers and bytes.
-        frame::put(&mut bytes, Kind::Request, &typed::encode(request).unwrap_or_default());
+        frame::put(&mut bytes, Kind::Request, &codec::encode(request).unwrap_or_default());
         Self { request: bytes, completion, generation: request.has_log_index().then(|| pin.generation()) }
     }
 

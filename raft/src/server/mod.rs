@@ -82,6 +82,7 @@ mod changes;
 mod client;
 mod client_connection;
 mod cluster_pin;
+mod codec;
 mod connection_builder;
 #[cfg(feature = "dashboard")]
 mod dashboard;
