@@ -36,7 +36,7 @@ const REFRESH_DIVISOR: u32 = 10;
 /// The clock with which a node measures the log's time. It stands still while the node knows no leader.
 pub(crate) struct LogClock {
     stamp: fn(Bytes, Timestamp) -> Bytes,
-    time_command: Bytes,
+    time_command: fn() -> Option<Bytes>,
     /// The last reading of the machine's monotonic clock.
     read_at: Duration,
     has_leader: bool,
@@ -57,9 +57,10 @@ pub(crate) struct LogClock {
 impl LogClock {
     /// Returns the clock for a node with the state machine `S`, or `None` if that does not measure time.
     pub(super) fn of<S: StateMachine>() -> Option<Box<Self>> {
+        S::time_command()?;
         Some(Box::new(Self {
             stamp: S::stamp,
-            time_command: S::time_command()?,
+            time_command: S::time_command,
             read_at: Duration::ZERO,
             has_leader: false,
             now: Duration::ZERO,
@@ -146,8 +147,12 @@ impl Driver {
         let Some(clock) = &mut self.log_clock else { return };
         // Until the whole log is applied, `due_in` may be out of date.
         let is_applied = self.applied >= clock.last_index;
-        if self.raw.role() == RoleKind::Leader && is_applied && clock.until_time_command().is_zero() {
-            let command = clock.stamp(self.raw.hard_state().term, clock.time_command.clone());
+        if self.raw.role() == RoleKind::Leader
+            && is_applied
+            && clock.until_time_command().is_zero()
+            && let Some(command) = (clock.time_command)()
+        {
+            let command = clock.stamp(self.raw.hard_state().term, command);
             // If the proposal is refused, the next tick tries again.
             let _proposed = self.raw.propose(command);
         }
