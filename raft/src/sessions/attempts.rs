@@ -77,6 +77,11 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         &mut self.command
     }
 
+    /// Ends the attempts. Returns the command, and the attempt that is in progress.
+    pub(crate) fn into_parts(self) -> (C, Option<Ticket<SessionResponse<R>>>) {
+        (self.command, self.ticket)
+    }
+
     /// Returns whether the command may have been applied, although there is no response.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.is_in_doubt || self.ticket.is_some()

@@ -136,15 +136,23 @@ impl<R: StoredResponse> Shared<R> {
         self.state.lock().outstanding.remove(&sequence);
     }
 
-    /// Releases a command whose ticket was dropped.
-    pub(super) fn abandon(self: &Arc<Self>, sequence: u64) {
+    /// Handles a command whose ticket was dropped. If it waits for room in the window, it is never sent. Otherwise it
+    /// keeps its place until `attempt` has ended, so that the window also limits commands that nobody waits for.
+    pub(super) fn abandon(self: &Arc<Self>, sequence: u64, attempt: Option<Ticket<SessionResponse<R>>>) {
         let mut state = self.state.lock();
-        // A command that only waits for the session is still sent once. One that waits for the window is not, because
-        // abandoned commands would pile up while the cluster is down.
         let unsent = if state.is_in_window(sequence) { None } else { state.queue.remove(&sequence) };
-        state.outstanding.remove(&sequence);
-        self.drain(state);
+        drop(state);
+        // This ends the attempt.
         drop(unsent);
+        let shared = Arc::clone(self);
+        let release = move || {
+            shared.release(sequence);
+            shared.send_queued();
+        };
+        match attempt {
+            Some(attempt) => attempt.on_done(move |_| release()),
+            None => release(),
+        }
     }
 
     /// Notes that a command was refused, and is not sent again for now. It keeps its sequence number until a later
@@ -282,15 +290,14 @@ impl<R> State<R> {
     /// one.
     fn session_of(&mut self, sequence: u64) -> Option<SessionId> {
         let open = self.open;
-        // If there is no such command, its ticket was dropped while it was in the queue.
-        let Some(command) = self.outstanding.get_mut(&sequence) else { return open };
+        let command = self.outstanding.entry(sequence).or_default();
         command.session = command.session.or(open);
         command.session
     }
 
     /// Returns the next attempt of a command. It acknowledges all responses that have arrived by now.
     fn apply(&self, session: SessionId, sequence: u64, command: Bytes) -> SessionCommand {
-        let first_outstanding = self.first_outstanding().map_or(sequence, |first| first.min(sequence));
+        let first_outstanding = self.first_outstanding().unwrap_or(sequence);
         SessionCommand::Apply { session, sequence, first_outstanding, command }
     }
 

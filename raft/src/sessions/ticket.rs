@@ -36,7 +36,8 @@ use crate::{
 /// A thread can [wait](Self::wait) for the response. A task can await it as a future, on any executor. The future has
 /// no timeout of its own, so use the one of your executor.
 ///
-/// If you drop the ticket, the command is not sent again. It is then applied once or not at all.
+/// If you drop the ticket, the command is not sent again, or not at all if it still waits for room in the window. It is
+/// then applied once or not at all.
 #[must_use = "the command is proposed again only while its ticket exists"]
 pub struct SessionTicket<S: StateMachine<Response: StoredResponse>> {
     task: Arc<RetryTask<S::Response>>,
@@ -183,8 +184,8 @@ impl<R: StoredResponse> RetryTask<R> {
         if self.is_cancelled.load(Ordering::SeqCst) {
             let Some(attempts) = state.attempts.take() else { return };
             drop(state);
-            let Outstanding { session, sequence, .. } = attempts.command();
-            return session.abandon(*sequence);
+            let (Outstanding { session, sequence, .. }, attempt) = attempts.into_parts();
+            return session.abandon(sequence, attempt);
         }
         let TaskState { attempts: Some(attempts), phase: Phase::Running, .. } = &mut *state else { return };
         let waker = Waker::from(Arc::clone(self));

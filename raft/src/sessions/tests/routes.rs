@@ -208,6 +208,17 @@ fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
 }
 
 #[test]
+fn dropped_commands_keep_their_places_in_the_window_and_those_beyond_it_are_never_sent() {
+    let remote = Arc::new(Remote::default());
+    let session = narrow_session(&remote);
+    *remote.held.lock() = Some(Vec::new());
+    drop([(); 10].map(|()| session.propose("dropped")));
+    let mut later = session.propose("later");
+    assert_eq!([(); 3].map(|()| remote.release()), [2, 1, 0]);
+    assert_eq!(later.wait(Duration::ZERO), Ok(4));
+}
+
+#[test]
 fn a_long_queue_of_commands_that_are_answered_at_once_needs_no_deep_stack() {
     let remote = Arc::new(Remote::default());
     let session = narrow_session(&remote);
