@@ -25,12 +25,14 @@ use crate::{
 /// The reply to a command that is in progress.
 ///
 /// While a `Call` exists, its command is repeated if necessary, and it still takes effect only once. The reply is stored
-/// here when it arrives, so you can collect replies in any order, late, or never.
+/// here when it arrives, so you can collect replies in any order, late, or never. After an error that says that the
+/// command has not taken effect, it is sent again only if you wait again.
 ///
 /// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future has no
 /// timeout. If you need one, use that of your executor.
 ///
-/// Dropping a `Call` abandons the command, which then takes effect either once or not at all.
+/// Dropping a `Call` abandons the command, which then takes effect either once or not at all. It is never sent if it
+/// still waits behind 1,024 others.
 #[must_use = "the command is repeated only while this exists"]
 pub struct Call<R: State> {
     ticket: SessionTicket<Replica<R>>,
@@ -125,8 +127,8 @@ pub(super) fn judge<R: StoredResponse>(answer: Answer) -> Outcome<SessionRespons
     match answer {
         Answer::Applied(response) => match response.into_session() {
             Ok(response) => Outcome::Applied(response),
-            // The command was applied, but this program has another type for replies.
-            Err(_) => Outcome::Unknown(UnknownReason::Undecided),
+            // The command was applied, but this program has another type for replies. Asking again would not help.
+            Err(_) => Outcome::Applied(SessionResponse::Refused(SessionRefusal::NotUnderstood)),
         },
         Answer::Refused { reason, .. } => Outcome::NotAccepted(reason.of_cluster().into()),
         Answer::NoMember | Answer::Removed | Answer::NoGroup => {

@@ -219,7 +219,7 @@ fn not_started<T>() -> Outcome<T> {
 
 /// Returns the state's reply to a read-only command.
 fn seen_in<R: State>(state: &R::View, command: &Bytes) -> Answer {
-    let Ok(command) = typed::decode_command::<R::Command>(command) else { return Answer::NotUnderstood };
+    let Ok(command) = typed::decode_new_command::<R::Command>(command) else { return Answer::NotUnderstood };
     let reply = R::look(state, &command).map(|reply| typed::encode(&reply));
     match reply.transpose() {
         Ok(reply) => Answer::Seen(reply),

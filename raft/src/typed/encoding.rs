@@ -43,6 +43,9 @@ const BYTE_LIST_TAG: u64 = 64;
 /// The size of the buffers for reading and writing snapshots.
 const BUFFER_BYTES: usize = 64 * 1024;
 
+/// The number of bytes that may be decoded to find the [unknown fields](unknown_fields) of a new command.
+const PROBED_BYTES_MAX: usize = 64 << 20;
+
 /// The reason for [`EncodingError::NotPreserved`] if decoding succeeds.
 const OTHER_VALUE: &str = "it is decoded as another value";
 
@@ -86,10 +89,20 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
 /// # Errors
 /// The same as [`decode`], and [`EncodingError::UnknownField`].
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_known(bytes, usize::MAX)
+}
+
+/// Like [`decode_command`], for a command that is not in the log yet. This limits the work that its sender can cause. A
+/// command in the log must never meet such a limit, because a server that cannot decode it has to stop.
+pub(crate) fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_known(bytes, PROBED_BYTES_MAX)
+}
+
+fn decode_known<T: Serialize + DeserializeOwned>(bytes: &[u8], budget: usize) -> Result<T, EncodingError> {
     let mut deserializer = Deserializer::new(Input::Slice(bytes))?;
     let command = deserializer.read_all()?;
     if deserializer.may_have_ignored {
-        unknown_fields::require_known(bytes, &command)?;
+        unknown_fields::require_known(bytes, &command, budget)?;
     }
     Ok(command)
 }

@@ -73,8 +73,9 @@
 //! | a reply | The command has taken effect. A caller that would need the encoded reply gets [`CallError::ReplyNotEncoded`] |
 //! | the state | Snapshots and backups fail, so the log is kept and grows. The logger warns, and [`Counters::snapshots_failed`](crate::runtime::Counters::snapshots_failed) counts the failures. Change the value with a command, or correct the type and restart |
 //!
-//! The comparison sees what `Serialize` shows of a value. So it cannot notice that a field with `skip` is lost, or that
-//! an untagged enum inside the value has two variants with the same fields and types.
+//! The comparison sees what `Serialize` shows of a value. So it cannot notice that a field with `skip` is lost, that an
+//! untagged enum inside the value has two variants with the same fields and types, or that a flattened `None` is decoded
+//! as a `Some` whose fields are all left out.
 //!
 //! # Changing the types
 //! The log and the sessions contain values that earlier versions of your program have encoded. During an update, old
@@ -127,8 +128,8 @@ use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use encoding::append;
 pub use encoding::{EncodingError, decode, decode_command, encode};
+pub(crate) use encoding::{append, decode_new_command};
 pub(crate) use handle::result_of;
 pub use handle::{CallError, TypedHandle};
 pub use on_disk::{DatabaseError, Durable, OnDisk};

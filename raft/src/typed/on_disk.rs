@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    encoding::{EncodingError, decode_command},
+    encoding::{EncodingError, decode_command, decode_new_command},
     place::Place,
     state::{MachineOf, State},
     state_machine::{Query, Stored},
@@ -277,7 +277,7 @@ impl<D: Durable> StateMachine for DurableMachine<D> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode_command::<D::Command>(command).map(drop).map_err(UnknownCommand::new)
+        decode_new_command::<D::Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
     fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {

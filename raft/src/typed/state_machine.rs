@@ -12,7 +12,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Replicated,
-    encoding::{EncodingError, append, decode, decode_command, read, write, write_verified},
+    encoding::{
+        EncodingError, append, decode, decode_command, decode_new_command, read, write, write_verified,
+    },
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
@@ -99,7 +101,7 @@ impl<R: Replicated> StateMachine for Typed<R> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode_command::<R::Command>(command).map(drop).map_err(UnknownCommand::new)
+        decode_new_command::<R::Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
     fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::Driver;
 use crate::{
     consensus::{Entries, EntryKind, Envelope, LogIndex, Message, Ready, RoleKind, Term},
-    state_machine::{StateMachine, Timestamp},
+    state_machine::{KeyUsage, StateMachine, Timestamp},
 };
 
 /// The shortest interval at which a leader writes timestamps while no command comes.
@@ -158,9 +158,11 @@ impl Driver {
         }
     }
 
-    /// Returns the time after which a leader that falls asleep now must wake up, because its state waits for a time.
+    /// Returns the time after which a leader that falls asleep now must wake up: if its state waits for a time, or if
+    /// operators are warned of keys that may have expired by then.
     pub(crate) fn wake_after(&self) -> Option<Duration> {
-        let clock = self.log_clock.as_ref().filter(|clock| clock.due_in.is_some())?;
+        let has_many_keys = self.key_usage.is_some_and(KeyUsage::is_high);
+        let clock = self.log_clock.as_ref().filter(|clock| clock.due_in.is_some() || has_many_keys)?;
         Some(clock.until_time_command())
     }
 }

@@ -63,7 +63,10 @@ impl SnapshotTask {
         let Self { plan: SnapshotPlan { last, membership, saver }, write, cancellation } = self;
         let (write, is_copy) = (cancellation.guard(write), saver.is_none());
         let make = || match saver {
-            Some(saver) => saver.lock().save(last, membership, write).map_err(|error| error.to_string()),
+            Some(saver) => saver.lock().save(last, membership, write).map_err(|error| {
+                // The node need not stop, as the text of this error says. The state machine may have caused it too.
+                if let StorageError::Io(cause) = &error { cause.to_string() } else { error.to_string() }
+            }),
             None => streamed(write)
                 .map(|data| Snapshot { last, membership, data })
                 .map_err(|error| error.to_string()),

@@ -232,7 +232,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     type Error = Error;
 
     items! {
-        deserialize_bool() deserialize_f32() deserialize_f64() deserialize_char()
+        deserialize_bool() deserialize_f64() deserialize_char()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_string() deserialize_byte_buf() deserialize_unit() deserialize_unit_struct(&str)
@@ -247,6 +247,19 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_any(visitor)
+    }
+
+    /// Serde would silently round an `f64`, which a program with another type may have written.
+    #[expect(clippy::cast_possible_truncation, reason = "the result is compared with the number")]
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.peek()? != marker::F64 {
+            return self.item(visitor);
+        }
+        let number: f64 = self.take()?;
+        if f64::from(number as f32).to_bits() != number.to_bits() {
+            return Err(Error::custom(format_args!("{number:e} does not fit into an f32")));
+        }
+        visitor.visit_f64(number)
     }
 
     /// The keys of a flattened map may have any type.

@@ -26,6 +26,10 @@ pub enum EncodingError {
     /// A command has a field with this name, and its type in this program does not.
     #[error("the field `{0}` is not known here: run a version that has it")]
     UnknownField(Arc<str>),
+    /// A new command has so many fields with an `alias`, or that this program would leave out, that it would take too
+    /// long to find out whether all of them are known.
+    #[error("the command has too many fields that this program encodes differently: send smaller commands")]
+    TooComplex,
     /// The value is [nested too deeply](crate::typed#which-types).
     #[error("the value is nested more than 128 levels deep: store its parts in a list or a map instead")]
     TooDeep,

@@ -7,7 +7,10 @@
 //! The order of the elements of lists and maps does not count, because a decoded `HashSet` or `HashMap` has another one.
 //! The hash detects mistakes in types. It is not meant to resist an attacker, who could send any value anyway.
 
-use std::mem::{Discriminant, discriminant};
+use std::{
+    any::type_name,
+    mem::{Discriminant, discriminant},
+};
 
 use serde::ser::{self, Serialize};
 
@@ -154,6 +157,15 @@ impl ser::Serializer for Hash {
 
     fn serialize_seq(self, _length: Option<usize>) -> Result<Unordered, Error> {
         Ok(self.unordered(Kind::List))
+    }
+
+    /// The type of the collection is part of the hash, so that a list differs from a set with the same elements.
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<Self, Error> {
+        let mut list = self.bytes(type_name::<I>()).unordered(Kind::List);
+        elements
+            .into_iter()
+            .try_for_each(|element| ser::SerializeSeq::serialize_element(&mut list, &element))?;
+        ser::SerializeSeq::end(list)
     }
 
     fn serialize_tuple(self, length: usize) -> Result<Self, Error> {

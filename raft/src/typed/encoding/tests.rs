@@ -2,7 +2,7 @@
 //! memory.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fmt::{self, Debug},
     net::IpAddr,
     thread,
@@ -197,6 +197,15 @@ fn a_value_that_would_change_is_refused() {
     assert!(is_preserved(&Limit { limit: Some(3) }) && !is_preserved(&Limit { limit: None }));
     assert!(is_preserved(&Payment::Deposit { cents: 1 }) && !is_preserved(&Payment::Withdrawal { cents: 1 }));
     assert!(is_preserved(&[Untagged::Long(256)]) && !is_preserved(&[Untagged::Long(255)]));
+    #[derive(Debug, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Numbers {
+        Set(BTreeSet<u8>),
+        List(Vec<u8>),
+    }
+    assert!(is_preserved(&[Numbers::Set([1, 3].into())]) && !is_preserved(&[Numbers::List(vec![3, 1])]));
+    assert_eq!(decode::<f32>(&encode(&0.5_f64).unwrap()), Ok(0.5));
+    assert!(decode::<f32>(&encode(&1e300_f64).unwrap()).is_err());
 }
 
 #[test]
@@ -275,6 +284,37 @@ fn a_field_that_is_encoded_differently_here_is_known() {
     let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": [1, 2, 3, 4, 5] });
     let batch = json!({ "type": "Batch", "orders": [put, put, { "type": "Put", "key": 2 }] });
     assert_eq!(unknown_field::<Order>(&batch), None);
+}
+
+/// The work is counted in decoded bytes. If each field needed the whole command, they would exceed the budget.
+#[test]
+fn thousands_of_fields_that_are_encoded_differently_are_known_and_hide_no_unknown_one() {
+    let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": (0..100).collect::<Vec<u8>>() });
+    let mut orders = vec![put; 1_000];
+    let by_name = |orders: &[Value]| -> Value {
+        orders.iter().enumerate().map(|(number, order)| (number.to_string(), order.clone())).collect()
+    };
+    let batch = |orders: &[Value]| json!({ "type": "Batch", "orders": orders });
+    assert!(decode_new_command::<Order>(&encode(&batch(&orders)).unwrap()).is_ok());
+    assert!(decode_new_command::<BTreeMap<String, Order>>(&encode(&by_name(&orders)).unwrap()).is_ok());
+    orders.truncate(100);
+    for place in [0, 50, 99] {
+        let mut orders = orders.clone();
+        orders[place] = json!({ "type": "Delete", "key": 1, "ttl": null });
+        assert_eq!(unknown_field::<Order>(&batch(&orders)).as_deref(), Some("ttl"), "{place}");
+        assert_eq!(unknown_field::<BTreeMap<String, Order>>(&by_name(&orders)).as_deref(), Some("ttl"));
+    }
+    let long = json!({ "type": "Clear", "ttl": (0..100).collect::<Vec<u8>>() });
+    assert_eq!(unknown_field::<Order>(&long).as_deref(), Some("ttl"));
+}
+
+#[test]
+fn only_a_new_command_is_refused_for_the_work_that_it_causes() {
+    let put = json!({ "type": "Put", "name": 1 });
+    let command = json!(["x".repeat(1 << 20), { "type": "Batch", "orders": vec![put; 40] }]);
+    let bytes = encode(&command).unwrap();
+    assert_eq!(decode_new_command::<(String, Order)>(&bytes).err(), Some(EncodingError::TooComplex));
+    assert!(decode_command::<(String, Order)>(&bytes).is_ok());
 }
 
 #[test]

@@ -7,7 +7,8 @@
 //!    known.
 //! 2. Any other field may be known too: it may have an `alias`, or be left out by `skip_serializing_if`. So it is
 //!    probed: the command is decoded again with another value in this field. If that changes nothing, the field is
-//!    ignored.
+//!    ignored. A list may have thousands of such fields, so a probe decodes only an **excerpt** of the command, in which
+//!    each long list or map is cut to one element.
 //!
 //! The result depends only on the bytes and the type, so all servers with the same program agree on it.
 
@@ -31,10 +32,13 @@ use super::{
 /// The value with which a field is probed: a byte string that is not UTF-8. Most types refuse it.
 const PROBE: &[u8] = b"\x46\xffprobe";
 
-/// Each probe decodes the whole command. The probes of a command may decode this many bytes together, but are at least
-/// [`PROBES_MIN`]. If that is not enough, the next field counts as unknown.
-const PROBED_BYTES_MAX: usize = 64 << 20;
-const PROBES_MIN: usize = 64;
+/// Lists and maps with more elements are cut in an excerpt. Tuples and structs must stay whole, and are hardly ever
+/// that long.
+const LONG: usize = 64;
+
+/// The heads of an array and of a map with one element.
+const ARRAY_OF_ONE: u8 = 0x81;
+const MAP_OF_ONE: u8 = 0xa1;
 
 /// An entry of a map, at any depth.
 struct Field {
@@ -45,8 +49,18 @@ struct Field {
     value: Range<usize>,
 }
 
-/// Returns an error if `bytes` contain a field that was ignored when `command` was decoded from them.
-pub(super) fn require_known<T>(bytes: &[u8], command: &T) -> Result<(), Error>
+/// An array or a map with more than [`LONG`] elements.
+struct LongContainer {
+    range: Range<usize>,
+    /// The head that it has in an excerpt.
+    head: u8,
+    /// Where each element begins, and where the last one ends.
+    bounds: Vec<usize>,
+}
+
+/// Returns an error if `bytes` contain a field that was ignored when `command` was decoded from them, or if the probes
+/// would have to decode more than `budget` bytes.
+pub(super) fn require_known<T>(bytes: &[u8], command: &T, mut budget: usize) -> Result<(), Error>
 where
     T: serde::Serialize + serde::de::DeserializeOwned,
 {
@@ -55,15 +69,18 @@ where
     if again.as_deref() == Some(bytes) {
         return Ok(());
     }
-    let probes_max = (PROBED_BYTES_MAX / bytes.len()).max(PROBES_MIN);
-    let is_ignored = |value: Range<usize>| {
-        let probed = decode::<T>(&[&bytes[..value.start], PROBE, &bytes[value.end..]].concat());
-        probed.is_ok_and(|probed| fingerprint(&probed).ok() == fingerprint(command).ok())
+    let (walk, whole) = (Walk::of(bytes)?, fingerprint(command)?);
+    let mut decoded = |bytes: &[u8]| {
+        budget = budget.checked_sub(bytes.len()).ok_or(EncodingError::TooComplex)?;
+        Ok::<_, EncodingError>(decode::<T>(bytes).ok().and_then(|value| fingerprint(&value).ok()))
     };
-    for (probes, Field { key, value, .. }) in missing_fields(bytes, again.as_deref())?.into_iter().enumerate()
-    {
-        if probes == probes_max || is_ignored(value) {
-            return Err(unknown(&bytes[key]));
+    for Field { key, value, .. } in walk.fields_missing_in(again.as_deref()) {
+        let excerpt = decoded(&walk.excerpt(value, &bytes[value.clone()]))?;
+        let is_known = excerpt.is_some() && decoded(&walk.excerpt(value, PROBE))? != excerpt;
+        // The type may need the elements that were cut. So only the whole command shows that a field is ignored.
+        if !is_known && decoded(&[&bytes[..value.start], PROBE, &bytes[value.end..]].concat())? == Some(whole)
+        {
+            return Err(unknown(&bytes[key.clone()]));
         }
     }
     Ok(())
@@ -74,50 +91,90 @@ fn unknown(key: &[u8]) -> Error {
     EncodingError::UnknownField(reason(name)).into()
 }
 
-/// Returns the fields that occur more often in `bytes` than in `again`.
-fn missing_fields(bytes: &[u8], again: Option<&[u8]>) -> Result<Vec<Field>, Error> {
-    let (mut fields, mut surplus) = (fields_of(bytes)?, BTreeMap::<u64, isize>::new());
-    for field in &fields {
-        *surplus.entry(field.id).or_default() += 1;
-    }
-    for field in again.and_then(|again| fields_of(again).ok()).unwrap_or_default() {
-        *surplus.entry(field.id).or_default() -= 1;
-    }
-    fields.retain(|field| surplus[&field.id] > 0);
-    // An unknown field comes before the fields inside it, so that the error names it.
-    fields.sort_by_key(|field| field.key.start);
-    Ok(fields)
-}
-
-fn fields_of(bytes: &[u8]) -> Result<Vec<Field>, Error> {
-    let mut walk = Walk { bytes, fields: Vec::new() };
-    walk.item(&mut Deserializer::new(Input::Slice(bytes))?, 0)?;
-    Ok(walk.fields)
-}
-
-/// Collects the fields of an encoded value.
+/// Collects the fields and the long containers of an encoded value.
 struct Walk<'a> {
     bytes: &'a [u8],
     fields: Vec<Field>,
+    long: Vec<LongContainer>,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    fn of(bytes: &'a [u8]) -> Result<Self, Error> {
+        let mut walk = Self { bytes, fields: Vec::new(), long: Vec::new() };
+        walk.item(&mut Deserializer::new(Input::Slice(bytes))?, 0)?;
+        // An unknown field comes before the fields inside it, so that the error names it.
+        walk.fields.sort_by_key(|field| field.key.start);
+        walk.long.sort_by_key(|container| container.range.start);
+        Ok(walk)
+    }
+
+    /// Returns the fields that occur more often here than in `again`.
+    fn fields_missing_in(&self, again: Option<&[u8]>) -> impl Iterator<Item = &Field> {
+        let mut surplus = BTreeMap::<u64, isize>::new();
+        for field in &self.fields {
+            *surplus.entry(field.id).or_default() += 1;
+        }
+        for field in again.and_then(|again| Walk::of(again).ok()).iter().flat_map(|walk| &walk.fields) {
+            *surplus.entry(field.id).or_default() -= 1;
+        }
+        self.fields.iter().filter(move |field| surplus[&field.id] > 0)
+    }
+
+    /// Returns the excerpt that contains the field whose value is at `place`, with `value` instead.
+    fn excerpt(&self, place: &Range<usize>, value: &[u8]) -> Vec<u8> {
+        let mut excerpt = Vec::new();
+        self.copy(0..self.bytes.len(), (place, value), &mut excerpt);
+        excerpt
+    }
+
+    /// Appends the excerpt of the bytes in `range` to `out`.
+    fn copy(&self, range: Range<usize>, (place, value): (&Range<usize>, &[u8]), out: &mut Vec<u8>) {
+        let mut at = range.start;
+        while at < range.end {
+            let next = self.long.get(self.long.partition_point(|container| container.range.start < at));
+            let next = next.filter(|container| container.range.start < range.end);
+            let until = next.map_or(range.end, |container| container.range.start);
+            if (at..=until).contains(&place.start) && place.end <= range.end {
+                out.extend_from_slice(&self.bytes[at..place.start]);
+                out.extend_from_slice(value);
+                at = place.end;
+                continue;
+            }
+            out.extend_from_slice(&self.bytes[at..until]);
+            let Some(LongContainer { range, head, bounds }) = next else { return };
+            // Keep the element with the field, or else the first one.
+            let kept = bounds.partition_point(|bound| *bound <= place.start);
+            let kept = if (1..bounds.len()).contains(&kept) { kept } else { 1 };
+            out.push(*head);
+            self.copy(bounds[kept - 1]..bounds[kept], (place, value), out);
+            at = range.end;
+        }
+    }
+
     /// Reads the next item, and returns whether it is an array or a map. `path` is a hash of the keys around it.
     fn item(&mut self, input: &mut Deserializer<'_>, path: u64) -> Result<bool, Error> {
         let major = dec::if_major(input.peek()?);
         if major != major::ARRAY && major != major::MAP {
             return input.skip().map(|()| false);
         }
+        let (start, mut bounds) = (self.position(input)?, Vec::new());
         input.container(|elements| {
+            bounds.push(self.position(elements.deserializer)?);
             while elements.has_next()? {
                 if major == major::MAP {
                     self.field(elements.deserializer, path)?;
                 } else {
                     self.item(elements.deserializer, path)?;
                 }
+                bounds.push(self.position(elements.deserializer)?);
             }
-            Ok(true)
-        })
+            Ok(())
+        })?;
+        if bounds.len() - 1 > LONG {
+            let head = if major == major::MAP { MAP_OF_ONE } else { ARRAY_OF_ONE };
+            self.long.push(LongContainer { range: start..self.position(input)?, head, bounds });
+        }
+        Ok(true)
     }
 
     fn field(&mut self, input: &mut Deserializer<'_>, path: u64) -> Result<(), Error> {

@@ -278,3 +278,25 @@ fn a_state_that_is_too_large_is_not_sent() {
     );
     assert_eq!(client.look(Command::Count("a".repeat(6 << 20))).unwrap(), 1);
 }
+
+/// Has the commands of [`Words`], and another type of replies.
+#[derive(Clone, Serialize, Deserialize)]
+struct OtherReplies;
+
+impl Replicated for OtherReplies {
+    type Command = Command;
+    type Reply = String;
+
+    fn apply(&mut self, _command: Command) -> String {
+        String::new()
+    }
+}
+
+#[test]
+fn a_reply_of_another_type_is_reported_as_such_and_not_as_a_timeout() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
+    let [server] = cluster(data.path(), &addresses);
+    let client = Client::<OtherReplies>::of(addresses).secret(secret()).timeout(PATIENCE).connect();
+    assert_eq!(client.call(add("a")), Err(CallError::Misunderstood));
+    assert_eq!(server.call(add("a")), Ok(2));
+}
