@@ -235,7 +235,7 @@ fn a_ticket_that_nobody_waits_for_holds_up_no_later_command() {
     let full = SessionError::Refused(Refusal { reason: RefusalReason::StorageFull, leader: None });
     let full_in_doubt =
         SessionError::RefusedInDoubt(Refusal { reason: RefusalReason::StorageFull, leader: None });
-    let cases: [(&[Event], &[Result<(), SessionError>]); 6] = [
+    let cases: [(&[Event], &[_]); 6] = [
         (&[Unreachable], &[Ok(())]),
         (&[RequestLost], &[Ok(())]),
         (&[AnswerLost], &[Ok(())]),
