@@ -36,8 +36,8 @@ use crate::{
 /// A thread can [wait](Self::wait) for the response. A task can await it as a future, on any executor. The future has
 /// no timeout of its own, so use the one of your executor.
 ///
-/// If you drop the ticket, the command is not sent again, or not at all if it still waits for room in the window. It is
-/// then applied once or not at all.
+/// If you drop the ticket, the command is not sent again, so it is applied once or not at all. A command that still
+/// waits for room in the window is never sent.
 #[must_use = "the command is proposed again only while its ticket exists"]
 pub struct SessionTicket<S: StateMachine<Response: StoredResponse>> {
     task: Arc<RetryTask<S::Response>>,

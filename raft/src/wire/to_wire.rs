@@ -43,13 +43,7 @@ fn body(message: &Message) -> proto::Message {
         Message::AppendAccepted { matched } => {
             proto::Message { index: matched.0, ..of_type(Type::AppendResponse) }
         }
-        Message::AppendRejected { rejected, hint } => proto::Message {
-            index: rejected.0,
-            reject: true,
-            reject_hint: hint.index.0,
-            log_term: hint.term.0,
-            ..of_type(Type::AppendResponse)
-        },
+        Message::AppendRejected { rejected, hint } => rejection(*rejected, *hint),
         Message::VerifyMatch { matched, losses } => proto::Message {
             context: Bytes::from_static(VERIFY_MATCH),
             ..about_loss(Type::Heartbeat, *matched, *losses)
@@ -118,6 +112,16 @@ fn request(
 fn answer(kind: proto::MessageType, granted: bool, committed: Option<EntryId>) -> proto::Message {
     let EntryId { term, index } = committed.unwrap_or_default();
     proto::Message { reject: !granted, commit: index.0, commit_term: term.0, ..of_type(kind) }
+}
+
+fn rejection(rejected: LogIndex, hint: EntryId) -> proto::Message {
+    proto::Message {
+        index: rejected.0,
+        reject: true,
+        reject_hint: hint.index.0,
+        log_term: hint.term.0,
+        ..of_type(proto::MessageType::AppendResponse)
+    }
 }
 
 /// Creates the question whether a follower has lost entries, or the answer.

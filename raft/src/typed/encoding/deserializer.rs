@@ -19,7 +19,7 @@ use super::{
     input::Input,
 };
 
-/// A collection is told to reserve memory for at most this many elements, whatever length its bytes claim.
+/// A collection reserves memory for at most this many elements, whatever length its bytes claim.
 const RESERVED_ELEMENTS_MAX: usize = 256;
 
 /// The tags of CBOR for positive and negative integers with more than 64 bits.
