@@ -60,7 +60,7 @@ fn main() -> Result<()> {
     let network: Network = channels.iter().map(|(id, (sender, _))| (*id, sender.clone())).collect();
     let mut threads = Vec::new();
     for (id, (_, inbox)) in channels {
-        // Only the founder is told who the members are. The others learn it from the log.
+        // The first node starts as the only voter. The others start empty and get the configuration from the log.
         let storage = if id == ids[0] { MemStorage::with_voters([id]) } else { MemStorage::new() };
         let node = Node::new(id, storage, network.clone())?;
         threads.push(thread::spawn(move || node.run(&inbox)));

@@ -52,7 +52,7 @@ pub(super) struct Responder<'a, R: State> {
 /// The maximum number of bytes in an answer besides the user's data.
 const HEAD_BYTES: usize = 64;
 
-/// After this time, a visitor that waits for a change is told that there was none. It then asks again, so that a
+/// How long a watch waits for a change before the server replies that there was none. The client asks again, so a
 /// leader confirms that this server is not cut off.
 pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 

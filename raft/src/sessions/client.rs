@@ -62,7 +62,7 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         timeout: Duration,
     ) -> Result<Self, SessionError> {
         let session = Self::new(handle, options);
-        let response = Unnumbered::begin(&session.shared, session.shared.opening()).wait(timeout)?;
+        let response = IdempotentCommand::begin(&session.shared, session.shared.opening()).wait(timeout)?;
         let SessionResponse::Opened(id) = response else { return Err(SessionError::NotUnderstood) };
         session.shared.note_opened(id);
         Ok(session)
@@ -129,8 +129,11 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         &self,
         key: Bytes,
         command: Bytes,
-    ) -> Attempts<S::Response, Unnumbered<S::Response>> {
-        Unnumbered::begin(&self.shared, SessionCommand::Once { lifetime: self.key_lifetime, key, command })
+    ) -> Attempts<S::Response, IdempotentCommand<S::Response>> {
+        IdempotentCommand::begin(
+            &self.shared,
+            SessionCommand::Once { lifetime: self.key_lifetime, key, command },
+        )
     }
 
     /// Sets how long the cluster remembers the keys of [`call_once`](Self::call_once), in [the log's
@@ -155,7 +158,8 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     /// # Errors
     /// [`SessionError`] if there was no answer. It is safe to call this again.
     pub fn set_key_budget(&self, keys: u64, timeout: Duration) -> Result<(), SessionError> {
-        let response = Unnumbered::begin(&self.shared, SessionCommand::SetKeyBudget(keys)).wait(timeout)?;
+        let response =
+            IdempotentCommand::begin(&self.shared, SessionCommand::SetKeyBudget(keys)).wait(timeout)?;
         if matches!(response, SessionResponse::Done) { Ok(()) } else { Err(SessionError::NotUnderstood) }
     }
 
@@ -168,7 +172,8 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     /// [`SessionError`] if there was no answer. The session then ends after its timeout at the latest.
     pub fn close(&self, timeout: Duration) -> Result<(), SessionError> {
         let Some(session) = self.id() else { return Ok(()) };
-        let response = Unnumbered::begin(&self.shared, SessionCommand::Close(session)).wait(timeout)?;
+        let response =
+            IdempotentCommand::begin(&self.shared, SessionCommand::Close(session)).wait(timeout)?;
         if !matches!(response, SessionResponse::Closed) {
             return Err(SessionError::NotUnderstood);
         }
@@ -184,18 +189,18 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
 }
 
 /// A command that needs no sequence number, because it can be repeated without one.
-pub(crate) struct Unnumbered<R> {
+pub(crate) struct IdempotentCommand<R> {
     shared: Arc<Shared<R>>,
     command: SessionCommand,
 }
 
-impl<R: StoredResponse> Unnumbered<R> {
+impl<R: StoredResponse> IdempotentCommand<R> {
     fn begin(shared: &Arc<Shared<R>>, command: SessionCommand) -> Attempts<R, Self> {
         Attempts::begin(Self { shared: Arc::clone(shared), command }, shared.seed())
     }
 }
 
-impl<R: StoredResponse> Repeatable<R> for Unnumbered<R> {
+impl<R: StoredResponse> Repeatable<R> for IdempotentCommand<R> {
     fn propose(&self) -> Ticket<SessionResponse<R>> {
         self.shared.send(&self.command)
     }

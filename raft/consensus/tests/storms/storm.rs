@@ -153,7 +153,7 @@ impl World {
         if self.chance(80) { 1 } else { self.dice(4) }
     }
 
-    /// Whether the core is told at once what was written or applied. Otherwise, any other calls may come first.
+    /// Decides whether to report a finished write or apply to the core now. If not, other calls may come first.
     fn reports_now(&mut self) -> bool {
         let is_late = self.chance(self.weather.late_reports);
         if is_late {

@@ -111,14 +111,14 @@ fn serve(
 
 /// Reads from a caller, and sends it an empty pong if bytes arrive for a while without a ping among them. On a slow
 /// link, pings wait behind large messages. The caller would close the connection, and such a message would never arrive.
-struct Ponging {
+struct KeepAliveReader {
     reading: Reading,
     writing: Writing,
     interval: Duration,
     next_pong: Deadline,
 }
 
-impl Ponging {
+impl KeepAliveReader {
     fn pong(&mut self, body: &[u8]) -> io::Result<()> {
         self.next_pong = Deadline::after(self.interval);
         let mut pong = BytesMut::new();
@@ -128,7 +128,7 @@ impl Ponging {
     }
 }
 
-impl Read for Ponging {
+impl Read for KeepAliveReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.next_pong.has_passed() {
             self.pong(&[])?;
@@ -185,7 +185,7 @@ impl Hearing<'_> {
     /// Delivers messages to the node and answers pings, until the connection fails.
     fn messages(&self, reading: Reading, writing: Writing) -> Result<(), HearingError> {
         let interval = self.shared.options.idle_timeout / 2;
-        let connection = Ponging { reading, writing, interval, next_pong: Deadline::after(interval) };
+        let connection = KeepAliveReader { reading, writing, interval, next_pong: Deadline::after(interval) };
         let mut frames = FrameReader::new(connection, self.shared.options.max_message_bytes);
         let steps = Steps::new();
         loop {
