@@ -24,19 +24,6 @@ pub fn handle<S: crate::StateMachine>(senders: &Senders) -> crate::Handle<S> {
     crate::Handle::of(senders)
 }
 
-/// Recovery after a majority of the servers has lost its disks.
-pub mod recovery {
-    pub use crate::recovery::simulated::{carry_out_in, survey_in};
-}
-
-/// Complete servers, and their clients.
-pub mod server {
-    pub use crate::server::simulated::{
-        Admitted, Arrival, Book, Door, Later, Machine, Operating, Outside, Rejoining, RemoteClient, Resident,
-        Way, refuse, stage, state_of,
-    };
-}
-
 /// The frames in which [`TcpTransport`](crate::TcpTransport) sends messages.
 pub mod frame {
     pub use crate::transport::tcp::frame::{Frame, FrameError, FrameReader, Kind, put};

@@ -86,7 +86,6 @@ mod panics;
 pub mod plan;
 mod random;
 mod readable;
-mod servers;
 mod shrink;
 mod simulation;
 mod specification;

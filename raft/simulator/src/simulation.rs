@@ -9,7 +9,6 @@ use super::{
     faults::Faults,
     panics,
     plan::{Plan, Profile},
-    servers::Fleet,
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation},
     workload::Workload,
@@ -288,10 +287,7 @@ pub fn run<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report 
 /// Implements [`Workload::carry_out`].
 pub(super) fn carry_out<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
     if plan.servers {
-        let mut fleet = Fleet::new(plan, keeps_records);
-        let end = panics::listen(|| fleet.run());
-        let requests = fleet.requests();
-        return report(fleet.world, requests, end);
+        fail("plans for whole servers cannot be run at present");
     }
     let mut world = World::new(plan, workload, keeps_records);
     let end = panics::listen(|| world.run());

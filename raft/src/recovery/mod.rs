@@ -31,7 +31,6 @@
 mod carry_out;
 mod error;
 mod plan;
-pub(crate) mod simulated;
 pub(crate) mod survey;
 mod table;
 #[cfg(test)]

@@ -121,7 +121,6 @@ mod responder;
 mod running;
 mod seen;
 mod service;
-pub(crate) mod simulated;
 mod skipping;
 pub(crate) mod successor;
 mod surroundings;

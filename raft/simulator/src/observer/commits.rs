@@ -27,14 +27,6 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    /// Sets the log that a cluster begins with. All of it counts as committed.
-    pub(super) fn begin_with(&mut self, log: &Log) {
-        self.log = log.clone();
-        let entries =
-            (log.base().index.0..=log.last().index.0).filter_map(|index| log.id_at(LogIndex(index)));
-        self.by_term = entries.map(|entry| (entry.term, entry)).collect();
-    }
-
     /// Returns the last entry that any node knows to be committed.
     pub(super) fn last(&self) -> EntryId {
         self.log.last()
@@ -112,26 +104,6 @@ impl Commits {
 }
 
 impl Observer {
-    /// Checks that the cluster does not need the data of a node any more, because a quorum without it has all committed
-    /// entries on disk.
-    pub(crate) fn check_is_spared(&self, id: NodeId) -> Result<(), BrokenGuarantee> {
-        let last = self.commits.last();
-        let has_all = |voter: &NodeId| {
-            *voter != id && self.nodes.get(voter).is_some_and(|node| node.disk.durable().log.may_hold(last))
-        };
-        let is_spared = self.memberships.has_quorum(last.index, LogIndex(u64::MAX), |voter| has_all(&voter));
-        ensure(is_spared, DURABLE_ON_QUORUM, || {
-            let holding: Vec<_> =
-                self.nodes.keys().filter(|node| has_all(node)).map(NodeId::to_string).collect();
-            format!(
-                "{id} gives its data up, but of the others only [{}] have the committed entry {last} on disk, which is \
-                not a quorum of {}",
-                holding.join(" "),
-                self.memberships.latest()
-            )
-        })
-    }
-
     /// Notes the commit index of a node. Counts it if no node has known it before.
     pub(super) fn note_commit(
         &mut self,

@@ -69,6 +69,3 @@ pub(super) const CATCHING_UP: &str = "progress of followers in time";
 pub(crate) const REMOVED_FOR_GOOD: &str = "permanent removal of nodes";
 /// After all faults have ended, every member gets and applies everything that was ever committed.
 pub(super) const NOTHING_LOST: &str = "durability of committed entries";
-/// `quorate::recovery`: if more disks were lost than the cluster survives, the new cluster has everything that was
-/// committed and that any survivor had.
-pub(super) const SURVIVORS: &str = "recovery of the survivors' data";

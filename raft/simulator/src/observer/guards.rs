@@ -54,12 +54,6 @@ impl Guards {
         let clocks_agree = are_right || plan.nodes.lease_reads;
         Self { clocks_agree, held: BTreeMap::new(), latest: None, greatest: None, written_in: Term::ZERO }
     }
-
-    /// Continues with a new cluster. Its terms may be smaller than those of the earlier one, because the servers with
-    /// the latest terms may be lost. Its tokens are greater, because it has a new epoch.
-    pub(super) fn of_successor(self) -> Self {
-        Self { written_in: Term::ZERO, ..self }
-    }
 }
 
 impl Observer {

@@ -16,7 +16,6 @@
 //! | `messages` | the messages between nodes |
 //! | `guards` | leadership guards, and a resource that only the leader may write to |
 //! | `limits` | the limits of memory and messages |
-//! | `succession` | a new cluster that continues with what is left of an earlier one |
 //! | `memory` | what nodes have forgotten because their disks were restored from a backup |
 //! | `progress` | there is a leader, and followers catch up, in time |
 
@@ -35,7 +34,6 @@ mod node;
 mod progress;
 mod recovery;
 mod state_machines;
-mod succession;
 #[cfg(test)]
 mod tests;
 mod turn;

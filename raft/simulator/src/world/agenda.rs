@@ -26,11 +26,6 @@ impl<E> Agenda<E> {
         self.next += 1;
     }
 
-    /// Returns the time of the next event.
-    pub(crate) fn next_at(&self) -> Option<Duration> {
-        self.moments.peek().map(|Reverse((at, ..))| *at)
-    }
-
     /// Removes the next event, and returns it with its time.
     pub(crate) fn take(&mut self) -> Option<(Duration, E)> {
         let Reverse((at, _, place)) = self.moments.pop()?;

@@ -86,11 +86,6 @@ impl<W: Workload> Clients<W> {
         Self { workload, clients: (0..count).map(client).collect(), told: Arc::default(), requests: 0 }
     }
 
-    /// Removes all clients, because servers have another kind of clients.
-    pub(super) fn dismiss(&mut self) {
-        self.clients.clear();
-    }
-
     /// Returns whether every client had a successful request since the storm ended, and waits for nothing.
     pub(super) fn are_served(&self) -> bool {
         self.clients.iter().all(|client| client.is_served && client.asked.is_none())

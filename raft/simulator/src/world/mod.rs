@@ -14,7 +14,6 @@
 //! | `clients` | the clients of the cluster |
 //! | `watching` | machines monitor each other, so that groups can sleep |
 //! | `calm` | the end, when the cluster must recover |
-//! | `servers` | the interface for whole servers, which decide when nodes start |
 
 mod agenda;
 mod calm;
@@ -29,7 +28,6 @@ mod machine;
 mod network;
 mod node;
 mod process;
-mod servers;
 mod turns;
 mod watching;
 
