@@ -220,7 +220,7 @@ impl Node {
                 let change = ConfChange::from_data(entry.data()).ok_or("the log is damaged")?;
                 self.raw.apply_conf_change(&change)?;
             }
-            EntryKind::Blank => {}
+            EntryKind::Noop => {}
         }
         Ok(())
     }

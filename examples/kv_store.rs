@@ -2,7 +2,7 @@
 //!
 //! The difficult part are keys that expire. If each server deleted them by its own clock, the states would diverge. For
 //! example, a key that is set again at that moment would be lost on some servers. So the time is part of the log
-//! ([`Replicated::pass_time`]), and a deadline only deletes the value for which it was set.
+//! ([`Replicated::advance_time`]), and a deadline only deletes the value for which it was set.
 #![expect(missing_docs, reason = "keys and values need no explanation")]
 
 use std::{
@@ -94,7 +94,7 @@ impl Replicated for Store {
         Reply::Done
     }
 
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
         while let Some(deadline) = self.deadlines.first().filter(|(time, _)| *time <= self.now).cloned() {
             self.deadlines.remove_mut(&deadline);
@@ -106,7 +106,7 @@ impl Replicated for Store {
         }
     }
 
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         self.deadlines.first().map(|(time, _)| time.saturating_sub(self.now))
     }
 
@@ -184,13 +184,13 @@ mod tests {
         for key in ["gone", "renewed", "settled"] {
             store.put(key.into(), "red".into(), Some(10));
         }
-        store.pass_time(second * 9);
+        store.advance_time(second * 9);
         store.put("renewed".into(), "blue".into(), Some(10));
         store.put("settled".into(), "blue".into(), None);
         assert_eq!(store.entries.size(), 4);
-        store.pass_time(second);
+        store.advance_time(second);
         assert_eq!(store.entries.keys().collect::<Vec<_>>(), ["kept", "renewed", "settled"]);
-        store.pass_time(second * 9);
+        store.advance_time(second * 9);
         assert_eq!(store.entries.keys().collect::<Vec<_>>(), ["kept", "settled"]);
         assert!(store.deadlines.is_empty());
     }

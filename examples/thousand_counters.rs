@@ -44,7 +44,7 @@ fn start(data: &Path, address: &str) -> Result<(Server<()>, Vec<Group<Counter>>)
         // Log messages would appear in the middle of the table.
         .logger(logging::discard())
         // A server that stops does not transfer its leadership first, so stopping it is like killing it.
-        .tune(|tuning| tuning.options.hand_over_ticks = 0)
+        .tune(|tuning| tuning.options.stop_transfer_ticks = 0)
         .start(())?;
     let others = (1..1_000).map(|n| format!("counter {n}"));
     let counters = server.group("counter 0").and(others).start_all(|_name| Counter::default())?;

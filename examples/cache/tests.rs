@@ -102,14 +102,14 @@ impl Replicated for DeletesLaterValues {
         self.store.apply(command)
     }
 
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
         for (_, key) in self.deadlines.extract_if(.., |(time, _)| *time <= self.now) {
             self.store.apply(Command::Delete { key });
         }
     }
 
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         self.deadlines.iter().map(|(time, _)| time.saturating_sub(self.now)).min()
     }
 

@@ -85,13 +85,13 @@ impl Replicated for Ids {
     /// The ids contain the time of the log. It never goes back, and does not depend on correct clocks. It stands
     /// still while there is no leader, so the ids from before and after an election may be out of order, by at most the
     /// length of a lease.
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
     }
 
     /// Time passes even if nobody needs a lease for hours, so later leases begin after all ids that were generated
     /// before.
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         let last = Duration::from_millis(*self.leased_ms.iter().max()?);
         last.checked_sub(self.now).filter(|left| !left.is_zero())
     }

@@ -212,13 +212,13 @@ impl Replicated for Hasty {
     fn apply(&mut self, command: Command) -> Reply {
         if command == Command::Lease {
             let mut forgetful = Ids::new(LEASE);
-            forgetful.pass_time(self.1);
+            forgetful.advance_time(self.1);
             return forgetful.apply(command);
         }
         self.0.apply(command)
     }
 
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.1 += passed;
     }
 }

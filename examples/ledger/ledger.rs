@@ -7,7 +7,7 @@ use std::{
 
 use quorate::{
     SnapshotWriter,
-    typed::{self, DatabaseError, Durable},
+    typed::{self, DatabaseError, OnDiskStateMachine},
 };
 use redb::{
     Database, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition,
@@ -111,7 +111,7 @@ fn begin_transaction(database: &Database) -> Result<WriteTransaction, DatabaseEr
     Ok(transaction)
 }
 
-impl Durable for Ledger {
+impl OnDiskStateMachine for Ledger {
     type Command = Command;
     type Reply = i64;
 
@@ -129,13 +129,13 @@ impl Durable for Ledger {
         }
     }
 
-    fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> {
-        self.transaction()?.open_table(NOTE)?.insert((), note)?;
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
+        self.transaction()?.open_table(NOTE)?.insert((), metadata)?;
         self.end_transaction()
     }
 
-    fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.transaction()?.open_table(NOTE)?.get(())?.map(|note| note.value().to_vec()))
+    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.transaction()?.open_table(NOTE)?.get(())?.map(|metadata| metadata.value().to_vec()))
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {

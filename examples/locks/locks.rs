@@ -79,13 +79,13 @@ impl Replicated for Locks {
         }
     }
 
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
         self.places.retain(|_, place| place.ends > self.now);
     }
 
     /// With this, a lease ends on time even if nobody sends a command.
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         let next = self.places.values().map(|place| place.ends).min()?;
         Some(next - self.now)
     }

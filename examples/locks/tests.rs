@@ -202,12 +202,12 @@ impl Replicated for Forgetful {
         self.0.look(command)
     }
 
-    fn pass_time(&mut self, passed: Duration) {
-        self.0.pass_time(passed);
+    fn advance_time(&mut self, passed: Duration) {
+        self.0.advance_time(passed);
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.0.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.0.next_deadline()
     }
 }
 

@@ -43,7 +43,7 @@ impl RedbLog {
         log.change(|transaction| {
             let mut log = transaction.open_table(LOG)?;
             if log.first()?.is_none() {
-                log.insert(0, &*Entry::blank(EntryId::ZERO).to_bytes())?;
+                log.insert(0, &*Entry::noop(EntryId::ZERO).to_bytes())?;
                 put(transaction, HARD_STATE, &HardState::default())?;
                 put(transaction, MEMBERSHIP, founders)?;
             }
@@ -77,7 +77,7 @@ impl StorageWriter for RedbLog {
             let mut log = transaction.open_table(LOG)?;
             if let Some(snapshot) = &ready.snapshot {
                 log.retain(|_, _| false)?;
-                log.insert(snapshot.last.index.0, &*Entry::blank(snapshot.last).to_bytes())?;
+                log.insert(snapshot.last.index.0, &*Entry::noop(snapshot.last).to_bytes())?;
                 put_snapshot(transaction, snapshot)?;
             }
             for run in &ready.entries {

@@ -8,14 +8,14 @@ use rand_pcg::Pcg32;
 /// Computes the pauses between attempts. Each pause is up to twice as long as the one before, up to a limit, and is
 /// drawn at random from the upper half of its range. So nodes that lost their connection at the same moment do not all
 /// reconnect at the same moment.
-pub(crate) struct BackOff {
+pub(crate) struct Backoff {
     min: Duration,
     max: Duration,
     next: Duration,
     random: Pcg32,
 }
 
-impl BackOff {
+impl Backoff {
     pub(crate) fn new(min: Duration, max: Duration, seed: u64) -> Self {
         Self { min, max, next: min, random: Pcg32::seed_from_u64(seed) }
     }
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn waits_double_up_to_the_limit_and_begin_anew_after_success() {
-        let mut back_off = BackOff::new(MIN, MAX, 1);
+        let mut back_off = Backoff::new(MIN, MAX, 1);
         for span in [10, 20, 40, 80, 100, 100].map(Duration::from_millis) {
             let wait = back_off.next();
             assert!(wait >= span / 2 && wait <= span, "{wait:?} is not in the upper half of {span:?}");
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn the_seed_decides_and_two_seeds_part() {
         let waits = |seed| {
-            let mut back_off = BackOff::new(MIN, MAX, seed);
+            let mut back_off = Backoff::new(MIN, MAX, seed);
             std::array::from_fn::<_, 8, _>(|_| back_off.next())
         };
         assert_eq!(waits(7), waits(7));

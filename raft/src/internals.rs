@@ -3,8 +3,8 @@
 
 pub use crate::{
     runtime::simulated::{
-        Applier, ApplyJob, ApplyReport, ApplyReports, Caller, Client, Completion, Control, Driver, Effects,
-        GuardChange, GuardReader, MainLoop, PeerEvent, Questions, Request, Senders, SnapshotMade,
+        Applier, ApplyJob, ApplyReport, ApplyReports, Completion, Control, Driver, Effects, GuardChange,
+        GuardReader, LoopWaker, MainLoop, PeerEvent, Questions, ReplySender, Request, Senders, SnapshotMade,
         SnapshotTask, WriteJob, WriteReport, Writer, channels, panic_message,
     },
     storage::inspect::inspect_in,
@@ -12,10 +12,10 @@ pub use crate::{
 pub use quorate_consensus::debug_as_display;
 
 /// Failure detection between servers, which lets idle groups sleep.
-pub mod watch {
+pub mod quiesce {
     pub use crate::{
-        runtime::simulated::{Call, Calls, Silence, Watch},
-        transport::beat::{Beat, Lull},
+        runtime::simulated::{FailureDetector, QuiesceSignal, QuiesceSignals, SilenceAction},
+        transport::beat::{QuiesceNotice, ServerHeartbeat},
     };
 }
 

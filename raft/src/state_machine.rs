@@ -111,14 +111,14 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// A [`StateError`] stops this node.
-    fn pass_time(&mut self, _passed: Duration) -> Result<(), StateError> {
+    fn advance_time(&mut self, _passed: Duration) -> Result<(), StateError> {
         Ok(())
     }
 
     /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::due_in`](crate::Replicated::due_in). It is called after each batch of commands. By default,
+    /// [`Replicated::next_deadline`](crate::Replicated::next_deadline). It is called after each batch of commands. By default,
     /// nothing happens without a command.
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         None
     }
 
@@ -126,7 +126,7 @@ pub trait StateMachine: Send + 'static {
     /// [`Sessions`](crate::sessions::Sessions) does. By default, it does not.
     ///
     /// If it does, the leader [stamps](Self::stamp) every command. If no command comes, the leader adds this one to the
-    /// log when something [is due](Self::due_in), and also from time to time.
+    /// log when something [is due](Self::next_deadline), and also from time to time.
     fn time_command() -> Option<Bytes>
     where
         Self: Sized,
@@ -180,13 +180,13 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
-    /// Makes everything durable that was applied, together with `note`, in one transaction. The node calls this only if
+    /// Makes everything durable that was applied, together with `metadata`, in one transaction. The node calls this only if
     /// the state machine [is durable](Self::is_durable) by itself. It also does so before each
     /// [`snapshot`](Self::snapshot).
     ///
     /// # Errors
     /// A [`StateError`] stops the node. After a restart, it continues from the last commit.
-    fn commit(&mut self, _note: &[u8]) -> Result<(), StateError> {
+    fn commit(&mut self, _metadata: &[u8]) -> Result<(), StateError> {
         Ok(())
     }
 
@@ -208,7 +208,7 @@ pub trait StateMachine: Send + 'static {
     /// Only a state machine that wraps another one needs to implement this. It writes the part of its snapshot that
     /// does not belong to the inner state machine. Programs that do not know the inner state, such as
     /// [`recovery`](crate::recovery), can read it.
-    fn receipt(&self) -> SnapshotWriter {
+    fn checkpoint_marker(&self) -> SnapshotWriter {
         Box::new(|_| Ok(()))
     }
 

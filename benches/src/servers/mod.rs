@@ -74,7 +74,7 @@ impl Servers {
             let (options, config) = (Options::default(), Config::new(id, 1));
             let [heartbeat, election] =
                 [config.heartbeat_ticks, config.election_ticks].map(|ticks| options.tick * ticks);
-            let host = Host::new(&workers).watching(Some(&transport), heartbeat, election)?;
+            let host = Host::new(&workers).with_quiescence(Some(&transport), heartbeat, election)?;
             Ok::<_, Failure>(Server { id, directory, host, log, transport })
         };
         let servers = SERVERS.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
@@ -157,7 +157,7 @@ impl Servers {
     #[must_use]
     pub fn asleep(&self) -> usize {
         let nodes = self.groups.iter().flat_map(|group| &group.nodes);
-        nodes.filter(|node| node.handle().status().is_asleep).count()
+        nodes.filter(|node| node.handle().status().is_quiesced).count()
     }
 
     /// Disconnects a server, as if its machine had failed. Returns for each group how long it takes until another

@@ -12,7 +12,7 @@ pub enum EntryKind {
     /// A command for the state machine, as almost all entries are.
     Normal,
     /// An entry without data, with which a leader opens its term (§8). It is not passed to the state machine.
-    Blank,
+    Noop,
     /// A change of membership: a [`ConfChange`](super::ConfChange).
     ConfChange,
 }
@@ -44,8 +44,8 @@ impl Entry {
     /// Creates the entry with which a leader opens its term. It makes it possible to commit the entries of earlier
     /// leaders (§8).
     #[must_use]
-    pub fn blank(id: EntryId) -> Self {
-        Proposal { kind: EntryKind::Blank, ..Proposal::command(Bytes::new()) }.into_entry(id)
+    pub fn noop(id: EntryId) -> Self {
+        Proposal { kind: EntryKind::Noop, ..Proposal::command(Bytes::new()) }.into_entry(id)
     }
 
     /// A command for the state machine, as almost all entries are.
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn an_entry_holds_what_was_proposed() {
         let id = EntryId::new(2, 7);
-        for kind in [EntryKind::Normal, EntryKind::Blank, EntryKind::ConfChange] {
+        for kind in [EntryKind::Normal, EntryKind::Noop, EntryKind::ConfChange] {
             for context in [Context::NONE, Context::new(Bytes::from_static(b"of whom"))] {
                 let proposal = Proposal { kind, context, data: Bytes::from_static(b"what") };
                 let entry = proposal.clone().into_entry(id);

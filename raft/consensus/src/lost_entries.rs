@@ -171,7 +171,7 @@ impl Raft {
         );
         let id = self.forwards.next_id(self.id);
         lost.marker = Some((id, self.now));
-        let marker = Proposal { kind: EntryKind::Blank, context: id.to_context(), data: bytes::Bytes::new() };
+        let marker = Proposal { kind: EntryKind::Noop, context: id.to_context(), data: bytes::Bytes::new() };
         self.send(leader, Message::Propose { proposals: vec![marker] });
     }
 

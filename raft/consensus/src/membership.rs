@@ -153,7 +153,7 @@ impl Raft {
             return;
         }
         self.settled = self.settled();
-        let by = self.append_own(EntryKind::Blank, Bytes::new()).index;
+        let by = self.append_own(EntryKind::Noop, Bytes::new()).index;
         if let Role::Leader(leader) = &mut self.role {
             leader.settling = Some(by);
             // A leader's log has at most one change that is not applied, so that is the one which has taken effect.

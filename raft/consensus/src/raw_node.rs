@@ -18,7 +18,7 @@ use super::{
     ready::{Leadership, Proposed, ReadId, Ready, SpareReady},
     storage::{HardState, Storage, StorageError},
     types::{EntryId, LogIndex, NodeId, Term},
-    witness::{Call, Witnesses},
+    witness::{Call, Tracers},
 };
 
 /// One Raft node, as a state machine without I/O, threads, or clocks.
@@ -79,7 +79,7 @@ use super::{
 ///             for entry in ready.committed.iter().flatten() {
 ///                 match entry.kind() {
 ///                     EntryKind::Normal => apply(entry),
-///                     EntryKind::Blank => {}
+///                     EntryKind::Noop => {}
 ///                     EntryKind::ConfChange => {
 ///                         let change = ConfChange::from_data(entry.data()).ok_or("the log is damaged")?;
 ///                         node.apply_conf_change(&change)?;
@@ -127,7 +127,7 @@ pub struct RawNode {
     pub(super) raft: Raft,
     /// As the last Ready said.
     leadership: Leadership,
-    pub(super) witnesses: Witnesses,
+    pub(super) witnesses: Tracers,
 }
 
 impl RawNode {
@@ -147,7 +147,7 @@ impl RawNode {
             check_state(&raft);
         }
         let (hard_state, leadership) = (raft.hard_state(), raft.leadership());
-        let (spare, witnesses) = (SpareReady::default(), Witnesses::default());
+        let (spare, witnesses) = (SpareReady::default(), Tracers::default());
         Ok(Self { has_news: true, spare, hard_state, raft, leadership, witnesses })
     }
 

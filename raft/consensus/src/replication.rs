@@ -11,7 +11,7 @@ use super::{
     error::StepError,
     log::Log,
     message::{Echo, Envelope, Message},
-    progress::{Inflight, Inquiry, Progress, ProgressState, Rejection, SnapshotStatus},
+    progress::{EmptyAppend, Inflight, Progress, ProgressState, Rejection, SnapshotStatus},
     raft::Raft,
     role::Role,
     snapshot::{forget_outdated_snapshots, snapshot_for},
@@ -91,7 +91,7 @@ impl Raft {
         let (is_thrifty, held_back) = (self.config.thrifty, self.held_back());
         self.role.as_leader().is_some_and(|leader| {
             let wants_message = |(node, progress): (NodeId, &Progress)| {
-                progress.inquiry == Inquiry::Due
+                progress.inquiry == EmptyAppend::Due
                     || progress.wants_append(last) && !held_back.contains(&node)
                     || progress.wants_commit_notice(committed)
                         && (!is_thrifty || progress.waits_for_commit(committed))
@@ -134,7 +134,7 @@ impl Raft {
         let (from, term, now) = (self.id, self.term, self.now);
         let mut piece = None;
         for (to, progress) in leader.progress.iter_mut() {
-            if progress.inquiry == Inquiry::Due
+            if progress.inquiry == EmptyAppend::Due
                 && let Some(message) = inquiry(progress, last, &self.log)?
             {
                 self.outbox.at_once.push(Envelope { from, to, term, message });
@@ -411,7 +411,7 @@ fn inquiry(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<
     if progress.wants_append(last) {
         return Ok(None);
     }
-    let Some(index) = progress.take_inquiry() else { return Ok(None) };
+    let Some(index) = progress.take_empty_append() else { return Ok(None) };
     debug_assert!(index <= last, "entry {index} was sent, and the log ends at {last}");
     let Some(term) = log.term(index)? else {
         // The entry was compacted in the meantime.

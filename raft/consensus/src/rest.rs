@@ -5,15 +5,15 @@
 //! is idle. The driver decides when a group may pause, and what ends the pause.
 
 use super::{
-    progress::{Inquiry, Progress, ProgressState},
+    progress::{EmptyAppend, Progress, ProgressState},
     raft::Raft,
     role::{Leader, Role},
     types::{LogIndex, NodeId},
 };
 
 impl Raft {
-    /// See [`RawNode::is_at_rest`](super::RawNode::is_at_rest).
-    pub(super) fn is_at_rest(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
+    /// See [`RawNode::can_quiesce`](super::RawNode::can_quiesce).
+    pub(super) fn can_quiesce(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
         let last = self.log.last_index();
         let is_log_done = self.log.applied() == last && self.log.durable() == last;
         // Each of these times out, or is tried again after a while, so it needs ticks.
@@ -30,18 +30,18 @@ impl Raft {
             Role::PreCandidate(_) | Role::Candidate(_) => false,
             Role::Leader(leader) => self.has_done_its_work(leader, last, is_silent),
         };
-        let is_at_rest = is_log_done && !waits && role_is_done;
+        let can_quiesce = is_log_done && !waits && role_is_done;
         let (committed, uncommitted) =
             (self.log.committed(), self.role.as_leader().map_or(0, |l| l.uncommitted_bytes));
         debug_assert!(
-            !is_at_rest || committed == last,
+            !can_quiesce || committed == last,
             "a node rests, and {committed} of {last} entries are committed"
         );
         debug_assert!(
-            !is_at_rest || uncommitted == 0,
+            !can_quiesce || uncommitted == 0,
             "a leader rests, and {uncommitted} bytes are not committed"
         );
-        is_at_rest
+        can_quiesce
     }
 
     /// Whether all followers that answer have the whole log and know that it is committed, and are a quorum together
@@ -60,7 +60,7 @@ impl Raft {
 fn is_level(progress: &Progress, last: LogIndex) -> bool {
     progress.matched == last
         && progress.commit_sent == last
-        && progress.inquiry == Inquiry::Unneeded
+        && progress.inquiry == EmptyAppend::Unneeded
         && progress.oldest_unanswered().is_none()
         && matches!(progress.state, ProgressState::Replicate { .. })
 }
@@ -126,25 +126,25 @@ mod tests {
     #[test]
     fn a_leader_is_at_rest_when_every_follower_holds_all_and_knows_it() {
         let mut bench = Bench::leader();
-        assert!(!bench.node.is_at_rest(NOBODY));
+        assert!(!bench.node.can_quiesce(NOBODY));
         bench.accept(2, 1);
-        assert!(!bench.node.is_at_rest(NOBODY), "node 3 has not answered");
+        assert!(!bench.node.can_quiesce(NOBODY), "node 3 has not answered");
         bench.accept(3, 1);
-        assert!(bench.node.is_at_rest(NOBODY));
+        assert!(bench.node.can_quiesce(NOBODY));
         bench.node.propose("more").unwrap();
         bench.run();
-        assert!(!bench.node.is_at_rest(NOBODY));
+        assert!(!bench.node.can_quiesce(NOBODY));
         bench.accept(3, 2);
         bench.accept(2, 2);
-        assert!(bench.node.is_at_rest(NOBODY));
+        assert!(bench.node.can_quiesce(NOBODY));
     }
 
     #[test]
     fn silent_followers_are_left_out_unless_the_quorum_needs_them() {
         let mut bench = Bench::leader();
         bench.accept(2, 1);
-        assert!(bench.node.is_at_rest(|node| node == NodeId(3)));
-        assert!(!bench.node.is_at_rest(|_| true));
+        assert!(bench.node.can_quiesce(|node| node == NodeId(3)));
+        assert!(!bench.node.can_quiesce(|_| true));
     }
 
     #[test]
@@ -154,29 +154,29 @@ mod tests {
         bench.accept(3, 1);
         bench.node.read_index().unwrap();
         bench.run();
-        assert!(!bench.node.is_at_rest(NOBODY));
+        assert!(!bench.node.can_quiesce(NOBODY));
         let echo = |envelope: &Envelope| {
             let Message::Heartbeat { echo, .. } = &envelope.message else { return None };
             Some(echo.clone())
         };
         let echo = bench.sent.iter().rev().find_map(echo);
         bench.hear(2, 1, Message::HeartbeatResponse { echo: echo.unwrap_or_else(Echo::default) });
-        assert!(bench.node.is_at_rest(NOBODY), "the read has ended");
+        assert!(bench.node.can_quiesce(NOBODY), "the read has ended");
         bench.node.transfer_leader(NodeId(2)).unwrap();
         bench.run();
-        assert!(!bench.node.is_at_rest(NOBODY));
+        assert!(!bench.node.can_quiesce(NOBODY));
     }
 
     #[test]
     fn a_follower_is_at_rest_when_it_knows_its_leader_and_has_committed_its_whole_log() {
         let mut bench = Bench::new();
-        assert!(!bench.node.is_at_rest(NOBODY), "nobody leads");
+        assert!(!bench.node.can_quiesce(NOBODY), "nobody leads");
         let (previous, commit) = (crate::EntryId::ZERO, LogIndex(0));
         let entries =
             crate::Entries::try_from(vec![crate::Entry::command(crate::EntryId::new(1, 1), "a")]).unwrap();
         bench.hear(2, 1, Message::AppendRequest { previous, entries, commit });
-        assert!(!bench.node.is_at_rest(NOBODY), "its entry is not committed");
+        assert!(!bench.node.can_quiesce(NOBODY), "its entry is not committed");
         bench.hear(2, 1, Message::CommitNotice { commit: LogIndex(1) });
-        assert!(bench.node.is_at_rest(NOBODY));
+        assert!(bench.node.can_quiesce(NOBODY));
     }
 }

@@ -111,8 +111,8 @@ impl RawNode {
     /// Before a driver stops ticking a leader, it must call [`expire_lease`](Self::expire_lease). While it does not
     /// tick a follower, it has to find out in another way whether the leader still runs.
     #[must_use]
-    pub fn is_at_rest(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
-        !self.has_ready() && self.raft.is_at_rest(is_silent)
+    pub fn can_quiesce(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
+        !self.has_ready() && self.raft.can_quiesce(is_silent)
     }
 
     /// The index up to which all changes of membership are settled. Compare it with the index of a change's entry. Once

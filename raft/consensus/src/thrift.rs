@@ -16,7 +16,7 @@
 
 use super::{
     config::Config,
-    progress::{Inquiry, Progress, ProgressState},
+    progress::{EmptyAppend, Progress, ProgressState},
     raft::Raft,
     role::Role,
     types::NodeId,
@@ -34,7 +34,7 @@ impl Raft {
         let (last, progress_of) = (self.log.last_index(), |node| leader.progress.of(node));
         let can_wait = |(node, progress): &(NodeId, &Progress)| {
             let is_awaited = progress.contact.waits_for_entry(progress.next)
-                || progress.inquiry == Inquiry::Due
+                || progress.inquiry == EmptyAppend::Due
                 || leader.transfer_target() == Some(*node);
             progress.next <= last && is_replicating(progress) && !is_awaited
         };
@@ -84,7 +84,7 @@ impl Raft {
             progress.on_heartbeat_due();
             // If an append was not answered since the last heartbeat, another heartbeat helps to find out whether it
             // was lost.
-            let is_overdue = inquiry == progress.inquiry && inquiry != Inquiry::Unneeded;
+            let is_overdue = inquiry == progress.inquiry && inquiry != EmptyAppend::Unneeded;
             // A follower may answer many heartbeats, and lack an entry all the time.
             let is_up_to_date = progress.next > before;
             if may_skip && !is_overdue && is_up_to_date && progress.contact.is_in_touch(now, heartbeat_ticks)

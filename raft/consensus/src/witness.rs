@@ -9,7 +9,7 @@ use super::{
 };
 
 /// Observes every call to a [`RawNode`]. This works only in debug builds, so that it costs nothing in production.
-pub trait Witness: Send {
+pub trait Tracer: Send {
     /// Is called after each call. `node` is the node after the call, and `last` is the last entry of its log.
     fn after(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId);
 }
@@ -38,9 +38,9 @@ pub enum Call<'a> {
 
 /// The witnesses of a node. Release builds do not have any.
 #[derive(Default)]
-pub(super) struct Witnesses {
+pub(super) struct Tracers {
     #[cfg(debug_assertions)]
-    all: Vec<Box<dyn Witness>>,
+    all: Vec<Box<dyn Tracer>>,
 }
 
 impl RawNode {
@@ -50,7 +50,7 @@ impl RawNode {
         not(debug_assertions),
         expect(clippy::unused_self, reason = "release builds have no witnesses")
     )]
-    pub fn add_witness(&mut self, witness: Box<dyn Witness>) {
+    pub fn add_tracer(&mut self, witness: Box<dyn Tracer>) {
         #[cfg(debug_assertions)]
         {
             self.witnesses.all.push(witness);

@@ -19,7 +19,7 @@ use crate::{
         predecessor::{MainRegister, Predecessor, write_beginning_of_group},
         successor::{Admission, Successor},
     },
-    storage::{FileSystem, GroupAtRest, LocalFileSystem, LogAtRest},
+    storage::{FileSystem, LocalFileSystem, OfflineGroup, OfflineLog},
 };
 
 impl Plan {
@@ -83,10 +83,10 @@ impl Plan {
     fn copy(
         &self,
         choice: &Choice,
-        held: &GroupAtRest,
+        held: &OfflineGroup,
         successor: &mut Successor,
     ) -> Result<(), RecoveryError> {
-        let (last, write): (EntryId, SnapshotWriter) = if held.snapshot_in_force().is_some() {
+        let (last, write): (EntryId, SnapshotWriter) = if held.current_snapshot().is_some() {
             let snapshot = held.reader.snapshot()?;
             let data = snapshot.data;
             (snapshot.last, Box::new(move |output| io::copy(&mut *data.open()?, output).map(drop)))
@@ -110,9 +110,9 @@ impl Plan {
 
     /// Returns the first entry of a group without a snapshot. Its first leader has created this entry at the beginning
     /// of its term. It does not change the state, so the state after it is still the initial one.
-    fn first(&self, choice: &Choice, held: &GroupAtRest) -> Result<EntryId, RecoveryError> {
+    fn first(&self, choice: &Choice, held: &OfflineGroup) -> Result<EntryId, RecoveryError> {
         let first = held.reader.entries(LogIndex(1), LogIndex(1), 0)?;
-        let blank = first.iter().find(|entry| entry.kind() == EntryKind::Blank && entry.id.term > Term::ZERO);
+        let blank = first.iter().find(|entry| entry.kind() == EntryKind::Noop && entry.id.term > Term::ZERO);
         blank
             .map(|entry| entry.id)
             .ok_or_else(|| RecoveryError::Changed(self.directory_of(choice).to_owned()))
@@ -131,7 +131,7 @@ impl Plan {
 
 /// The data of a surviving server, locked so that no server uses it at the same time.
 struct Survivor {
-    log: LogAtRest,
+    log: OfflineLog,
     _lock: Option<Box<dyn Send + Sync>>,
 }
 
@@ -158,7 +158,7 @@ impl Survivor {
             }
             Err(source) => return Err(RecoveryError::read(directory, source)),
         };
-        let log = LogAtRest::open(Arc::clone(files), &directory.join("log"))?;
+        let log = OfflineLog::open(Arc::clone(files), &directory.join("log"))?;
         if Some(log.incarnation()) != survey.log {
             return Err(RecoveryError::Changed(directory.clone()));
         }

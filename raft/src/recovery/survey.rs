@@ -16,9 +16,9 @@ use crate::{
         Voters,
     },
     group::GroupId,
-    runtime::open_receipt,
+    runtime::open_checkpoint_marker,
     server::predecessor::{Cluster, Founders, Identity, MainRegister, identity},
-    storage::{FileSystem, GroupAtRest, LocalFileSystem, LogAtRest},
+    storage::{FileSystem, LocalFileSystem, OfflineGroup, OfflineLog},
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -127,7 +127,7 @@ pub fn survey_in(files: Arc<dyn FileSystem>, directory: &Path) -> Result<Survey,
         damage: None,
     };
     let states = files.list(&directory.join("states")).unwrap_or_default();
-    match LogAtRest::open(files, &directory.join("log")) {
+    match OfflineLog::open(files, &directory.join("log")) {
         Ok(log) => {
             if expected.is_some_and(|expected| expected != log.incarnation()) {
                 damage = Some("the log is not the one that this server had before".to_owned());
@@ -173,7 +173,7 @@ impl Survey {
 
     /// Adds the groups in the log. `states` are the names of the state directories of replicas whose state is stored
     /// outside the log.
-    fn take_groups(&mut self, log: &LogAtRest, damage: Option<&str>, states: &[PathBuf]) {
+    fn take_groups(&mut self, log: &OfflineLog, damage: Option<&str>, states: &[PathBuf]) {
         for group in log.groups() {
             let is_main = group.group == GroupId::MAIN;
             let mut register =
@@ -187,7 +187,7 @@ impl Survey {
             let is_there = |name: &str| states.iter().any(|found| *found == Path::new(name));
             // An incomplete state is no problem if the log contains all entries.
             let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
-            if !is_complete && has_receipt(&group) {
+            if !is_complete && has_checkpoint_marker(&group) {
                 let damage = format!("its state in the directory `states/{state}` is incomplete");
                 held.damage.get_or_insert(damage);
             }
@@ -200,7 +200,7 @@ impl Survey {
 
 impl GroupSurvey {
     /// Reads all data of a group. If it is the main group, `register` applies its entries.
-    fn of(group: &GroupAtRest, register: Option<&mut MainRegister>) -> Self {
+    fn of(group: &OfflineGroup, register: Option<&mut MainRegister>) -> Self {
         let (base, terms, last) = group.runs();
         let mut damage = group.damage.as_ref().map(ToString::to_string);
         let mut membership = group.reader.initial_state().map(|state| state.membership).unwrap_or_default();
@@ -253,25 +253,25 @@ impl GroupSurvey {
 }
 
 /// Returns whether a part of the log exists only in the state, which is stored outside the log.
-fn has_receipt(group: &GroupAtRest) -> bool {
-    let snapshot = group.snapshot_in_force().and_then(|_| group.reader.snapshot().ok());
-    snapshot.is_some_and(|snapshot| matches!(open_receipt(&snapshot.data), Ok(Some(_))))
+fn has_checkpoint_marker(group: &OfflineGroup) -> bool {
+    let snapshot = group.current_snapshot().and_then(|_| group.reader.snapshot().ok());
+    snapshot.is_some_and(|snapshot| matches!(open_checkpoint_marker(&snapshot.data), Ok(Some(_))))
 }
 
 /// Reads and verifies all entries, and tracks the membership and the register.
 fn read_through(
-    group: &GroupAtRest,
+    group: &OfflineGroup,
     membership: &mut Membership,
     mut register: Option<&mut MainRegister>,
 ) -> Result<(), StorageError> {
     let mut after = LogIndex::ZERO;
-    if let Some(last) = group.snapshot_in_force() {
+    if let Some(last) = group.current_snapshot() {
         after = last.index;
         if let Some(register) = &mut register {
             let snapshot = group.reader.snapshot()?;
             // If the state is stored outside the log, the log contains a receipt instead of the snapshot.
-            let mut contents = match open_receipt(&snapshot.data)? {
-                Some(receipt) => receipt,
+            let mut contents = match open_checkpoint_marker(&snapshot.data)? {
+                Some(checkpoint_marker) => checkpoint_marker,
                 None => snapshot.data.open()?,
             };
             register.restore(&mut *contents).map_err(|error| {
@@ -297,7 +297,7 @@ fn read_through(
 
 /// Calls `take` with all entries from `first` on, in portions.
 pub(super) fn for_each_portion<E: From<StorageError>>(
-    group: &GroupAtRest,
+    group: &OfflineGroup,
     mut first: LogIndex,
     mut take: impl FnMut(&Entries) -> Result<(), E>,
 ) -> Result<(), E> {

@@ -76,7 +76,7 @@ pub use clients::{
     status_changes::StatusChanges,
     ticket::{StillPending, Ticket},
 };
-pub(crate) use driver::durable_state::open_receipt;
+pub(crate) use driver::durable_state::open_checkpoint_marker;
 pub use driver::{exports::Export, membership_goal::MembershipGoal, membership_operation::MembershipError};
 pub use error::{Part, StartError, StopReason};
 pub use host::Host;
@@ -91,7 +91,7 @@ pub use workers::Workers;
 /// The parts of a node that the simulator runs itself.
 pub(crate) mod simulated {
     pub use super::{
-        clients::completion::{Client, Completion},
+        clients::completion::{Completion, ReplySender},
         driver::{
             Driver,
             applier::Applier,
@@ -106,7 +106,7 @@ pub(crate) mod simulated {
             apply_reports::ApplyReports,
             mailbox::{Control, PeerEvent, Request, Senders, channels},
         },
-        watch::{Call, Calls, Silence, Watch},
-        workers::Caller,
+        watch::{FailureDetector, QuiesceSignal, QuiesceSignals, SilenceAction},
+        workers::LoopWaker,
     };
 }

@@ -72,7 +72,7 @@ pub struct Options {
     ///
     /// Set this to two election timeouts, because the attempt has ended by then in any case. If it is too small, the
     /// other nodes have to wait for an election timeout before they elect a new leader. A larger value does no harm.
-    pub hand_over_ticks: u32,
+    pub stop_transfer_ticks: u32,
 
     /// The threads on which the state machine is called. Default: [`ApplyOn::Worker`].
     pub apply_on: ApplyOn,
@@ -146,7 +146,7 @@ impl Default for Options {
             leader_timeout_ticks: 0,
             unknown_after_ticks: 100,
             read_timeout_ticks: 100,
-            hand_over_ticks: 20,
+            stop_transfer_ticks: 20,
             apply_on: ApplyOn::Worker,
             stop_timeout: Duration::from_secs(10),
             catch_up_rounds: 10,

@@ -49,7 +49,7 @@ pub struct NodeStatus {
     pub counters: Counters,
     /// Whether the node is asleep because its group is idle. The rest of the status is then from the time when it fell
     /// asleep.
-    pub is_asleep: bool,
+    pub is_quiesced: bool,
     /// The time since the node last received a message from each other member, in whole ticks. A member from which it
     /// has never received one is missing.
     pub last_heard: Vec<(NodeId, Duration)>,
@@ -128,7 +128,7 @@ pub struct MemberReport {
 }
 
 impl NodeStatus {
-    /// Returns whether anything has changed since `before` that [`Handle::watch`](super::Handle::watch) reports.
+    /// Returns whether anything has changed since `before` that [`Handle::status_changes`](super::Handle::status_changes) reports.
     pub(super) fn differs_from(&self, before: &Self) -> bool {
         self.watched() != before.watched()
     }

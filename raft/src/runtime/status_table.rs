@@ -26,7 +26,7 @@ impl fmt::Display for NodeStatus {
             return write!(f, "{} {reason}", core.id);
         }
         let (last, committed, applied) = (core.last_index, core.hard_state.commit, core.applied);
-        let asleep = if self.is_asleep { ", asleep" } else { "" };
+        let asleep = if self.is_quiesced { ", asleep" } else { "" };
         write!(f, "{} ({}, term {}{asleep}): ", core.id, core.role, core.hard_state.term)?;
         write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
         self.write_members(f)?;

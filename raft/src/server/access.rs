@@ -154,7 +154,7 @@ impl<R: State> Access<R> {
             match reading.wait(remaining) {
                 // There may be no leader yet, or the replica is leaving this server. The closure has not run.
                 Err(CallError::NotAccepted(refusal))
-                    if remaining > PAUSE && self.way.will_pass(refusal.reason) =>
+                    if remaining > PAUSE && self.way.is_retryable(refusal.reason) =>
                 {
                     trouble = refusal.into();
                     thread::sleep(PAUSE);
@@ -260,7 +260,7 @@ impl<R: State> Access<R> {
             match end {
                 Ok(Some(found)) => return Ok(found.unwrap_or_else(|panic| resume_unwind(panic))),
                 Ok(None) => is_well(),
-                Err(CallError::NotAccepted(refusal)) if self.way.will_pass(refusal.reason) => {
+                Err(CallError::NotAccepted(refusal)) if self.way.is_retryable(refusal.reason) => {
                     *trouble.lock() = Some(refusal.into());
                 }
                 Err(error) => return Err(error),

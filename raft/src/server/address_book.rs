@@ -38,7 +38,7 @@ impl Peers for TcpTransport {
     }
 
     fn succeed(&self, cluster: u64) {
-        self.succeed(cluster);
+        self.supersede(cluster);
     }
 }
 

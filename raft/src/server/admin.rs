@@ -24,7 +24,7 @@ use super::{
     report::{ReplicaReport, ServerReport},
 };
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     group::GroupId,
     runtime::{Outcome, Ticket},
     transport::tcp::HandshakeError,
@@ -259,7 +259,7 @@ impl Admin {
 
     /// Asks the servers one after the other, until one of them knows a leader and answers.
     fn ask(&self, request: &Request) -> Result<Answer, OperationError> {
-        let (begin, mut pauses) = (Instant::now(), BackOff::new(PAUSE.0, PAUSE.1, 0));
+        let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0));
         let mut has_answered = false;
         loop {
             let outcome = self.line.send(request.clone()).wait(self.timeout);

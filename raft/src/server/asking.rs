@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     transport::tcp::{
-        DialError, TcpOptions, Visit,
+        DialError, ServerConnection, TcpOptions,
         frame::{self, Frame, FrameError, FrameReader, Kind},
     },
     typed::EncodingError,
@@ -41,7 +41,7 @@ pub(crate) fn ask(
     request: &Request,
     timeout: Duration,
 ) -> Result<Answer, AskError> {
-    let (Visit { reading, mut writing, .. }, _) =
+    let (ServerConnection { reading, mut writing, .. }, _) =
         ClusterPin::of_server(cluster).connect(address, options, timeout)?;
     let mut frames = BytesMut::new();
     frame::put(&mut frames, Kind::Request, &codec::encode(request)?);

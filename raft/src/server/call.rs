@@ -113,7 +113,7 @@ impl<R: StoredResponse> Route<R> for ToCluster {
         let asked = Arc::clone(&self.line).ask(&GroupRequest::Command(command));
         let seen = Arc::clone(&self.seen);
         // The command may have been applied even if the user's type panics while the response is decoded.
-        completion.put_in_doubt();
+        completion.mark_in_doubt();
         asked.on_done(move |outcome| {
             seen.note(&outcome);
             completion.complete(outcome.and_then(judge));

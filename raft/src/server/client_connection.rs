@@ -28,7 +28,7 @@ use crate::{
     runtime::{Completion, Outcome, RefusalReason, UnknownReason},
     sessions::wake_after,
     transport::tcp::{
-        Reading, Socket, Visit, Writing,
+        Reading, ServerConnection, Socket, Writing,
         frame::{self, FrameReader, Kind},
     },
 };
@@ -122,8 +122,12 @@ impl Asked {
 
 impl Connection {
     /// Returns the connection, and the direction from which to [read its answers](Self::hear).
-    pub(super) fn new(visit: Visit, pin: Arc<ClusterPin>, generation: u64) -> (Arc<Self>, Reading) {
-        let Visit { reading, writing, socket, max_request_bytes, .. } = visit;
+    pub(super) fn new(
+        visit: ServerConnection,
+        pin: Arc<ClusterPin>,
+        generation: u64,
+    ) -> (Arc<Self>, Reading) {
+        let ServerConnection { reading, writing, socket, max_request_bytes, .. } = visit;
         // No timeout is necessary, because the connection checks whether the server is alive.
         let _limit = socket.set_read_timeout(None);
         let requests = Requests {

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::transport::{
     TcpOptions,
-    tcp::{DialError, HandshakeError, Visit, visit},
+    tcp::{DialError, HandshakeError, ServerConnection, connect_to_server},
 };
 
 /// The id of a client's cluster. All connections of the client and of its clones share it.
@@ -58,10 +58,10 @@ impl ClusterPin {
         address: &str,
         tcp: &TcpOptions,
         timeout: Duration,
-    ) -> Result<(Visit, u64), DialError> {
+    ) -> Result<(ServerConnection, u64), DialError> {
         loop {
             let expected = self.id();
-            let visit = visit(address, tcp, timeout, expected)?;
+            let visit = connect_to_server(address, tcp, timeout, expected)?;
             let mut id = self.id.lock();
             // A server without a cluster has neither a log nor a state, so any client may talk to it.
             if let Some(found) = visit.cluster.filter(|found| *id != Some(*found)) {

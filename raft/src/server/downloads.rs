@@ -25,7 +25,7 @@ use super::{
     service::say,
     surroundings::until,
 };
-use crate::{back_off::BackOff, runtime::Outcome, sessions::Pause};
+use crate::{back_off::Backoff, runtime::Outcome, sessions::Pause};
 
 /// The maximum number of concurrent downloads of a server. Each of them may keep a whole state in memory, as it was
 /// when the download began.
@@ -176,7 +176,7 @@ impl Read for Fetching {
 
 /// Sends a request to a server, and retries for a while if the server cannot be reached.
 fn ask(line: &Arc<Line>, request: &Request) -> io::Result<Answer> {
-    let (mut first_failure, mut pauses) = (None, BackOff::new(PAUSE.0, PAUSE.1, 0));
+    let (mut first_failure, mut pauses) = (None, Backoff::new(PAUSE.0, PAUSE.1, 0));
     loop {
         // A piece may take long on a slow link. The connection itself notices if the server is dead.
         if let Ok(Outcome::Applied(answer)) = line.send(request).wait(Duration::MAX) {

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     alarm::Alarm,
-    back_off::BackOff,
+    back_off::Backoff,
     consensus::{Membership, NodeId},
     group::GroupId,
     runtime::Outcome,
@@ -47,12 +47,12 @@ pub(crate) struct Keeper {
     is_ready: bool,
     /// When to ask the others about this server, if there is a problem at that time.
     next_question: Duration,
-    questions: BackOff,
+    questions: Backoff,
     /// A counter that selects the server to ask next.
     turn: usize,
     /// When to repeat a failed change of the membership.
     next_task: Duration,
-    tasks: BackOff,
+    tasks: Backoff,
     /// Raised if the membership cannot be changed.
     trouble: Alarm,
     /// Raised if groups still need a server that is being removed.
@@ -70,7 +70,7 @@ impl Keeper {
         address: String,
         logger: Logger,
     ) -> Self {
-        let pauses = || BackOff::new(PAUSE.0, PAUSE.1, node.0);
+        let pauses = || Backoff::new(PAUSE.0, PAUSE.1, node.0);
         let now = operator.surroundings.now();
         Self {
             operator,

@@ -55,6 +55,6 @@ impl<R: State> Server<R> {
     /// [`StatusChanges`].
     #[must_use]
     pub fn watch(&self) -> StatusChanges {
-        self.handle.watch()
+        self.handle.status_changes()
     }
 }

@@ -18,7 +18,7 @@ use super::{
     surroundings::{Surroundings, are_apart},
     versions::Knowledge,
 };
-use crate::{alarm::Alarm, back_off::BackOff, group::GroupId, runtime::milliseconds_since_1970};
+use crate::{alarm::Alarm, back_off::Backoff, group::GroupId, runtime::milliseconds_since_1970};
 
 /// The shortest and the longest pause before the other servers are asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -267,7 +267,7 @@ impl Lobby<'_> {
     }
 
     fn begin_to_wait(&self) -> Waiting {
-        let pauses = BackOff::new(PAUSE.0, PAUSE.1, self.directory.record().store);
+        let pauses = Backoff::new(PAUSE.0, PAUSE.1, self.directory.record().store);
         Waiting { since: self.surroundings.now(), pauses, trouble: None, alarm: Alarm::after(STARTING) }
     }
 
@@ -312,7 +312,7 @@ impl Lobby<'_> {
 /// The time since which a server has been waiting for others, and the reason.
 struct Waiting {
     since: Duration,
-    pauses: BackOff,
+    pauses: Backoff,
     /// The reason why one of the others could not be asked.
     trouble: Option<String>,
     /// Determines when a warning is logged.

@@ -154,12 +154,12 @@ impl<R: State> StateMachine for Replica<R> {
         }
     }
 
-    fn pass_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.state_machine.pass_time(passed)
+    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
+        self.state_machine.advance_time(passed)
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.state_machine.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state_machine.next_deadline()
     }
 
     fn end_batch(&mut self) {
@@ -200,8 +200,8 @@ impl<R: State> StateMachine for Replica<R> {
         Ok(Some(note.to_vec()))
     }
 
-    fn receipt(&self) -> SnapshotWriter {
-        self.after_register(self.state_machine.receipt())
+    fn checkpoint_marker(&self) -> SnapshotWriter {
+        self.after_register(self.state_machine.checkpoint_marker())
     }
 
     fn snapshot(&self) -> SnapshotWriter {

@@ -445,7 +445,7 @@ impl<R: State> Server<R> {
     /// disk is broken. In the second case, the program should exit with an error, so that a supervisor such as systemd
     /// restarts it.
     pub fn wait(&self) -> StopReason {
-        let stopped = self.handle.watch().find_map(|status| status.stopped);
+        let stopped = self.handle.status_changes().find_map(|status| status.stopped);
         stopped.unwrap_or(StopReason::Requested)
     }
 

@@ -22,7 +22,7 @@ use super::{
     versions::Knowledge,
 };
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     consensus::{Membership, NodeId},
     group::GroupId,
     runtime::{Outcome, StopReason},
@@ -292,7 +292,7 @@ impl Operator {
         mut attempt: impl AsyncFnMut(&Self) -> Option<Result<T, OperationError>>,
     ) -> Result<T, OperationError> {
         let begin = self.surroundings.now();
-        let mut pauses = BackOff::new(PAUSE.0, PAUSE.1, self.main.status().core.id.0);
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.main.status().core.id.0);
         loop {
             if let Some(end) = attempt(self).await {
                 return end;

@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     alarm::Alarm,
-    back_off::BackOff,
+    back_off::Backoff,
     consensus::{NodeId, RoleKind},
     group::{GroupId, server_of},
     recovery::survey::survey_in,
@@ -240,7 +240,7 @@ impl Rejoining<'_> {
     /// Repeats `attempt` until it returns a result. `what` tells operators what this server is waiting for.
     async fn wait_for<T>(&self, what: &str, attempt: impl AsyncFn() -> Option<T>) -> Result<T, ServerError> {
         let (since, mut waiting) = (self.surroundings.now(), Alarm::after(PATIENCE));
-        let mut pauses = BackOff::new(PAUSE.0, PAUSE.1, 0);
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
         loop {
             if let Some(result) = attempt().await {
                 return Ok(result);

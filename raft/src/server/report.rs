@@ -120,7 +120,7 @@ pub struct ReplicaReport {
     /// The latest term that it has seen.
     pub term: u64,
     /// Whether the replica is asleep, because the group is idle.
-    pub is_asleep: bool,
+    pub is_quiesced: bool,
     /// The last entry of its log.
     pub last: u64,
     /// The last entry that it knows to be committed.
@@ -157,7 +157,7 @@ impl ReplicaReport {
             server: server_of(core.id).0,
             role: role_of(&status),
             term: core.hard_state.term.0,
-            is_asleep: status.is_asleep,
+            is_quiesced: status.is_quiesced,
             last: core.last_index.0,
             committed: core.hard_state.commit.0,
             applied: core.applied.0,
@@ -225,7 +225,7 @@ impl Groups {
         for (_, status) in self.statuses() {
             report.replicas += 1;
             report.led += u64::from(status.stopped.is_none() && status.core.role == RoleKind::Leader);
-            report.asleep += u64::from(status.is_asleep);
+            report.asleep += u64::from(status.is_quiesced);
             report.stopped += u64::from(status.stopped.is_some());
         }
         report.unsettled = self.ground.book.groups.read().unsettled().count() as u64;

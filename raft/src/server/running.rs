@@ -192,7 +192,7 @@ impl Prepared {
         let (tuning, logger) = (ground.tuning.clone(), &ground.logger);
         let node = ground.start::<R, ServerError>(&self.engine, part, replica, tuning, logger)?;
         let book = Arc::downgrade(&ground.book);
-        node.handle().know_addresses(move || book.upgrade().map(|book| book.addresses()).unwrap_or_default());
+        node.handle().set_addresses(move || book.upgrade().map(|book| book.addresses()).unwrap_or_default());
         Ok(node)
     }
 
@@ -217,7 +217,7 @@ impl Prepared {
                 instructions: Instructions::default(),
                 max_bytes: ground.tcp.max_message_bytes,
             };
-            receive_visitors(transport, member, self.max_clients, &ground)?;
+            accept_clients(transport, member, self.max_clients, &ground)?;
         }
 
         let (node, logger) = (ground.server, ground.logger.new(o!("node" => ground.server.to_string())));
@@ -263,7 +263,7 @@ fn listen_at(
 }
 
 /// Has `member` answer clients, and servers that want to join.
-fn receive_visitors(
+fn accept_clients(
     transport: &TcpTransport,
     member: Member,
     max_clients: Option<usize>,
@@ -272,7 +272,7 @@ fn receive_visitors(
     let free = || free_descriptors(&ground.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
     let (max_clients, max_bytes) = (max_clients.unwrap_or_else(free), member.max_bytes);
     let reception = Reception::start(Arc::new(member), max_clients, max_bytes, &ground.logger);
-    transport.receive_visitors(Arc::new(reception.map_err(ServerError::Thread)?));
+    transport.accept_clients(Arc::new(reception.map_err(ServerError::Thread)?));
     Ok(())
 }
 
@@ -297,7 +297,7 @@ fn start_keeper(
 fn host(tuning: &Tuning, transport: Option<&TcpTransport>) -> io::Result<Host> {
     let (tick, config) = (tuning.options.tick, &tuning.config);
     let [heartbeat, election] = [config.heartbeat_ticks, config.election_ticks];
-    Host::new(&Workers::shared()?).watching(
+    Host::new(&Workers::shared()?).with_quiescence(
         transport,
         tick.saturating_mul(heartbeat),
         tick.saturating_mul(election),

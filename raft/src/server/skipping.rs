@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     alarm::Alarm,
-    back_off::BackOff,
+    back_off::Backoff,
     replaced_file,
     runtime::{Clock as _, SystemClock},
     storage::LocalFileSystem,
@@ -80,7 +80,7 @@ impl Skipping<'_> {
 
     fn agree_on(&self, index: u64) -> Result<(), ServerError> {
         let (clock, mut waiting) = (SystemClock::new(), Alarm::default());
-        let mut pauses = BackOff::new(PAUSE.0, PAUSE.1, index);
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, index);
         loop {
             let mut missing = BTreeSet::new();
             for address in &self.others {
@@ -114,10 +114,10 @@ impl Skipping<'_> {
     fn receive(&self, told: Told) -> Result<Option<TcpTransport>, ServerError> {
         let Some(listen) = self.listen.filter(|_| !self.others.is_empty()) else { return Ok(None) };
         let port =
-            bind(listen, |listen| TcpTransport::bind_for_visitors(listen, self.tcp.clone(), self.logger))?;
+            bind(listen, |listen| TcpTransport::bind_for_clients(listen, self.tcp.clone(), self.logger))?;
         let reception =
             Reception::start(Arc::new(told), VISITORS_MAX, self.tcp.max_message_bytes, self.logger);
-        port.receive_visitors(Arc::new(reception.map_err(ServerError::Thread)?));
+        port.accept_clients(Arc::new(reception.map_err(ServerError::Thread)?));
         Ok(Some(port))
     }
 }

@@ -153,8 +153,8 @@ impl Successor {
     pub(crate) fn add_entries(&mut self, group: GroupId, entries: &Entries) -> Result<(), SuccessorError> {
         let Some(replica) = self.groups.get_mut(&group) else { return Ok(()) };
         let keep = |entry: &Entry| match entry.kind() {
-            EntryKind::Normal | EntryKind::Blank => entry.clone(),
-            EntryKind::ConfChange => Entry::blank(entry.id),
+            EntryKind::Normal | EntryKind::Noop => entry.clone(),
+            EntryKind::ConfChange => Entry::noop(entry.id),
         };
         replica.append(entries.iter().map(keep).collect())
     }

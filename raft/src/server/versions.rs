@@ -44,7 +44,7 @@ use super::{
 };
 use crate::{
     alarm::Alarm,
-    back_off::BackOff,
+    back_off::Backoff,
     consensus::NodeId,
     group::{GroupId, server_of},
     replaced_file,
@@ -271,13 +271,13 @@ pub(super) fn propose<R: State>(
 /// support them.
 pub(super) struct Rollout {
     next: Duration,
-    pauses: BackOff,
+    pauses: Backoff,
     held_up: Alarm,
 }
 
 impl Rollout {
     pub(super) fn new(seed: u64) -> Self {
-        let pauses = BackOff::new(PAUSE.0, PAUSE.1, seed);
+        let pauses = Backoff::new(PAUSE.0, PAUSE.1, seed);
         Self { next: Duration::ZERO, pauses, held_up: Alarm::after(UPDATE) }
     }
 

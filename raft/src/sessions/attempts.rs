@@ -15,7 +15,7 @@ use super::{
     route::Pausing,
 };
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     runtime::{Clock, Outcome, Refusal, RefusalReason, StillPending, SystemClock, Ticket},
 };
 
@@ -36,8 +36,8 @@ pub(crate) trait Repeatable<R> {
     fn leave_session(&self) {}
 
     /// Returns whether a later attempt may succeed after the command was refused for this reason.
-    fn will_pass(&self, reason: RefusalReason) -> bool {
-        reason.will_pass()
+    fn is_retryable(&self, reason: RefusalReason) -> bool {
+        reason.is_retryable()
     }
 
     /// Returns the future that a task awaits before the next attempt.
@@ -58,14 +58,14 @@ pub(crate) struct Attempts<R, C> {
     is_in_doubt: bool,
     /// The reason why the last attempt was refused, if the reason is temporary.
     refusal: Option<Refusal>,
-    back_off: BackOff,
+    back_off: Backoff,
 }
 
 impl<R, C: Repeatable<R>> Attempts<R, C> {
     /// Makes the first attempt.
     pub(crate) fn begin(command: C, seed: u64) -> Self {
         let ticket = Some(command.propose());
-        let back_off = BackOff::new(FIRST_PAUSE, LAST_PAUSE, seed);
+        let back_off = Backoff::new(FIRST_PAUSE, LAST_PAUSE, seed);
         Self { command, ticket, pause: None, is_in_doubt: false, refusal: None, back_off }
     }
 
@@ -155,7 +155,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         match outcome {
             Outcome::Applied(SessionResponse::Refused(refusal)) => self.judge_refusal(refusal).map(Err),
             Outcome::Applied(response) => Some(Ok(response)),
-            Outcome::NotAccepted(refusal) if self.command.will_pass(refusal.reason) => {
+            Outcome::NotAccepted(refusal) if self.command.is_retryable(refusal.reason) => {
                 self.refusal = Some(refusal);
                 None
             }

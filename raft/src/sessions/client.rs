@@ -205,8 +205,8 @@ impl<R: StoredResponse> Repeatable<R> for IdempotentCommand<R> {
         self.shared.send(&self.command)
     }
 
-    fn will_pass(&self, reason: RefusalReason) -> bool {
-        self.shared.will_pass(reason)
+    fn is_retryable(&self, reason: RefusalReason) -> bool {
+        self.shared.is_retryable(reason)
     }
 
     fn pause(&self, length: Duration) -> Pausing {

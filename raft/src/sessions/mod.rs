@@ -101,7 +101,7 @@
 //! before the session ended, it is no longer possible to find out. Then the user gets [`SessionError::InDoubt`].
 //!
 //! # The log's time
-//! The timeouts of sessions, the lifetimes of keys and [`Replicated::pass_time`](crate::Replicated::pass_time) use the
+//! The timeouts of sessions, the lifetimes of keys and [`Replicated::advance_time`](crate::Replicated::advance_time) use the
 //! same time, which is part of the log. The leader writes a [timestamp](crate::Timestamp) from its monotonic clock into
 //! each command. The clocks of clients do not matter, and neither does the date on any machine. The time stands still
 //! while there is no leader. [The guide](crate::guide::state_machines#time) says how exact it is.

@@ -25,8 +25,8 @@ pub(crate) trait Route<R>: Send + Sync {
     fn propose(&self, command: Bytes) -> Ticket<SessionResponse<R>>;
 
     /// Returns whether the same command may be accepted later, after it was refused for this reason.
-    fn will_pass(&self, reason: RefusalReason) -> bool {
-        reason.will_pass()
+    fn is_retryable(&self, reason: RefusalReason) -> bool {
+        reason.is_retryable()
     }
 
     /// Returns a new random number.

@@ -90,8 +90,8 @@ impl<R: StoredResponse> Shared<R> {
     }
 
     /// Returns whether a command may be accepted later, after it was refused for this reason.
-    pub(super) fn will_pass(&self, reason: RefusalReason) -> bool {
-        self.route.read().will_pass(reason)
+    pub(super) fn is_retryable(&self, reason: RefusalReason) -> bool {
+        self.route.read().is_retryable(reason)
     }
 
     /// Returns the future that a task awaits between two attempts.
@@ -210,7 +210,7 @@ impl<R: StoredResponse> Shared<R> {
                 && let Some(QueuedCommand { command, mut completion }) = state.queue.remove(&sequence)
             {
                 let apply = state.apply(session, sequence, command);
-                completion.put_in_doubt();
+                completion.mark_in_doubt();
                 self.send_unlocked(&mut state, &apply, |outcome| completion.complete(outcome));
             } else if std::mem::replace(&mut state.is_opening, true) {
                 break;

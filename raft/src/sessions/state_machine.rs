@@ -54,7 +54,7 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
     ) -> Result<SessionResponse<S::Response>, ApplyError> {
         let passed_ms = self.table.advance_time(timestamp);
         if passed_ms > 0 {
-            self.state_machine.pass_time(Duration::from_millis(passed_ms))?;
+            self.state_machine.advance_time(Duration::from_millis(passed_ms))?;
         }
         Ok(match command {
             SessionCommand::Plain(command) => {
@@ -176,8 +176,8 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         Some(self.table.keys.usage())
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.state_machine.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state_machine.next_deadline()
     }
 
     fn end_batch(&mut self) {
@@ -211,8 +211,8 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         Ok(Some(note.to_vec()))
     }
 
-    fn receipt(&self) -> SnapshotWriter {
-        self.after_table(self.state_machine.receipt())
+    fn checkpoint_marker(&self) -> SnapshotWriter {
+        self.after_table(self.state_machine.checkpoint_marker())
     }
 
     fn snapshot(&self) -> SnapshotWriter {

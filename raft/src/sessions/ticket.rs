@@ -268,8 +268,8 @@ impl<R: StoredResponse> Repeatable<R> for Outstanding<R> {
         self.session.leave_session(self.sequence);
     }
 
-    fn will_pass(&self, reason: RefusalReason) -> bool {
-        self.session.will_pass(reason)
+    fn is_retryable(&self, reason: RefusalReason) -> bool {
+        self.session.is_retryable(reason)
     }
 
     fn pause(&self, length: Duration) -> Pausing {

@@ -17,22 +17,22 @@ use crate::{
 };
 
 /// The log of a stopped server, opened for reading only.
-pub(crate) struct LogAtRest {
+pub(crate) struct OfflineLog {
     shared: Arc<Shared>,
     groups: Groups,
     /// The error that stopped the replay before the end of the log.
     damage: Option<OpenError>,
 }
 
-/// One group in a [`LogAtRest`].
-pub(crate) struct GroupAtRest {
+/// One group in a [`OfflineLog`].
+pub(crate) struct OfflineGroup {
     pub(crate) group: GroupId,
     pub(crate) reader: DiskReader,
     /// An error that affects only this group.
     pub(crate) damage: Option<OpenError>,
 }
 
-impl LogAtRest {
+impl OfflineLog {
     /// Reads the log in `directory`.
     ///
     /// # Errors
@@ -58,30 +58,30 @@ impl LogAtRest {
     }
 
     /// Returns the groups, ordered by id.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupAtRest> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = OfflineGroup> {
         self.groups.iter().map(|log| self.read(log))
     }
 
     /// Returns the given group, if it is in the log.
-    pub(crate) fn group(&self, group: GroupId) -> Option<GroupAtRest> {
+    pub(crate) fn group(&self, group: GroupId) -> Option<OfflineGroup> {
         self.groups.get(group).map(|log| self.read(log))
     }
 
-    fn read(&self, log: &Arc<GroupLog>) -> GroupAtRest {
+    fn read(&self, log: &Arc<GroupLog>) -> OfflineGroup {
         let damage = check_group(&*self.shared.files, &self.shared.directory, log, self.shared.log).err();
         let reader = DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) };
-        GroupAtRest { group: log.id, reader, damage }
+        OfflineGroup { group: log.id, reader, damage }
     }
 }
 
-impl GroupAtRest {
+impl OfflineGroup {
     /// Returns the id of the group's replica on this server, if it was recorded when the group was created.
     pub(crate) fn replica(&self) -> Option<NodeId> {
         self.reader.group.state.read().description.replica
     }
 
     /// Returns the last entry of the current snapshot.
-    pub(crate) fn snapshot_in_force(&self) -> Option<EntryId> {
+    pub(crate) fn current_snapshot(&self) -> Option<EntryId> {
         self.reader.group.state.read().mark.snapshot()
     }
 

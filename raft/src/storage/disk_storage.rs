@@ -175,7 +175,7 @@ impl StorageWriter for DiskStorage {
     /// When a segment is half full, its successor should be ready. If none can be made, this returns an error, while
     /// the second half of the segment is still free. That half is for commands that were already accepted, for
     /// elections, and for the record of a snapshot that frees old segments.
-    fn check_room(&self) -> Result<(), StorageError> {
+    fn check_space(&self) -> Result<(), StorageError> {
         let writer = self.log.writer()?;
         if !writer.staged.is_half_full() {
             return Ok(());
@@ -186,7 +186,7 @@ impl StorageWriter for DiskStorage {
         }
     }
 
-    fn look_for_room(&mut self) {
+    fn reclaim_space(&mut self) {
         if let Ok(writer) = self.log.writer()
             && writer.staged.is_half_full()
         {
@@ -198,7 +198,7 @@ impl StorageWriter for DiskStorage {
         Box::new(DiskSaver(Arc::clone(&self.log.shared), Arc::clone(&self.group)))
     }
 
-    fn on_long_log(&mut self, call: Box<dyn Fn() + Send + Sync>) {
+    fn on_compaction_needed(&mut self, call: Box<dyn Fn() + Send + Sync>) {
         self.group.set_asks_for_snapshot(Some(call));
     }
 

@@ -207,7 +207,7 @@ impl EntryHead {
     fn encode(&self) -> [u8; Self::BYTES] {
         let kind: u32 = match self.kind {
             Some(EntryKind::Normal) => 0,
-            Some(EntryKind::Blank) => 1,
+            Some(EntryKind::Noop) => 1,
             Some(EntryKind::ConfChange) => 2,
             None => 3,
         };
@@ -229,7 +229,7 @@ impl EntryHead {
         let (id, context) = (fields.id()?, fields.u32()?);
         let kind = match fields.u32()? {
             0 => Some(EntryKind::Normal),
-            1 => Some(EntryKind::Blank),
+            1 => Some(EntryKind::Noop),
             2 => Some(EntryKind::ConfChange),
             3 => None,
             _ => return None,

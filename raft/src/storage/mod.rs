@@ -63,7 +63,7 @@
 //! # A full disk
 //!
 //! The log survives a full disk, and a process that runs out of file descriptors. Both show first when no spare file
-//! can be made for a segment that is half full. From then on, [`check_room`](crate::StorageWriter::check_room) returns
+//! can be made for a segment that is half full. From then on, [`check_space`](crate::StorageWriter::check_space) returns
 //! an error and the node refuses commands. The other half of the segment still has room for commands that were already
 //! accepted, and for elections. When it is full too, [`stage`](crate::StorageWriter::stage) fails with
 //! [`StorageError::Full`](crate::StorageError::Full) and leaves the log unchanged. If the disk accepts only a part of a
@@ -128,7 +128,7 @@ mod storable;
 mod tests;
 mod upkeep;
 
-pub(crate) use at_rest::{GroupAtRest, LogAtRest};
+pub(crate) use at_rest::{OfflineGroup, OfflineLog};
 pub(crate) use codec::checksum;
 pub(crate) use descriptor_reserve::ReservingFileSystem;
 pub use disk_log::DiskLog;

@@ -74,7 +74,7 @@ pub(super) fn current(shared: &Shared, group: &GroupLog) -> Result<Option<Snapsh
 fn open(shared: &Shared, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
     let path = Name::Snapshot(group, last).path(&shared.directory);
     let file = SnapshotFile::open(&*shared.files, &path, Owner { log: shared.log, group }, last)?;
-    Ok(Snapshot { last, membership: file.membership.clone(), data: SnapshotData::elsewhere(file) })
+    Ok(Snapshot { last, membership: file.membership.clone(), data: SnapshotData::from_source(file) })
 }
 
 /// Removes snapshots of a group.

@@ -69,7 +69,7 @@ impl Storable for Entry {
         bytes.put_id(self.id);
         bytes.put_u64(match self.kind() {
             EntryKind::Normal => 0,
-            EntryKind::Blank => 1,
+            EntryKind::Noop => 1,
             EntryKind::ConfChange => 2,
         });
         bytes.put_u64(context.len() as u64);
@@ -83,7 +83,7 @@ impl Storable for Entry {
         let id = fields.id()?;
         let kind = match fields.u64()? {
             0 => EntryKind::Normal,
-            1 => EntryKind::Blank,
+            1 => EntryKind::Noop,
             2 => EntryKind::ConfChange,
             _ => return None,
         };
@@ -123,7 +123,7 @@ mod tests {
         membership.voters.outgoing = Voters::new(vec![NodeId(4)]);
         (membership.learners, membership.auto_leave) = (vec![NodeId(5)], true);
         check(&membership);
-        for kind in [EntryKind::Normal, EntryKind::Blank, EntryKind::ConfChange] {
+        for kind in [EntryKind::Normal, EntryKind::Noop, EntryKind::ConfChange] {
             for context in [Context::NONE, Context::new("of whom".into())] {
                 check(&Proposal { kind, context, data: "what".into() }.into_entry(EntryId::new(3, 17)));
             }

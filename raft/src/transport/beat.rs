@@ -11,13 +11,13 @@ use crate::{
 ///
 /// The documentation of the module `runtime::watch` explains what the receiver does with it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Beat {
+pub struct ServerHeartbeat {
     /// A random number that the sender chose when it was started.
     pub life: u64,
     /// The number of the beat for this receiver. It grows by one each time, so that the receiver notices missing beats.
     pub number: u64,
     /// The groups whose leader is on the sender and has gone to sleep.
-    pub asleep: Vec<Lull>,
+    pub asleep: Vec<QuiesceNotice>,
     /// The groups whose replica on the receiver must not sleep. The sender's replica was their sleeping leader and has
     /// woken up, or it has lost contact to its leader.
     pub awake: Vec<GroupId>,
@@ -26,7 +26,7 @@ pub struct Beat {
 /// Announces that a leader has gone to sleep. A follower may sleep too if it is in the same term and has committed all
 /// entries up to `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Lull {
+pub struct QuiesceNotice {
     /// The group.
     pub group: GroupId,
     /// The leader's term.
@@ -36,12 +36,12 @@ pub struct Lull {
 }
 
 /// Receives beats.
-pub(crate) trait BeatInbox: Send + Sync {
+pub(crate) trait HeartbeatInbox: Send + Sync {
     /// Handles a beat from the server `from`. Must not block for long.
-    fn hear(&self, from: NodeId, beat: Beat);
+    fn hear(&self, from: NodeId, beat: ServerHeartbeat);
 }
 
-impl Beat {
+impl ServerHeartbeat {
     const HEAD_BYTES: usize = 20;
     const LULL_BYTES: usize = 20;
     const GROUP_BYTES: usize = 4;
@@ -51,7 +51,7 @@ impl Beat {
         buffer.put_u64(self.life);
         buffer.put_u64(self.number);
         buffer.put_u32(u32::try_from(self.asleep.len()).unwrap_or(u32::MAX));
-        for Lull { group, term, last } in &self.asleep {
+        for QuiesceNotice { group, term, last } in &self.asleep {
             buffer.put_u32(group.0);
             buffer.put_u64(term.0);
             buffer.put_u64(last.0);
@@ -72,7 +72,7 @@ impl Beat {
         if !groups.len().is_multiple_of(Self::GROUP_BYTES) {
             return None;
         }
-        let lull = |mut bytes: &[u8]| Lull {
+        let lull = |mut bytes: &[u8]| QuiesceNotice {
             group: GroupId(bytes.get_u32()),
             term: Term(bytes.get_u64()),
             last: LogIndex(bytes.get_u64()),
@@ -90,19 +90,20 @@ impl Beat {
 mod tests {
     use super::*;
 
-    fn beat() -> Beat {
-        let lull = |group, last| Lull { group: GroupId(group), term: Term(0x0102), last: LogIndex(last) };
+    fn beat() -> ServerHeartbeat {
+        let lull =
+            |group, last| QuiesceNotice { group: GroupId(group), term: Term(0x0102), last: LogIndex(last) };
         let asleep = vec![lull(1, 7), lull(u32::MAX, u64::MAX)];
-        Beat { life: 0x0a0b, number: 5, asleep, awake: [2, 3].map(GroupId).to_vec() }
+        ServerHeartbeat { life: 0x0a0b, number: 5, asleep, awake: [2, 3].map(GroupId).to_vec() }
     }
 
     #[test]
     fn a_beat_survives_its_way() {
-        for beat in [Beat::default(), beat(), Beat { asleep: Vec::new(), ..beat() }] {
+        for beat in [ServerHeartbeat::default(), beat(), ServerHeartbeat { asleep: Vec::new(), ..beat() }] {
             let mut bytes = Vec::new();
             beat.encode(&mut bytes);
             assert_eq!(bytes.len(), beat.encoded_len());
-            assert_eq!(Beat::decode(&bytes), Some(beat));
+            assert_eq!(ServerHeartbeat::decode(&bytes), Some(beat));
         }
     }
 
@@ -119,10 +120,10 @@ mod tests {
     fn what_was_cut_off_or_counts_wrongly_is_no_beat() {
         let mut bytes = Vec::new();
         beat().encode(&mut bytes);
-        let is_whole = |length: &usize| Beat::decode(&bytes[..*length]).is_some();
+        let is_whole = |length: &usize| ServerHeartbeat::decode(&bytes[..*length]).is_some();
         // A shortened beat is only valid if it is cut between two groups at the end.
         assert!((0..=bytes.len()).filter(is_whole).eq([60, 64, 68]));
         bytes[16..20].fill(0xff);
-        assert_eq!(Beat::decode(&bytes), None);
+        assert_eq!(ServerHeartbeat::decode(&bytes), None);
     }
 }

@@ -11,7 +11,7 @@ use super::{
     state_machine::{Stored, Typed},
 };
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     runtime::{
         Clock, Completion, Consistency, Handle, Outcome, Refusal, RefusalReason, SystemClock, Ticket,
         UnknownReason, milliseconds_since_1970,
@@ -139,7 +139,7 @@ impl<R: Replicated> TypedHandle<R> {
     pub fn call(&self, command: &R::Command) -> Result<R::Reply, CallError> {
         let command = encode(command)?;
         let clock = SystemClock::new();
-        let mut back_off = BackOff::new(FIRST_PAUSE, LAST_PAUSE, milliseconds_since_1970());
+        let mut back_off = Backoff::new(FIRST_PAUSE, LAST_PAUSE, milliseconds_since_1970());
         loop {
             let remaining = || self.timeout.saturating_sub(clock.now());
             let end = self.handle.propose(command.clone()).wait(remaining());
@@ -149,7 +149,7 @@ impl<R: Replicated> TypedHandle<R> {
                 Err(error) => return Err(error),
             };
             let pause = back_off.next();
-            if !refusal.reason.will_pass() || pause >= remaining() {
+            if !refusal.reason.is_retryable() || pause >= remaining() {
                 return Err(refusal.into());
             }
             thread::sleep(pause);

@@ -51,7 +51,7 @@
 //!
 //! Neither matters for a state of a few tens of megabytes. For a larger state, keep its parts in persistent maps
 //! (crates `rpds` and `imbl`, with their feature `serde`). Their clones share memory with the original. If even writing
-//! the whole state takes too long, keep it in a database, and implement [`Durable`] instead.
+//! the whole state takes too long, keep it in a database, and implement [`OnDiskStateMachine`] instead.
 //!
 //! # Which types
 //! Commands, replies and states are encoded in [CBOR](https://www.rfc-editor.org/rfc/rfc8949), with the names of their
@@ -132,7 +132,7 @@ pub use encoding::{EncodingError, decode, decode_command, encode};
 pub(crate) use encoding::{append, decode_new_command};
 pub(crate) use handle::result_of;
 pub use handle::{CallError, TypedHandle};
-pub use on_disk::{DatabaseError, Durable, OnDisk};
+pub use on_disk::{DatabaseError, OnDisk, OnDiskStateMachine};
 pub(crate) use reading::ReadResult;
 pub use reading::Reading;
 pub use state::State;
@@ -174,7 +174,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// It must be **deterministic**: the same commands in the same order must lead to the same state and the same
     /// replies on every node. So do not read clocks or files, draw random numbers, or depend on the order in which a
-    /// hash map iterates. If a command needs the time, keep a clock in the state: see [`pass_time`](Self::pass_time).
+    /// hash map iterates. If a command needs the time, keep a clock in the state: see [`advance_time`](Self::advance_time).
     ///
     /// An invalid command is committed like any other. Report the error in the reply. A panic stops every server that
     /// applies the command, and stops it again after each restart. If that has happened, see
@@ -182,19 +182,19 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
     /// Tells the state that `passed` has gone by since the last call. Use this for leases, locks and values that
-    /// expire: keep a clock in the state, and add `passed` to it. Also implement [`due_in`](Self::due_in), so that time
+    /// expire: keep a clock in the state, and add `passed` to it. Also implement [`next_deadline`](Self::next_deadline), so that time
     /// passes even if no command comes.
     ///
     /// The time is part of the log, so it is the same on every replica. `passed` is a whole number of milliseconds. The
     /// leader measures it with its monotonic clock, and it stands still while there is no leader. Counted from the
     /// sending of its request, a lease never ends early, apart from one millisecond of rounding and the error in the
     /// rates of the clocks. A change of leader delays it: see [the guide](crate::guide::state_machines#time).
-    fn pass_time(&mut self, _passed: Duration) {}
+    fn advance_time(&mut self, _passed: Duration) {}
 
     /// Returns the time until something happens in the state without a command, such as the end of a lease. By default,
     /// this is `None`: nothing happens without a command.
     ///
-    /// The leader then lets [time pass](Self::pass_time) when it is due, usually within a tenth of a second, even if
+    /// The leader then lets [time pass](Self::advance_time) when it is due, usually within a tenth of a second, even if
     /// nobody sends a command. Without this method, a lease ends before the next command is applied, but reads may
     /// still see it until then. The library calls this method after each batch of commands, so it should be
     /// fast.
@@ -221,18 +221,18 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///         self.values.insert(self.now, value);
     ///     }
     ///
-    ///     fn pass_time(&mut self, passed: Duration) {
+    ///     fn advance_time(&mut self, passed: Duration) {
     ///         self.now += passed;
     ///         self.values.retain(|set, _| *set + LIFETIME > self.now);
     ///     }
     ///
-    ///     fn due_in(&self) -> Option<Duration> {
+    ///     fn next_deadline(&self) -> Option<Duration> {
     ///         let (oldest, _) = self.values.first_key_value()?;
     ///         Some(*oldest + LIFETIME - self.now)
     ///     }
     /// }
     /// ```
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         None
     }
 

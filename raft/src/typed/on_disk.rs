@@ -55,7 +55,7 @@ pub type DatabaseError = Box<dyn Error + Send + Sync>;
 /// [`StopReason::State`](crate::runtime::StopReason::State). Nothing is lost: after a restart, the state continues from
 /// the last commit, and the log has all later commands. So return only errors of the disk and the database this way.
 /// Report invalid commands in the reply.
-pub trait Durable: Send + Sized + 'static {
+pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// The commands that change the state. Usually this is an enum.
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
@@ -85,18 +85,18 @@ pub trait Durable: Send + Sized + 'static {
     }
 
     /// Tells the state that `passed` has gone by since the last call: see
-    /// [`Replicated::pass_time`](super::Replicated::pass_time).
+    /// [`Replicated::advance_time`](super::Replicated::advance_time).
     ///
     /// # Errors
     /// If the database has failed.
-    fn pass_time(&mut self, _passed: Duration) -> Result<(), DatabaseError> {
+    fn advance_time(&mut self, _passed: Duration) -> Result<(), DatabaseError> {
         Ok(())
     }
 
     /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::due_in`](super::Replicated::due_in). It is called after each batch of commands, so keep the answer
+    /// [`Replicated::next_deadline`](super::Replicated::next_deadline). It is called after each batch of commands, so keep the answer
     /// in memory.
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         None
     }
 
@@ -111,19 +111,19 @@ pub trait Durable: Send + Sized + 'static {
         None
     }
 
-    /// Makes everything durable that was applied or restored, together with `note`, in one transaction. The new note
+    /// Makes everything durable that was applied or restored, together with `metadata`, in one transaction. The new note
     /// replaces the previous one. It contains what the library needs to continue from this commit: the index up to
     /// which the log was applied, and the sessions of clients.
     ///
     /// # Errors
     /// If the database has failed. The previous commit must then still be intact.
-    fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError>;
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError>;
 
     /// Returns the note of the last commit, or `None` if there was none.
     ///
     /// # Errors
     /// If the database has failed.
-    fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError>;
+    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError>;
 
     /// Returns a consistent copy of the state, without the note, for another server or a backup.
     ///
@@ -146,19 +146,19 @@ pub trait Durable: Send + Sized + 'static {
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError>;
 }
 
-/// Starts a server or a group with a [`Durable`] state.
+/// Starts a server or a group with a [`OnDiskStateMachine`] state.
 ///
 /// ```no_run
 /// # use std::{io::Read, path::Path};
-/// # use quorate::{SnapshotWriter, typed::{DatabaseError, Durable}};
+/// # use quorate::{SnapshotWriter, typed::{DatabaseError, OnDiskStateMachine}};
 /// # struct Ledger;
 /// # impl Ledger { fn open(directory: &Path) -> Result<Self, DatabaseError> { Ok(Self) } }
-/// # impl Durable for Ledger {
+/// # impl OnDiskStateMachine for Ledger {
 /// #     type Command = ();
 /// #     type Reply = ();
 /// #     fn apply(&mut self, (): ()) -> Result<(), DatabaseError> { Ok(()) }
-/// #     fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> { Ok(()) }
-/// #     fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError> { Ok(None) }
+/// #     fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> { Ok(()) }
+/// #     fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> { Ok(None) }
 /// #     fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> { Ok(Box::new(|_| Ok(()))) }
 /// #     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> { Ok(()) }
 /// # }
@@ -174,13 +174,13 @@ pub struct OnDisk<D> {
 /// The user's function that opens the state in a directory.
 type Open<D> = dyn Fn(&Path) -> Result<D, DatabaseError> + Send + Sync;
 
-impl<D: Durable> OnDisk<D> {
+impl<D: OnDiskStateMachine> OnDisk<D> {
     /// Creates an `OnDisk` with the function `open`, which opens the state in the given directory. If the directory is
     /// empty, `open` creates a new state, which must be the same on all servers.
     ///
     /// The directory is inside the server's data directory, and each replica of a group has its own. It must contain
     /// all files of the state, and no other files. The library deletes its contents when the replica leaves this
-    /// server, or receives a new state from another server. To [verify a backup](Durable::VERIFY_BACKUPS), it opens a
+    /// server, or receives a new state from another server. To [verify a backup](OnDiskStateMachine::VERIFY_BACKUPS), it opens a
     /// second state in another directory, while the first one is in use.
     pub fn new<E: Into<DatabaseError>>(open: impl Fn(&Path) -> Result<D, E> + Send + Sync + 'static) -> Self {
         Self { open: Arc::new(move |directory| open(directory).map_err(Into::into)) }
@@ -193,7 +193,7 @@ impl<D> Clone for OnDisk<D> {
     }
 }
 
-impl<D: Durable> State for OnDisk<D> {
+impl<D: OnDiskStateMachine> State for OnDisk<D> {
     type Command = D::Command;
     type Reply = D::Reply;
     type View = D;
@@ -209,7 +209,7 @@ impl<D: Durable> State for OnDisk<D> {
     }
 }
 
-/// The state machine around a [`Durable`] state.
+/// The state machine around a [`OnDiskStateMachine`] state.
 pub struct DurableMachine<D> {
     open: OnDisk<D>,
     place: Place,
@@ -219,7 +219,7 @@ pub struct DurableMachine<D> {
     is_unfinished: bool,
 }
 
-impl<D: Durable> DurableMachine<D> {
+impl<D: OnDiskStateMachine> DurableMachine<D> {
     fn state(&mut self) -> Result<&mut D, StateError> {
         self.state.as_mut().ok_or_else(|| StateError::new(NOT_OPEN))
     }
@@ -233,7 +233,7 @@ impl<D: Durable> DurableMachine<D> {
     }
 }
 
-impl<D: Durable> MachineOf<OnDisk<D>> for DurableMachine<D> {
+impl<D: OnDiskStateMachine> MachineOf<OnDisk<D>> for DurableMachine<D> {
     fn begin(open: OnDisk<D>, place: Place) -> Result<Self, StateError> {
         place.enter().map_err(StateError::new)?;
         let state = (open.open)(place.path()).map_err(StateError::new)?;
@@ -266,7 +266,7 @@ impl<D: Durable> MachineOf<OnDisk<D>> for DurableMachine<D> {
     }
 }
 
-impl<D: Durable> StateMachine for DurableMachine<D> {
+impl<D: OnDiskStateMachine> StateMachine for DurableMachine<D> {
     type Response = Stored<D::Reply>;
     type Query = Query<D>;
     /// The closure of the query passes on its result itself.
@@ -285,12 +285,12 @@ impl<D: Durable> StateMachine for DurableMachine<D> {
         Ok(Stored(self.state()?.apply(command).map_err(StateError::new)?))
     }
 
-    fn pass_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.state()?.pass_time(passed).map_err(StateError::new)
+    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
+        self.state()?.advance_time(passed).map_err(StateError::new)
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.state.as_ref()?.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state.as_ref()?.next_deadline()
     }
 
     fn query(&self, query: Query<D>) {
@@ -301,8 +301,8 @@ impl<D: Durable> StateMachine for DurableMachine<D> {
         true
     }
 
-    fn commit(&mut self, note: &[u8]) -> Result<(), StateError> {
-        self.state()?.commit(note).map_err(StateError::new)?;
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), StateError> {
+        self.state()?.commit(metadata).map_err(StateError::new)?;
         self.place.sync().map_err(StateError::new)?;
         if std::mem::take(&mut self.is_unfinished) {
             self.place.finish().map_err(StateError::new)
@@ -312,12 +312,12 @@ impl<D: Durable> StateMachine for DurableMachine<D> {
     }
 
     fn recover(&mut self) -> Result<Option<Vec<u8>>, StateError> {
-        let note = self.state()?.note().map_err(StateError::new)?;
-        if note.is_none() {
+        let metadata = self.state()?.applied_metadata().map_err(StateError::new)?;
+        if metadata.is_none() {
             // The directory may contain a part of a snapshot that was not restored completely.
             self.reopen().map_err(StateError::new)?;
         }
-        Ok(note)
+        Ok(metadata)
     }
 
     fn snapshot(&self) -> SnapshotWriter {

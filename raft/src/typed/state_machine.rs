@@ -109,13 +109,13 @@ impl<R: Replicated> StateMachine for Typed<R> {
         Ok(Stored(self.state.apply(command)))
     }
 
-    fn pass_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.state.pass_time(passed);
+    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
+        self.state.advance_time(passed);
         Ok(())
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.state.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state.next_deadline()
     }
 
     fn query(&self, query: Query<R>) {

@@ -81,7 +81,7 @@ fn proposal(wire: proto::Entry) -> Result<Proposal, WireError> {
     let proposal = content(wire)?;
     // An entry without data is the blank entry of a new leader only if a leader has created it. In a proposal, it is an
     // empty command.
-    let kind = if proposal.kind == EntryKind::Blank { EntryKind::Normal } else { proposal.kind };
+    let kind = if proposal.kind == EntryKind::Noop { EntryKind::Normal } else { proposal.kind };
     Ok(Proposal { kind, ..proposal })
 }
 
@@ -89,7 +89,7 @@ fn content(wire: proto::Entry) -> Result<Proposal, WireError> {
     let unknown = |_| WireError::UnknownEntryType(wire.entry_type);
     let (kind, data) = match proto::EntryType::try_from(wire.entry_type).map_err(unknown)? {
         proto::EntryType::Normal if wire.data.is_empty() && wire.context.is_empty() => {
-            (EntryKind::Blank, wire.data)
+            (EntryKind::Noop, wire.data)
         }
         proto::EntryType::Normal => (EntryKind::Normal, wire.data),
         proto::EntryType::ConfChange => (EntryKind::ConfChange, single_change(wire.data)?.to_data()),

@@ -56,7 +56,7 @@ fn entries() -> impl Strategy<Value = Entries> {
     (1..u64::from(u32::MAX), contents).prop_map(|(first, contents)| {
         let with_ids = contents.into_iter().zip(first..).map(|(content, index)| {
             let id = EntryId::new(7, index);
-            content.map_or(Entry::blank(id), |proposal| proposal.into_entry(id))
+            content.map_or(Entry::noop(id), |proposal| proposal.into_entry(id))
         });
         Entries::try_from(with_ids.collect::<Vec<_>>()).unwrap()
     })
@@ -169,7 +169,7 @@ fn sent(message: Message) -> Envelope {
 
 #[test]
 fn a_command_of_no_bytes_is_not_taken_for_a_blank_entry() {
-    let entries = vec![Entry::blank(EntryId::new(3, 1)), Entry::command(EntryId::new(3, 2), Bytes::new())];
+    let entries = vec![Entry::noop(EntryId::new(3, 1)), Entry::command(EntryId::new(3, 2), Bytes::new())];
     let entries = Entries::try_from(entries).unwrap();
     let append = Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(0) };
     assert_eq!(over_the_wire(&sent(append.clone())).unwrap().message, append);

@@ -145,7 +145,7 @@ fn proposal(proposal: &Proposal) -> proto::Entry {
 
 fn proposed(kind: EntryKind, context: Bytes, data: &Bytes) -> proto::Entry {
     let (entry_type, data) = match kind {
-        EntryKind::Normal | EntryKind::Blank => (proto::EntryType::Normal, data.clone()),
+        EntryKind::Normal | EntryKind::Noop => (proto::EntryType::Normal, data.clone()),
         EntryKind::ConfChange => (proto::EntryType::ConfChangeV2, conf_change(data)),
     };
     let needs_mark = kind == EntryKind::Normal && data.is_empty() && context.is_empty();

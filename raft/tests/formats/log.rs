@@ -37,7 +37,7 @@ fn entries(term: u64, first: u64, last: u64) -> Entries {
         let id = EntryId::new(term, index);
         let change = ConfChange::single(ChangeStep::AddLearner(NodeId(index)));
         match index % 10 {
-            0 => Entry::blank(id),
+            0 => Entry::noop(id),
             5 => Proposal {
                 kind: EntryKind::ConfChange,
                 context: Context::new("context".into()),

@@ -30,7 +30,7 @@ fn entries() -> Entries {
     let change = Proposal { kind: EntryKind::ConfChange, context: Context::NONE, data: change.to_data() };
     let id = |index| EntryId::new(3, index);
     let entries = vec![
-        Entry::blank(id(300)),
+        Entry::noop(id(300)),
         Entry::command(id(301), "command"),
         Entry::command(id(302), ""),
         forwarded().into_entry(id(303)),

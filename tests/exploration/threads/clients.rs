@@ -15,7 +15,7 @@ use loom::thread::{self, park};
 use crate::{
     explore,
     runtime::{
-        Client, Completion, Outcome, RefusalReason, StillPending, Ticket, UnknownReason,
+        Completion, Outcome, RefusalReason, ReplySender, StillPending, Ticket, UnknownReason,
         main_loop::{channel::channel, clock::SystemClock},
         news::News,
     },
@@ -100,7 +100,7 @@ fn a_client_learns_that_the_node_has_stopped_or_panicked() {
     for wait in [wait, wait_again, poll, call] {
         one_client(drop, wait, &STOPPED);
         let in_doubt = |mut completion: Completion<u32>| {
-            completion.put_in_doubt();
+            completion.mark_in_doubt();
             drop(completion);
         };
         one_client(in_doubt, wait, &Outcome::Unknown(UnknownReason::Stopped));
@@ -136,7 +136,7 @@ fn a_client_that_sends_a_request_while_the_node_stops_gets_an_outcome() {
 fn two_threads_that_end_parts_of_a_batch_fill_its_ticket_once() {
     explore(3, || {
         let (together, ticket) = Completion::<u32>::many(2);
-        let mut rest = Client::from(together);
+        let mut rest = ReplySender::from(together);
         let first = rest.split_front(1).expecting::<u32>();
         let applier = thread::spawn(move || drop(first.respond(&mut [7].into_iter(), &SystemClock::new())));
         let main_loop = thread::spawn(move || drop(rest));

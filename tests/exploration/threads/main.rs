@@ -27,7 +27,7 @@ use quorate_consensus as consensus;
 #[expect(dead_code, unreachable_pub, reason = "the rest of the library uses more of these files")]
 mod runtime {
     pub(crate) use clients::{
-        completion::{Client, Completion},
+        completion::{Completion, ReplySender},
         outcome::{Outcome, Refusal, RefusalReason, UnknownReason},
         ticket::{StillPending, Ticket},
     };
@@ -55,7 +55,7 @@ mod runtime {
     pub(crate) mod watch {
         pub(crate) mod seats;
 
-        pub(crate) use crate::sleep::{Call, Calls, Watch};
+        pub(crate) use crate::sleep::{FailureDetector, QuiesceSignal, QuiesceSignals};
     }
 
     pub(crate) mod driver {

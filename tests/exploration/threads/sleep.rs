@@ -12,7 +12,7 @@ use crate::{
     group::GroupId,
     runtime::{
         main_loop::clock::SystemClock,
-        watch::seats::{Seat, Seats, ToNode},
+        watch::seats::{Registration, Registry, ToNode},
         workers::{
             Runnable,
             beat::{Beats, Ticks},
@@ -25,35 +25,35 @@ use crate::{
 /// The watch of a server with one follower, whose leader is on another server. Its rules are those of the library's
 /// watch, as far as they concern this follower.
 #[derive(Default)]
-pub(crate) struct Watch {
+pub(crate) struct FailureDetector {
     /// Whether the latest news from the other server is that the leader is asleep.
     has_lull: bool,
     has_sleeper: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Call {
+pub(crate) enum QuiesceSignal {
     WakeUp,
-    MaySleep,
+    MayQuiesce,
 }
 
-pub(crate) type Calls = Vec<(GroupId, Call)>;
+pub(crate) type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
 
-impl Watch {
-    fn on_lull(&mut self, calls: &mut Calls) {
+impl FailureDetector {
+    fn on_lull(&mut self, calls: &mut QuiesceSignals) {
         self.has_lull = true;
-        calls.push((GroupId, Call::MaySleep));
+        calls.push((GroupId, QuiesceSignal::MayQuiesce));
     }
 
-    fn may_follower_sleep(&mut self) -> bool {
+    fn may_follower_quiesce(&mut self) -> bool {
         self.has_sleeper |= self.has_lull;
         self.has_lull
     }
 
-    fn on_death_of_leader(&mut self, calls: &mut Calls) {
+    fn on_death_of_leader(&mut self, calls: &mut QuiesceSignals) {
         self.has_lull = false;
         if self.has_sleeper {
-            calls.push((GroupId, Call::WakeUp));
+            calls.push((GroupId, QuiesceSignal::WakeUp));
         }
     }
 
@@ -68,43 +68,44 @@ impl Watch {
 
 /// The loop of the follower.
 #[derive(Clone, Default)]
-struct Follower(Arc<Mutex<Vec<Call>>>);
+struct Follower(Arc<Mutex<Vec<QuiesceSignal>>>);
 
 impl ToNode for Follower {
-    fn call(&self, call: Call) {
+    fn call(&self, call: QuiesceSignal) {
         self.0.lock().push(call);
     }
 }
 
 impl Follower {
     /// Handles all calls, in the order in which they arrived. Returns whether the node is asleep then.
-    fn run(&self, seat: &Seat<Self>, mut is_asleep: bool) -> bool {
+    fn run(&self, seat: &Registration<Self>, mut is_quiesced: bool) -> bool {
         let calls = std::mem::take(&mut *self.0.lock());
         for call in calls {
-            if is_asleep {
+            if is_quiesced {
                 seat.ask(|_, watch| watch.wake_up());
             }
-            is_asleep = call == Call::MaySleep && seat.ask(|_, watch| watch.may_follower_sleep());
+            is_quiesced =
+                call == QuiesceSignal::MayQuiesce && seat.ask(|_, watch| watch.may_follower_quiesce());
         }
-        is_asleep
+        is_quiesced
     }
 }
 
 #[test]
 fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() {
     explore(3, || {
-        let (seats, follower) = (Seats::new(Watch::default()), Follower::default());
-        let seat = Seat::take(&seats, GroupId, follower.clone());
+        let (seats, follower) = (Registry::new(FailureDetector::default()), Follower::default());
+        let seat = Registration::take(&seats, GroupId, follower.clone());
         let receiver = Arc::clone(&seats);
-        let receiver = thread::spawn(move || receiver.change(Watch::on_lull));
-        let clock = thread::spawn(move || seats.change(Watch::on_death_of_leader));
-        let is_asleep = follower.run(&seat, false);
-        let is_asleep = follower.run(&seat, is_asleep);
+        let receiver = thread::spawn(move || receiver.change(FailureDetector::on_lull));
+        let clock = thread::spawn(move || seats.change(FailureDetector::on_death_of_leader));
+        let is_quiesced = follower.run(&seat, false);
+        let is_quiesced = follower.run(&seat, is_quiesced);
         receiver.join().unwrap();
         clock.join().unwrap();
-        let is_asleep = follower.run(&seat, is_asleep);
+        let is_quiesced = follower.run(&seat, is_quiesced);
         // If the death was noticed before the lull arrived, the next turn of the watch would notice it again.
-        assert_eq!(is_asleep, seat.ask(|_, watch| watch.has_lull));
+        assert_eq!(is_quiesced, seat.ask(|_, watch| watch.has_lull));
     });
 }
 
@@ -112,16 +113,16 @@ fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() 
 #[test]
 fn a_node_is_woken_although_an_earlier_node_of_its_group_stopped_while_it_fell_asleep() {
     explore(3, || {
-        let seats = Seats::new(Watch::default());
-        let earlier = Seat::take(&seats, GroupId, Follower::default());
+        let seats = Registry::new(FailureDetector::default());
+        let earlier = Registration::take(&seats, GroupId, Follower::default());
         let stop = thread::spawn(move || drop(earlier));
         let follower = Follower::default();
-        let seat = Seat::take(&seats, GroupId, follower.clone());
-        seats.change(Watch::on_lull);
-        let is_asleep = follower.run(&seat, false);
+        let seat = Registration::take(&seats, GroupId, follower.clone());
+        seats.change(FailureDetector::on_lull);
+        let is_quiesced = follower.run(&seat, false);
         stop.join().unwrap();
-        seats.change(Watch::on_death_of_leader);
-        assert!(!follower.run(&seat, is_asleep));
+        seats.change(FailureDetector::on_death_of_leader);
+        assert!(!follower.run(&seat, is_quiesced));
     });
 }
 
@@ -131,7 +132,7 @@ const TICK: Duration = Duration::from_millis(50);
 struct Node {
     own: Weak<Self>,
     beats: Beats,
-    calls: hand_over::Calls,
+    calls: hand_over::QuiesceSignals,
     ticks: Ticks,
     mailbox: AtomicUsize,
     state: Mutex<State>,
@@ -142,7 +143,7 @@ struct State {
     /// The commands that the node has received, and not finished.
     open: usize,
     finished: usize,
-    is_asleep: bool,
+    is_quiesced: bool,
 }
 
 impl Node {
@@ -150,7 +151,7 @@ impl Node {
         let node = Arc::new_cyclic(|own| Self {
             own: Weak::clone(own),
             beats: Beats::default(),
-            calls: hand_over::Calls::default(),
+            calls: hand_over::QuiesceSignals::default(),
             ticks: Ticks::default(),
             mailbox: AtomicUsize::new(0),
             state: Mutex::default(),
@@ -183,14 +184,14 @@ impl Node {
         let arrived = self.mailbox.swap(0, Ordering::Relaxed);
         if arrived > 0 {
             state.open += arrived;
-            state.is_asleep = false;
+            state.is_quiesced = false;
         } else if state.open > 0 {
             state.finished += state.open;
             state.open = 0;
         } else {
-            state.is_asleep = true;
+            state.is_quiesced = true;
         }
-        if self.ticks.want(!state.is_asleep) {
+        if self.ticks.want(!state.is_quiesced) {
             self.beats.resume(TICK, &self.runnable(), Duration::ZERO);
         }
     }

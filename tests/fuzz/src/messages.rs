@@ -197,7 +197,7 @@ fn priority(choices: &mut Choices<'_>) -> i64 {
 
 fn proposal(choices: &mut Choices<'_>) -> Proposal {
     let (kind, data) = match choices.below(8) {
-        0 => (EntryKind::Blank, Bytes::new()),
+        0 => (EntryKind::Noop, Bytes::new()),
         1 | 2 => (EntryKind::ConfChange, change(choices).to_data()),
         3 => (EntryKind::ConfChange, choices.bytes(9)),
         4 => (EntryKind::Normal, vec![0; choices.count(60)].into()),

@@ -77,7 +77,7 @@ impl Ours {
 
 fn what(entry: &Entry) -> String {
     match entry.kind() {
-        EntryKind::Blank => "blank".to_owned(),
+        EntryKind::Noop => "blank".to_owned(),
         EntryKind::Normal => command_in_words(entry.data()),
         EntryKind::ConfChange => ConfChange::from_data(entry.data()).as_ref().map(ours_in_words).unwrap(),
     }

@@ -223,7 +223,7 @@ impl Log {
         // Only the leader of a term creates entries in it, and this node has just become the leader.
         debug_assert!(last.term < term, "the last entry {last} is of term {term} already");
         let id = EntryId { term, index: last.index.next() };
-        self.runs.push(Entry::blank(id));
+        self.runs.push(Entry::noop(id));
         id
     }
 

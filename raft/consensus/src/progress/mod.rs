@@ -30,7 +30,7 @@ pub struct Progress {
     /// The highest commit index that the follower was told.
     pub(crate) commit_sent: LogIndex,
     /// Whether the leader has to find out what became of an append that is not answered.
-    pub(crate) inquiry: Inquiry,
+    pub(crate) inquiry: EmptyAppend,
     /// Whether the follower has answered since the last check for a quorum.
     pub recent_active: bool,
     /// The latest round of heartbeats that the follower has answered, for reads (thesis §6.4).
@@ -83,7 +83,7 @@ pub enum SnapshotStatus {
 /// entry, it acknowledges it when it is durable. If not, it rejects the append at once. So entries are sent again only
 /// if they were really lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Inquiry {
+pub(crate) enum EmptyAppend {
     /// No append is overdue.
     Unneeded,
     /// The append up to this entry was not answered when the last regular heartbeat was sent. If the heartbeat is
@@ -103,7 +103,7 @@ impl Progress {
             state: ProgressState::Probe { sent: None },
             snapshot: None,
             commit_sent: LogIndex::ZERO,
-            inquiry: Inquiry::Unneeded,
+            inquiry: EmptyAppend::Unneeded,
             recent_active: false,
             acknowledged_round: 0,
             losses: 0,
@@ -140,7 +140,7 @@ impl Progress {
     pub(crate) fn on_append_sent(&mut self, last: LogIndex, bytes: usize) {
         debug_assert!(self.may_append(), "an append up to {last} is sent, and has to wait: {:?}", self.state);
         // The answer to this append tells what the leader wanted to find out.
-        self.inquiry = Inquiry::Unneeded;
+        self.inquiry = EmptyAppend::Unneeded;
         match &mut self.state {
             ProgressState::Probe { sent } => *sent = Some(last),
             ProgressState::Replicate { inflight } => {
@@ -183,7 +183,7 @@ impl Progress {
         if !is_answer {
             // The rejection is probably late. If it is not, the answer to an inquiry will show that.
             if matches!(self.state, ProgressState::Replicate { .. }) {
-                self.inquiry = Inquiry::Due;
+                self.inquiry = EmptyAppend::Due;
             }
             return Rejection::Stale;
         }
@@ -229,10 +229,11 @@ impl Progress {
     /// A regular heartbeat is due. Notes which append is not answered at this moment.
     pub(crate) fn on_heartbeat_due(&mut self) {
         // There may be several ticks before the next `Ready`.
-        if self.inquiry == Inquiry::Due {
+        if self.inquiry == EmptyAppend::Due {
             return;
         }
-        self.inquiry = self.oldest_unanswered().map_or(Inquiry::Unneeded, Inquiry::IfHeartbeatReturns);
+        self.inquiry =
+            self.oldest_unanswered().map_or(EmptyAppend::Unneeded, EmptyAppend::IfHeartbeatReturns);
     }
 
     /// The follower has answered a heartbeat, so the connection works. If an append was not answered when the last
@@ -241,18 +242,18 @@ impl Progress {
     /// The leader asks once for each regular heartbeat, and not for each answer. With many reads there are many more
     /// heartbeats, and a follower that is still writing answers all of them.
     pub(crate) fn on_heartbeat_answered(&mut self) {
-        if let Inquiry::IfHeartbeatReturns(append) = self.inquiry {
+        if let EmptyAppend::IfHeartbeatReturns(append) = self.inquiry {
             let is_overdue = self.oldest_unanswered() == Some(append);
-            self.inquiry = if is_overdue { Inquiry::Due } else { Inquiry::Unneeded };
+            self.inquiry = if is_overdue { EmptyAppend::Due } else { EmptyAppend::Unneeded };
         }
     }
 
     /// Returns the last entry that was sent, if the leader has to ask now whether the follower has it.
-    pub(crate) fn take_inquiry(&mut self) -> Option<LogIndex> {
-        if self.inquiry != Inquiry::Due {
+    pub(crate) fn take_empty_append(&mut self) -> Option<LogIndex> {
+        if self.inquiry != EmptyAppend::Due {
             return None;
         }
-        self.inquiry = Inquiry::Unneeded;
+        self.inquiry = EmptyAppend::Unneeded;
         match &mut self.state {
             // The probe had no entries, so another probe asks the same.
             ProgressState::Probe { sent } if sent.is_none_or(|last| last < self.next) => {
@@ -268,7 +269,7 @@ impl Progress {
     /// Sends one append at a time from `next` on, until the follower accepts one.
     pub(crate) fn probe_from(&mut self, next: LogIndex) {
         self.next = next;
-        self.inquiry = Inquiry::Unneeded;
+        self.inquiry = EmptyAppend::Unneeded;
         self.commit_sent = self.commit_sent.min(self.matched);
         self.state = ProgressState::Probe { sent: None };
     }
@@ -375,7 +376,7 @@ impl Progress {
                     "a snapshot is under way, and the leader cannot send it again"
                 );
                 assert!(
-                    self.inquiry == Inquiry::Unneeded,
+                    self.inquiry == EmptyAppend::Unneeded,
                     "{:?}, and no append is sent during a snapshot",
                     self.inquiry
                 );

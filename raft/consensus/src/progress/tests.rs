@@ -43,11 +43,11 @@ fn b13_a_reordered_answer_leaves_next_beyond_matched() {
 fn h5_an_append_that_nobody_answers_is_asked_for_once_a_heartbeat() {
     let mut progress = replicating(5, 9);
     progress.on_heartbeat_answered();
-    assert_eq!(progress.take_inquiry(), None, "that heartbeat left before the append");
+    assert_eq!(progress.take_empty_append(), None, "that heartbeat left before the append");
     heartbeat(&mut progress);
     progress.on_heartbeat_answered();
     progress.on_heartbeat_due();
-    assert_eq!((progress.take_inquiry(), progress.take_inquiry()), (Some(LogIndex(8)), None));
+    assert_eq!((progress.take_empty_append(), progress.take_empty_append()), (Some(LogIndex(8)), None));
     heartbeat(&mut progress);
     assert_eq!(progress.on_rejected(LogIndex(8), LogIndex(7)), Rejection::Behind);
     assert_eq!((progress.matched, progress.next), (LogIndex(5), LogIndex(8)), "only entry 8 was lost");
@@ -60,7 +60,7 @@ fn an_append_that_is_answered_in_time_is_not_asked_for() {
     progress.on_accepted(LogIndex(8));
     progress.on_append_sent(LogIndex(9), 10);
     progress.on_heartbeat_answered();
-    assert_eq!(progress.take_inquiry(), None);
+    assert_eq!(progress.take_empty_append(), None);
 }
 
 #[test]
@@ -111,5 +111,5 @@ fn d1_a_snapshot_that_failed_is_followed_by_a_probe() {
     progress.on_snapshot_status(SnapshotStatus::Lost, Tick(1));
     assert_eq!(progress.next, LogIndex(1));
     heartbeat(&mut progress);
-    assert_eq!((progress.take_inquiry(), progress.may_append()), (None, true), "a probe asks as much");
+    assert_eq!((progress.take_empty_append(), progress.may_append()), (None, true), "a probe asks as much");
 }

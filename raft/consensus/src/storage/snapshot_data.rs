@@ -38,7 +38,7 @@ pub trait SnapshotSource: Send + Sync + 'static {
 
 impl SnapshotData {
     /// Creates the contents of a snapshot from a source that is not in memory.
-    pub fn elsewhere(source: impl SnapshotSource) -> Self {
+    pub fn from_source(source: impl SnapshotSource) -> Self {
         Self(Contents::Elsewhere(Arc::new(source)))
     }
 
@@ -132,16 +132,16 @@ mod tests {
 
     #[test]
     fn contents_elsewhere_are_read_when_asked_for() {
-        let data = SnapshotData::elsewhere(Repeated(7, 3));
+        let data = SnapshotData::from_source(Repeated(7, 3));
         assert_eq!((data.size(), &*data.to_bytes().unwrap()), (3, &[7, 7, 7][..]));
         assert_eq!(SnapshotData::from(data.to_bytes().unwrap()), SnapshotData::from(vec![7, 7, 7]));
     }
 
     #[test]
     fn contents_elsewhere_are_equal_to_themselves_alone() {
-        let data = SnapshotData::elsewhere(Repeated(7, 3));
+        let data = SnapshotData::from_source(Repeated(7, 3));
         assert_eq!(data, data.clone());
-        assert_ne!(data, SnapshotData::elsewhere(Repeated(7, 3)));
+        assert_ne!(data, SnapshotData::from_source(Repeated(7, 3)));
         assert_ne!(data, SnapshotData::from(vec![7, 7, 7]));
     }
 }

@@ -67,12 +67,12 @@ pub trait StorageWriter: Send {
     ///
     /// # Errors
     /// [`StorageError::Full`], with a text that says why.
-    fn check_room(&self) -> Result<(), StorageError> {
+    fn check_space(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
     /// Tries to free some room. While there is none, this is called from time to time. It does nothing by default.
-    fn look_for_room(&mut self) {}
+    fn reclaim_space(&mut self) {}
 
     /// Returns a handle that saves snapshots on another thread, while this writer goes on writing.
     ///
@@ -85,7 +85,7 @@ pub trait StorageWriter: Send {
     /// For storage that several groups share. From now on, it calls `call` when a snapshot of this group would free
     /// much room: the group's log is long, and keeps old files that no other group needs. The group then makes a
     /// snapshot soon, even if it has nothing else to do. `call` returns at once. This method does nothing by default.
-    fn on_long_log(&mut self, _call: Box<dyn Fn() + Send + Sync>) {}
+    fn on_compaction_needed(&mut self, _call: Box<dyn Fn() + Send + Sync>) {}
 
     /// Replaces a part of the log by `snapshot`, which was [saved](SnapshotSaver::save) before. The last `keep` entries
     /// that the snapshot contains stay in the log, for followers that are a little behind.

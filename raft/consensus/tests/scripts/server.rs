@@ -222,7 +222,7 @@ impl Server {
             EntryKind::Normal => {
                 self.machine.commands.push((index, String::from_utf8_lossy(entry.data()).into_owned()));
             }
-            EntryKind::Blank => {}
+            EntryKind::Noop => {}
             EntryKind::ConfChange => {
                 let change = ConfChange::from_data(entry.data()).ok_or("the log holds no change there")?;
                 match self.call(journal, |raw| raw.apply_conf_change(&change))? {

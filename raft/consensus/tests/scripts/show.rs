@@ -10,7 +10,7 @@ use crate::{arguments::Refusal, membership, server::Server};
 pub(crate) fn entry(entry: &Entry) -> String {
     let what = match entry.kind() {
         EntryKind::Normal => text(entry.data()),
-        EntryKind::Blank => "blank".to_owned(),
+        EntryKind::Noop => "blank".to_owned(),
         EntryKind::ConfChange => ConfChange::from_data(entry.data())
             .map_or("?".to_owned(), |change| membership::show_change(&change)),
     };

@@ -64,7 +64,7 @@ pub(super) fn joint() -> Membership {
 pub(super) fn entry(id: EntryId) -> Entry {
     let mut proposal = Proposal::command(id.to_string().into());
     match id.index.0 % 5 {
-        1 => proposal.kind = EntryKind::Blank,
+        1 => proposal.kind = EntryKind::Noop,
         2 => proposal.context = Context::new(Bytes::from(format!("context of {id}"))),
         3 => {
             proposal.data = Bytes::from(vec![0; 9000 + usize::try_from(id.term.0 % 100).unwrap_or_default()]);

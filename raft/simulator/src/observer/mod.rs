@@ -138,11 +138,11 @@ impl Observer {
         let terms = (base.index.0 + 1..=last.index.0).filter_map(|index| log.id_at(LogIndex(index)));
         let terms = terms.map(|id| id.term).collect();
         let (specified, deviation) = Specified::new(main_loop.driver().raw(), config, base, terms);
-        main_loop.add_witness(Box::new(specified));
+        main_loop.add_tracer(Box::new(specified));
         self.deviations.insert(id, deviation);
         if let Some(journal) = journal {
             let recorder = Recorder::new(journal.clone(), main_loop.driver().raw(), last);
-            main_loop.add_witness(Box::new(recorder));
+            main_loop.add_tracer(Box::new(recorder));
         }
     }
 

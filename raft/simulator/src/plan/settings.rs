@@ -116,7 +116,7 @@ settings! {
         leader_timeout_ticks: u32,
         unknown_after_ticks: u32,
         read_timeout_ticks: u32,
-        hand_over_ticks: u32,
+        stop_transfer_ticks: u32,
         #[serde(with = "apply_on")]
         apply_on: ApplyOn,
         #[serde(with = "durations")]

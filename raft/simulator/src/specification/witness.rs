@@ -13,7 +13,7 @@ use std::{fmt::Debug, sync::Arc};
 use parking_lot::Mutex;
 use quorate::{
     Config, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, Ready, RoleKind, Term,
-    witness::{Call, Witness},
+    witness::{Call, Tracer},
 };
 
 use super::{Reply, Server, State, log::Log, membership};
@@ -385,7 +385,7 @@ fn compare_replies<'a>(
     owed.next().map_or(Ok(()), |(to, _, reply)| Err(format!("{to} should receive {reply:?}, but does not")))
 }
 
-impl Witness for Specified {
+impl Tracer for Specified {
     fn after(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId) {
         // After the first difference, the two can no longer be compared.
         if self.deviation.lock().is_some() {

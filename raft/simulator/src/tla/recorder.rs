@@ -9,7 +9,7 @@ use std::{
 
 use quorate::{
     EntryId, Envelope, LogIndex, Message as Sent, NodeId, RawNode, Ready, RoleKind,
-    witness::{Call, Witness},
+    witness::{Call, Tracer},
 };
 
 use super::{
@@ -261,7 +261,7 @@ fn unexplained(call: &Call<'_>) -> String {
     }
 }
 
-impl Witness for Recorder {
+impl Tracer for Recorder {
     fn after(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId) {
         if self.journal.has_ended() {
             return;

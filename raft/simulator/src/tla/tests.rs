@@ -47,7 +47,7 @@ fn start(id: NodeId, disk: MemStorage, journal: &Journal) -> (RawNode, MemStorag
     let config = Config { pre_vote: false, ..Config::new(id, id.0) };
     let mut node = RawNode::new(config, disk.clone(), Logger::root(Discard, o!())).unwrap();
     let last = EntryId { term: node.hard_state().term, index: node.status().last_index };
-    node.add_witness(Box::new(Recorder::new(journal.clone(), &node, last)));
+    node.add_tracer(Box::new(Recorder::new(journal.clone(), &node, last)));
     (node, disk)
 }
 

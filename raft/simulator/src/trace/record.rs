@@ -123,7 +123,7 @@ impl What {
             Self::Client { client, .. } => (11, *client as u64),
             Self::Action(words) => (12, text(words)),
             Self::Violation(words) => (13, text(words)),
-            Self::Asleep(is_asleep) => (14, u64::from(*is_asleep)),
+            Self::Asleep(is_quiesced) => (14, u64::from(*is_quiesced)),
         };
         value.rotate_left(4) ^ kind
     }

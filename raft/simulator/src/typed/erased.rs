@@ -39,8 +39,8 @@ pub struct AnyMachine(Box<dyn AnyState>);
 trait AnyState: Send {
     fn apply(&mut self, command: &Bytes) -> Bytes;
     fn look(&self, command: &Bytes) -> Option<Bytes>;
-    fn pass_time(&mut self, passed: Duration);
-    fn due_in(&self) -> Option<Duration>;
+    fn advance_time(&mut self, passed: Duration);
+    fn next_deadline(&self) -> Option<Duration>;
     fn snapshot(&self) -> SnapshotWriter;
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
     fn as_any(&self) -> &dyn Any;
@@ -71,12 +71,12 @@ impl<R: Replicated> AnyState for State<R> {
         self.0.look(&decoded(command)).map(|reply| encoded(&reply))
     }
 
-    fn pass_time(&mut self, passed: Duration) {
-        self.0.pass_time(passed);
+    fn advance_time(&mut self, passed: Duration) {
+        self.0.advance_time(passed);
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.0.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.0.next_deadline()
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -170,13 +170,13 @@ impl StateMachine for AnyMachine {
         self.0.apply(command)
     }
 
-    fn pass_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.0.pass_time(passed);
+    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
+        self.0.advance_time(passed);
         Ok(())
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.0.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.0.next_deadline()
     }
 
     fn query(&self, command: Bytes) -> Option<Bytes> {

@@ -34,7 +34,7 @@ impl Replicated for Counter {
         self.sum
     }
 
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.time += passed;
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{clock::NodeClock, lives::DIRECTORY};
 use crate::disk::SimulatedFileSystem;
-use quorate::{NodeId, internals::watch::Watch, storage::DiskLog};
+use quorate::{NodeId, internals::quiesce::FailureDetector, storage::DiskLog};
 
 /// A machine with its disk and its clock, which exist longer than its process. The process runs all nodes that the
 /// groups have here.
@@ -17,7 +17,7 @@ pub(crate) struct Machine {
     /// The log, if the process is running and has opened it.
     pub(super) log: Option<DiskLog>,
     /// Monitors the other machines while the process is running, if there are several groups.
-    pub(super) watch: Option<Watch>,
+    pub(super) watch: Option<FailureDetector>,
     pub(crate) clock: NodeClock,
     /// Counts processes and their ends. If a start was planned for an earlier process, it does not happen.
     pub(super) life: u32,

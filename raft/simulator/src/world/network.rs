@@ -254,7 +254,7 @@ impl Network {
 
     /// Sends a signal from one machine to another. Returns when it arrives and on which connection, or `None` if it is
     /// lost. If it was held back, it does not need a connection.
-    pub(super) fn send_beat(
+    pub(super) fn send_server_heartbeat(
         &mut self,
         from: NodeId,
         to: NodeId,

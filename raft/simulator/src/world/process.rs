@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::{
     StateMachine,
     internals::{
-        Applier, ApplyJob, Caller, Control, Driver, MainLoop, PeerEvent, Senders, SnapshotTask, WriteJob,
+        Applier, ApplyJob, Control, Driver, LoopWaker, MainLoop, PeerEvent, Senders, SnapshotTask, WriteJob,
         Writer, channels,
     },
     storage::DiskStorage,
@@ -52,7 +52,7 @@ impl<S: StateMachine> Process<S> {
         wants_guard: bool,
     ) -> Self {
         // The world decides when the loop runs, so nobody has to be woken.
-        let (senders, mailbox) = channels(&driver, &Caller::NOBODY);
+        let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
         if wants_guard {
             senders.want_guard();
         }

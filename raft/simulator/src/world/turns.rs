@@ -9,7 +9,7 @@ use super::{
 use crate::{counts::Count, trace::Fate, violation::BrokenGuarantee, workload::Workload};
 use quorate::{
     Entries, Envelope, GroupId, Message, NodeId, SnapshotStatus,
-    internals::{Driver, Effects, PeerEvent, SnapshotTask, watch::Watch},
+    internals::{Driver, Effects, PeerEvent, SnapshotTask, quiesce::FailureDetector},
     runtime::StopReason,
 };
 
@@ -79,7 +79,10 @@ impl<W: Workload> Effects for TurnEffects<'_, W> {
     }
 
     /// The first group does not sleep. This is the same on servers.
-    fn ask_watch<T>(&mut self, ask: impl FnOnce(GroupId, &mut Watch) -> T) -> Option<T> {
+    fn with_failure_detector<T>(
+        &mut self,
+        ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
+    ) -> Option<T> {
         let group = self.world.group.id();
         let watch = self.world.machines[self.at].watch.as_mut().filter(|_| group != GroupId::MAIN)?;
         Some(ask(group, watch))
@@ -121,7 +124,7 @@ impl<W: Workload> World<W> {
             return Ok(());
         }
         let Some(mut main_loop) = process.main_loop.take() else { return Ok(()) };
-        let was_asleep = main_loop.is_asleep();
+        let was_asleep = main_loop.is_quiesced();
         let is_tick = main_loop.until_next_tick(self.machines[at].clock.shows(self.now)).is_zero();
         if is_tick && self.plan.clients.steady_reads && self.group.number == 0 {
             // This comes before the tick, like the confirmation for a leadership guard. So one heartbeat serves both.
@@ -157,7 +160,7 @@ impl<W: Workload> World<W> {
         let until_tick = main_loop.until_next_tick(clock.shows(self.now));
         let wait = if main_loop.has_work() {
             Some(Duration::ZERO)
-        } else if main_loop.is_asleep() {
+        } else if main_loop.is_quiesced() {
             None
         } else {
             clock.until_counted(until_tick)

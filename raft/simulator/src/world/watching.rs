@@ -1,4 +1,4 @@
-//! Machines monitor each other, so that idle groups can sleep. This runs the real [`Watch`], and simulates its signals.
+//! Machines monitor each other, so that idle groups can sleep. This runs the real [`FailureDetector`], and simulates its signals.
 //!
 //! If there is only one group, there is no monitoring, because this group never sleeps.
 
@@ -8,7 +8,7 @@ use quorate::{
     NodeId,
     internals::{
         Control,
-        watch::{Beat, Calls, Watch},
+        quiesce::{FailureDetector, QuiesceSignals, ServerHeartbeat},
     },
 };
 
@@ -19,7 +19,7 @@ pub(crate) struct Signal {
     /// The connection on which it must arrive, or `None` if it was held back. In that case it arrives even if its
     /// connection has ended.
     connection: Option<u32>,
-    beat: Beat,
+    beat: ServerHeartbeat,
 }
 
 impl<W: Workload> World<W> {
@@ -33,7 +33,7 @@ impl<W: Workload> World<W> {
         let machine = &mut self.machines[at];
         let seed = self.plan.seed.wrapping_add(machine.id.0 << 32).wrapping_add(u64::from(machine.life));
         let life = Random::new(seed, "watch").number();
-        machine.watch = Some(Watch::new(life, patience, machine.clock.shows(now)));
+        machine.watch = Some(FailureDetector::new(life, patience, machine.clock.shows(now)));
         self.plan_beats(at);
     }
 
@@ -56,12 +56,12 @@ impl<W: Workload> World<W> {
             self.plan_event(now + STALL, Event::Beats { at, life });
             return Ok(());
         }
-        let mut calls = Calls::new();
+        let mut calls = QuiesceSignals::new();
         let beats = watch.turn(machine.clock.shows(now), &mut calls);
         let from = machine.id;
         for (id, beat) in beats {
             let Some(to) = self.machines.iter().position(|machine| machine.id == id) else { continue };
-            if let Some((arrives, connection)) = self.network.send_beat(from, id, now) {
+            if let Some((arrives, connection)) = self.network.send_server_heartbeat(from, id, now) {
                 self.plan_event(arrives, Event::Signal(Signal { from: at, to, connection, beat }));
             }
         }
@@ -82,20 +82,20 @@ impl<W: Workload> World<W> {
         let arrives =
             signal.connection.is_none_or(|connection| self.network.is_connected(from, to, connection));
         if let (Some(watch), true) = (&mut machine.watch, arrives) {
-            let mut calls = Calls::new();
-            watch.on_beat(from, &signal.beat, machine.clock.shows(now), &mut calls);
+            let mut calls = QuiesceSignals::new();
+            watch.on_server_heartbeat(from, &signal.beat, machine.clock.shows(now), &mut calls);
             self.call(signal.to, &calls);
         }
         Ok(())
     }
 
     /// Wakes nodes on a machine, as its watch has decided.
-    fn call(&mut self, at: usize, calls: &Calls) {
+    fn call(&mut self, at: usize, calls: &QuiesceSignals) {
         let present = self.group.number;
         for (group, call) in calls {
             self.look_at(group.0 as usize);
             if let Some(process) = &self.group.nodes[at].process {
-                process.control(Control::Watch(*call));
+                process.control(Control::Quiesce(*call));
                 self.wake_soon(at);
             }
         }
@@ -104,19 +104,21 @@ impl<W: Workload> World<W> {
 
     /// Notes after a turn of a node's loop whether the node fell asleep, or woke up.
     pub(super) fn note_sleep(&mut self, at: usize, was_asleep: bool) {
-        let is_asleep = self.is_asleep(at);
-        if is_asleep != was_asleep {
-            if is_asleep {
+        let is_quiesced = self.is_quiesced(at);
+        if is_quiesced != was_asleep {
+            if is_quiesced {
                 self.counts.count(Count::NodesAsleep);
             }
             let id = self.group.nodes[at].id;
-            self.note(Some(id), What::Asleep(is_asleep));
+            self.note(Some(id), What::Asleep(is_quiesced));
         }
     }
 
-    pub(super) fn is_asleep(&self, at: usize) -> bool {
+    pub(super) fn is_quiesced(&self, at: usize) -> bool {
         let process = self.group.nodes[at].process.as_ref();
-        process.and_then(|process| process.main_loop.as_ref()).is_some_and(|main_loop| main_loop.is_asleep())
+        process
+            .and_then(|process| process.main_loop.as_ref())
+            .is_some_and(|main_loop| main_loop.is_quiesced())
     }
 
     /// Returns a member of the current group that is awake although there is nothing to do and its group may sleep.
@@ -133,7 +135,7 @@ impl<W: Workload> World<W> {
             (0..self.machines.len()).filter(|at| self.group.nodes[*at].process.is_some()).collect();
         // A node that is not a member has no leader, and wakes the others again and again.
         let are_members = running.iter().all(|at| self.group.observer.is_member(self.group.nodes[*at].id));
-        let awake = running.into_iter().find(|at| !self.is_asleep(*at));
+        let awake = running.into_iter().find(|at| !self.is_quiesced(*at));
         awake.filter(|_| may_sleep && are_members).map(|at| self.group.nodes[at].id)
     }
 }

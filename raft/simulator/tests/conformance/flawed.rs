@@ -343,7 +343,7 @@ impl Storage for FlawedReader {
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
         let mut snapshot = Storage::snapshot(&self.disk)?;
         if self.flaw == Flaw::SnapshotChangesWhileRead {
-            snapshot.data = SnapshotData::elsewhere(Newest(self.disk.clone(), snapshot.data.size()));
+            snapshot.data = SnapshotData::from_source(Newest(self.disk.clone(), snapshot.data.size()));
         }
         Ok(snapshot)
     }

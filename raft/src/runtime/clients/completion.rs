@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::{
-    gathering::Gathering,
+    gathering::BatchCompletion,
     outcome::{Outcome, RefusalReason, UnknownReason},
     ticket::{Slot, Ticket, WakeUp},
 };
@@ -20,20 +20,20 @@ use crate::runtime::{main_loop::clock::SystemClock, measurements::RequestMeasure
 
 /// Tells a client the outcome of its command or query, whose response is a `T`.
 ///
-/// Most parts of a node only pass a completion on, and do not need its type. They use the [`Client`] in it. So these
+/// Most parts of a node only pass a completion on, and do not need its type. They use the [`ReplySender`] in it. So these
 /// parts do not depend on the state machine, and are compiled only once.
 ///
 /// Every client gets an answer. If a completion is dropped, for example because a thread has panicked, its client is
 /// told that the node has stopped.
 pub struct Completion<T> {
-    client: Client,
+    client: ReplySender,
     response: PhantomData<fn(T)>,
 }
 
 /// A client that waits for the outcome of its requests, with responses of any type.
 ///
-/// Requests that a client has made together share one `Client`. If some of them end before the others, it is split.
-pub struct Client {
+/// Requests that a client has made together share one `ReplySender`. If some of them end before the others, it is split.
+pub struct ReplySender {
     /// `None` after the client was told.
     receiver: Option<Receiver>,
     /// Whether the command was proposed, so that it may take effect.
@@ -49,7 +49,7 @@ enum Receiver {
         measured_for: Option<Arc<RequestMeasurements>>,
     },
     /// A ticket that stands for many requests. `positions` are those that this client still waits for.
-    Many { gathering: Arc<dyn AnyGathering>, positions: Range<usize> },
+    Many { gathering: Arc<dyn AnyBatchCompletion>, positions: Range<usize> },
 }
 
 /// The outcome of a request that gets no response.
@@ -65,8 +65,8 @@ trait AnySlot: Any + Send + Sync {
     fn fail(&self, failure: Failure) -> WakeUp;
 }
 
-/// A [`Gathering`] of responses of any type.
-trait AnyGathering: Any + Send + Sync {
+/// A [`BatchCompletion`] of responses of any type.
+trait AnyBatchCompletion: Any + Send + Sync {
     fn measure_for(&self, requests: &Arc<RequestMeasurements>);
     fn fail(&self, positions: Range<usize>, failure: Failure, moment: &SystemClock) -> WakeUp;
 }
@@ -81,9 +81,9 @@ impl<T: Send + 'static> Completion<T> {
     /// Returns one ticket for `count` requests, and the completion that fills it. If there are no requests, the ticket
     /// is filled already.
     pub(crate) fn many(count: usize) -> (Self, Ticket<Vec<T>>) {
-        let (gathering, ticket) = Gathering::<T>::of(count);
+        let (gathering, ticket) = BatchCompletion::<T>::of(count);
         let receiver = (count > 0).then_some(Receiver::Many { gathering, positions: 0..count });
-        (Client { receiver, is_in_doubt: false }.expecting(), ticket)
+        (ReplySender { receiver, is_in_doubt: false }.expecting(), ticket)
     }
 
     /// Returns a completion that calls `callback` with the outcome. A panic of the callback does not affect the node.
@@ -92,7 +92,8 @@ impl<T: Send + 'static> Completion<T> {
     }
 
     fn of(slot: Arc<Slot<T>>) -> Self {
-        Client { receiver: Some(Receiver::One { slot, measured_for: None }), is_in_doubt: false }.expecting()
+        ReplySender { receiver: Some(Receiver::One { slot, measured_for: None }), is_in_doubt: false }
+            .expecting()
     }
 
     /// Whether nobody has the ticket any more. Only for a completion that was made [with a ticket](Self::ticket).
@@ -132,28 +133,28 @@ impl<T: Send + 'static> Completion<T> {
             }
             Some(Receiver::Many { gathering, positions }) => {
                 let responses = responses.take(positions.len()).collect();
-                match (&*gathering as &dyn Any).downcast_ref::<Gathering<T>>() {
+                match (&*gathering as &dyn Any).downcast_ref::<BatchCompletion<T>>() {
                     Some(gathering) => gathering.put(positions, Outcome::Applied(responses), moment),
                     None => gathering.fail(positions, OF_ANOTHER_TYPE, moment),
                 }
             }
-            None => WakeUp::NOBODY,
+            None => WakeUp::NOOP,
         }
     }
 
-    /// See [`Client::put_in_doubt`].
-    pub(crate) fn put_in_doubt(&mut self) {
-        self.client.put_in_doubt();
+    /// See [`ReplySender::mark_in_doubt`].
+    pub(crate) fn mark_in_doubt(&mut self) {
+        self.client.mark_in_doubt();
     }
 }
 
-impl<T> From<Completion<T>> for Client {
+impl<T> From<Completion<T>> for ReplySender {
     fn from(completion: Completion<T>) -> Self {
         completion.client
     }
 }
 
-impl Client {
+impl ReplySender {
     /// Returns the client as one that waits for responses of type `T`. This must be the type with which its completion
     /// was created.
     pub(crate) fn expecting<T: Send + 'static>(self) -> Completion<T> {
@@ -164,7 +165,7 @@ impl Client {
     fn expects<T: Send + 'static>(&self) -> bool {
         match &self.receiver {
             Some(Receiver::One { slot, .. }) => (&**slot as &dyn Any).is::<Slot<T>>(),
-            Some(Receiver::Many { gathering, .. }) => (&**gathering as &dyn Any).is::<Gathering<T>>(),
+            Some(Receiver::Many { gathering, .. }) => (&**gathering as &dyn Any).is::<BatchCompletion<T>>(),
             None => true,
         }
     }
@@ -205,7 +206,7 @@ impl Client {
     }
 
     /// Notes that the command may take effect from now on. If the client is dropped after this, the outcome is unknown.
-    pub(crate) fn put_in_doubt(&mut self) {
+    pub(crate) fn mark_in_doubt(&mut self) {
         self.is_in_doubt = true;
     }
 
@@ -225,13 +226,13 @@ impl Client {
             Some(Receiver::Many { gathering, positions }) => {
                 gathering.fail(positions, failure, &SystemClock::new())
             }
-            None => WakeUp::NOBODY,
+            None => WakeUp::NOOP,
         };
         drop(wake_up);
     }
 }
 
-impl Drop for Client {
+impl Drop for ReplySender {
     fn drop(&mut self) {
         self.tell(if self.is_in_doubt {
             Outcome::Unknown(UnknownReason::Stopped)
@@ -251,7 +252,7 @@ impl<T: Send + 'static> AnySlot for Slot<T> {
     }
 }
 
-impl<T: Send + 'static> AnyGathering for Gathering<T> {
+impl<T: Send + 'static> AnyBatchCompletion for BatchCompletion<T> {
     fn measure_for(&self, requests: &Arc<RequestMeasurements>) {
         self.measure_for(requests);
     }

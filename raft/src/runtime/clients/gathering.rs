@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Collects the outcomes of requests that were made together, and fills their ticket when the last one has arrived.
-pub(crate) struct Gathering<T> {
+pub(crate) struct BatchCompletion<T> {
     gathered: Mutex<Gathered<T>>,
     /// The number of requests.
     count: usize,
@@ -32,8 +32,8 @@ struct Gathered<T> {
     measured_for: Option<Arc<RequestMeasurements>>,
 }
 
-impl<T> Gathering<T> {
-    /// Returns a ticket for `count` requests, and the `Gathering` that collects their outcomes.
+impl<T> BatchCompletion<T> {
+    /// Returns a ticket for `count` requests, and the `BatchCompletion` that collects their outcomes.
     pub(super) fn of(count: usize) -> (Arc<Self>, Ticket<Vec<T>>) {
         let (ticket, slot) = Ticket::new();
         if count == 0 {
@@ -66,7 +66,7 @@ impl<T> Gathering<T> {
             Outcome::Unknown(reason) => gathered.unknown = gathered.unknown.or(Some(reason)),
         }
         if gathered.open > 0 {
-            return WakeUp::NOBODY;
+            return WakeUp::NOOP;
         }
         let (outcome, measured_for) = (gathered.take_outcome(), gathered.measured_for.take());
         drop(gathered);

@@ -23,11 +23,11 @@ use crate::runtime::{
     leadership::LeadershipChanges,
     main_loop::{
         clock::SystemClock,
-        mailbox::{Control, Gate, PeerEvent, Request, Senders},
+        mailbox::{Control, PeerEvent, Request, RequestSender, Senders},
     },
     measurements::Totals,
     status::NodeStatus,
-    watch::Call,
+    watch::QuiesceSignal,
 };
 use crate::{
     consensus::{ConfChange, Envelope, LogIndex, Membership, NodeId, SnapshotStatus, Term},
@@ -251,7 +251,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied` when `to`
     /// has become the leader. If it has not within an election timeout, the transfer [has
-    /// failed](RefusalReason::NotHandedOver). Commands may be refused for a moment meanwhile.
+    /// failed](RefusalReason::NotTransferred). Commands may be refused for a moment meanwhile.
     pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
         self.request(Request::TransferLeader { to, completion });
@@ -273,10 +273,14 @@ impl<S: StateMachine> Handle<S> {
     }
 
     fn request(&self, request: Request) {
-        self.send(request, Gate::send);
+        self.send(request, RequestSender::send);
     }
 
-    fn send(&self, request: Request, send: impl FnOnce(&Gate, Request) -> Result<(), TrySendError<Request>>) {
+    fn send(
+        &self,
+        request: Request,
+        send: impl FnOnce(&RequestSender, Request) -> Result<(), TrySendError<Request>>,
+    ) {
         let (mut request, reason) = match send(&self.senders.requests, request) {
             Ok(()) => return,
             Err(TrySendError::Full(request)) => (request, RefusalReason::Busy),
@@ -344,7 +348,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Has the status include the addresses of the members. If this is called more than once, the first function is
     /// used.
-    pub(crate) fn know_addresses(
+    pub(crate) fn set_addresses(
         &self,
         addresses: impl Fn() -> BTreeMap<NodeId, String> + Send + Sync + 'static,
     ) {
@@ -354,7 +358,7 @@ impl<S: StateMachine> Handle<S> {
     /// Returns an iterator over the status of the node, with a new item whenever something important has changed: see
     /// [`StatusChanges`].
     #[must_use]
-    pub fn watch(&self) -> StatusChanges {
+    pub fn status_changes(&self) -> StatusChanges {
         let (node, handle) = (Arc::clone(&self.senders.shared), self.clone());
         StatusChanges::new(node, move || handle.status())
     }
@@ -369,7 +373,7 @@ impl<S: StateMachine> Handle<S> {
     pub fn leadership(&self) -> LeadershipChanges {
         let changes = LeadershipChanges::new(&self.senders.shared, self.clock);
         // A sleeping leader sends no heartbeats, so it would have no guard.
-        self.tell(Control::Watch(Call::WakeUp));
+        self.tell(Control::Quiesce(QuiesceSignal::WakeUp));
         changes
     }
 

@@ -76,7 +76,7 @@ pub enum RefusalReason {
     /// This transfer of leadership is not possible.
     Transfer(TransferError),
     /// The transfer of leadership has failed. The target may still win an election later.
-    NotHandedOver(TransferOutcome),
+    NotTransferred(TransferOutcome),
     /// The node has stopped. [`Handle::stop_reason`](crate::runtime::Handle::stop_reason) returns the reason.
     Stopped,
     /// This process runs no node itself, and could not connect to a server. Nothing was sent.
@@ -212,7 +212,7 @@ impl Refusal {
 
 impl RefusalReason {
     /// Returns whether the same node may accept the same command or query a little later.
-    pub(crate) fn will_pass(self) -> bool {
+    pub(crate) fn is_retryable(self) -> bool {
         match self {
             Self::NoLeader
             | Self::Busy
@@ -236,7 +236,7 @@ impl RefusalReason {
             | Self::ConfChange(_)
             | Self::Membership(_)
             | Self::Transfer(_)
-            | Self::NotHandedOver(_) => false,
+            | Self::NotTransferred(_) => false,
         }
     }
 }
@@ -287,7 +287,7 @@ impl fmt::Display for RefusalReason {
             Self::ConfChange(error) => error.fmt(f),
             Self::Membership(error) => error.fmt(f),
             Self::Transfer(error) => error.fmt(f),
-            Self::NotHandedOver(outcome) => write!(f, "leadership was not transferred: {outcome}"),
+            Self::NotTransferred(outcome) => write!(f, "leadership was not transferred: {outcome}"),
             Self::Stopped => f.write_str("this node has stopped: ask another"),
             Self::Unreachable => {
                 f.write_str("cannot reach any server: check that one is running, and that its address is right")

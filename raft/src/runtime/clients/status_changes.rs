@@ -6,7 +6,7 @@ use crate::runtime::{main_loop::mailbox::Shared, status::NodeStatus};
 
 /// An iterator over the status of a node, with a new item whenever something important has changed: the leader, the
 /// role of this node, the membership, which members are silent, whether the storage is full, and whether the node has
-/// stopped. [`Handle::watch`](crate::Handle::watch) and [`Server::watch`](crate::Server::watch) create one.
+/// stopped. [`Handle::status_changes`](crate::Handle::status_changes) and [`Server::watch`](crate::Server::watch) create one.
 ///
 /// The first call of [`next`](Iterator::next) returns the current status. Each further call blocks until there is a
 /// change. If there were several changes since the last call, it returns only the latest status. The last item contains
@@ -15,7 +15,7 @@ use crate::runtime::{main_loop::mailbox::Shared, status::NodeStatus};
 /// ```
 /// # use quorate::{Handle, StateMachine};
 /// # fn example<S: StateMachine>(handle: &Handle<S>) {
-/// for status in handle.watch() {
+/// for status in handle.status_changes() {
 ///     println!("{status}");
 /// }
 /// # }

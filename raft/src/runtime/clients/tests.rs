@@ -1,6 +1,6 @@
 //! Tests of requests that were made together and share one ticket.
 
-use super::completion::Client;
+use super::completion::ReplySender;
 use crate::runtime::{Completion, Outcome, RefusalReason, SystemClock, Ticket, UnknownReason};
 
 fn refused() -> Outcome<u64> {
@@ -8,7 +8,7 @@ fn refused() -> Outcome<u64> {
 }
 
 /// Returns a client that has made `count` requests together, and its ticket.
-fn together(count: usize) -> (Client, Ticket<Vec<u64>>) {
+fn together(count: usize) -> (ReplySender, Ticket<Vec<u64>>) {
     let (completion, ticket) = Completion::many(count);
     (completion.into(), ticket)
 }
@@ -54,7 +54,7 @@ fn each_part_takes_as_many_responses_as_it_has_requests() {
     let (mut rest, mut ticket) = together(5);
     let mut responses = 1..;
     let mut respond =
-        |part: Client| drop(part.expecting::<u64>().respond(&mut responses, &SystemClock::new()));
+        |part: ReplySender| drop(part.expecting::<u64>().respond(&mut responses, &SystemClock::new()));
     assert_eq!(rest.split_front(0).count(), 0);
     respond(rest.split_front(2));
     assert_eq!((rest.count(), ticket.is_done()), (3, false));
@@ -67,7 +67,7 @@ fn each_part_takes_as_many_responses_as_it_has_requests() {
 #[test]
 fn part_of_what_is_forgotten_may_have_been_applied() {
     let (mut rest, mut ticket) = together(3);
-    rest.put_in_doubt();
+    rest.mark_in_doubt();
     rest.split_front(1).expecting::<u64>().complete(Outcome::Applied(1));
     drop(rest);
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));

@@ -196,7 +196,7 @@ impl<T> Slot<T> {
             State::Called(callback) => {
                 drop(state);
                 call(callback, outcome);
-                WakeUp::NOBODY
+                WakeUp::NOOP
             }
             State::Awaited(sleeper) => {
                 *state = State::Done(outcome);
@@ -204,7 +204,7 @@ impl<T> Slot<T> {
             }
             State::Waiting | State::Done(_) | State::Taken => {
                 *state = State::Done(outcome);
-                WakeUp::NOBODY
+                WakeUp::NOOP
             }
         }
     }
@@ -212,7 +212,7 @@ impl<T> Slot<T> {
 
 impl WakeUp {
     /// Wakes no client.
-    pub(crate) const NOBODY: Self = Self(None);
+    pub(crate) const NOOP: Self = Self(None);
 
     /// Returns whether a thread or a task has to be woken.
     pub(crate) fn is_due(&self) -> bool {

@@ -124,12 +124,12 @@ impl Driver {
     pub fn change_membership(&mut self, change: &ConfChange, mut completion: Completion<Membership>) {
         let leader = self.raw.leader();
         if self.administration.operation.is_some() {
-            let reason = RefusalReason::Membership(MembershipError::UnderWay);
+            let reason = RefusalReason::Membership(MembershipError::InProgress);
             return completion.complete(Outcome::refused(reason, leader));
         }
         match self.raw.propose_conf_change(change) {
             Ok(id) => {
-                completion.put_in_doubt();
+                completion.mark_in_doubt();
                 self.administration.changes.wait_for_entries(id, completion.into(), self.counters.ticks);
             }
             Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_conf_change(error, leader))),
@@ -152,7 +152,7 @@ impl Driver {
             self.administration.settle_operation(end, leader);
         }
         if self.administration.operation.is_some() {
-            let reason = RefusalReason::Membership(MembershipError::UnderWay);
+            let reason = RefusalReason::Membership(MembershipError::InProgress);
             return completion.complete(Outcome::refused(reason, leader));
         }
         let status = self.raw.status();
@@ -160,14 +160,14 @@ impl Driver {
         match MembershipOperation::plan(goal, &status, limits, now) {
             Err(reason) => completion.complete(Outcome::refused(reason, leader)),
             Ok(None) => {
-                completion.put_in_doubt();
+                completion.mark_in_doubt();
                 let due = Due { applied: LogIndex::ZERO, written: 0, settled: self.handed_out.index };
                 let told = AfterApply::Unchanged(status.membership, completion);
                 self.administration.after_apply.push_exact((due, told));
                 self.settle_administration();
             }
             Ok(Some(operation)) => {
-                completion.put_in_doubt();
+                completion.mark_in_doubt();
                 self.administration.operation = Some(Box::new((operation, completion)));
                 self.advance_operation();
             }

@@ -14,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    durable_state::{self, receipt},
+    durable_state::{self, checkpoint_marker},
     exports::{Export, ExportPlan},
     jobs::{ApplyJob, ApplyReport, CommittedEntries, TypedQuestions},
     queries::Asked,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::runtime::{
     clients::{
-        completion::{Client, Completion},
+        completion::{Completion, ReplySender},
         outcome::Outcome,
         ticket::WakeUp,
     },
@@ -58,8 +58,8 @@ pub struct Applier<S: StateMachine> {
 /// hangs.
 #[derive(Default)]
 pub(crate) struct Clients {
-    responses: Mutex<VecDeque<Client>>,
-    answers: Mutex<VecDeque<Client>>,
+    responses: Mutex<VecDeque<ReplySender>>,
+    answers: Mutex<VecDeque<ReplySender>>,
     export: Mutex<Option<Completion<Export>>>,
 }
 
@@ -134,8 +134,8 @@ impl<S: StateMachine> Applier<S> {
             self.end_batch(&mut report);
             report.epoch = self.state_machine.epoch();
             if report.applied.is_some() {
-                (report.due_in, report.key_usage) =
-                    (self.state_machine.due_in(), self.state_machine.key_usage());
+                (report.next_deadline, report.key_usage) =
+                    (self.state_machine.next_deadline(), self.state_machine.key_usage());
             }
             Ok(())
         }));
@@ -213,8 +213,8 @@ impl<S: StateMachine> Applier<S> {
             // If the log has lost entries, the state may be ahead of `plan.last`, and so is the data for the receipt.
             let is_ahead = plan.last < self.contains;
             let rest: SnapshotWriter =
-                if is_ahead { Box::new(|_| Ok(())) } else { self.state_machine.receipt() };
-            return Ok(receipt(rest));
+                if is_ahead { Box::new(|_| Ok(())) } else { self.state_machine.checkpoint_marker() };
+            return Ok(checkpoint_marker(rest));
         }
         self.copy(plan.last)
     }
@@ -330,7 +330,7 @@ impl Clients {
     }
 
     /// Keeps the allocated memory for the next batch.
-    fn keep_memory_of(&self, empty: VecDeque<Client>) {
+    fn keep_memory_of(&self, empty: VecDeque<ReplySender>) {
         let mut responses = self.responses.lock();
         if responses.is_empty() {
             *responses = empty;

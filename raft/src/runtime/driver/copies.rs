@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::durable_state::is_receipt;
+use super::durable_state::is_checkpoint_marker;
 use crate::{
     consensus::{
         Entries, InitialState, LogIndex, Snapshot, SnapshotData, SnapshotSource, SnapshotWriter, Storage,
@@ -99,7 +99,7 @@ impl<S: Storage> Storage for CopyingStorage<S> {
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
         let kept = self.storage.snapshot()?;
-        if !is_receipt(&kept.data)? {
+        if !is_checkpoint_marker(&kept.data)? {
             return Ok(kept);
         }
         self.copies.fetch(&kept, self.storage.first_index()?)
@@ -114,7 +114,7 @@ pub(crate) fn streamed(write: SnapshotWriter) -> io::Result<SnapshotData> {
     Ok(match measured.kept {
         Some(bytes) => bytes.into(),
         None => {
-            SnapshotData::elsewhere(Streamed { size: measured.bytes, write: Arc::new(Mutex::new(write)) })
+            SnapshotData::from_source(Streamed { size: measured.bytes, write: Arc::new(Mutex::new(write)) })
         }
     })
 }

@@ -23,7 +23,7 @@ use crate::{
 const RECEIPT: &[u8] = b"quorate: the state machine keeps its state durably by itself";
 
 /// Returns a writer for a receipt. `write_rest` writes its last part.
-pub(crate) fn receipt(write_rest: SnapshotWriter) -> SnapshotWriter {
+pub(crate) fn checkpoint_marker(write_rest: SnapshotWriter) -> SnapshotWriter {
     Box::new(move |output| {
         output.write_all(RECEIPT)?;
         write_rest(output)
@@ -31,12 +31,12 @@ pub(crate) fn receipt(write_rest: SnapshotWriter) -> SnapshotWriter {
 }
 
 /// Returns whether `data` is a receipt.
-pub(crate) fn is_receipt(data: &SnapshotData) -> io::Result<bool> {
-    open_receipt(data).map(|rest| rest.is_some())
+pub(crate) fn is_checkpoint_marker(data: &SnapshotData) -> io::Result<bool> {
+    open_checkpoint_marker(data).map(|rest| rest.is_some())
 }
 
-/// If `data` is a receipt, returns a reader of the part that the [state machine](StateMachine::receipt) has written.
-pub(crate) fn open_receipt(data: &SnapshotData) -> io::Result<Option<Box<dyn Read + Send>>> {
+/// If `data` is a receipt, returns a reader of the part that the [state machine](StateMachine::checkpoint_marker) has written.
+pub(crate) fn open_checkpoint_marker(data: &SnapshotData) -> io::Result<Option<Box<dyn Read + Send>>> {
     if data.size() < RECEIPT.len() as u64 {
         return Ok(None);
     }
@@ -47,8 +47,8 @@ pub(crate) fn open_receipt(data: &SnapshotData) -> io::Result<Option<Box<dyn Rea
 
 /// Has the state machine commit its state, which contains the log up to `last`.
 pub(crate) fn commit(state_machine: &mut impl StateMachine, last: EntryId) -> Result<(), StateError> {
-    let note = [last.term.0.to_le_bytes(), last.index.0.to_le_bytes()].concat();
-    state_machine.commit(&note)
+    let metadata = [last.term.0.to_le_bytes(), last.index.0.to_le_bytes()].concat();
+    state_machine.commit(&metadata)
 }
 
 /// The state that a node finds when it starts.
@@ -91,14 +91,15 @@ fn recover(
     log: &impl Storage,
     kept: Option<&Snapshot>,
 ) -> Result<EntryId, StartError> {
-    let note = if state_machine.is_durable() { state_machine.recover()? } else { None };
-    let contains = note.as_deref().map_or(Some(EntryId::default()), decode);
+    let metadata = if state_machine.is_durable() { state_machine.recover()? } else { None };
+    let contains = metadata.as_deref().map_or(Some(EntryId::default()), decode);
     let contains = contains.ok_or_else(|| StateError::new("its note is not one of this library"))?;
     let kept_last = kept.map(|kept| kept.last).unwrap_or_default();
     if contains.index < kept_last.index {
-        let has_receipt = kept.map_or(Ok(false), |kept| is_receipt(&kept.data)).map_err(StorageError::Io)?;
+        let has_checkpoint_marker =
+            kept.map_or(Ok(false), |kept| is_checkpoint_marker(&kept.data)).map_err(StorageError::Io)?;
         // If there is a real snapshot, the state machine can be restored from it.
-        return if has_receipt {
+        return if has_checkpoint_marker {
             Err(StartError::StateLost { contains: contains.index, log: kept_last.index })
         } else {
             Ok(contains)
@@ -115,8 +116,8 @@ fn recover(
     }
 }
 
-fn decode(note: &[u8]) -> Option<EntryId> {
-    let (term, index) = note.split_first_chunk()?;
+fn decode(metadata: &[u8]) -> Option<EntryId> {
+    let (term, index) = metadata.split_first_chunk()?;
     let index = <[u8; 8]>::try_from(index).ok()?;
     Some(EntryId { term: Term(u64::from_le_bytes(*term)), index: LogIndex(u64::from_le_bytes(index)) })
 }

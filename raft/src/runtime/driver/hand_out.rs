@@ -10,7 +10,7 @@ use super::{
 use crate::{
     consensus::{Entries, Entry, EntryId, EntryKind, Envelope, Ready, SnapshotData},
     push_exact::PushExact as _,
-    runtime::clients::completion::Client,
+    runtime::clients::completion::ReplySender,
 };
 
 impl Driver {
@@ -91,7 +91,7 @@ impl Driver {
             let found = |_: &[Entry], client| waiter = Some(client);
             self.administration.changes.on_committed(std::slice::from_ref(entry), leader, now, found);
             if entry.kind() == EntryKind::ConfChange {
-                self.put_in_force(entry, waiter.map(Client::expecting));
+                self.put_in_force(entry, waiter.map(ReplySender::expecting));
             }
         }
     }

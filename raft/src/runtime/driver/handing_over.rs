@@ -28,7 +28,7 @@ impl Driver {
         };
         match begun {
             Ok(()) => {
-                completion.put_in_doubt();
+                completion.mark_in_doubt();
                 self.administration.transfers.push((to, completion));
             }
             Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_transfer(error, leader))),
@@ -54,7 +54,7 @@ impl Driver {
                 | TransferOutcome::NotVoter
                 | TransferOutcome::OtherLeader(_)
                 | TransferOutcome::Cancelled) => {
-                    Outcome::refused(RefusalReason::NotHandedOver(outcome), leader)
+                    Outcome::refused(RefusalReason::NotTransferred(outcome), leader)
                 }
             });
         }
@@ -67,11 +67,11 @@ impl Driver {
             return;
         }
         let mut patience = 0;
-        if let Some(to) = self.successor().filter(|_| self.options.hand_over_ticks > 0) {
+        if let Some(to) = self.successor().filter(|_| self.options.stop_transfer_ticks > 0) {
             match self.raw.transfer_leader(to) {
                 Ok(()) | Err(TransferError::InProgress { .. }) => {
                     info!(self.logger, # "election", "transferring leadership to {to} before this node stops");
-                    patience = u64::from(self.options.hand_over_ticks);
+                    patience = u64::from(self.options.stop_transfer_ticks);
                 }
                 Err(error) => debug!(self.logger, "{error} -> stop without transferring leadership"),
             }

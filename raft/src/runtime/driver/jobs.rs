@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     consensus::{Entries, Entry, EntryId, LogIndex, Ready, Snapshot, SnapshotData, StorageError},
-    runtime::{clients::completion::Client, node::slow_turns::CallTimes},
+    runtime::{clients::completion::ReplySender, node::slow_turns::CallTimes},
     state_machine::KeyUsage,
 };
 
@@ -130,7 +130,7 @@ pub struct CommittedEntries {
     /// The indexes of the commands for which clients wait. Adjacent ones are joined to one range.
     pub(crate) awaited: Vec<Range<LogIndex>>,
     /// The clients that wait for these commands, in the same order. Each waits for as many commands as it has requests.
-    pub(crate) clients: Vec<Client>,
+    pub(crate) clients: Vec<ReplySender>,
 }
 
 impl CommittedEntries {
@@ -138,7 +138,7 @@ impl CommittedEntries {
     pub(crate) const EMPTY: Self = Self { runs: Vec::new(), awaited: Vec::new(), clients: Vec::new() };
 
     /// Adds a client that waits for `entries`. They must come after those that were added before.
-    pub(crate) fn add_client(&mut self, entries: &[Entry], client: Client) {
+    pub(crate) fn add_client(&mut self, entries: &[Entry], client: ReplySender) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         let end = last.id.index.next();
         match self.awaited.last_mut().filter(|before| before.end == first.id.index) {
@@ -157,8 +157,8 @@ pub struct ApplyReport {
     pub(crate) applied: Option<LogIndex>,
     /// See [`StateMachine::epoch`].
     pub(crate) epoch: u64,
-    /// See [`StateMachine::due_in`]. Like the next field, it is set only together with `applied`.
-    pub(crate) due_in: Option<Duration>,
+    /// See [`StateMachine::next_deadline`]. Like the next field, it is set only together with `applied`.
+    pub(crate) next_deadline: Option<Duration>,
     /// See [`StateMachine::key_usage`].
     pub(crate) key_usage: Option<KeyUsage>,
     pub(crate) entries: u64,

@@ -50,8 +50,8 @@ pub(crate) struct LogClock {
     origin: (Term, Duration),
     /// When this node has last stamped a command of a client, or the leader has changed.
     last_request: Duration,
-    /// See [`StateMachine::due_in`]. It counts from the last command that was applied.
-    due_in: Option<Duration>,
+    /// See [`StateMachine::next_deadline`]. It counts from the last command that was applied.
+    next_deadline: Option<Duration>,
 }
 
 impl LogClock {
@@ -68,7 +68,7 @@ impl LogClock {
             last_index: LogIndex::ZERO,
             origin: (Term::ZERO, Duration::ZERO),
             last_request: Duration::ZERO,
-            due_in: None,
+            next_deadline: None,
         }))
     }
 
@@ -94,8 +94,8 @@ impl LogClock {
         }
     }
 
-    pub(super) fn on_applied(&mut self, due_in: Option<Duration>) {
-        self.due_in = due_in;
+    pub(super) fn on_applied(&mut self, next_deadline: Option<Duration>) {
+        self.next_deadline = next_deadline;
     }
 
     /// Writes the current time into a command that this node adds to the log as the leader of `term`.
@@ -110,7 +110,7 @@ impl LogClock {
     /// Returns the time until the log needs a timestamp without a command.
     fn until_time_command(&self) -> Duration {
         let refresh = REFRESH_MIN.max(self.last_command.saturating_sub(self.last_request) / REFRESH_DIVISOR);
-        let wait = self.due_in.map_or(refresh, |due_in| due_in.min(refresh));
+        let wait = self.next_deadline.map_or(refresh, |next_deadline| next_deadline.min(refresh));
         (self.last_command + wait).saturating_sub(self.now)
     }
 }
@@ -145,7 +145,7 @@ impl Driver {
     /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
     pub(super) fn tick_log_time(&mut self) {
         let Some(clock) = &mut self.log_clock else { return };
-        // Until the whole log is applied, `due_in` may be out of date.
+        // Until the whole log is applied, `next_deadline` may be out of date.
         let is_applied = self.applied >= clock.last_index;
         if self.raw.role() == RoleKind::Leader
             && is_applied
@@ -162,7 +162,7 @@ impl Driver {
     /// operators are warned of keys that may have expired by then.
     pub(crate) fn wake_after(&self) -> Option<Duration> {
         let has_many_keys = self.key_usage.is_some_and(KeyUsage::is_high);
-        let clock = self.log_clock.as_ref().filter(|clock| clock.due_in.is_some() || has_many_keys)?;
+        let clock = self.log_clock.as_ref().filter(|clock| clock.next_deadline.is_some() || has_many_keys)?;
         Some(clock.until_time_command())
     }
 }

@@ -20,7 +20,7 @@ use crate::runtime::{
 pub enum MembershipError {
     /// Another operation is still running. There can be only one at a time.
     #[error("another operation on the membership is still running: wait for its outcome")]
-    UnderWay,
+    InProgress,
     /// While this operation waited for new voters to catch up, it was replaced by another one that includes its goal.
     #[error("another operation that includes this one has replaced it: wait for that one")]
     Included,

@@ -390,7 +390,7 @@ impl Driver {
         if let Some(index) = report.applied {
             self.applied = index;
             self.key_usage = report.key_usage;
-            self.log_clock.iter_mut().for_each(|clock| clock.on_applied(report.due_in));
+            self.log_clock.iter_mut().for_each(|clock| clock.on_applied(report.next_deadline));
             self.raw.on_applied(index);
             self.settle_administration();
         }
@@ -423,7 +423,7 @@ impl Driver {
             is_storage_full: self.room.is_short(),
             key_usage: self.key_usage,
             counters: self.counters,
-            is_asleep: false,
+            is_quiesced: false,
             last_heard: self.last_heard(),
             silent_members: self.silent_members(),
             addresses: BTreeMap::new(),

@@ -8,7 +8,7 @@ use super::Driver;
 use crate::{
     consensus::{ProposeError, Proposed, RawNode, Term},
     runtime::clients::{
-        completion::Client,
+        completion::ReplySender,
         outcome::{Outcome, Refusal, RefusalReason},
     },
 };
@@ -23,7 +23,7 @@ pub(crate) struct LeaderlessCommands {
 
 struct LeaderlessCommand {
     commands: Commands,
-    client: Client,
+    client: ReplySender,
     /// The last tick in which the command still waits.
     deadline: u64,
 }
@@ -59,7 +59,7 @@ impl LeaderlessCommands {
         }
     }
 
-    /// Drops all commands because the node stops. Dropping a [`Client`] tells its client.
+    /// Drops all commands because the node stops. Dropping a [`ReplySender`] tells its client.
     pub(crate) fn end_all(&mut self) {
         *self = Self::default();
     }
@@ -67,24 +67,24 @@ impl LeaderlessCommands {
 
 impl Driver {
     /// Proposes a command for a client.
-    pub fn propose(&mut self, command: Bytes, client: impl Into<Client>) {
+    pub fn propose(&mut self, command: Bytes, client: impl Into<ReplySender>) {
         self.propose_or_wait(Commands::One(command), client.into());
     }
 
     /// Proposes commands for a client that has made them together: see
     /// [`Handle::propose_all`](crate::runtime::Handle::propose_all). `client` waits for all of them.
-    pub fn propose_all(&mut self, commands: Vec<Bytes>, client: impl Into<Client>) {
+    pub fn propose_all(&mut self, commands: Vec<Bytes>, client: impl Into<ReplySender>) {
         self.propose_or_wait(Commands::Many(commands), client.into());
     }
 
     /// Proposes a command for a client if this node leads `term`: see
     /// [`Handle::propose_in_term`](crate::runtime::Handle::propose_in_term).
-    pub fn propose_in_term(&mut self, term: Term, mut command: Bytes, client: impl Into<Client>) {
+    pub fn propose_in_term(&mut self, term: Term, mut command: Bytes, client: impl Into<ReplySender>) {
         self.stamp(&mut command);
         self.propose_by(|raw| raw.propose_in_term(term, command).map(Some), client.into());
     }
 
-    fn propose_or_wait(&mut self, commands: Commands, client: Client) {
+    fn propose_or_wait(&mut self, commands: Commands, client: ReplySender) {
         // If other commands are waiting, wait behind them, so that the order is kept.
         let waits = self.raw.leader().is_none() || self.leaderless.len > 0;
         if waits && self.options.leader_timeout_ticks > 0 && self.has_room_for_command() {
@@ -95,7 +95,7 @@ impl Driver {
         }
     }
 
-    fn propose_now(&mut self, mut commands: Commands, client: Client) {
+    fn propose_now(&mut self, mut commands: Commands, client: ReplySender) {
         match &mut commands {
             Commands::One(command) => self.stamp(command),
             Commands::Many(commands) => commands.iter_mut().for_each(|command| self.stamp(command)),
@@ -130,14 +130,14 @@ impl Driver {
     fn propose_by(
         &mut self,
         propose: impl FnOnce(&mut RawNode) -> Result<Option<Proposed>, ProposeError>,
-        mut client: Client,
+        mut client: ReplySender,
     ) {
         let leader = self.raw.leader();
         if !self.has_room_for_command() {
             self.counters.requests_refused += 1;
             return client.fail(Outcome::refused(RefusalReason::Busy, leader));
         }
-        client.put_in_doubt();
+        client.mark_in_doubt();
         match propose(&mut self.raw) {
             Ok(Some(Proposed::Appended(first))) => {
                 self.waiters.wait_for_entries(first, client, self.counters.ticks);

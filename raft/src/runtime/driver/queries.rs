@@ -8,7 +8,7 @@
 use super::{Driver, jobs::Questions};
 use crate::consensus::{LogIndex, NodeId, Read, ReadError, ReadId, ReadOutcome};
 use crate::runtime::clients::{
-    completion::Client,
+    completion::ReplySender,
     consistency::Consistency,
     outcome::{Outcome, RefusalReason},
 };
@@ -36,13 +36,13 @@ pub(crate) enum ReadKind {
 struct Query {
     questions: Questions,
     kind: ReadKind,
-    client: Client,
+    client: ReplySender,
     /// The last tick in which the client still waits for the answer.
     deadline: u64,
 }
 
 /// Queries with the clients that wait for the answers.
-pub(crate) type Asked = Vec<(Questions, Client)>;
+pub(crate) type Asked = Vec<(Questions, ReplySender)>;
 
 impl Queries {
     pub(crate) fn new() -> Self {
@@ -57,7 +57,7 @@ impl Queries {
         &mut self,
         questions: Questions,
         consistency: Consistency,
-        client: Client,
+        client: ReplySender,
         deadline: u64,
     ) {
         self.len += client.count();
@@ -151,7 +151,7 @@ impl Queries {
         self.answerable.retain(|(_, queries)| !queries.is_empty());
     }
 
-    /// Drops all queries because the node stops. Dropping a [`Client`] tells its client.
+    /// Drops all queries because the node stops. Dropping a [`ReplySender`] tells its client.
     pub(crate) fn end_all(&mut self) {
         self.unasked.clear();
         self.asked.clear();
@@ -163,7 +163,7 @@ impl Queries {
 impl Driver {
     /// Has the state machine answer the queries that a client has made together. `consistency` says how current the
     /// answers must be. `client` waits for all of them.
-    pub fn query(&mut self, questions: Questions, consistency: Consistency, client: impl Into<Client>) {
+    pub fn query(&mut self, questions: Questions, consistency: Consistency, client: impl Into<ReplySender>) {
         let client = client.into();
         if client.count() == 0 {
             return;

@@ -5,7 +5,7 @@ use crate::consensus::{LogIndex, NodeId, RoleKind, Term};
 
 impl Driver {
     /// Returns whether the node is idle: it has no work, and no client or operator waits for it.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    pub(crate) fn can_quiesce(&self) -> bool {
         let is_awaited = self.waiting_proposals() + self.queries.len() + self.unanswered.queries > 0
             || !self.exports.is_empty();
         let is_working = self.has_work()
@@ -19,7 +19,7 @@ impl Driver {
             && !is_working
             && !self.room.is_short()
             && self.administration.is_idle()
-            && self.raw.is_at_rest(|node| self.is_silent(node))
+            && self.raw.can_quiesce(|node| self.is_silent(node))
     }
 
     /// Returns the term of an idle node and the last entry of its log, which is committed.

@@ -7,7 +7,7 @@ use std::{
 
 use crate::consensus::{Entry, EntryId, Forward, ForwardId, ForwardOutcome, Leadership, NodeId};
 use crate::runtime::clients::{
-    completion::Client,
+    completion::ReplySender,
     outcome::{Outcome, RefusalReason, UnknownReason},
 };
 
@@ -20,7 +20,7 @@ pub(crate) struct Waiters {
     in_log: VecDeque<Waiter>,
     /// The total number of entries in `in_log`.
     entries_awaited: usize,
-    forwarded: BTreeMap<ForwardId, Client>,
+    forwarded: BTreeMap<ForwardId, ReplySender>,
     /// The last entry that is known to be committed, either by itself or as part of a snapshot.
     committed: EntryId,
     /// The tick in which `committed` was last updated.
@@ -32,7 +32,7 @@ struct Waiter {
     /// The first of the entries. The others follow directly after it, in the same term.
     first: EntryId,
     /// Stands for the same number of requests as there are entries.
-    client: Client,
+    client: ReplySender,
     /// The tick in which the client began to wait.
     since: u64,
     /// The tick in which this node noticed that the leader of that term had stepped down.
@@ -77,7 +77,7 @@ impl Waiter {
     }
 
     /// Splits off the client of the first `count` entries.
-    fn split_front(&mut self, count: usize) -> Client {
+    fn split_front(&mut self, count: usize) -> ReplySender {
         self.first = self.first.nth(count);
         self.client.split_front(count)
     }
@@ -115,7 +115,7 @@ impl Waiters {
 
     /// Adds a client that waits for entries in the log: for `first`, and for those after it if `client` waits for
     /// more than one request.
-    pub(crate) fn wait_for_entries(&mut self, first: EntryId, client: Client, now: u64) {
+    pub(crate) fn wait_for_entries(&mut self, first: EntryId, client: ReplySender, now: u64) {
         let waiter = Waiter { first, client, since: now, lost_at: None };
         let Some(waiter) = waiter.settle(self.committed, None) else { return };
         self.entries_awaited += waiter.client.count();
@@ -131,7 +131,7 @@ impl Waiters {
 
     /// Adds a client that waits for forwarded proposals: for `first`, and for those after it if `client` waits for
     /// more than one request. The leader answers each of them separately.
-    pub(crate) fn wait_for_forwards(&mut self, first: ForwardId, mut client: Client) {
+    pub(crate) fn wait_for_forwards(&mut self, first: ForwardId, mut client: ReplySender) {
         for n in 0..client.count() {
             self.forwarded.insert(first.nth(n), client.split_front(1));
         }
@@ -161,7 +161,7 @@ impl Waiters {
         run: &[Entry],
         leader: Option<NodeId>,
         now: u64,
-        mut found: impl FnMut(&[Entry], Client),
+        mut found: impl FnMut(&[Entry], ReplySender),
     ) {
         let Some(last) = run.last().map(|entry| entry.id) else { return };
         let is_new_term = last.term > self.committed.term;
@@ -241,7 +241,7 @@ impl Waiters {
         });
     }
 
-    /// Drops all clients because the node stops. Dropping a [`Client`] tells its client.
+    /// Drops all clients because the node stops. Dropping a [`ReplySender`] tells its client.
     pub(crate) fn end_all(&mut self) {
         self.in_log.clear();
         self.entries_awaited = 0;

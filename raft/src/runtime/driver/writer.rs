@@ -54,9 +54,9 @@ impl<W: StorageWriter> Writer<W> {
         &self.storage
     }
 
-    /// See [`StorageWriter::on_long_log`].
-    pub(crate) fn on_long_log(&mut self, call: impl Fn() + Send + Sync + 'static) {
-        self.storage.on_long_log(Box::new(call));
+    /// See [`StorageWriter::on_compaction_needed`].
+    pub(crate) fn on_compaction_needed(&mut self, call: impl Fn() + Send + Sync + 'static) {
+        self.storage.on_compaction_needed(Box::new(call));
     }
 
     /// Returns whether [`run`](Self::run) waits for a device, so that the writer should have its own thread.
@@ -99,7 +99,7 @@ impl<W: StorageWriter> Writer<W> {
             }
             writer.report.shortage = match &writer.shortage {
                 Some(shortage) => Some(shortage.clone()),
-                None => shortage_of(writer.storage.check_room())?,
+                None => shortage_of(writer.storage.check_space())?,
             };
             Ok(std::mem::take(&mut writer.report))
         })
@@ -120,7 +120,7 @@ impl<W: StorageWriter> Writer<W> {
         if self.shortage.is_none() {
             self.write_all(jobs)?;
         } else if self.put_aside(jobs) {
-            self.storage.look_for_room();
+            self.storage.reclaim_space();
             let waiting = std::mem::take(&mut self.waiting);
             self.write_all(waiting.into_iter())?;
         }
@@ -156,7 +156,7 @@ impl<W: StorageWriter> Writer<W> {
                 self.make_durable()?;
                 self.compact(*snapshot, keep);
             }
-            WriteJob::LookForRoom => self.storage.look_for_room(),
+            WriteJob::LookForRoom => self.storage.reclaim_space(),
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::runtime::node::end::{Alive, Ended};
 
 /// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
 /// would be too many.
-pub(crate) struct Errands {
+pub(crate) struct BlockingPool {
     /// The name of the threads.
     name: String,
     max_threads: usize,
@@ -25,20 +25,20 @@ struct State {
 
 struct Waiting {
     number: u64,
-    errand: Errand,
+    errand: Task,
     alive: Alive,
 }
 
 /// A task that was passed to the threads.
-pub(crate) struct GivenOut {
-    errands: Arc<Errands>,
+pub(crate) struct TaskHandle {
+    errands: Arc<BlockingPool>,
     number: u64,
     ended: Ended,
 }
 
-type Errand = Box<dyn FnOnce() + Send>;
+type Task = Box<dyn FnOnce() + Send>;
 
-impl Errands {
+impl BlockingPool {
     pub(crate) fn new(name: String, max_threads: usize) -> Arc<Self> {
         Arc::new(Self { name, max_threads, state: Mutex::default() })
     }
@@ -47,7 +47,7 @@ impl Errands {
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread. The task is then not run.
-    pub(crate) fn run(self: &Arc<Self>, errand: Errand) -> io::Result<GivenOut> {
+    pub(crate) fn run(self: &Arc<Self>, errand: Task) -> io::Result<TaskHandle> {
         let (alive, ended) = Alive::new();
         let mut state = self.state.lock();
         if state.threads < self.max_threads {
@@ -63,7 +63,7 @@ impl Errands {
         state.count += 1;
         let number = state.count;
         state.waiting.push_back(Waiting { number, errand, alive });
-        Ok(GivenOut { errands: Arc::clone(self), number, ended })
+        Ok(TaskHandle { errands: Arc::clone(self), number, ended })
     }
 
     fn work(&self) {
@@ -81,9 +81,9 @@ impl Errands {
     }
 }
 
-impl GivenOut {
+impl TaskHandle {
     /// Cancels the task, unless it has begun.
-    pub(crate) fn call_off(&self) {
+    pub(crate) fn cancel(&self) {
         let mut state = self.errands.state.lock();
         let position = state.waiting.iter().position(|waiting| waiting.number == self.number);
         let called_off = position.and_then(|position| state.waiting.remove(position));
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn everything_is_done_by_a_few_threads_that_go_in_the_end() {
-        let errands = Errands::new("test".to_owned(), 2);
+        let errands = BlockingPool::new("test".to_owned(), 2);
         let [running, most, done] = [0; 3].map(|_| Arc::new(AtomicUsize::new(0)));
         let errand = |number: usize| {
             let [running, most, done] = [&running, &most, &done].map(Arc::clone);
@@ -133,11 +133,11 @@ mod tests {
 
     #[test]
     fn what_is_called_off_before_it_has_begun_ends_at_once() {
-        let errands = Errands::new("test".to_owned(), 1);
+        let errands = BlockingPool::new("test".to_owned(), 1);
         let (go_on, may_go_on) = bounded::<()>(0);
         let first = errands.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
         let second = errands.run(Box::new(|| panic!("it was cancelled"))).unwrap();
-        second.call_off();
+        second.cancel();
         assert!(second.wait(Duration::ZERO) && !first.wait(Duration::ZERO));
         drop(go_on);
         assert!(first.wait(PATIENCE));

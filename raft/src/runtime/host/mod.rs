@@ -9,13 +9,13 @@ use std::{fmt, io, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use slog::Logger;
 
-use self::{budget::Budget, errands::Errands, writer_thread::WriterThread};
+use self::{budget::Budget, errands::BlockingPool, writer_thread::WriterThread};
 use super::{
     error::StartError,
     measurements::Measurements,
     node::{Node, start::start},
     options::Options,
-    watch::lookout::Lookout,
+    watch::lookout::HeartbeatThread,
     workers::Workers,
 };
 use crate::{
@@ -73,12 +73,12 @@ pub struct Host {
     workers: Workers,
     writer: Arc<WriterThread>,
     measurements: Arc<Measurements>,
-    lookout: Option<Arc<Lookout>>,
+    lookout: Option<Arc<HeartbeatThread>>,
     budget: Arc<Budget>,
     /// The threads that make snapshots.
-    snapshots: Arc<Errands>,
+    snapshots: Arc<BlockingPool>,
     /// The threads that wait until stopped nodes have ended.
-    ends: Arc<Errands>,
+    ends: Arc<BlockingPool>,
     /// The options of the latest node. Usually all nodes have the same ones, and then they share them.
     options: Arc<Mutex<Arc<Options>>>,
 }
@@ -99,14 +99,14 @@ impl Host {
 
     /// Creates a host whose threads have names that begin with `name`.
     pub(super) fn named(workers: &Workers, name: &str) -> Self {
-        let snapshots = Errands::new(format!("{name}-snapshot"), MAX_SNAPSHOTS);
+        let snapshots = BlockingPool::new(format!("{name}-snapshot"), MAX_SNAPSHOTS);
         Self {
             workers: workers.clone(),
             writer: Arc::new(WriterThread::new(format!("{name}-writer"), Arc::clone(&snapshots))),
             measurements: Arc::new(Measurements::new()),
             budget: Budget::of(MAX_UNCOMMITTED_BYTES),
             snapshots,
-            ends: Errands::new(format!("{name}-end"), MAX_ENDS),
+            ends: BlockingPool::new(format!("{name}-end"), MAX_ENDS),
             lookout: None,
             options: Arc::default(),
         }
@@ -125,14 +125,14 @@ impl Host {
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
-    pub fn watching(
+    pub fn with_quiescence(
         self,
         transport: Option<&TcpTransport>,
         heartbeat: Duration,
         election_timeout: Duration,
     ) -> io::Result<Self> {
         let clock = self.workers.pool().clock;
-        let lookout = Lookout::start(transport, clock, heartbeat, election_timeout)?;
+        let lookout = HeartbeatThread::start(transport, clock, heartbeat, election_timeout)?;
         Ok(Self { lookout: Some(lookout), ..self })
     }
 
@@ -175,7 +175,7 @@ impl Host {
         &self.workers
     }
 
-    pub(super) fn lookout(&self) -> Option<&Arc<Lookout>> {
+    pub(super) fn lookout(&self) -> Option<&Arc<HeartbeatThread>> {
         self.lookout.as_ref()
     }
 
@@ -187,11 +187,11 @@ impl Host {
         &self.budget
     }
 
-    pub(super) fn snapshots(&self) -> &Arc<Errands> {
+    pub(super) fn snapshots(&self) -> &Arc<BlockingPool> {
         &self.snapshots
     }
 
-    pub(super) fn ends(&self) -> &Arc<Errands> {
+    pub(super) fn ends(&self) -> &Arc<BlockingPool> {
         &self.ends
     }
 

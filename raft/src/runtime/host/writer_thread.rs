@@ -21,7 +21,7 @@ use std::{
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 
-use super::errands::Errands;
+use super::errands::BlockingPool;
 use crate::{
     consensus::StorageWriter,
     put_off::Steps,
@@ -29,7 +29,7 @@ use crate::{
         driver::{jobs::WriteJob, writer::Writer},
         main_loop::{
             clock::SystemClock,
-            mailbox::{Control, Inlet},
+            mailbox::{Control, LoopSender},
         },
         measurements::Measurements,
         node::{
@@ -49,7 +49,7 @@ pub(crate) struct WriterThread {
     name: String,
     queue: Mutex<Option<Sender<Arc<dyn Lane>>>>,
     /// The threads for jobs that take long.
-    errands: Arc<Errands>,
+    errands: Arc<BlockingPool>,
 }
 
 /// The jobs of one node, as the writer thread sees them.
@@ -107,7 +107,7 @@ struct Desk<W: StorageWriter> {
 
 impl WriterThread {
     /// `errands` are the threads for jobs that take long.
-    pub(crate) fn new(name: String, errands: Arc<Errands>) -> Self {
+    pub(crate) fn new(name: String, errands: Arc<BlockingPool>) -> Self {
         Self { name, queue: Mutex::new(None), errands }
     }
 
@@ -119,7 +119,7 @@ impl WriterThread {
         &self,
         writer: Writer<W>,
         measurements: Arc<Measurements>,
-        to_loop: Inlet<Control>,
+        to_loop: LoopSender<Control>,
     ) -> io::Result<LaneSender> {
         let queue = self.queue()?;
         let (alive, end) = Alive::new();
@@ -143,7 +143,7 @@ impl WriterThread {
 }
 
 /// The body of the writer thread.
-fn write_for_all(queue: &Receiver<Arc<dyn Lane>>, errands: &Arc<Errands>) {
+fn write_for_all(queue: &Receiver<Arc<dyn Lane>>, errands: &Arc<BlockingPool>) {
     let (mut round, steps) = (Vec::<Arc<dyn Lane>>::new(), Steps::new());
     loop {
         if round.is_empty() {
@@ -170,7 +170,7 @@ fn write_for_all(queue: &Receiver<Arc<dyn Lane>>, errands: &Arc<Errands>) {
 
 /// Has another thread stage the jobs of this lane, which then adds the lane to the queue again. Returns `false` if no
 /// thread could be started.
-fn stage_elsewhere(lane: &Arc<dyn Lane>, errands: &Arc<Errands>) -> bool {
+fn stage_elsewhere(lane: &Arc<dyn Lane>, errands: &Arc<BlockingPool>) -> bool {
     let lane = Arc::clone(lane);
     let stage = move || {
         let _told = catch_unwind(AssertUnwindSafe(|| lane.stage()));

@@ -48,7 +48,7 @@ impl ApplyReport {
         let Self {
             applied,
             epoch,
-            due_in,
+            next_deadline,
             key_usage,
             entries,
             batches,
@@ -59,7 +59,7 @@ impl ApplyReport {
             times,
         } = later;
         if applied.is_some() {
-            (self.applied, self.due_in, self.key_usage) = (applied, due_in, key_usage);
+            (self.applied, self.next_deadline, self.key_usage) = (applied, next_deadline, key_usage);
         }
         self.epoch = self.epoch.max(epoch);
         self.entries += entries;

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::runtime::{
     clients::{
-        completion::{Client, Completion},
+        completion::{Completion, ReplySender},
         consistency::Consistency,
         outcome::{Outcome, RefusalReason},
     },
@@ -35,8 +35,8 @@ use crate::runtime::{
     measurements::Measurements,
     news::News,
     status::NodeStatus,
-    watch::Call,
-    workers::Caller,
+    watch::QuiesceSignal,
+    workers::LoopWaker,
 };
 use crate::{
     consensus::{ConfChange, Envelope, LogIndex, Membership, NodeId, SnapshotStatus, Term},
@@ -62,10 +62,10 @@ pub enum PeerEvent {
 /// The requests of clients: see the methods of [`Handle`](crate::runtime::Handle).
 #[expect(missing_docs, reason = "the methods of `Handle` say what each field is")]
 pub enum Request {
-    Propose { command: Bytes, client: Client },
-    ProposeAll { commands: Vec<Bytes>, client: Client },
-    ProposeInTerm { term: Term, command: Bytes, client: Client },
-    Query { questions: Questions, consistency: Consistency, client: Client },
+    Propose { command: Bytes, client: ReplySender },
+    ProposeAll { commands: Vec<Bytes>, client: ReplySender },
+    ProposeInTerm { term: Term, command: Bytes, client: ReplySender },
+    Query { questions: Questions, consistency: Consistency, client: ReplySender },
     ChangeMembership { change: Box<ConfChange>, completion: Completion<Membership> },
     Operate { goal: MembershipGoal, completion: Completion<Membership> },
     TransferLeader { to: NodeId, completion: Completion<()> },
@@ -131,7 +131,7 @@ pub enum Control {
     /// The shared log has to keep old files only because of this node.
     LogIsLong,
     /// A call from the server's watch.
-    Watch(Call),
+    Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.
     HandOverAndStop,
     /// Stop at once.
@@ -139,19 +139,19 @@ pub enum Control {
 }
 
 /// The sending end of a channel into the loop. Sending something also has the loop run.
-pub struct Inlet<T> {
+pub struct LoopSender<T> {
     sender: Sender<T>,
-    caller: Caller,
+    caller: LoopWaker,
 }
 
 /// The sending ends of a node's channels.
 pub struct Senders {
     /// For the transport.
-    pub peers: Inlet<PeerEvent>,
+    pub peers: LoopSender<PeerEvent>,
     /// For requests from clients.
-    pub requests: Arc<Gate>,
+    pub requests: Arc<RequestSender>,
     /// For the node's own threads and its owner.
-    pub control: Inlet<Control>,
+    pub control: LoopSender<Control>,
     /// The reports of the applier's thread.
     pub applied: Arc<ApplyReports>,
     pub(crate) shared: Arc<Shared>,
@@ -161,9 +161,9 @@ pub struct Senders {
 ///
 /// A client waits for each request, so none may be left in the channel when the node stops. When the gate is closed, no
 /// further request can get in. Then the loop can refuse all that are still in the channel.
-pub struct Gate {
+pub struct RequestSender {
     sender: Sender<Request>,
-    caller: Caller,
+    caller: LoopWaker,
     /// The maximum number of waiting requests.
     max: usize,
     /// Says whether the state machine knows a command.
@@ -207,14 +207,14 @@ pub(crate) struct Shared {
 }
 
 /// Creates the channels of the node with this driver. After each send, `caller` has the loop run.
-pub fn channels(driver: &Driver, caller: &Caller) -> (Senders, Mailbox) {
+pub fn channels(driver: &Driver, caller: &LoopWaker) -> (Senders, Mailbox) {
     measured_channels(driver, caller, Arc::new(Measurements::new()))
 }
 
 /// Like [`channels`], and the node adds its measurements to `measurements`.
 pub(crate) fn measured_channels(
     driver: &Driver,
-    caller: &Caller,
+    caller: &LoopWaker,
     measurements: Arc<Measurements>,
 ) -> (Senders, Mailbox) {
     let (options, status) = (&driver.options, driver.status());
@@ -234,7 +234,7 @@ pub(crate) fn measured_channels(
         addresses: OnceLock::new(),
     });
     let applied = Arc::<ApplyReports>::default();
-    let gate = Gate {
+    let gate = RequestSender {
         sender,
         caller: caller.clone(),
         max: options.max_pending_requests,
@@ -242,9 +242,9 @@ pub(crate) fn measured_channels(
         shared: Arc::clone(&shared),
     };
     let senders = Senders {
-        peers: Inlet::new(to_peers, caller),
+        peers: LoopSender::new(to_peers, caller),
         requests: Arc::new(gate),
-        control: Inlet::new(to_control, caller),
+        control: LoopSender::new(to_control, caller),
         applied: Arc::clone(&applied),
         shared: Arc::clone(&shared),
     };
@@ -259,8 +259,8 @@ impl Senders {
     }
 }
 
-impl<T> Inlet<T> {
-    pub(crate) fn new(sender: Sender<T>, caller: &Caller) -> Self {
+impl<T> LoopSender<T> {
+    pub(crate) fn new(sender: Sender<T>, caller: &LoopWaker) -> Self {
         Self { sender, caller: caller.clone() }
     }
 
@@ -295,13 +295,13 @@ impl<T> Inlet<T> {
     }
 }
 
-impl<T> Clone for Inlet<T> {
+impl<T> Clone for LoopSender<T> {
     fn clone(&self) -> Self {
         Self { sender: self.sender.clone(), caller: self.caller.clone() }
     }
 }
 
-impl Gate {
+impl RequestSender {
     /// Puts a request into the channel and has the loop run. A command that the state machine [does not
     /// know](crate::StateMachine::check) is refused at once.
     ///
@@ -314,7 +314,7 @@ impl Gate {
     }
 
     /// Like [`send`](Self::send), but this thread may run the loop itself until `is_done` returns `true`: see
-    /// [`Caller::call_and_run`].
+    /// [`LoopWaker::call_and_run`].
     pub(crate) fn send_and_run(
         &self,
         request: Request,

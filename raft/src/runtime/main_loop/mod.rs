@@ -24,10 +24,10 @@ use super::{
     driver::{Driver, snapshots::SnapshotTask},
     error::StopReason,
     status::NodeStatus,
-    watch::Watch,
+    watch::FailureDetector,
 };
 use crate::{
-    consensus::{Envelope, Message, RoleKind, witness::Witness},
+    consensus::{Envelope, Message, RoleKind, witness::Tracer},
     group::GroupId,
 };
 
@@ -75,7 +75,10 @@ pub trait Effects {
 
     /// Calls `ask` with the server's watch for the node's group. Returns `None` if there is no watch, which is the
     /// default. Such a node never sleeps.
-    fn ask_watch<T>(&mut self, _ask: impl FnOnce(GroupId, &mut Watch) -> T) -> Option<T> {
+    fn with_failure_detector<T>(
+        &mut self,
+        _ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
+    ) -> Option<T> {
         None
     }
 }
@@ -106,7 +109,7 @@ impl MainLoop {
     /// 6. one [`Ready`](crate::Ready) of the node: messages are sent, and then jobs are carried out.
     ///
     /// Commit notices wait for some turns, because an append often carries the same information before that. A
-    /// [sleeping](Self::is_asleep) node gets no ticks.
+    /// [sleeping](Self::is_quiesced) node gets no ticks.
     ///
     /// # Errors
     /// Returns an error if the node must stop, because the program has stopped it or because a part of it has failed.
@@ -122,7 +125,7 @@ impl MainLoop {
         let now = effects.now();
         self.driver.read_clock(|| now);
         self.expire_lease_if_paused(now);
-        let is_tick = !self.is_asleep() && self.ticker.take_due(now);
+        let is_tick = !self.is_quiesced() && self.ticker.take_due(now);
         if is_tick {
             if self.mailbox.shared.wants_guard() {
                 self.driver.keep_guard(now);
@@ -156,7 +159,9 @@ impl MainLoop {
         let has_turned = self.rest(is_tick, effects);
         self.shrink_if_idle(is_tick);
         if is_tick || is_news || has_turned {
-            self.mailbox.shared.publish(NodeStatus { is_asleep: self.is_asleep(), ..self.driver.status() });
+            self.mailbox
+                .shared
+                .publish(NodeStatus { is_quiesced: self.is_quiesced(), ..self.driver.status() });
         }
         if self.driver.may_stop() { Err(StopReason::Requested.into()) } else { Ok(()) }
     }
@@ -191,8 +196,8 @@ impl MainLoop {
     }
 
     /// Has every call to the consensus algorithm reported to `witness` too, if this is a debug build.
-    pub fn add_witness(&mut self, witness: Box<dyn Witness>) {
-        self.driver.raw.add_witness(witness);
+    pub fn add_tracer(&mut self, witness: Box<dyn Tracer>) {
+        self.driver.raw.add_tracer(witness);
     }
 
     /// Returns the node's driver, for tests and the simulator that need to change it.
@@ -211,7 +216,7 @@ impl MainLoop {
     /// Frees unused memory while the node is asleep, and every few ticks otherwise. A server may have thousands of idle
     /// nodes.
     fn shrink_if_idle(&mut self, is_tick: bool) {
-        if self.is_asleep() || is_tick && self.driver.counters.ticks.is_multiple_of(TICKS_TO_SHRINK) {
+        if self.is_quiesced() || is_tick && self.driver.counters.ticks.is_multiple_of(TICKS_TO_SHRINK) {
             self.mailbox.shrink();
             self.driver.shrink();
             self.notices.shrink();
@@ -250,7 +255,7 @@ impl MainLoop {
             Control::Failed(reason) => return Err(reason),
             Control::SnapshotMade(made) => self.driver.on_snapshot_made(*made),
             Control::LogIsLong => self.driver.hurry_snapshot(),
-            Control::Watch(call) => self.rest.on_call(call),
+            Control::Quiesce(call) => self.rest.on_call(call),
             Control::HandOverAndStop => {
                 self.rest.disturb();
                 self.driver.begin_stop();

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::{Effects, MainLoop, clock::Ticker};
 use crate::{
     consensus::{Envelope, LogIndex, Message, NodeId, RoleKind, Term},
-    runtime::watch::{Call, Silence},
-    transport::beat::Lull,
+    runtime::watch::{QuiesceSignal, SilenceAction},
+    transport::beat::QuiesceNotice,
 };
 
 /// Whether a node is asleep, and the information with which it decides that.
@@ -30,7 +30,7 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    pub(super) const fn is_asleep(&self) -> bool {
+    pub(super) const fn is_quiesced(&self) -> bool {
         self.asleep_at.is_some()
     }
 
@@ -47,18 +47,18 @@ impl Rest {
     }
 
     /// Handles a call from the watch.
-    pub(super) fn on_call(&mut self, call: Call) {
+    pub(super) fn on_call(&mut self, call: QuiesceSignal) {
         match call {
-            Call::WakeUp => self.disturb(),
-            Call::MaySleep => self.may_sleep = true,
+            QuiesceSignal::WakeUp => self.disturb(),
+            QuiesceSignal::MayQuiesce => self.may_sleep = true,
         }
     }
 }
 
 impl MainLoop {
     /// Returns whether the node is asleep. It then needs no ticks, and no turns until something arrives.
-    pub fn is_asleep(&self) -> bool {
-        self.rest.is_asleep()
+    pub fn is_quiesced(&self) -> bool {
+        self.rest.is_quiesced()
     }
 
     /// Notes a message that will be processed next.
@@ -80,7 +80,7 @@ impl MainLoop {
 
     /// Wakes the node up or lets it fall asleep at the end of a turn, if necessary. Returns whether this has changed.
     pub(super) fn rest<E: Effects>(&mut self, is_tick: bool, effects: &mut E) -> bool {
-        let was_asleep = self.is_asleep();
+        let was_asleep = self.is_quiesced();
         let is_disturbed = std::mem::take(&mut self.rest.is_disturbed);
         let may_sleep = std::mem::take(&mut self.rest.may_sleep);
         if let Some(stand) = self.rest.asleep_at {
@@ -99,12 +99,12 @@ impl MainLoop {
         } else if is_tick && (self.rest.slept_since.is_some() || self.driver.misses_its_leader()) {
             self.ask_for_leader(effects);
         }
-        self.is_asleep() != was_asleep
+        self.is_quiesced() != was_asleep
     }
 
     fn may_rest(&self) -> bool {
         let keeps_guard = self.mailbox.shared.wants_guard() && self.driver.raw().role() == RoleKind::Leader;
-        !keeps_guard && !self.holds_notices() && self.driver.is_at_rest()
+        !keeps_guard && !self.holds_notices() && self.driver.can_quiesce()
     }
 
     fn sleep_as_leader<E: Effects>(&mut self, effects: &mut E) {
@@ -112,11 +112,11 @@ impl MainLoop {
             return;
         }
         let (driver, (term, last)) = (&self.driver, self.driver.stand());
-        let may_sleep = effects.ask_watch(|group, watch| {
+        let may_sleep = effects.with_failure_detector(|group, watch| {
             let others = driver.raw().membership().members().filter(|node| *node != driver.raw().id());
             let members: Vec<_> =
                 others.map(|node| (group.server_of(node), !driver.is_silent(node))).collect();
-            watch.may_leader_sleep(Lull { group, term, last }, &members, driver.wake_after())
+            watch.may_leader_quiesce(QuiesceNotice { group, term, last }, &members, driver.wake_after())
         });
         if may_sleep == Some(true) {
             // Give up the lease, because a sleeping node does not count the time that is left of it.
@@ -128,8 +128,8 @@ impl MainLoop {
     fn sleep_as_follower<E: Effects>(&mut self, effects: &mut E) {
         let Some(leader) = self.driver.raw().leader().filter(|_| self.may_rest()) else { return };
         let (term, last) = self.driver.stand();
-        let may_sleep = effects.ask_watch(|group, watch| {
-            watch.may_follower_sleep(group.server_of(leader), Lull { group, term, last })
+        let may_sleep = effects.with_failure_detector(|group, watch| {
+            watch.may_follower_quiesce(group.server_of(leader), QuiesceNotice { group, term, last })
         });
         if may_sleep == Some(true) {
             self.fall_asleep_as_follower(effects.now());
@@ -147,15 +147,15 @@ impl MainLoop {
         // A node that was just woken must not fall asleep again because of an old report that its leader is asleep.
         let may_sleep = self.rest.slept_since.is_none() && self.may_rest();
         let (raw, at) = (self.driver.raw(), may_sleep.then(|| self.driver.stand()));
-        let silence = effects.ask_watch(|group, watch| {
+        let silence = effects.with_failure_detector(|group, watch| {
             let server = |node: NodeId| group.server_of(node);
             let others = raw.membership().members().filter(|node| *node != raw.id());
             watch.on_silence(group, raw.leader().map(server), at, others.map(server))
         });
         match silence {
-            Some(Silence::Sleep) => self.fall_asleep_as_follower(effects.now()),
-            Some(Silence::LeaderIsDead) => self.catch_up(effects.now()),
-            Some(Silence::Wait) | None => {}
+            Some(SilenceAction::Sleep) => self.fall_asleep_as_follower(effects.now()),
+            Some(SilenceAction::LeaderIsDead) => self.catch_up(effects.now()),
+            Some(SilenceAction::Wait) | None => {}
         }
     }
 
@@ -172,7 +172,7 @@ impl MainLoop {
     fn wake_up<E: Effects>(&mut self, effects: &mut E) {
         self.rest.asleep_at = None;
         self.rest.quiet_ticks = 0;
-        effects.ask_watch(|group, watch| watch.wake_up(group));
+        effects.with_failure_detector(|group, watch| watch.wake_up(group));
         self.ticker = Ticker::new(self.driver.options.tick, effects.now());
     }
 }

@@ -18,14 +18,14 @@ use crate::runtime::{
         snapshots::{SnapshotMade, SnapshotTask},
     },
     error::{Part, StopReason},
-    host::errands::{Errands, GivenOut},
+    host::errands::{BlockingPool, TaskHandle},
     main_loop::{
         Effects,
         clock::Clock,
-        mailbox::{Control, Inlet},
+        mailbox::{Control, LoopSender},
     },
     measurements::Measurements,
-    watch::{Watch, seats::Seat},
+    watch::{FailureDetector, seats::Registration},
 };
 use crate::{
     consensus::{Envelope, StorageWriter},
@@ -41,16 +41,16 @@ pub(crate) struct NodeEffects<W: StorageWriter, C> {
     /// The clients of the job that the applier is carrying out.
     pub(crate) clients: Arc<Clients>,
     /// The channel to the loop, for the thread that makes a snapshot.
-    pub(crate) to_control: Inlet<Control>,
+    pub(crate) to_control: LoopSender<Control>,
     pub(crate) clock: C,
     pub(crate) measurements: Arc<Measurements>,
     pub(crate) slow_turns: SlowTurns,
     /// The threads that make snapshots.
-    pub(crate) snapshots: Arc<Errands>,
+    pub(crate) snapshots: Arc<BlockingPool>,
     /// The latest snapshot that was begun.
-    pub(crate) snapshot: Option<(GivenOut, Cancellation)>,
+    pub(crate) snapshot: Option<(TaskHandle, Cancellation)>,
     /// The node's registration with the server's watch, if the node may sleep.
-    pub(crate) seat: Option<Seat<Inlet<Control>>>,
+    pub(crate) seat: Option<Registration<LoopSender<Control>>>,
 }
 
 impl<W: StorageWriter, C: Clock> Effects for NodeEffects<W, C> {
@@ -71,7 +71,10 @@ impl<W: StorageWriter, C: Clock> Effects for NodeEffects<W, C> {
         self.apply(driver)
     }
 
-    fn ask_watch<T>(&mut self, ask: impl FnOnce(GroupId, &mut Watch) -> T) -> Option<T> {
+    fn with_failure_detector<T>(
+        &mut self,
+        ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
+    ) -> Option<T> {
         self.seat.as_ref().map(|seat| seat.ask(ask))
     }
 

@@ -10,7 +10,7 @@ use crate::consensus::{NodeId, StorageWriter};
 use crate::runtime::{
     driver::{applier::AnyApplier, jobs::ApplyJob, writer::Writer},
     host::writer_thread::{ClosedLane, LaneSender, WriterThread},
-    main_loop::mailbox::{Control, Inlet, Senders},
+    main_loop::mailbox::{Control, LoopSender, Senders},
     measurements::Measurements,
     options::ApplyOn,
 };
@@ -38,7 +38,7 @@ impl<W: StorageWriter + 'static> WritePort<W> {
         writer: Writer<W>,
         thread: &WriterThread,
         measurements: Arc<Measurements>,
-        to_loop: Inlet<Control>,
+        to_loop: LoopSender<Control>,
     ) -> io::Result<Self> {
         if !writer.waits_for_device() {
             return Ok(Self::InLine(Box::new(writer)));
@@ -104,13 +104,13 @@ mod tests {
     use crate::runtime::{
         error::{Part, StopReason},
         main_loop::channel::channel,
-        workers::Caller,
+        workers::LoopWaker,
     };
 
     #[test]
     fn i3_a_thread_that_dies_of_our_own_mistake_is_heard_of() {
         let (to_loop, mut control) = channel();
-        let reporter = Reporter::new(Inlet::new(to_loop, &Caller::NOBODY));
+        let reporter = Reporter::new(LoopSender::new(to_loop, &LoopWaker::NOOP));
         let work = move |jobs: &mut dyn Iterator<Item = u32>| {
             assert_eq!(jobs.next(), Some(0), "that was the mistake");
             reporter.tell(Control::Applied)

@@ -4,14 +4,14 @@ use std::thread;
 
 use crate::runtime::{
     error::{Part, StopReason},
-    main_loop::mailbox::{Control, Inlet},
+    main_loop::mailbox::{Control, LoopSender},
 };
 
 /// Sends reports to the loop. If its thread dies of a panic, it reports that too.
-pub(crate) struct Reporter(Inlet<Control>);
+pub(crate) struct Reporter(LoopSender<Control>);
 
 impl Reporter {
-    pub(crate) fn new(to_loop: Inlet<Control>) -> Self {
+    pub(crate) fn new(to_loop: LoopSender<Control>) -> Self {
         Self(to_loop)
     }
 

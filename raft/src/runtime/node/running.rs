@@ -13,11 +13,11 @@ use super::{effects::NodeEffects, end::Alive};
 use crate::consensus::StorageWriter;
 use crate::runtime::{
     error::{Part, StopReason},
-    host::errands::Errands,
+    host::errands::BlockingPool,
     main_loop::{
         Effects as _, MainLoop,
         clock::Clock,
-        mailbox::{Gate, Shared},
+        mailbox::{RequestSender, Shared},
     },
     workers::{Calls, Pool, Runnable, Ticks},
 };
@@ -41,11 +41,11 @@ pub(crate) struct RunningNode<W: StorageWriter, C> {
 pub(crate) struct Parts<W: StorageWriter, C> {
     pub(crate) main_loop: MainLoop,
     pub(crate) effects: NodeEffects<W, C>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<RequestSender>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) stop_timeout: Duration,
     /// The threads that wait until the other threads of stopped nodes have ended.
-    pub(crate) ends: Arc<Errands>,
+    pub(crate) ends: Arc<BlockingPool>,
     /// Dropped when everything has ended.
     pub(crate) alive: Alive,
 }
@@ -90,7 +90,7 @@ where
         let end = catch_unwind(AssertUnwindSafe(|| running.take_turns(is_due)))
             .unwrap_or_else(|payload| Err(StopReason::panicked(Part::Core, &*payload)));
         let main_loop = &running.main_loop;
-        if self.ticks.want(!main_loop.is_asleep())
+        if self.ticks.want(!main_loop.is_quiesced())
             && let Some(own) = self.own.upgrade()
         {
             let own: Arc<dyn Runnable> = own;
@@ -167,7 +167,7 @@ impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
         self.main_loop.close();
         if let Some((given_out, cancellation)) = &self.effects.snapshot {
             cancellation.cancel();
-            given_out.call_off();
+            given_out.cancel();
         }
         if self.effects.has_threads() {
             // The node's threads may need some time to end, and this thread has other loops to run. So another thread

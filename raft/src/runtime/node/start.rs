@@ -21,11 +21,11 @@ use crate::runtime::{
     main_loop::{
         MainLoop,
         clock::{Clock as _, SystemClock},
-        mailbox::{Control, Inlet, Senders, measured_channels},
+        mailbox::{Control, LoopSender, Senders, measured_channels},
     },
     options::{ApplyOn, Options},
-    watch::seats::Seat,
-    workers::{Caller, Runnable},
+    watch::seats::Registration,
+    workers::{LoopWaker, Runnable},
 };
 use crate::{
     consensus::{Config, StorageWriter},
@@ -76,10 +76,10 @@ fn run(
     driver.limit_by(host.budget().share());
     let running = RunningNode::new(pool);
     let runnable: Arc<dyn Runnable> = Arc::clone(&running) as _;
-    let caller = Caller::of(Arc::clone(&runnable));
+    let caller = LoopWaker::of(Arc::clone(&runnable));
     let (senders, mailbox) = measured_channels(&driver, &caller, Arc::clone(&measurements));
     let (clients, control) = (applier.clients(), senders.control.clone());
-    writer.on_long_log(move || {
+    writer.on_compaction_needed(move || {
         // If this fails, the node has stopped and needs no snapshot.
         let _stopped = control.send(Control::LogIsLong);
     });
@@ -117,15 +117,19 @@ fn run(
 }
 
 /// Lets the node sleep while it is idle, if its host watches the other servers.
-fn take_seat(host: &Host, group: GroupId, control: &Inlet<Control>) -> Option<Seat<Inlet<Control>>> {
+fn take_seat(
+    host: &Host,
+    group: GroupId,
+    control: &LoopSender<Control>,
+) -> Option<Registration<LoopSender<Control>>> {
     // The main group never sleeps, because it manages the servers and their groups.
     let lookout = host.lookout().filter(|_| group != GroupId::MAIN);
-    lookout.map(|lookout| Seat::take(lookout.seats(), group, control.clone()))
+    lookout.map(|lookout| Registration::take(lookout.seats(), group, control.clone()))
 }
 
 /// Returns the maximum time until a node has ended: to transfer leadership, to finish the loop, and to wait for the
 /// other threads.
 fn time_to_end(options: &Options) -> Duration {
-    let hand_over = options.tick.saturating_mul(options.hand_over_ticks);
+    let hand_over = options.tick.saturating_mul(options.stop_transfer_ticks);
     hand_over.saturating_add(options.stop_timeout.saturating_mul(2))
 }

@@ -11,28 +11,28 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::{
-    Call, Watch,
-    seats::{Seats, ToNode},
+    FailureDetector, QuiesceSignal,
+    seats::{Registry, ToNode},
 };
 use crate::{
     TcpTransport,
     consensus::NodeId,
     runtime::main_loop::{
         clock::{Clock as _, SystemClock},
-        mailbox::{Control, Inlet},
+        mailbox::{Control, LoopSender},
     },
-    transport::beat::{Beat, BeatInbox},
+    transport::beat::{HeartbeatInbox, ServerHeartbeat},
 };
 
 /// Watches other servers for the nodes of this one. The thread ends when this is dropped.
-pub(crate) struct Lookout {
-    seats: Arc<Seats<Inlet<Control>>>,
+pub(crate) struct HeartbeatThread {
+    seats: Arc<Registry<LoopSender<Control>>>,
     clock: SystemClock,
     /// Closed when this is dropped, which ends the thread.
     _alive: Sender<Infallible>,
 }
 
-impl Lookout {
+impl HeartbeatThread {
     /// Starts a watch. If there is a `transport`, it exchanges beats with the servers that this reaches, one in every
     /// `interval`. A server is considered dead after `patience` without a beat.
     ///
@@ -45,11 +45,11 @@ impl Lookout {
         patience: Duration,
     ) -> io::Result<Arc<Self>> {
         let (alive, end) = bounded(0);
-        let watch = Watch::new(transport.map_or(0, TcpTransport::life), patience, clock.now());
-        let lookout = Arc::new(Self { seats: Seats::new(watch), clock, _alive: alive });
+        let watch = FailureDetector::new(transport.map_or(0, TcpTransport::life), patience, clock.now());
+        let lookout = Arc::new(Self { seats: Registry::new(watch), clock, _alive: alive });
         let (own, transport) = (Arc::downgrade(&lookout), transport.cloned());
         if let Some(transport) = &transport {
-            transport.receive_beats(Arc::new(Weak::clone(&own)));
+            transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
         }
         let run = move || run(&own, transport.as_ref(), interval, &end);
         thread::Builder::new().name("quorate-watch".to_owned()).spawn(run)?;
@@ -57,7 +57,7 @@ impl Lookout {
     }
 
     /// Returns the place where nodes register.
-    pub(crate) fn seats(&self) -> &Arc<Seats<Inlet<Control>>> {
+    pub(crate) fn seats(&self) -> &Arc<Registry<LoopSender<Control>>> {
         &self.seats
     }
 
@@ -66,21 +66,21 @@ impl Lookout {
         let now = self.clock.now();
         let beats = self.seats.change(|watch, calls| watch.turn(now, calls));
         if let Some(transport) = transport {
-            beats.into_iter().for_each(|(server, beat)| transport.send_beat(server, beat));
+            beats.into_iter().for_each(|(server, beat)| transport.send_server_heartbeat(server, beat));
         }
     }
 }
 
-impl ToNode for Inlet<Control> {
-    fn call(&self, call: Call) {
+impl ToNode for LoopSender<Control> {
+    fn call(&self, call: QuiesceSignal) {
         // If this fails, the node has stopped, and will end its registration soon.
-        let _stopped = self.send(Control::Watch(call));
+        let _stopped = self.send(Control::Quiesce(call));
     }
 }
 
 /// Takes a turn in every interval, until the lookout is dropped.
 fn run(
-    lookout: &Weak<Lookout>,
+    lookout: &Weak<HeartbeatThread>,
     transport: Option<&TcpTransport>,
     interval: Duration,
     end: &Receiver<Infallible>,
@@ -91,10 +91,10 @@ fn run(
     }
 }
 
-impl BeatInbox for Weak<Lookout> {
-    fn hear(&self, from: NodeId, beat: Beat) {
+impl HeartbeatInbox for Weak<HeartbeatThread> {
+    fn hear(&self, from: NodeId, beat: ServerHeartbeat) {
         let Some(lookout) = self.upgrade() else { return };
         let now = lookout.clock.now();
-        lookout.seats.change(|watch, calls| watch.on_beat(from, &beat, now, calls));
+        lookout.seats.change(|watch, calls| watch.on_server_heartbeat(from, &beat, now, calls));
     }
 }

@@ -5,13 +5,13 @@
 //! nothing.
 //!
 //! Instead of heartbeats for each group, the servers exchange one signal for all groups: every two servers that share a
-//! group send each other a [`Beat`] in every heartbeat interval. The [`Watch`] of each server creates and processes
+//! group send each other a [`ServerHeartbeat`] in every heartbeat interval. The [`FailureDetector`] of each server creates and processes
 //! these. It uses no clock, thread or network, so the simulator can run it too.
 //!
 //! # Falling asleep
 //!
 //! 1. A leader that has been idle for an election timeout gives up its lease and sleeps. With the next beat, its server
-//!    tells the followers' servers about that, with a [`Lull`].
+//!    tells the followers' servers about that, with a [`QuiesceNotice`].
 //! 2. A follower whose server receives the lull sleeps too, if it is in the same term and has the same log, and all of
 //!    that is committed. Otherwise it stays awake.
 //!
@@ -67,7 +67,7 @@ use server::Server;
 use crate::{
     consensus::{LogIndex, NodeId, Term},
     group::GroupId,
-    transport::beat::{Beat, Lull},
+    transport::beat::{QuiesceNotice, ServerHeartbeat},
 };
 
 /// The maximum number of groups whose lulls are remembered. Further groups stay awake. So a faulty server cannot fill
@@ -75,7 +75,7 @@ use crate::{
 const GROUPS_MAX: usize = 1 << 18;
 
 /// The information of one server about the others, and about its own sleeping nodes.
-pub struct Watch {
+pub struct FailureDetector {
     /// A random number that distinguishes this process from earlier ones on the same server.
     life: u64,
     /// The time without a beat after which a server is considered dead.
@@ -92,7 +92,7 @@ pub struct Watch {
 #[derive(Default)]
 struct Group {
     /// The lull, if the latest news from a leader's server is that the leader is asleep.
-    lull: Option<(NodeId, Lull)>,
+    lull: Option<(NodeId, QuiesceNotice)>,
     sleeper: Option<Sleeper>,
 }
 
@@ -106,19 +106,19 @@ enum Sleeper {
 
 /// The reason why the watch calls a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Call {
+pub enum QuiesceSignal {
     /// The node must wake up.
     WakeUp,
     /// The node's leader is asleep, so the node may fall asleep too.
-    MaySleep,
+    MayQuiesce,
 }
 
 /// The nodes that must be called, by their groups.
-pub type Calls = Vec<(GroupId, Call)>;
+pub type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
 
 /// What a follower must do if it hears nothing from its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Silence {
+pub enum SilenceAction {
     /// Sleep too, because the leader is asleep.
     Sleep,
     /// Stay awake. The leader was asked to wake up.
@@ -127,7 +127,7 @@ pub enum Silence {
     LeaderIsDead,
 }
 
-impl Watch {
+impl FailureDetector {
     /// Creates the watch of a server that starts at `now`. `life` must be a random number.
     #[must_use]
     pub fn new(life: u64, patience: Duration, now: Duration) -> Self {
@@ -143,7 +143,7 @@ impl Watch {
 
     /// Must be called in every heartbeat interval. Returns a beat for each server that shares a group with this one.
     /// Adds the nodes that must wake up to `calls`.
-    pub fn turn(&mut self, now: Duration, calls: &mut Calls) -> Vec<(NodeId, Beat)> {
+    pub fn turn(&mut self, now: Duration, calls: &mut QuiesceSignals) -> Vec<(NodeId, ServerHeartbeat)> {
         // If this process was suspended, the other servers have probably considered it dead, and their nodes may have
         // elected other leaders.
         let stood_still = now.saturating_sub(self.now) >= self.patience;
@@ -159,13 +159,19 @@ impl Watch {
         }
         dead.into_iter().for_each(|server| self.wake_who_relies_on(server, calls));
         while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
-            calls.extend(self.timers.pop_first().map(|(_, group)| (group, Call::WakeUp)));
+            calls.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
         }
         beats
     }
 
     /// Processes a beat from another server. Adds the nodes that it concerns to `calls`.
-    pub fn on_beat(&mut self, from: NodeId, beat: &Beat, now: Duration, calls: &mut Calls) {
+    pub fn on_server_heartbeat(
+        &mut self,
+        from: NodeId,
+        beat: &ServerHeartbeat,
+        now: Duration,
+        calls: &mut QuiesceSignals,
+    ) {
         let server = self.servers.entry(from).or_insert_with(|| Server::new(self.now));
         if server.is_old(beat) {
             return;
@@ -185,9 +191,9 @@ impl Watch {
     ///
     /// `members` are the servers of all other members. The flag says whether the leader relies on that member. It does
     /// not rely on members that do not answer. The leader is woken after about `wake_after` at the latest.
-    pub fn may_leader_sleep(
+    pub fn may_leader_quiesce(
         &mut self,
-        lull: Lull,
+        lull: QuiesceNotice,
         members: &[(NodeId, bool)],
         wake_after: Option<Duration>,
     ) -> bool {
@@ -207,7 +213,7 @@ impl Watch {
 
     /// Asks for an idle follower on this server whether it may sleep. `leader` is the server of its leader. `at`
     /// contains the follower's term and the last entry of its log, all of which is committed.
-    pub fn may_follower_sleep(&mut self, leader: NodeId, at: Lull) -> bool {
+    pub fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
         let is_alive = self.servers.get(&leader).is_some_and(Server::is_alive);
         let Some(group) = self.groups.get_mut(&at.group) else { return false };
         let may_sleep = is_alive && group.lull == Some((leader, at));
@@ -226,17 +232,19 @@ impl Watch {
         leader: Option<NodeId>,
         at: Option<(Term, LogIndex)>,
         members: impl Iterator<Item = NodeId>,
-    ) -> Silence {
+    ) -> SilenceAction {
         let Some(leader) = leader else {
             members.for_each(|member| self.server(member).say_awake(group));
-            return Silence::Wait;
+            return SilenceAction::Wait;
         };
-        if at.is_some_and(|(term, last)| self.may_follower_sleep(leader, Lull { group, term, last })) {
-            return Silence::Sleep;
+        if at.is_some_and(|(term, last)| {
+            self.may_follower_quiesce(leader, QuiesceNotice { group, term, last })
+        }) {
+            return SilenceAction::Sleep;
         }
         let server = self.server(leader);
         server.say_awake(group);
-        if server.is_dead() { Silence::LeaderIsDead } else { Silence::Wait }
+        if server.is_dead() { SilenceAction::LeaderIsDead } else { SilenceAction::Wait }
     }
 
     /// Notes that the node on this server has woken up or stopped. If it is a sleeping leader, its followers are told.
@@ -271,17 +279,17 @@ impl Watch {
         self.servers.entry(id).or_insert_with(|| Server::new(self.now))
     }
 
-    fn on_awake(&mut self, from: NodeId, id: GroupId, calls: &mut Calls) {
+    fn on_awake(&mut self, from: NodeId, id: GroupId, calls: &mut QuiesceSignals) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.lull.take_if(|(leader, _)| *leader == from);
         if group.sleeper.is_some() {
-            calls.push((id, Call::WakeUp));
+            calls.push((id, QuiesceSignal::WakeUp));
         } else if group.lull.is_none() {
             self.groups.remove(&id);
         }
     }
 
-    fn on_lull(&mut self, from: NodeId, lull: Lull, calls: &mut Calls) {
+    fn on_lull(&mut self, from: NodeId, lull: QuiesceNotice, calls: &mut QuiesceSignals) {
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&lull.group) {
             return;
         }
@@ -289,13 +297,13 @@ impl Watch {
         // Ignore a lull from an older term. That leader may not know yet that it was replaced.
         if group.lull.is_none_or(|(_, known)| known.term <= lull.term) {
             group.lull = Some((from, lull));
-            calls.push((lull.group, Call::MaySleep));
+            calls.push((lull.group, QuiesceSignal::MayQuiesce));
         }
     }
 
     /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a beat from it was
     /// lost.
-    fn wake_who_relies_on(&mut self, server: NodeId, calls: &mut Calls) {
+    fn wake_who_relies_on(&mut self, server: NodeId, calls: &mut QuiesceSignals) {
         for (id, group) in &mut self.groups {
             group.lull.take_if(|(leader, _)| *leader == server);
             let relies = match &group.sleeper {
@@ -304,7 +312,7 @@ impl Watch {
                 None => false,
             };
             if relies {
-                calls.push((*id, Call::WakeUp));
+                calls.push((*id, QuiesceSignal::WakeUp));
             }
         }
         self.groups.retain(|_, group| group.sleeper.is_some() || group.lull.is_some());

@@ -7,36 +7,36 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use super::{Call, Calls, Watch};
+use super::{FailureDetector, QuiesceSignal, QuiesceSignals};
 use crate::{group::GroupId, sync::Mutex};
 
 /// A channel into the loop of a node.
 pub(crate) trait ToNode {
     /// Passes on a call of the watch.
-    fn call(&self, call: Call);
+    fn call(&self, call: QuiesceSignal);
 }
 
 /// The watch of a server, and the registered nodes.
-pub(crate) struct Seats<N> {
-    watch: Mutex<Watch>,
+pub(crate) struct Registry<N> {
+    watch: Mutex<FailureDetector>,
     nodes: Mutex<HashMap<GroupId, Arc<N>>>,
 }
 
 /// The registration of a node. Dropping it ends the registration.
-pub(crate) struct Seat<N: ToNode> {
+pub(crate) struct Registration<N: ToNode> {
     group: GroupId,
-    seats: Arc<Seats<N>>,
+    seats: Arc<Registry<N>>,
     node: Arc<N>,
 }
 
-impl<N: ToNode> Seats<N> {
-    pub(crate) fn new(watch: Watch) -> Arc<Self> {
+impl<N: ToNode> Registry<N> {
+    pub(crate) fn new(watch: FailureDetector) -> Arc<Self> {
         Arc::new(Self { watch: Mutex::new(watch), nodes: Mutex::default() })
     }
 
     /// Has `change` change the watch, and then calls the nodes that it has added to the list.
-    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Watch, &mut Calls) -> T) -> T {
-        let mut calls = Calls::new();
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut FailureDetector, &mut QuiesceSignals) -> T) -> T {
+        let mut calls = QuiesceSignals::new();
         let result = change(&mut self.watch.lock(), &mut calls);
         if !calls.is_empty() {
             let nodes = self.nodes.lock();
@@ -48,9 +48,9 @@ impl<N: ToNode> Seats<N> {
     }
 }
 
-impl<N: ToNode> Seat<N> {
+impl<N: ToNode> Registration<N> {
     /// Registers a node of `group`.
-    pub(crate) fn take(seats: &Arc<Seats<N>>, group: GroupId, node: N) -> Self {
+    pub(crate) fn take(seats: &Arc<Registry<N>>, group: GroupId, node: N) -> Self {
         let node = Arc::new(node);
         let before = seats.nodes.lock().insert(group, Arc::clone(&node));
         // Drop this after the lock is released, because this may drop the earlier node itself.
@@ -58,13 +58,13 @@ impl<N: ToNode> Seat<N> {
         Self { group, seats: Arc::clone(seats), node }
     }
 
-    /// See [`Effects::ask_watch`](crate::runtime::main_loop::Effects::ask_watch).
-    pub(crate) fn ask<T>(&self, ask: impl FnOnce(GroupId, &mut Watch) -> T) -> T {
+    /// See [`Effects::with_failure_detector`](crate::runtime::main_loop::Effects::with_failure_detector).
+    pub(crate) fn ask<T>(&self, ask: impl FnOnce(GroupId, &mut FailureDetector) -> T) -> T {
         ask(self.group, &mut self.seats.watch.lock())
     }
 }
 
-impl<N: ToNode> Drop for Seat<N> {
+impl<N: ToNode> Drop for Registration<N> {
     fn drop(&mut self) {
         let mut nodes = self.seats.nodes.lock();
         // Another node of the same group may have been registered in its place.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     group::GroupId,
-    transport::beat::{Beat, Lull},
+    transport::beat::{QuiesceNotice, ServerHeartbeat},
 };
 
 /// The maximum number of groups in one beat. The others follow in the next beats, so that a beat never delays the
@@ -41,7 +41,7 @@ struct Heard {
 
 /// News about a group.
 enum Word {
-    Asleep(Lull),
+    Asleep(QuiesceNotice),
     Awake,
 }
 
@@ -80,13 +80,13 @@ impl Server {
     }
 
     /// Returns whether a later beat of the same process has already arrived.
-    pub(super) fn is_old(&self, beat: &Beat) -> bool {
+    pub(super) fn is_old(&self, beat: &ServerHeartbeat) -> bool {
         self.heard.as_ref().is_some_and(|heard| heard.life == beat.life && heard.number >= beat.number)
     }
 
     /// Processes a beat. Returns whether the nodes that rely on the server must wake up, because it was not alive
     /// before, or because a beat was lost.
-    pub(super) fn hear(&mut self, beat: &Beat, now: Duration) -> bool {
+    pub(super) fn hear(&mut self, beat: &ServerHeartbeat, now: Duration) -> bool {
         let was_alive = self.is_alive();
         let (life, number) = (beat.life, beat.number);
         let follows = |heard: &Heard| heard.life == life && heard.number.checked_add(1) == Some(number);
@@ -96,7 +96,7 @@ impl Server {
         !was_alive || !has_heard_all
     }
 
-    pub(super) fn say_asleep(&mut self, lull: Lull) {
+    pub(super) fn say_asleep(&mut self, lull: QuiesceNotice) {
         self.words.insert(lull.group, Word::Asleep(lull));
     }
 
@@ -104,9 +104,9 @@ impl Server {
         self.words.insert(group, Word::Awake);
     }
 
-    pub(super) fn next_beat(&mut self, life: u64) -> Beat {
+    pub(super) fn next_beat(&mut self, life: u64) -> ServerHeartbeat {
         self.sent += 1;
-        let mut beat = Beat { life, number: self.sent, ..Beat::default() };
+        let mut beat = ServerHeartbeat { life, number: self.sent, ..ServerHeartbeat::default() };
         for _ in 0..WORDS_MAX {
             match self.next_word() {
                 Some((_, Word::Asleep(lull))) => beat.asleep.push(lull),

@@ -8,21 +8,21 @@ use super::*;
 const BEAT: Duration = Duration::from_millis(50);
 const PATIENCE: Duration = Duration::from_millis(500);
 const GROUP: GroupId = GroupId(7);
-const LULL: Lull = Lull { group: GROUP, term: Term(3), last: LogIndex(9) };
+const LULL: QuiesceNotice = QuiesceNotice { group: GROUP, term: Term(3), last: LogIndex(9) };
 
 /// Servers 1 to 3, all of which know each other.
 struct Servers {
-    watches: Vec<Watch>,
+    watches: Vec<FailureDetector>,
     now: Duration,
     /// The servers whose nodes were called, and the reasons.
-    calls: Vec<(u64, Call)>,
+    calls: Vec<(u64, QuiesceSignal)>,
     /// Pairs of sender and receiver between which all beats are lost.
     cuts: Vec<(u64, u64)>,
 }
 
 impl Servers {
     fn new() -> Self {
-        let watches = (1..=3).map(|life| Watch::new(life, PATIENCE, Duration::ZERO)).collect();
+        let watches = (1..=3).map(|life| FailureDetector::new(life, PATIENCE, Duration::ZERO)).collect();
         let mut servers = Self { watches, now: Duration::ZERO, calls: Vec::new(), cuts: Vec::new() };
         assert!((1..=3).all(|server| !servers.leader_sleeps(server)), "nothing is known of the others yet");
         servers.turns(3);
@@ -30,7 +30,7 @@ impl Servers {
         servers
     }
 
-    fn watch(&mut self, server: u64) -> &mut Watch {
+    fn watch(&mut self, server: u64) -> &mut FailureDetector {
         &mut self.watches[usize::try_from(server - 1).unwrap()]
     }
 
@@ -38,7 +38,7 @@ impl Servers {
     fn turn(&mut self) {
         self.now += BEAT;
         for from in 1..=3 {
-            let (now, mut calls) = (self.now, Calls::new());
+            let (now, mut calls) = (self.now, QuiesceSignals::new());
             let beats = self.watch(from).turn(now, &mut calls);
             self.note(from, &calls);
             for (to, beat) in beats {
@@ -53,13 +53,13 @@ impl Servers {
         (0..count).for_each(|_| self.turn());
     }
 
-    fn deliver(&mut self, from: u64, to: u64, beat: &Beat) {
-        let (now, mut calls) = (self.now, Calls::new());
-        self.watch(to).on_beat(NodeId(from), beat, now, &mut calls);
+    fn deliver(&mut self, from: u64, to: u64, beat: &ServerHeartbeat) {
+        let (now, mut calls) = (self.now, QuiesceSignals::new());
+        self.watch(to).on_server_heartbeat(NodeId(from), beat, now, &mut calls);
         self.note(to, &calls);
     }
 
-    fn note(&mut self, server: u64, calls: &Calls) {
+    fn note(&mut self, server: u64, calls: &QuiesceSignals) {
         assert!(calls.iter().all(|(group, _)| *group == GROUP));
         self.calls.extend(calls.iter().map(|(_, call)| (server, *call)));
     }
@@ -67,7 +67,7 @@ impl Servers {
     fn leader_sleeps(&mut self, server: u64) -> bool {
         let members: Vec<_> =
             (1..=3).filter(|other| *other != server).map(|other| (NodeId(other), true)).collect();
-        self.watch(server).may_leader_sleep(LULL, &members, None)
+        self.watch(server).may_leader_quiesce(LULL, &members, None)
     }
 
     /// Creates servers where the leader on server 1 is asleep, and so are the followers on servers 2 and 3.
@@ -75,15 +75,15 @@ impl Servers {
         let mut servers = Self::new();
         assert!(servers.leader_sleeps(1));
         servers.turn();
-        assert_eq!(servers.take_calls(), [(2, Call::MaySleep), (3, Call::MaySleep)]);
-        assert!(servers.watch(2).may_follower_sleep(NodeId(1), LULL));
-        assert!(servers.watch(3).may_follower_sleep(NodeId(1), LULL));
+        assert_eq!(servers.take_calls(), [(2, QuiesceSignal::MayQuiesce), (3, QuiesceSignal::MayQuiesce)]);
+        assert!(servers.watch(2).may_follower_quiesce(NodeId(1), LULL));
+        assert!(servers.watch(3).may_follower_quiesce(NodeId(1), LULL));
         servers.turns(100);
         assert_eq!(servers.take_calls(), [], "nothing happens");
         servers
     }
 
-    fn take_calls(&mut self) -> Vec<(u64, Call)> {
+    fn take_calls(&mut self) -> Vec<(u64, QuiesceSignal)> {
         let mut calls = std::mem::take(&mut self.calls);
         calls.sort_by_key(|(server, _)| *server);
         calls.dedup();
@@ -93,13 +93,13 @@ impl Servers {
     /// Returns the servers whose nodes were woken.
     fn woken(&mut self) -> Vec<u64> {
         let calls = self.take_calls().into_iter();
-        calls.filter(|(_, call)| *call == Call::WakeUp).map(|(server, _)| server).collect()
+        calls.filter(|(_, call)| *call == QuiesceSignal::WakeUp).map(|(server, _)| server).collect()
     }
 
     /// Replaces the process of a server with a new one.
     fn restart(&mut self, server: u64) {
         let life = 100 + server;
-        *self.watch(server) = Watch::new(life, PATIENCE, self.now);
+        *self.watch(server) = FailureDetector::new(life, PATIENCE, self.now);
         // The nodes of the new process start without a known leader.
         let others = (1..=3).filter(|other| *other != server).map(NodeId);
         self.watch(server).on_silence(GROUP, None, None, others);
@@ -109,14 +109,14 @@ impl Servers {
 #[test]
 fn a_follower_sleeps_only_if_it_stands_where_its_leader_does() {
     let mut servers = Servers::new();
-    assert!(!servers.watch(2).may_follower_sleep(NodeId(1), LULL), "the leader is awake");
+    assert!(!servers.watch(2).may_follower_quiesce(NodeId(1), LULL), "the leader is awake");
     assert!(servers.leader_sleeps(1));
     servers.turn();
     let watch = servers.watch(2);
-    assert!(!watch.may_follower_sleep(NodeId(1), Lull { last: LogIndex(8), ..LULL }));
-    assert!(!watch.may_follower_sleep(NodeId(1), Lull { term: Term(4), ..LULL }));
-    assert!(!watch.may_follower_sleep(NodeId(3), LULL), "it follows another leader");
-    assert!(watch.may_follower_sleep(NodeId(1), LULL));
+    assert!(!watch.may_follower_quiesce(NodeId(1), QuiesceNotice { last: LogIndex(8), ..LULL }));
+    assert!(!watch.may_follower_quiesce(NodeId(1), QuiesceNotice { term: Term(4), ..LULL }));
+    assert!(!watch.may_follower_quiesce(NodeId(3), LULL), "it follows another leader");
+    assert!(watch.may_follower_quiesce(NodeId(1), LULL));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn followers_wake_up_when_their_leader_does_or_stops() {
     servers.watch(1).wake_up(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [2, 3]);
-    assert!(!servers.watch(2).may_follower_sleep(NodeId(1), LULL), "that lull is over");
+    assert!(!servers.watch(2).may_follower_quiesce(NodeId(1), LULL), "that lull is over");
     let mut servers = Servers::asleep();
     servers.watch(1).leave(GROUP);
     servers.turn();
@@ -142,7 +142,7 @@ fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
     assert_eq!(servers.woken(), [2, 3], "server 1 hears them, and its node leads");
     assert_eq!(
         servers.watch(2).on_silence(GROUP, Some(NodeId(1)), None, [].into_iter()),
-        Silence::LeaderIsDead
+        SilenceAction::LeaderIsDead
     );
     servers.watch(2).wake_up(GROUP);
 
@@ -153,8 +153,8 @@ fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
     // The leader continues without this server, and falls asleep again.
     servers.watch(1).wake_up(GROUP);
     let members = [(NodeId(2), true), (NodeId(3), true)];
-    assert!(!servers.watch(1).may_leader_sleep(LULL, &members, None));
-    assert!(servers.watch(1).may_leader_sleep(LULL, &[(NodeId(2), true), (NodeId(3), false)], None));
+    assert!(!servers.watch(1).may_leader_quiesce(LULL, &members, None));
+    assert!(servers.watch(1).may_leader_quiesce(LULL, &[(NodeId(2), true), (NodeId(3), false)], None));
     servers.turns(100);
     assert_eq!(servers.woken(), [0; 0], "it stays dead");
     servers.cuts.clear();
@@ -191,7 +191,7 @@ fn a_beat_that_comes_late_or_twice_changes_nothing() {
     let mut servers = Servers::new();
     assert!(servers.leader_sleeps(1));
     let now = servers.now + BEAT;
-    let beats = servers.watch(1).turn(now, &mut Calls::new());
+    let beats = servers.watch(1).turn(now, &mut QuiesceSignals::new());
     let (to, lull) = beats[0].clone();
     servers.deliver(1, to.0, &lull);
     servers.watch(1).wake_up(GROUP);
@@ -199,14 +199,14 @@ fn a_beat_that_comes_late_or_twice_changes_nothing() {
     servers.take_calls();
     servers.deliver(1, to.0, &lull);
     assert_eq!(servers.take_calls(), []);
-    assert!(!servers.watch(to.0).may_follower_sleep(NodeId(1), LULL));
+    assert!(!servers.watch(to.0).may_follower_quiesce(NodeId(1), LULL));
 }
 
 #[test]
 fn whatever_a_beat_says_it_is_taken_in() {
     let mut servers = Servers::asleep();
     for (life, number) in [(1, u64::MAX), (1, 0), (9, u64::MAX), (9, 0), (1, 1)] {
-        servers.deliver(1, 2, &Beat { life, number, ..Beat::default() });
+        servers.deliver(1, 2, &ServerHeartbeat { life, number, ..ServerHeartbeat::default() });
     }
     assert_eq!(servers.woken(), [2]);
 }
@@ -216,9 +216,9 @@ fn a_process_that_stood_still_wakes_all_its_nodes() {
     let mut servers = Servers::asleep();
     servers.now += PATIENCE;
     let now = servers.now;
-    let mut calls = Calls::new();
+    let mut calls = QuiesceSignals::new();
     servers.watch(1).turn(now, &mut calls);
-    assert!(calls.contains(&(GROUP, Call::WakeUp)));
+    assert!(calls.contains(&(GROUP, QuiesceSignal::WakeUp)));
 }
 
 #[test]
@@ -227,9 +227,9 @@ fn a_follower_that_hears_nothing_wakes_its_leader() {
     servers.watch(2).wake_up(GROUP);
     let members = || [1, 3].map(NodeId).into_iter();
     let at = |last| Some((Term(3), LogIndex(last)));
-    assert_eq!(servers.watch(2).on_silence(GROUP, Some(NodeId(1)), at(9), members()), Silence::Sleep);
+    assert_eq!(servers.watch(2).on_silence(GROUP, Some(NodeId(1)), at(9), members()), SilenceAction::Sleep);
     servers.watch(2).wake_up(GROUP);
-    assert_eq!(servers.watch(2).on_silence(GROUP, Some(NodeId(1)), at(8), members()), Silence::Wait);
+    assert_eq!(servers.watch(2).on_silence(GROUP, Some(NodeId(1)), at(8), members()), SilenceAction::Wait);
     servers.turn();
     assert_eq!(servers.woken(), [1]);
 }
@@ -248,28 +248,28 @@ fn a_node_that_knows_no_leader_wakes_everybody() {
 #[test]
 fn a_leader_that_was_replaced_puts_nobody_to_sleep() {
     let mut servers = Servers::new();
-    let newer = Lull { term: Term(4), ..LULL };
-    assert!(servers.watch(3).may_leader_sleep(newer, &[(NodeId(1), true), (NodeId(2), true)], None));
+    let newer = QuiesceNotice { term: Term(4), ..LULL };
+    assert!(servers.watch(3).may_leader_quiesce(newer, &[(NodeId(1), true), (NodeId(2), true)], None));
     servers.turn();
-    assert!(servers.watch(1).may_leader_sleep(LULL, &[(NodeId(2), true), (NodeId(3), true)], None));
+    assert!(servers.watch(1).may_leader_quiesce(LULL, &[(NodeId(2), true), (NodeId(3), true)], None));
     servers.turn();
-    assert!(!servers.watch(2).may_follower_sleep(NodeId(1), LULL));
-    assert!(servers.watch(2).may_follower_sleep(NodeId(3), newer));
+    assert!(!servers.watch(2).may_follower_quiesce(NodeId(1), LULL));
+    assert!(servers.watch(2).may_follower_quiesce(NodeId(3), newer));
 }
 
 #[test]
 fn what_is_too_much_for_one_beat_is_said_with_the_next_ones() {
-    let mut watch = Watch::new(1, PATIENCE, Duration::ZERO);
+    let mut watch = FailureDetector::new(1, PATIENCE, Duration::ZERO);
     let member = [(NodeId(2), false)];
     let groups = 1..=10_000;
     for group in groups.clone() {
-        assert!(watch.may_leader_sleep(Lull { group: GroupId(group), ..LULL }, &member, None));
+        assert!(watch.may_leader_quiesce(QuiesceNotice { group: GroupId(group), ..LULL }, &member, None));
     }
     let mut told = Vec::new();
     for beat in 1..=3 {
         // The first groups have news again in every beat.
         (1..=100).for_each(|group| watch.wake_up(GroupId(group)));
-        let beats = watch.turn(BEAT * beat, &mut Calls::new());
+        let beats = watch.turn(BEAT * beat, &mut QuiesceSignals::new());
         told.extend(beats[0].1.asleep.iter().map(|lull| lull.group.0));
         told.extend(beats[0].1.awake.iter().map(|group| group.0));
     }
@@ -285,31 +285,31 @@ fn a_leader_that_is_awake_has_no_sleeping_followers_whatever_was_lost() {
         let mut random = Pcg64::seed_from_u64(seed);
         let mut servers = Servers::new();
         // The leader is on server 1.
-        let mut is_asleep = [false; 3];
+        let mut is_quiesced = [false; 3];
         for step in 0..200 {
             let is_storm = step < 150;
             servers.cuts.clear();
             let links = [(1, 2), (1, 3), (2, 1), (3, 1), (2, 3), (3, 2)];
             servers.cuts.extend(links.into_iter().filter(|_| is_storm && random.random_bool(0.1)));
             if is_storm && random.random_bool(0.3) {
-                if is_asleep[0] {
+                if is_quiesced[0] {
                     servers.watch(1).wake_up(GROUP);
-                    is_asleep[0] = false;
+                    is_quiesced[0] = false;
                 } else {
-                    is_asleep[0] = servers.leader_sleeps(1);
+                    is_quiesced[0] = servers.leader_sleeps(1);
                 }
             }
             servers.turn();
             for (server, call) in servers.take_calls() {
-                let own = &mut is_asleep[usize::try_from(server - 1).unwrap()];
-                if call == Call::WakeUp {
+                let own = &mut is_quiesced[usize::try_from(server - 1).unwrap()];
+                if call == QuiesceSignal::WakeUp {
                     servers.watch(server).wake_up(GROUP);
                     *own = false;
                 } else {
-                    *own = servers.watch(server).may_follower_sleep(NodeId(1), LULL);
+                    *own = servers.watch(server).may_follower_quiesce(NodeId(1), LULL);
                 }
             }
         }
-        assert!(is_asleep[0] || !is_asleep[1] && !is_asleep[2], "seed {seed}: {is_asleep:?}");
+        assert!(is_quiesced[0] || !is_quiesced[1] && !is_quiesced[2], "seed {seed}: {is_quiesced:?}");
     }
 }

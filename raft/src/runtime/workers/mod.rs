@@ -1,6 +1,6 @@
 //! A pool of threads that run the main loops of any number of nodes.
 //!
-//! A loop has no thread of its own. When something is sent to it, the sender [calls](Caller) for a run of the loop. A
+//! A loop has no thread of its own. When something is sent to it, the sender [calls](LoopWaker) for a run of the loop. A
 //! thread that is awake then runs it: a worker, or a client's thread that would otherwise wait for one. Waking a thread
 //! takes 3 to 22 µs, which is longer than most turns of a loop. So a sleeping worker is woken only if no other thread
 //! can run the loop soon:
@@ -111,11 +111,11 @@ pub(super) trait Runnable: Send + Sync {
 
 /// Has a main loop run. Clones refer to the same loop.
 #[derive(Clone)]
-pub struct Caller(Option<Arc<dyn Runnable>>);
+pub struct LoopWaker(Option<Arc<dyn Runnable>>);
 
-impl Caller {
+impl LoopWaker {
     /// Does nothing when it is called. For the simulator and for tests, which run the loop themselves.
-    pub const NOBODY: Self = Self(None);
+    pub const NOOP: Self = Self(None);
 
     pub(super) fn of(runnable: Arc<dyn Runnable>) -> Self {
         Self(Some(runnable))
@@ -287,7 +287,7 @@ impl Pool {
             let beat = self.beat.fetch_add(1, Ordering::Relaxed) + 1;
             for runnable in due {
                 steps.begin(true);
-                Caller(Some(runnable)).call();
+                LoopWaker(Some(runnable)).call();
                 steps.end(true);
             }
             steps.carry_out();

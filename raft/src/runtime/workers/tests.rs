@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use super::{Caller, Calls, HELD_CALLS, Pool, Runnable, Ticks, Workers, worker::Own};
+use super::{Calls, HELD_CALLS, LoopWaker, Pool, Runnable, Ticks, Workers, worker::Own};
 use crate::put_off::Steps;
 
 /// A loop that only counts its runs, and always postpones some work.
@@ -26,8 +26,8 @@ impl Counting {
         Arc::new(Self { pool, calls, ticks, runs: AtomicUsize::new(0), idle_runs: AtomicUsize::new(0) })
     }
 
-    fn caller(self: &Arc<Self>) -> Caller {
-        Caller::of(Arc::clone(self) as _)
+    fn caller(self: &Arc<Self>) -> LoopWaker {
+        LoopWaker::of(Arc::clone(self) as _)
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Caller, Pool, Ran, Runnable};
+use super::{LoopWaker, Pool, Ran, Runnable};
 use crate::{put_off::Steps, runtime::main_loop::clock::Clock as _};
 
 /// The time for which an idle worker looks for work before it sleeps. It is a few times as long as it takes to put a
@@ -179,7 +179,7 @@ impl<'a> Own<'a> {
     /// Leaves the postponed work to another worker.
     fn leave(self) {
         drop(self.steps);
-        self.postponing.into_iter().chain(self.due).for_each(|runnable| Caller(Some(runnable)).call());
+        self.postponing.into_iter().chain(self.due).for_each(|runnable| LoopWaker(Some(runnable)).call());
         if self.pool.queue.has_some() {
             self.pool.queue.share();
         }

@@ -6,7 +6,7 @@ use rand::{TryRngCore as _, rngs::OsRng};
 
 use super::{Admin, AskedServer, PATIENCE, PAUSE, not_understood, unreachable};
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     group::GroupId,
     runtime::Outcome,
     server::{
@@ -112,7 +112,7 @@ impl Admin {
     /// Has one server carry out an operation. Switches to another server only if that one fails, because two servers
     /// that carry out the same operation would hinder each other.
     fn follow(&self, request: &Request) -> Result<(), OperationError> {
-        let mut pauses = BackOff::new(PAUSE.0, PAUSE.1, 0);
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
         let (mut heard, mut was_begun) = (Instant::now(), false);
         loop {
             let servers = match self.reports() {

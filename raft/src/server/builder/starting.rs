@@ -178,7 +178,7 @@ impl Settings {
         let port = match &self.listen {
             Some(listen) => {
                 let bind_port =
-                    |listen: &str| TcpTransport::bind_for_visitors(listen, tcp.clone(), &self.logger);
+                    |listen: &str| TcpTransport::bind_for_clients(listen, tcp.clone(), &self.logger);
                 Some(bind(listen, bind_port)?)
             }
             None => None,
@@ -202,7 +202,7 @@ impl Settings {
         if let Some(port) = &port {
             let service = Arc::clone(&answering) as _;
             let reception = Reception::start(service, VISITORS_MAX, tcp.max_message_bytes, &self.logger);
-            port.receive_visitors(Arc::new(reception.map_err(ServerError::Thread)?));
+            port.accept_clients(Arc::new(reception.map_err(ServerError::Thread)?));
         }
         let is_alone = addresses.len() == 1;
         let mut lobby = Lobby {
@@ -214,7 +214,7 @@ impl Settings {
             listens_for: if is_alone {
                 Duration::ZERO
             } else {
-                tcp.max_back_off.min(BACK_OFF_MAX).mul_f64(1.25)
+                tcp.max_backoff.min(BACK_OFF_MAX).mul_f64(1.25)
             },
             timeout: self.timeout,
             logger: &self.logger,

@@ -14,7 +14,7 @@ use std::{
 
 use super::Groups;
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, GroupSummary, RecordError, Stream},
     group::GroupId,
     runtime::{Export, Outcome, Ticket, milliseconds_since_1970},
@@ -99,7 +99,7 @@ impl Groups {
         group: GroupId,
         lines: &Lines,
     ) -> Result<(), BackupError> {
-        let (begin, mut pauses) = (Instant::now(), BackOff::new(PAUSE.0, PAUSE.1, u64::from(group.0)));
+        let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, u64::from(group.0)));
         loop {
             let trouble = match self.export(group).map(exported) {
                 Some(Ok(export)) => return self.write_group(backup, group, export).map_err(not_written),

@@ -217,9 +217,9 @@ impl<R: State> Route<ReplicaResponse<R::Reply>> for SiteOf<R> {
         ticket
     }
 
-    fn will_pass(&self, reason: RefusalReason) -> bool {
+    fn is_retryable(&self, reason: RefusalReason) -> bool {
         if reason != RefusalReason::Stopped {
-            return reason.will_pass();
+            return reason.is_retryable();
         }
         // If the replica was moved to another server, it has stopped here, but the group continues there.
         let has_left = match self.replica().and_then(|handle| handle.stop_reason()) {

@@ -13,7 +13,7 @@ use mio::event::Event;
 
 use super::{Pending, Service};
 use crate::transport::tcp::{
-    Codec, Socket, Visitor,
+    ClientConnection, Codec, Socket,
     frame::{self, FrameError, Kind},
 };
 
@@ -95,8 +95,8 @@ pub(super) enum Next {
 }
 
 impl Connection {
-    pub(super) fn new(visitor: Visitor, waker: Waker) -> Self {
-        let Visitor { socket, codec } = visitor;
+    pub(super) fn new(visitor: ClientConnection, waker: Waker) -> Self {
+        let ClientConnection { socket, codec } = visitor;
         Self {
             socket,
             codec,

@@ -18,7 +18,7 @@ use super::{
     answered::Answered,
     connection::{Connection, Next},
 };
-use crate::{alarm::Alarm, runtime::simulated::panic_message, transport::tcp::Visitor};
+use crate::{alarm::Alarm, runtime::simulated::panic_message, transport::tcp::ClientConnection};
 
 /// The maximum number of bytes that are read from one connection at a time.
 const PIECE_BYTES: usize = 64 << 10;
@@ -56,13 +56,13 @@ pub(super) struct Desk {
 /// The new visitors of a desk.
 pub(super) struct Queue {
     /// `None` if the desk has ended or must end.
-    newcomers: Mutex<Option<Vec<Visitor>>>,
+    newcomers: Mutex<Option<Vec<ClientConnection>>>,
     answered: Arc<Answered>,
 }
 
 impl Queue {
     /// Passes a new visitor to the desk. If the desk has ended, the connection is closed.
-    pub(super) fn put(&self, visitor: Visitor) {
+    pub(super) fn put(&self, visitor: ClientConnection) {
         if let Some(newcomers) = &mut *self.newcomers.lock() {
             newcomers.push(visitor);
         }

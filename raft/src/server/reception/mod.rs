@@ -35,7 +35,7 @@ use bytes::Bytes;
 use slog::Logger;
 
 use self::desk::{Desk, Queue};
-use crate::transport::tcp::{self, Visitor};
+use crate::transport::tcp::{self, ClientConnection};
 
 /// The maximum number of threads that serve visitors. The node's own threads need processors too.
 const DESKS_MAX: usize = 4;
@@ -47,7 +47,7 @@ pub(super) trait Service: Send + Sync {
     /// A pending answer is also polled with each pong, even if it has not asked to be woken.
     fn answer(&self, request: &[u8]) -> Pending;
 
-    /// See [`tcp::Reception::knows_predecessors`]. A server that does not belong to a cluster has none.
+    /// See [`tcp::ClientAcceptor::knows_predecessors`]. A server that does not belong to a cluster has none.
     fn knows_predecessors(&self) -> bool {
         true
     }
@@ -101,8 +101,8 @@ impl Reception {
     }
 }
 
-impl tcp::Reception for Reception {
-    fn welcome(&self, visitor: Visitor) {
+impl tcp::ClientAcceptor for Reception {
+    fn accept(&self, visitor: ClientConnection) {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         if let Some(queue) = self.queues.get(next % self.queues.len()) {
             queue.put(visitor);

@@ -256,7 +256,7 @@ fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
     let (mut busy, mut long) = (group(&log, 1), group(&log, 2));
     let asked = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&asked);
-    long.on_long_log(Box::new(move || {
+    long.on_compaction_needed(Box::new(move || {
         count.fetch_add(1, Ordering::Relaxed);
     }));
     long.write(&ready_of(run_of_bytes(1, 1, 20, 300))).unwrap();

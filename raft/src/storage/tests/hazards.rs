@@ -357,7 +357,7 @@ fn hazard_08_a_segment_without_successor_says_early_that_there_is_no_room() {
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);
     let mut index = 0;
-    while storage.check_room().is_ok() {
+    while storage.check_space().is_ok() {
         index += 1;
         storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
     }
@@ -366,9 +366,9 @@ fn hazard_08_a_segment_without_successor_says_early_that_there_is_no_room() {
     });
     let after = after.count() as u64;
     assert!(after * 3 > index, "{after} entries still fit after {index}");
-    storage.look_for_room();
-    assert!(storage.check_room().is_err());
+    storage.reclaim_space();
+    assert!(storage.check_space().is_err());
     files.fail_no_more();
-    storage.look_for_room();
-    storage.check_room().unwrap();
+    storage.reclaim_space();
+    storage.check_space().unwrap();
 }

@@ -52,7 +52,7 @@ pub enum Kind {
     /// data as [`SnapshotHead`](Self::SnapshotHead).
     GroupSnapshotHead = 14,
     /// A heartbeat for all groups that the two servers share.
-    Beat = 15,
+    ServerHeartbeat = 15,
 }
 
 impl Kind {
@@ -72,7 +72,7 @@ impl Kind {
             12 => Self::Answer,
             13 => Self::GroupMessage,
             14 => Self::GroupSnapshotHead,
-            15 => Self::Beat,
+            15 => Self::ServerHeartbeat,
             _ => return None,
         })
     }

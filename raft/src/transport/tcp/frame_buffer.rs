@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     consensus::{Entries, Envelope, Message},
-    transport::beat::Beat,
+    transport::beat::ServerHeartbeat,
     wire,
 };
 
@@ -73,10 +73,10 @@ impl FrameBuffer {
     }
 
     /// Adds a beat.
-    pub(super) fn beat(&mut self, beat: &Beat) {
+    pub(super) fn beat(&mut self, beat: &ServerHeartbeat) {
         let start = frame::begin(&mut self.buffer);
         beat.encode(&mut self.buffer);
-        frame::end(&mut self.buffer, start, Kind::Beat, None);
+        frame::end(&mut self.buffer, start, Kind::ServerHeartbeat, None);
     }
 
     /// Adds a frame of another kind.

@@ -17,7 +17,7 @@ const MAGIC: [u8; 8] = *b"quorate\n";
 
 /// The first message of either side. It names the sender, and the node that the sender expects to talk to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Greeting {
+pub(super) struct Hello {
     pub(super) version: u16,
     /// In the caller's greeting, its [`Purpose`]. In the answer, 0 to accept the connection, or else the reason for
     /// refusing it.
@@ -72,7 +72,7 @@ impl fmt::Display for Protection {
 
 /// Why a greeting could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum NoGreeting {
+pub(super) enum InvalidHello {
     /// The bytes are not a greeting.
     Foreign,
     /// The checksum does not match.
@@ -86,8 +86,8 @@ pub(super) enum Purpose {
     Messages,
     /// Sends one snapshot, or the part of it that the receiver still needs.
     Snapshot,
-    /// Requests of a caller that is not a node, such as a client. See [`visit`](mod@super::visit).
-    Visit,
+    /// Requests of a caller that is not a node, such as a client. See [`connect_to_server`](mod@super::connect_to_server).
+    Client,
 }
 
 /// The purpose with which an earlier release sends a snapshot. That release always sends the whole snapshot.
@@ -98,7 +98,7 @@ impl Purpose {
         match self {
             Self::Messages => 1,
             Self::Snapshot => 3,
-            Self::Visit => 4,
+            Self::Client => 4,
         }
     }
 
@@ -106,13 +106,13 @@ impl Purpose {
         match word {
             1 => Some(Self::Messages),
             3 => Some(Self::Snapshot),
-            4 => Some(Self::Visit),
+            4 => Some(Self::Client),
             _ => None,
         }
     }
 }
 
-impl Greeting {
+impl Hello {
     pub(super) fn to_bytes(self) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
         let mut at = 0;
@@ -137,14 +137,14 @@ impl Greeting {
 
     /// Decodes a greeting. A greeting of another version is decoded as far as the versions agree, which is up to
     /// `word`.
-    pub(super) fn from_bytes(bytes: &[u8; LENGTH]) -> Result<Self, NoGreeting> {
+    pub(super) fn from_bytes(bytes: &[u8; LENGTH]) -> Result<Self, InvalidHello> {
         if bytes[..8] != MAGIC {
-            return Err(NoGreeting::Foreign);
+            return Err(InvalidHello::Foreign);
         }
         let version = u16::from_be_bytes([bytes[8], bytes[9]]);
         let is_whole = crc32fast::hash(&bytes[..LENGTH - 4]).to_be_bytes() == bytes[LENGTH - 4..];
         if version == VERSION && !is_whole {
-            return Err(NoGreeting::Damaged);
+            return Err(InvalidHello::Damaged);
         }
         let word = bytes[10];
         let number = |at: usize| bytes[at..at + 8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
@@ -159,10 +159,10 @@ impl Greeting {
 mod tests {
     use super::*;
 
-    fn greeting() -> Greeting {
+    fn greeting() -> Hello {
         let own = Identity { cluster: 0x0102_0304_0506_0708, node: NodeId(9), incarnation: u64::MAX };
         let word = Purpose::Snapshot.word();
-        Greeting {
+        Hello {
             version: VERSION,
             word,
             own,
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_greeting_survives_its_way() {
-        assert_eq!(Greeting::from_bytes(&greeting().to_bytes()), Ok(greeting()));
+        assert_eq!(Hello::from_bytes(&greeting().to_bytes()), Ok(greeting()));
     }
 
     #[test]
@@ -194,8 +194,8 @@ mod tests {
         for at in 0..LENGTH {
             let mut bytes = greeting().to_bytes();
             bytes[at] ^= 1;
-            match Greeting::from_bytes(&bytes) {
-                Err(error) => assert_eq!(error == NoGreeting::Foreign, at < 8, "byte {at}"),
+            match Hello::from_bytes(&bytes) {
+                Err(error) => assert_eq!(error == InvalidHello::Foreign, at < 8, "byte {at}"),
                 Ok(read) => assert_ne!(read.version, VERSION, "byte {at}"),
             }
         }

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 
 use super::{
     channel::{Channel, is_timeout},
-    greeting::{Greeting, LENGTH, NoGreeting, OLDER_SNAPSHOT, Protection, Purpose, VERSION},
+    greeting::{Hello, InvalidHello, LENGTH, OLDER_SNAPSHOT, Protection, Purpose, VERSION},
     identity::Identity,
     incarnations::{Incarnations, Stranger},
     records::Altered,
@@ -69,9 +69,9 @@ pub(crate) enum HandshakeError {
         "{0} runs twice: two processes connect with its id and its data, perhaps from a copy of its directory. Stop \
          one of them; until then, both are refused"
     )]
-    Twins(NodeId),
+    DuplicateNode(NodeId),
     #[error("the incarnation of {node} cannot be stored: {source}; check the disk of this node")]
-    Unremembered { node: NodeId, source: io::Error },
+    IncarnationNotSaved { node: NodeId, source: io::Error },
     #[error(
         "it has no certificate that this node trusts: {0}; issue one with the cluster's certificate authority, or \
          run both nodes with TLS or both without"
@@ -113,8 +113,8 @@ impl HandshakeError {
             Self::Cluster { .. } | Self::OtherCluster { .. } => ConnectionRefusal::Cluster,
             Self::OtherNode { .. } => ConnectionRefusal::OtherNode,
             Self::Incarnation { .. } => ConnectionRefusal::Incarnation,
-            Self::Twins(_) => ConnectionRefusal::Twins,
-            Self::Unremembered { .. } => ConnectionRefusal::Unremembered,
+            Self::DuplicateNode(_) => ConnectionRefusal::DuplicateNode,
+            Self::IncarnationNotSaved { .. } => ConnectionRefusal::IncarnationNotSaved,
             Self::Certificate(_) | Self::Unproved(_) => ConnectionRefusal::Certificate,
             Self::Secret => ConnectionRefusal::Secret,
             Self::Protection { .. } => ConnectionRefusal::Protection,
@@ -155,7 +155,7 @@ pub(super) struct Introduction<'a> {
     /// Whether `predecessors` is complete. A server learns them from its log, some time after its start.
     pub(super) knows_predecessors: bool,
     /// Whether callers that are not nodes are accepted.
-    pub(super) takes_visitors: bool,
+    pub(super) accepts_clients: bool,
     /// The maximum size of a message that this node accepts.
     pub(super) max_message_bytes: u32,
     /// How long this node waits for data before it considers the connection broken.
@@ -180,7 +180,7 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    fn of(answer: &Greeting) -> Self {
+    fn of(answer: &Hello) -> Self {
         let max_message_bytes = usize::try_from(answer.max_message_bytes).unwrap_or(usize::MAX);
         Self { max_message_bytes, idle: Duration::from_millis(answer.idle_millis.into()) }
     }
@@ -224,8 +224,11 @@ impl Introduction<'_> {
     }
 
     /// Performs the handshake as a caller that is not a node. Also returns the server's cluster, if it has one.
-    pub(super) fn visit(&self, channel: &mut dyn Channel) -> Result<(Terms, Option<u64>), HandshakeError> {
-        self.say(channel, Purpose::Visit.word(), NodeId(0))?;
+    pub(super) fn connect_as_client(
+        &self,
+        channel: &mut dyn Channel,
+    ) -> Result<(Terms, Option<u64>), HandshakeError> {
+        self.say(channel, Purpose::Client.word(), NodeId(0))?;
         let answer = self.hear(channel)?;
         check_version(&answer)?;
         let (expected, found) = (self.own.cluster, answer.own.cluster);
@@ -266,15 +269,15 @@ impl Introduction<'_> {
 
     fn check_call(
         &self,
-        call: &Greeting,
+        call: &Hello,
         channel: &dyn Channel,
         is_ours: impl FnOnce(NodeId) -> bool,
     ) -> Result<Caller, HandshakeError> {
         check_version(call)?;
         let (node, purpose) = (call.own.node, Purpose::of(call.word));
-        if purpose == Some(Purpose::Visit) {
-            self.check_visitor(call.own.cluster)?;
-            return Ok(Caller { node: NodeId(0), purpose: Purpose::Visit });
+        if purpose == Some(Purpose::Client) {
+            self.check_client(call.own.cluster)?;
+            return Ok(Caller { node: NodeId(0), purpose: Purpose::Client });
         }
         if self.own.node == NodeId(0) {
             return Err(HandshakeError::NotReady { cluster: call.own.cluster });
@@ -295,16 +298,16 @@ impl Introduction<'_> {
         match purpose {
             Some(purpose @ (Purpose::Messages | Purpose::Snapshot)) => Ok(Caller { node, purpose }),
             None if call.word == OLDER_SNAPSHOT => Err(HandshakeError::OtherSnapshots),
-            Some(Purpose::Visit) | None => Err(HandshakeError::Foreign),
+            Some(Purpose::Client) | None => Err(HandshakeError::Foreign),
         }
     }
 
     /// Checks a visitor that expects the cluster `theirs`, or any cluster if that is 0.
-    fn check_visitor(&self, theirs: u64) -> Result<(), HandshakeError> {
+    fn check_client(&self, theirs: u64) -> Result<(), HandshakeError> {
         let ours = self.own.cluster;
         let is_ours =
             theirs == 0 || ours == 0 || theirs == ours || self.predecessors.read().contains(&theirs);
-        match (self.takes_visitors, is_ours) {
+        match (self.accepts_clients, is_ours) {
             (true, true) => Ok(()),
             (true, false) if self.knows_predecessors => Err(HandshakeError::Cluster { theirs, ours }),
             // A server that is still starting may accept this visitor a moment later.
@@ -312,7 +315,7 @@ impl Introduction<'_> {
         }
     }
 
-    fn check_cluster(&self, theirs: &Greeting) -> Result<(), HandshakeError> {
+    fn check_cluster(&self, theirs: &Hello) -> Result<(), HandshakeError> {
         let ours = self.own.cluster;
         if theirs.own.cluster != ours {
             return Err(HandshakeError::Cluster { theirs: theirs.own.cluster, ours });
@@ -328,14 +331,14 @@ impl Introduction<'_> {
         if channel.proves(theirs) { Ok(()) } else { Err(HandshakeError::Unproved(*theirs)) }
     }
 
-    fn check_incarnation(&self, theirs: &Greeting, is_ours: bool) -> Result<(), HandshakeError> {
+    fn check_incarnation(&self, theirs: &Hello, is_ours: bool) -> Result<(), HandshakeError> {
         let Identity { node, incarnation, .. } = theirs.own;
         self.incarnations.check(node, incarnation, is_ours).map_err(|stranger| match stranger {
             Stranger::Changed { known } => HandshakeError::Incarnation { node, theirs: incarnation, known },
-            Stranger::Unremembered(source) => HandshakeError::Unremembered { node, source },
+            Stranger::IncarnationNotSaved(source) => HandshakeError::IncarnationNotSaved { node, source },
         })?;
         if is_ours && self.processes.are_twins(node, theirs.life) {
-            return Err(HandshakeError::Twins(node));
+            return Err(HandshakeError::DuplicateNode(node));
         }
         Ok(())
     }
@@ -343,7 +346,7 @@ impl Introduction<'_> {
     fn say(&self, channel: &mut dyn Channel, word: u8, other: NodeId) -> io::Result<()> {
         let (max_message_bytes, idle) = (self.max_message_bytes, self.idle.as_millis());
         let idle_millis = u32::try_from(idle).unwrap_or(u32::MAX);
-        let greeting = Greeting {
+        let greeting = Hello {
             version: VERSION,
             word,
             own: self.own,
@@ -357,17 +360,17 @@ impl Introduction<'_> {
         channel.flush()
     }
 
-    fn hear(&self, channel: &mut dyn Channel) -> Result<Greeting, HandshakeError> {
+    fn hear(&self, channel: &mut dyn Channel) -> Result<Hello, HandshakeError> {
         // Inside an encrypted connection, the greeting has the same format.
         let bytes = hear_first(&mut *channel.before(self.deadline), Protection::Nothing)?;
-        Greeting::from_bytes(&bytes).map_err(|no_greeting| match no_greeting {
-            NoGreeting::Foreign => HandshakeError::Foreign,
-            NoGreeting::Damaged => HandshakeError::Damaged,
+        Hello::from_bytes(&bytes).map_err(|no_greeting| match no_greeting {
+            InvalidHello::Foreign => HandshakeError::Foreign,
+            InvalidHello::Damaged => HandshakeError::Damaged,
         })
     }
 }
 
-fn check_version(theirs: &Greeting) -> Result<(), HandshakeError> {
+fn check_version(theirs: &Hello) -> Result<(), HandshakeError> {
     if theirs.version == VERSION { Ok(()) } else { Err(HandshakeError::Version(theirs.version)) }
 }
 

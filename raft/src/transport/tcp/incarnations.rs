@@ -31,7 +31,7 @@ pub(super) enum Stranger {
     /// Its incarnation is different from the known one.
     Changed { known: u64 },
     /// The peer is new, and its incarnation could not be stored.
-    Unremembered(io::Error),
+    IncarnationNotSaved(io::Error),
 }
 
 impl Incarnations {
@@ -64,7 +64,7 @@ impl Incarnations {
                 // either.
                 written.map_err(|error| {
                     known.remove(&node);
-                    Stranger::Unremembered(error)
+                    Stranger::IncarnationNotSaved(error)
                 })
             }
         }
@@ -149,7 +149,7 @@ mod tests {
         let directory = directory("lost");
         let incarnations = Incarnations::open(Some(directory.join("no/such/folder"))).unwrap();
         for _ in 0..2 {
-            assert!(matches!(incarnations.check(NODE, 7, true), Err(Stranger::Unremembered(_))));
+            assert!(matches!(incarnations.check(NODE, 7, true), Err(Stranger::IncarnationNotSaved(_))));
         }
         fs::remove_dir_all(directory).unwrap();
     }

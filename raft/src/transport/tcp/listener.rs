@@ -33,7 +33,7 @@ pub(super) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
                     // Close connections whose caller has not introduced itself, because a peer may need their file
                     // descriptors.
                     let closed = shared.strangers.close_oldest_beyond(shared.strangers.len() / 2);
-                    add(&shared.counters.strangers_closed, closed);
+                    add(&shared.counters.unauthenticated_closed, closed);
                 }
                 if shared.alarms.raise(Trouble::Listening) {
                     warn!(
@@ -56,8 +56,8 @@ fn take(shared: &Arc<Shared>, socket: TcpStream) -> io::Result<()> {
     let socket = Socket::new(socket);
     let stranger = shared.strangers.add(&socket)?;
     // Close the oldest ones first. A real node has introduced itself by then, and new callers still get a chance.
-    let closed = shared.strangers.close_oldest_beyond(shared.options.max_strangers);
-    add(&shared.counters.strangers_closed, closed);
+    let closed = shared.strangers.close_oldest_beyond(shared.options.max_unauthenticated);
+    add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);
     let name = shared.thread_name("caller");
     shared.threads.spawn(name, move || message_receiver::run(&own, &socket, stranger))

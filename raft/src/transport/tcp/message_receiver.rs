@@ -23,19 +23,19 @@ use super::{
     sockets::Socket,
     statistics::add,
     time::Deadline,
-    visit::Visitor,
+    visit::ClientConnection,
 };
 use crate::{
     consensus::{Envelope, NodeId},
     group::GroupId,
     put_off::Steps,
-    transport::beat::Beat,
+    transport::beat::ServerHeartbeat,
     wire::{self, WireError},
 };
 
 /// Performs the handshake with a caller, and then receives what it sends.
 pub(super) fn run(shared: &Arc<Shared>, socket: &Socket, stranger: OpenSocket) {
-    match welcome(shared, socket) {
+    match accept(shared, socket) {
         Ok(Some((caller, reading, writing))) => serve(shared, caller, socket, stranger, reading, writing),
         Ok(None) => stranger.release(),
         Err(error) => refuse(shared, socket, &error),
@@ -43,15 +43,15 @@ pub(super) fn run(shared: &Arc<Shared>, socket: &Socket, stranger: OpenSocket) {
 }
 
 /// Performs the handshake. Returns `None` for a visitor, which the reception serves from then on.
-fn welcome(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, Writing)>, HandshakeError> {
+fn accept(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, Writing)>, HandshakeError> {
     socket.set_nodelay(true)?;
     let introduction = shared.introduction();
     let mut channel = channel::answer(&shared.options, socket.clone(), introduction.deadline)?;
     let is_ours = |node| shared.peer(node).is_some();
     let caller = introduction.answer(&mut *channel, is_ours)?;
-    if caller.is_visitor() {
-        if let Some(reception) = shared.reception() {
-            reception.welcome(Visitor::new(channel)?);
+    if caller.is_client() {
+        if let Some(client_acceptor) = shared.client_acceptor() {
+            client_acceptor.accept(ClientConnection::new(channel)?);
         }
         return Ok(None);
     }
@@ -61,7 +61,7 @@ fn welcome(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, 
 
 /// Records that a caller was refused.
 fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
-    if let HandshakeError::Twins(node) = error {
+    if let HandshakeError::DuplicateNode(node) = error {
         // Also close the connection of the process that was accepted before the other one called.
         shared.incoming.close_of(*node);
     }
@@ -103,7 +103,7 @@ fn serve(
     let end = match caller.purpose {
         Purpose::Messages => hearing.messages(reading, writing),
         Purpose::Snapshot => snapshot_receiver::receive(&hearing, socket, reading, writing),
-        Purpose::Visit => Ok(()),
+        Purpose::Client => Ok(()),
     };
     hearing.note_end(caller.purpose, end);
     drop(entered);
@@ -202,8 +202,8 @@ impl Hearing<'_> {
                 // The answer may have to wait for the connection.
                 steps.carry_out();
                 frames.connection().pong(&frame.body)?;
-            } else if frame.kind == Kind::Beat {
-                let beat = Beat::decode(&frame.body).ok_or(FrameError::Misplaced(frame.kind))?;
+            } else if frame.kind == Kind::ServerHeartbeat {
+                let beat = ServerHeartbeat::decode(&frame.body).ok_or(FrameError::Misplaced(frame.kind))?;
                 self.shared.hear_beat(self.node, beat);
             } else if frame.kind == Kind::Address {
                 self.shared.learn_address(self.node, &frame.body);

@@ -20,7 +20,7 @@ use super::{
     shared::Shared,
     time::{Deadline, Stopwatch},
 };
-use crate::{back_off::BackOff, group::GroupId};
+use crate::{back_off::Backoff, group::GroupId};
 
 /// The size of the answer to a ping.
 const PONG_BYTES: usize = 8;
@@ -47,7 +47,7 @@ pub(super) fn run(shared: &Shared, peer: &Peer) {
 }
 
 /// Connects to the peer, and sends messages until the connection breaks.
-fn attempt(shared: &Shared, peer: &Peer, back_off: &mut BackOff) {
+fn attempt(shared: &Shared, peer: &Peer, back_off: &mut Backoff) {
     match dial(shared, peer, Purpose::Messages) {
         Ok(connection) => {
             peer.queue.settle();
@@ -64,7 +64,7 @@ fn attempt(shared: &Shared, peer: &Peer, back_off: &mut BackOff) {
             }
             // A successful handshake does not prove that the connection works. Reset the waiting time only if the
             // connection has lasted.
-            if link.since.elapsed() >= shared.options.max_back_off {
+            if link.since.elapsed() >= shared.options.max_backoff {
                 back_off.reset();
             }
         }

@@ -74,13 +74,13 @@ fn describe_transport(transport: &TransportStatistics, page: &mut Page<'_>) {
     let help = "Open connections from peers";
     page.gauge("quorate_tcp_incoming", help, transport.connections as u64);
     let help = "Open connections whose caller has not introduced itself";
-    page.gauge("quorate_tcp_strangers", help, transport.strangers as u64);
+    page.gauge("quorate_tcp_unauthenticated", help, transport.unauthenticated as u64);
     let help = "Refused connections, by reason";
     let refused = |reason: &ConnectionRefusal| (reason.name(), transport.refused(*reason));
-    page.counters("quorate_tcp_callers_refused", help, "reason", ConnectionRefusal::ALL.iter().map(refused));
+    page.counters("quorate_tcp_incoming_refused", help, "reason", ConnectionRefusal::ALL.iter().map(refused));
     let help = "Connections that were closed because there were too many of their kind";
-    let crowded = [("strangers", transport.strangers_closed), ("peers", transport.connections_refused)];
-    page.counters("quorate_tcp_crowded_out", help, "kind", crowded);
+    let crowded = [("strangers", transport.unauthenticated_closed), ("peers", transport.connections_refused)];
+    page.counters("quorate_tcp_unauthenticated_closed", help, "kind", crowded);
     let help =
         "Messages that were dropped because no inbox was attached, or because the node has no known address";
     let lost = [("unattached", transport.unattached), ("unaddressed", transport.unaddressed)];

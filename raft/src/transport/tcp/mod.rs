@@ -181,7 +181,7 @@ pub(crate) use self::{
     dial::DialError,
     handshake::HandshakeError,
     sockets::Socket,
-    visit::{Codec, Reception, Visit, Visitor, visit},
+    visit::{ClientAcceptor, ClientConnection, Codec, ServerConnection, connect_to_server},
 };
 pub use self::{
     error::TcpError,
@@ -193,7 +193,7 @@ pub use self::{
 };
 use super::{
     Inbox,
-    beat::{Beat, BeatInbox},
+    beat::{HeartbeatInbox, ServerHeartbeat},
 };
 use crate::{consensus::NodeId, group::GroupId, shortage::max_descriptors};
 
@@ -234,7 +234,7 @@ impl TcpTransport {
     }
 
     /// Creates a transport that only accepts visitors, for a server that does not know yet which node it will be.
-    pub(crate) fn bind_for_visitors(
+    pub(crate) fn bind_for_clients(
         listen: impl ToSocketAddrs,
         options: TcpOptions,
         logger: &Logger,
@@ -268,7 +268,7 @@ impl TcpTransport {
             path: options.snapshot_directory.clone().unwrap_or_default(),
             source,
         })?;
-        let life = OsRng.try_next_u64().map_err(|error| TcpError::Chance(error.to_string()))?;
+        let life = OsRng.try_next_u64().map_err(|error| TcpError::Random(error.to_string()))?;
         let listener = TcpListener::bind(&listen[..]).map_err(TcpError::Listen)?;
         let local_address = listener.local_addr().map_err(TcpError::Listen)?;
         let mut options = options;
@@ -280,12 +280,12 @@ impl TcpTransport {
             local_address,
             peers: RwLock::default(),
             inboxes: Inboxes::default(),
-            reception: RwLock::default(),
+            client_acceptor: RwLock::default(),
             beats: RwLock::default(),
             incarnations,
             life,
             processes: PeerProcesses::new(
-                options.max_back_off.max(options.handshake_timeout).saturating_mul(4),
+                options.max_backoff.max(options.handshake_timeout).saturating_mul(4),
             ),
             removed: RwLock::default(),
             predecessors: RwLock::default(),
@@ -347,7 +347,7 @@ impl TcpTransport {
     /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of that cluster
     /// are told so when they connect. They are refused in any case, like the nodes of all other clusters. Clients of
     /// that cluster are accepted.
-    pub fn succeed(&self, cluster: u64) {
+    pub fn supersede(&self, cluster: u64) {
         self.running.0.predecessors.write().insert(cluster);
     }
 
@@ -387,18 +387,18 @@ impl TcpTransport {
     }
 
     /// Delivers the beats of other servers to `inbox`.
-    pub(crate) fn receive_beats(&self, inbox: Arc<dyn BeatInbox>) {
+    pub(crate) fn receive_server_heartbeats(&self, inbox: Arc<dyn HeartbeatInbox>) {
         *self.running.0.beats.write() = Some(inbox);
     }
 
     /// Sends a beat to another server. The beat is dropped if there is no connection.
-    pub(crate) fn send_beat(&self, to: NodeId, beat: Beat) {
-        self.running.0.send_beat(to, beat);
+    pub(crate) fn send_server_heartbeat(&self, to: NodeId, beat: ServerHeartbeat) {
+        self.running.0.send_server_heartbeat(to, beat);
     }
 
-    /// Accepts callers that are not nodes, and passes them to `reception`.
-    pub(crate) fn receive_visitors(&self, reception: Arc<dyn Reception>) {
-        *self.running.0.reception.write() = Some(reception);
+    /// Accepts callers that are not nodes, and passes them to `client_acceptor`.
+    pub(crate) fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>) {
+        *self.running.0.client_acceptor.write() = Some(client_acceptor);
     }
 
     /// Returns the cluster of a node that has called this server while the server belongs to no cluster.
@@ -434,8 +434,8 @@ impl Shared {
         self.strangers.close();
         self.incoming.close();
         self.inboxes.clear();
-        let (reception, beats) = (self.reception.write().take(), self.beats.write().take());
-        drop((reception, beats));
+        let (client_acceptor, beats) = (self.client_acceptor.write().take(), self.beats.write().take());
+        drop((client_acceptor, beats));
         let deadline = Deadline::after(self.options.connect_timeout.saturating_mul(2));
         let mut left = usize::MAX;
         while left > 0 && !deadline.has_passed() {

@@ -30,14 +30,14 @@ pub struct TcpOptions {
     pub idle_timeout: Duration,
 
     /// How long to wait after the first failed attempt to connect. The time doubles with each failure, up to
-    /// [`max_back_off`](Self::max_back_off). Default: 50 ms.
-    pub min_back_off: Duration,
+    /// [`max_backoff`](Self::max_backoff). Default: 50 ms.
+    pub min_backoff: Duration,
 
     /// The maximum time between two attempts to connect. Default: 2 s.
     ///
     /// If this is too small, failed attempts cost processor time and log lines. If it is too large, it takes longer to
     /// notice that a peer is back. But if the peer connects first, this node connects back at once.
-    pub max_back_off: Duration,
+    pub max_backoff: Duration,
 
     /// The seed of the random part of these waiting times, combined with the node's [`Identity`](super::Identity).
     /// Default: 0.
@@ -70,7 +70,7 @@ pub struct TcpOptions {
 
     /// The maximum number of open connections whose caller has not introduced itself yet. Beyond that, the oldest is
     /// closed. Default: 64.
-    pub max_strangers: usize,
+    pub max_unauthenticated: usize,
 
     /// How long this node keeps a partly received snapshot after its connection has broken, so that the sender can
     /// continue from there. Default: 10 min.
@@ -134,14 +134,14 @@ impl Default for TcpOptions {
             connect_timeout: Duration::from_secs(2),
             handshake_timeout: Duration::from_secs(2),
             idle_timeout: Duration::from_secs(3),
-            min_back_off: Duration::from_millis(50),
-            max_back_off: Duration::from_secs(2),
+            min_backoff: Duration::from_millis(50),
+            max_backoff: Duration::from_secs(2),
             seed: 0,
             max_message_bytes: 16 << 20,
             max_queue_messages: 4_096,
             max_queue_bytes: 32 << 20,
             max_connections: 128,
-            max_strangers: 64,
+            max_unauthenticated: 64,
             snapshot_resume_timeout: Duration::from_secs(600),
             max_snapshot_bytes: 1 << 30,
             snapshot_directory: None,
@@ -174,7 +174,7 @@ impl TcpOptions {
     /// clients.
     #[must_use]
     pub fn max_descriptors(&self) -> usize {
-        self.max_connections.saturating_add(self.max_strangers).saturating_add(OUTGOING_DESCRIPTORS)
+        self.max_connections.saturating_add(self.max_unauthenticated).saturating_add(OUTGOING_DESCRIPTORS)
     }
 
     /// Lowers the number of connections if they could use more than half of the file descriptors that the process may
@@ -184,7 +184,7 @@ impl TcpOptions {
         if self.max_descriptors() > half {
             let incoming = half.saturating_sub(OUTGOING_DESCRIPTORS);
             self.max_connections = self.max_connections.min((incoming * 2 / 3).max(8));
-            self.max_strangers = self.max_strangers.min((incoming / 3).max(4));
+            self.max_unauthenticated = self.max_unauthenticated.min((incoming / 3).max(4));
         }
         self
     }
@@ -207,18 +207,18 @@ impl TcpOptions {
             ("connect_timeout", self.connect_timeout.is_zero()),
             ("handshake_timeout", self.handshake_timeout.is_zero()),
             ("idle_timeout", self.idle_timeout.is_zero()),
-            ("min_back_off", self.min_back_off.is_zero()),
+            ("min_back_off", self.min_backoff.is_zero()),
             ("max_message_bytes", self.max_message_bytes == 0),
             ("max_queue_messages", self.max_queue_messages == 0),
             ("max_queue_bytes", self.max_queue_bytes == 0),
             ("max_connections", self.max_connections == 0),
-            ("max_strangers", self.max_strangers == 0),
+            ("max_strangers", self.max_unauthenticated == 0),
             ("max_snapshot_bytes", self.max_snapshot_bytes == 0),
         ];
         if let Some((name, _)) = is_zero.into_iter().find(|(_, is_zero)| *is_zero) {
             return Err(TcpOptionsError { name, problem: "is 0: give it at least one" });
         }
-        if self.max_back_off < self.min_back_off {
+        if self.max_backoff < self.min_backoff {
             return Err(TcpOptionsError { name: "max_back_off", problem: "must be at least min_back_off" });
         }
         #[cfg(feature = "tls")]
@@ -247,10 +247,10 @@ mod tests {
         let crowded = TcpOptions::default().fitted(Some(150));
         assert!(crowded.max_descriptors() <= 75, "{crowded:?}");
         let usual = TcpOptions::default().fitted(Some(1024));
-        assert_eq!((usual.max_connections, usual.max_strangers), (128, 64));
+        assert_eq!((usual.max_connections, usual.max_unauthenticated), (128, 64));
         let silent = TcpOptions { idle_timeout: Duration::ZERO, ..TcpOptions::default() };
         assert_eq!(silent.validate().unwrap_err().to_string(), "idle_timeout is 0: give it at least one");
-        let hasty = TcpOptions { max_back_off: Duration::from_millis(1), ..TcpOptions::default() };
+        let hasty = TcpOptions { max_backoff: Duration::from_millis(1), ..TcpOptions::default() };
         assert!(hasty.validate().is_err());
         let huge = TcpOptions { max_message_bytes: 1 << 32, ..TcpOptions::default() };
         assert!(huge.validate().is_err());

@@ -83,8 +83,8 @@ impl Outlet {
                     }
                 }
                 // Drop a beat that is too large. The peer notices that one is missing, and keeps its groups awake.
-                Content::Beat(beat) if beat.encoded_len() > self.max_message_bytes => {}
-                Content::Beat(beat) => self.frames.beat(&beat),
+                Content::ServerHeartbeat(beat) if beat.encoded_len() > self.max_message_bytes => {}
+                Content::ServerHeartbeat(beat) => self.frames.beat(&beat),
             }
         }
         add(&peer.counters.messages_sent, sent);

@@ -31,7 +31,7 @@ pub(super) struct Peer {
     pub(super) counters: PeerCounters,
     pub(super) alarms: Alarms,
     /// The maximum time until the next attempt to connect.
-    max_back_off: Duration,
+    max_backoff: Duration,
     pub(super) logger: Logger,
 }
 
@@ -77,7 +77,7 @@ impl Peer {
             sockets: Sockets::default(),
             counters: PeerCounters::default(),
             alarms: Alarms::new(),
-            max_back_off: options.max_back_off,
+            max_backoff: options.max_backoff,
             logger: logger.new(o!("peer" => id.to_string())),
         }
     }
@@ -161,7 +161,7 @@ impl Peer {
         add(&self.counters.failed_attempts, 1);
         self.counters.refused.add(reason.word(), 1);
         if self.alarms.raise(Trouble::Disconnected(reason)) {
-            let (peer, address, interval) = (self.id, self.address(), self.max_back_off);
+            let (peer, address, interval) = (self.id, self.address(), self.max_backoff);
             warn!(
                 self.logger,
                 "cannot connect to {peer} at {address}, retrying every {interval:.0?}: {error}"

@@ -6,7 +6,7 @@ use super::{queue::Item, shared_entries::SharedEntries};
 use crate::{
     consensus::{Envelope, Message, Proposal},
     group::GroupId,
-    transport::beat::Beat,
+    transport::beat::ServerHeartbeat,
 };
 
 /// The approximate size of a message in memory, without its entries.
@@ -29,7 +29,7 @@ pub(super) enum Content {
     /// A message, with its encoded entries if they are sent to other peers too.
     Message(GroupMessage, Option<Arc<SharedEntries>>),
     /// A beat. It is never dropped to make room, because then all groups that the two servers share would wake up.
-    Beat(Beat),
+    ServerHeartbeat(ServerHeartbeat),
 }
 
 impl Queued {
@@ -38,15 +38,15 @@ impl Queued {
         Self { content: Content::Message(message, run), bytes }
     }
 
-    pub(super) fn beat(beat: Beat) -> Self {
-        Self { bytes: beat.encoded_len(), content: Content::Beat(beat) }
+    pub(super) fn beat(beat: ServerHeartbeat) -> Self {
+        Self { bytes: beat.encoded_len(), content: Content::ServerHeartbeat(beat) }
     }
 
     /// Returns the group of a message, or `None` for a beat.
     pub(super) const fn group(&self) -> Option<GroupId> {
         match &self.content {
             Content::Message(message, _) => Some(message.group),
-            Content::Beat(_) => None,
+            Content::ServerHeartbeat(_) => None,
         }
     }
 }
@@ -57,7 +57,7 @@ impl Item for Queued {
     }
 
     fn may_be_dropped(&self) -> bool {
-        !matches!(self.content, Content::Beat(_))
+        !matches!(self.content, Content::ServerHeartbeat(_))
     }
 }
 

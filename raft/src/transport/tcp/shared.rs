@@ -32,13 +32,13 @@ use super::{
     threads::Threads,
     time::Deadline,
     twins::PeerProcesses,
-    visit::Reception,
+    visit::ClientAcceptor,
 };
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     consensus::{Envelope, NodeId, SnapshotStatus},
     group::GroupId,
-    transport::beat::{Beat, BeatInbox},
+    transport::beat::{HeartbeatInbox, ServerHeartbeat},
 };
 
 /// The maximum number of peers up to which this node adds a peer that it knows only from an incoming connection.
@@ -53,8 +53,8 @@ pub(super) struct Shared {
     pub(super) local_address: SocketAddr,
     pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     pub(super) inboxes: Inboxes,
-    pub(super) reception: RwLock<Option<Arc<dyn Reception>>>,
-    pub(super) beats: RwLock<Option<Arc<dyn BeatInbox>>>,
+    pub(super) client_acceptor: RwLock<Option<Arc<dyn ClientAcceptor>>>,
+    pub(super) beats: RwLock<Option<Arc<dyn HeartbeatInbox>>>,
     pub(super) incarnations: Incarnations,
     /// A random number that tells this process apart from others with the same data.
     pub(super) life: u64,
@@ -82,8 +82,8 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Returns the reception that serves visitors, if there is one.
-    pub(super) fn reception(&self) -> Option<Arc<dyn Reception>> {
-        self.reception.read().clone()
+    pub(super) fn client_acceptor(&self) -> Option<Arc<dyn ClientAcceptor>> {
+        self.client_acceptor.read().clone()
     }
 
     /// Delivers a message to its receiver.
@@ -95,7 +95,7 @@ impl Shared {
     }
 
     /// Passes a beat to the server's watch, if there is one. Beats from unknown nodes are ignored.
-    pub(super) fn hear_beat(&self, from: NodeId, beat: Beat) {
+    pub(super) fn hear_beat(&self, from: NodeId, beat: ServerHeartbeat) {
         let watch = self.beats.read().clone();
         if let Some(watch) = watch.filter(|_| self.peer(from).is_some()) {
             watch.hear(from, beat);
@@ -104,7 +104,7 @@ impl Shared {
 
     /// Sends a beat to another server if there is a connection. Otherwise the beat is dropped, and the receiver will
     /// notice that one is missing.
-    pub(super) fn send_beat(&self, to: NodeId, beat: Beat) {
+    pub(super) fn send_server_heartbeat(&self, to: NodeId, beat: ServerHeartbeat) {
         if let Some(peer) = self.peer(to).filter(|peer| peer.is_connected()) {
             self.report_lost(peer.enqueue(Queued::beat(beat)));
             peer.send_queued();
@@ -170,7 +170,7 @@ impl Shared {
     pub(super) fn report_lost(&self, messages: impl IntoIterator<Item = Queued>) {
         let receiver = |queued: Queued| match queued.content {
             Content::Message(message, _) => Some((message.group, message.envelope.to)),
-            Content::Beat(_) => None,
+            Content::ServerHeartbeat(_) => None,
         };
         let receivers: BTreeSet<_> = messages.into_iter().filter_map(receiver).collect();
         receivers.into_iter().for_each(|(group, node)| self.report_unreachable(group, node));
@@ -189,7 +189,7 @@ impl Shared {
 
     /// Returns the data that this node needs for a handshake.
     pub(super) fn introduction(&self) -> Introduction<'_> {
-        let reception = self.reception();
+        let client_acceptor = self.client_acceptor();
         Introduction {
             own: self.identity,
             life: self.life,
@@ -197,8 +197,10 @@ impl Shared {
             processes: &self.processes,
             removed: &self.removed,
             predecessors: &self.predecessors,
-            knows_predecessors: reception.as_ref().is_some_and(|reception| reception.knows_predecessors()),
-            takes_visitors: reception.is_some(),
+            knows_predecessors: client_acceptor
+                .as_ref()
+                .is_some_and(|client_acceptor| client_acceptor.knows_predecessors()),
+            accepts_clients: client_acceptor.is_some(),
             max_message_bytes: u32::try_from(self.options.max_message_bytes).unwrap_or(u32::MAX),
             idle: self.options.idle_timeout,
             deadline: Deadline::after(self.options.handshake_timeout),
@@ -207,10 +209,10 @@ impl Shared {
 
     /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that they do not
     /// wait in step.
-    pub(super) fn back_off(&self, what: u64) -> BackOff {
+    pub(super) fn back_off(&self, what: u64) -> Backoff {
         let Identity { node, incarnation, .. } = self.identity;
         let seed = self.options.seed ^ incarnation ^ node.0.rotate_left(32) ^ what.rotate_left(16);
-        BackOff::new(self.options.min_back_off, self.options.max_back_off, seed)
+        Backoff::new(self.options.min_backoff, self.options.max_backoff, seed)
     }
 
     /// Returns the name of a thread, which begins with the node's.

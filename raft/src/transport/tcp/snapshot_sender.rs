@@ -35,7 +35,7 @@ use super::{
     time::{Deadline, Stopwatch},
 };
 use crate::{
-    back_off::BackOff,
+    back_off::Backoff,
     consensus::{Message, SnapshotStatus},
     wire,
 };
@@ -110,7 +110,7 @@ fn send(
     shared: &Shared,
     peer: &Peer,
     message: &GroupMessage,
-    back_off: &mut BackOff,
+    back_off: &mut Backoff,
 ) -> Result<u64, SendError> {
     let Message::SnapshotRequest { snapshot } = &message.envelope.message else {
         return Err(SendError::Superseded);
@@ -226,7 +226,7 @@ impl Stream<'_> {
     }
 
     /// Sends the remaining data. The amount of unacknowledged data is limited by [`Pace`].
-    fn data(&mut self, source: &mut Source, back_off: &mut BackOff) -> Result<(), SendError> {
+    fn data(&mut self, source: &mut Source, back_off: &mut Backoff) -> Result<(), SendError> {
         let (mut pace, mut arrived) = (Pace::new(), source.position());
         // The end of each unacknowledged piece, and when it was sent.
         let mut unanswered: VecDeque<(u64, Stopwatch)> = VecDeque::new();

@@ -106,7 +106,7 @@ impl Spool {
             Contents::Memory { data, .. } => Ok(data.into()),
             Contents::File { file, place } => {
                 file.into_inner().map_err(io::IntoInnerError::into_error)?;
-                Ok(SnapshotData::elsewhere(Spooled { place, whole: self.arrived.now() }))
+                Ok(SnapshotData::from_source(Spooled { place, whole: self.arrived.now() }))
             }
         }
     }

@@ -62,11 +62,11 @@ reasons! {
         /// The node has lost its data.
         Incarnation = 9 "incarnation",
         /// The node's incarnation could not be stored.
-        Unremembered = 10 "unremembered",
+        IncarnationNotSaved = 10 "unremembered",
         /// The node did not prove its identity.
         Certificate = 11 "certificate",
         /// Two processes run with the node's id and data.
-        Twins = 12 "twins",
+        DuplicateNode = 12 "twins",
         /// The nodes have different secrets.
         Secret = 13 "secret",
         /// The nodes use different protections. For example, only one of them uses a secret or TLS.
@@ -113,7 +113,7 @@ impl ConnectionRefusal {
                 "it is another node, or has the same id as this one; correct the address or the id"
             }
             Self::Certificate => "the certificate is not for this node; issue one that is",
-            Self::Twins => {
+            Self::DuplicateNode => {
                 "another process runs with the same id and data, perhaps from a copy of this node's directory; stop \
                  one of the two"
             }
@@ -128,7 +128,7 @@ impl ConnectionRefusal {
                  lost; stop this node, put its directory aside, and start it with `join` and an empty one"
             }
             Self::NotReady => "it is still starting, or does not belong to a cluster yet",
-            Self::Unremembered => "it cannot store this node's incarnation; check its disk",
+            Self::IncarnationNotSaved => "it cannot store this node's incarnation; check its disk",
             Self::Unanswered
             | Self::Unknown
             | Self::Broken
@@ -182,7 +182,7 @@ pub(super) struct PeerCounters {
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) accepted: AtomicU64,
-    pub(super) strangers_closed: AtomicU64,
+    pub(super) unauthenticated_closed: AtomicU64,
     pub(super) connections_refused: AtomicU64,
     pub(super) refused: Tally,
     pub(super) unattached: AtomicU64,
@@ -251,9 +251,9 @@ pub struct TransportStatistics {
     /// The number of open connections from peers.
     pub connections: usize,
     /// The number of open connections whose caller has not introduced itself.
-    pub strangers: usize,
+    pub unauthenticated: usize,
     /// The number of connections that were closed because too many callers had not introduced themselves.
-    pub strangers_closed: u64,
+    pub unauthenticated_closed: u64,
     /// The number of connections that were closed because there were too many from peers.
     pub connections_refused: u64,
     /// The number of messages that were dropped because no inbox was attached.
@@ -313,8 +313,8 @@ impl TcpStatistics {
         TransportStatistics {
             accepted: read(&counters.accepted),
             connections: self.shared.incoming.len(),
-            strangers: self.shared.strangers.len(),
-            strangers_closed: read(&counters.strangers_closed),
+            unauthenticated: self.shared.strangers.len(),
+            unauthenticated_closed: read(&counters.unauthenticated_closed),
             connections_refused: read(&counters.connections_refused),
             unattached: read(&counters.unattached),
             unaddressed: read(&counters.unaddressed),

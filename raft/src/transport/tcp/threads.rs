@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use slog::{Logger, error};
 
 use super::time::Deadline;
-use crate::back_off::BackOff;
+use crate::back_off::Backoff;
 
 /// All threads of one transport.
 pub(super) struct Threads {
@@ -76,7 +76,7 @@ impl Threads {
     pub(super) fn supervise(
         self: &Arc<Self>,
         name: String,
-        mut back_off: BackOff,
+        mut back_off: Backoff,
         body: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
         let threads = Arc::clone(self);
@@ -145,7 +145,7 @@ mod tests {
     fn a_thread_that_panics_is_run_again_and_counted() {
         let threads = threads();
         let runs = Arc::new(AtomicU64::new(0));
-        let back_off = BackOff::new(Duration::from_millis(1), Duration::from_millis(2), 1);
+        let back_off = Backoff::new(Duration::from_millis(1), Duration::from_millis(2), 1);
         let counted = Arc::clone(&runs);
         let body = move || assert!(counted.fetch_add(1, Ordering::Relaxed) >= 2, "twice it goes wrong");
         threads.supervise("supervised".to_owned(), back_off, body).unwrap();

@@ -1,7 +1,7 @@
 //! Callers that are not nodes: clients, and servers that do not belong to the cluster yet.
 //!
 //! Visitors connect to the same port as the nodes, and prove in the same way that they belong to the cluster. The
-//! transport does not read their requests. It passes each connection to a [`Reception`], with a non-blocking socket, so
+//! transport does not read their requests. It passes each connection to a [`ClientAcceptor`], with a non-blocking socket, so
 //! that one thread can serve many visitors.
 
 use std::{io, time::Duration};
@@ -21,17 +21,17 @@ use super::{
 use crate::consensus::NodeId;
 
 /// Serves visitors.
-pub(crate) trait Reception: Send + Sync {
+pub(crate) trait ClientAcceptor: Send + Sync {
     /// Accepts a new visitor. Must not block.
-    fn welcome(&self, visitor: Visitor);
+    fn accept(&self, visitor: ClientConnection);
 
-    /// Returns whether the transport was told all [predecessors](super::TcpTransport::succeed) of the cluster. Until
+    /// Returns whether the transport was told all [predecessors](super::TcpTransport::supersede) of the cluster. Until
     /// then, visitors that expect another cluster are asked to try again later.
     fn knows_predecessors(&self) -> bool;
 }
 
 /// The connection of a visitor, after the handshake.
-pub(crate) struct Visitor {
+pub(crate) struct ClientConnection {
     /// The socket, which is non-blocking.
     pub(crate) socket: Socket,
     pub(crate) codec: Box<dyn Codec>,
@@ -61,7 +61,7 @@ impl Codec for PlainCodec {
     }
 }
 
-impl Visitor {
+impl ClientConnection {
     pub(super) fn new(channel: Box<dyn Channel>) -> io::Result<Self> {
         let (socket, codec) = channel.into_codec();
         socket.set_read_timeout(None)?;
@@ -72,7 +72,7 @@ impl Visitor {
 }
 
 /// A connection that this process has made to a server as a visitor.
-pub(crate) struct Visit {
+pub(crate) struct ServerConnection {
     pub(crate) reading: Reading,
     pub(crate) writing: Writing,
     /// The socket, with which another thread can close the connection.
@@ -87,12 +87,12 @@ pub(crate) struct Visit {
 /// writes fail after `timeout`.
 ///
 /// If a cluster is `expected`, servers of other clusters refuse the connection, except those of its successors.
-pub(crate) fn visit(
+pub(crate) fn connect_to_server(
     address: &str,
     options: &TcpOptions,
     timeout: Duration,
     expected: Option<u64>,
-) -> Result<Visit, DialError> {
+) -> Result<ServerConnection, DialError> {
     let socket = Socket::new(reach(address, options.connect_timeout, || false)?);
     socket.set_nodelay(true).map_err(HandshakeError::from)?;
     let deadline = Deadline::after(options.handshake_timeout);
@@ -102,22 +102,22 @@ pub(crate) fn visit(
         own: nobody,
         life: 0,
         incarnations: &Incarnations::open(None).map_err(io::Error::other).map_err(HandshakeError::from)?,
-        processes: &PeerProcesses::new(options.max_back_off),
+        processes: &PeerProcesses::new(options.max_backoff),
         removed: &Default::default(),
         predecessors: &Default::default(),
         knows_predecessors: false,
-        takes_visitors: false,
+        accepts_clients: false,
         max_message_bytes: u32::try_from(options.max_message_bytes).unwrap_or(u32::MAX),
         idle: options.idle_timeout,
         deadline,
     };
-    let (terms, cluster) = introduction.visit(&mut *channel)?;
+    let (terms, cluster) = introduction.connect_as_client(&mut *channel)?;
     let (reading, writing) = channel.split(timeout).map_err(HandshakeError::from)?;
-    Ok(Visit { reading, writing, socket, max_request_bytes: terms.max_message_bytes, cluster })
+    Ok(ServerConnection { reading, writing, socket, max_request_bytes: terms.max_message_bytes, cluster })
 }
 
 impl Caller {
-    pub(super) fn is_visitor(&self) -> bool {
-        self.purpose == Purpose::Visit
+    pub(super) fn is_client(&self) -> bool {
+        self.purpose == Purpose::Client
     }
 }

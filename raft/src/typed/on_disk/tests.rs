@@ -27,7 +27,7 @@ impl Lines {
     }
 }
 
-impl Durable for Lines {
+impl OnDiskStateMachine for Lines {
     type Command = String;
     type Reply = usize;
 
@@ -36,13 +36,13 @@ impl Durable for Lines {
         Ok(self.all().len())
     }
 
-    fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> {
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
         self.write(&self.all())?;
         self.open.clear();
-        Ok(fs::write(self.directory.join("note"), note)?)
+        Ok(fs::write(self.directory.join("note"), metadata)?)
     }
 
-    fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
+    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
         Ok(fs::read(self.directory.join("note")).ok())
     }
 
@@ -66,8 +66,8 @@ impl Durable for Lines {
 fn open(states: &Path, node: u64) -> (DurableMachine<Lines>, Option<Vec<u8>>) {
     let place = States::new(Arc::new(LocalFileSystem), states.to_owned()).place(GroupId(7), NodeId(node));
     let mut machine = DurableMachine::begin(OnDisk::new(Lines::open), place).unwrap();
-    let note = machine.recover().unwrap();
-    (machine, note)
+    let metadata = machine.recover().unwrap();
+    (machine, metadata)
 }
 
 fn apply(machine: &mut DurableMachine<Lines>, line: &str) {
@@ -77,15 +77,18 @@ fn apply(machine: &mut DurableMachine<Lines>, line: &str) {
 #[test]
 fn a_state_comes_back_as_it_was_at_its_last_commit() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut machine, note) = open(directory.path(), 1);
-    assert_eq!(note, None);
+    let (mut machine, metadata) = open(directory.path(), 1);
+    assert_eq!(metadata, None);
     apply(&mut machine, "committed");
     machine.commit(b"one").unwrap();
     apply(&mut machine, "not committed");
     assert_eq!(machine.view().all(), ["committed", "not committed"]);
     drop(machine);
-    let (machine, note) = open(directory.path(), 1);
-    assert_eq!((machine.view().all(), note.as_deref()), (vec!["committed".to_owned()], Some(&b"one"[..])));
+    let (machine, metadata) = open(directory.path(), 1);
+    assert_eq!(
+        (machine.view().all(), metadata.as_deref()),
+        (vec!["committed".to_owned()], Some(&b"one"[..]))
+    );
 }
 
 /// A process may end while it restores a snapshot. Then the old state is deleted, and the new one is incomplete. The
@@ -100,13 +103,13 @@ fn a_state_that_was_restored_in_part_is_begun_anew() {
     assert_eq!(machine.view().all(), ["new"]);
     // The process ends before the next commit.
     drop(machine);
-    let (mut machine, note) = open(directory.path(), 1);
-    assert_eq!((machine.view().all(), note), (vec![], None));
+    let (mut machine, metadata) = open(directory.path(), 1);
+    assert_eq!((machine.view().all(), metadata), (vec![], None));
     machine.restore(&mut Cursor::new("\u{1}new")).unwrap();
     machine.commit(b"new").unwrap();
     drop(machine);
-    let (machine, note) = open(directory.path(), 1);
-    assert_eq!((machine.view().all(), note.as_deref()), (vec!["new".to_owned()], Some(&b"new"[..])));
+    let (machine, metadata) = open(directory.path(), 1);
+    assert_eq!((machine.view().all(), metadata.as_deref()), (vec!["new".to_owned()], Some(&b"new"[..])));
 }
 
 #[test]
@@ -116,8 +119,8 @@ fn a_replica_that_comes_back_to_a_server_finds_nothing_of_the_one_before() {
     apply(&mut machine, "old");
     machine.commit(b"old").unwrap();
     drop(machine);
-    let (machine, note) = open(directory.path(), 2);
-    assert_eq!((machine.view().all(), note), (vec![], None));
+    let (machine, metadata) = open(directory.path(), 2);
+    assert_eq!((machine.view().all(), metadata), (vec![], None));
     let left: Vec<_> =
         fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| name.to_string_lossy().starts_with("7-2")), "{left:?}");

@@ -95,7 +95,7 @@ fn a_leader_that_is_stopped_has_handed_over() {
     let mut slow = options();
     // An election timeout is long: who leads soon was not elected by one.
     slow.tick = std::time::Duration::from_secs(2);
-    slow.hand_over_ticks = 100;
+    slow.stop_transfer_ticks = 100;
     let mut cluster = Cluster::start(3, slow);
     cluster.handle(NodeId(1)).campaign();
     eventually("it leads", || {

@@ -35,8 +35,8 @@ impl<W: StorageWriter> StorageWriter for Disk<W> {
         self.inner.sync()
     }
 
-    fn on_long_log(&mut self, call: Box<dyn Fn() + Send + Sync>) {
-        self.inner.on_long_log(call);
+    fn on_compaction_needed(&mut self, call: Box<dyn Fn() + Send + Sync>) {
+        self.inner.on_compaction_needed(call);
     }
 
     fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {

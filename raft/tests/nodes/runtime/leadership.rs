@@ -49,7 +49,7 @@ fn a_guard_ends_with_its_leader_and_the_next_has_a_greater_token() {
 fn who_watches_a_node_sees_what_matters_until_it_stops() {
     let mut cluster = Cluster::start(3, options());
     let follower = cluster.follower();
-    let changes = cluster.handle(follower).watch();
+    let changes = cluster.handle(follower).status_changes();
     let watcher = thread::spawn(move || changes.collect::<Vec<_>>());
     cluster.take(follower).stop().unwrap();
     let seen = watcher.join().unwrap();

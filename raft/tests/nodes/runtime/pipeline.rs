@@ -448,7 +448,7 @@ fn i6_a_state_machine_or_disk_that_hangs_does_not_hang_the_stop_and_leaves_nobod
 fn i6_what_hangs_in_line_does_not_hang_the_stop() {
     let mut parts = Parts::new(NodeId(1));
     parts.options.stop_timeout = Duration::from_millis(50);
-    (parts.options.apply_on, parts.options.hand_over_ticks) = (ApplyOn::Worker, 0);
+    (parts.options.apply_on, parts.options.stop_transfer_ticks) = (ApplyOn::Worker, 0);
     let node = parts.start_alone();
     let handle = node.handle();
     parts.machine.gate.close();

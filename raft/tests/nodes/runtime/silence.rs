@@ -36,7 +36,7 @@ impl Alone {
     fn new(storage: impl StorageWriter + 'static, apply_on: ApplyOn) -> Self {
         let (sender, sent) = unbounded();
         let mut options = Options::default();
-        (options.tick, options.hand_over_ticks) = (Duration::from_secs(3600), 0);
+        (options.tick, options.stop_transfer_ticks) = (Duration::from_secs(3600), 0);
         options.apply_on = apply_on;
         let (config, journal) = (Config::new(NodeId(1), 1), Journal::default());
         let node = Node::start(config, options, journal.clone(), storage, Sent(sender), logger()).unwrap();

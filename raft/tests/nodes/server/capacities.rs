@@ -51,7 +51,7 @@ fn commands_that_nobody_waits_for_are_sent_again_when_the_leader_dies() {
     let data = tempfile::tempdir().unwrap();
     let addresses = free_addresses::<3>();
     let start_one = |address: &String| {
-        server(data.path(), address).cluster(&addresses).tune(|tuning| tuning.options.hand_over_ticks = 0)
+        server(data.path(), address).cluster(&addresses).tune(|tuning| tuning.options.stop_transfer_ticks = 0)
     };
     let mut servers: Vec<_> = start(addresses.each_ref().map(start_one)).map(Result::unwrap).into();
     let client = client(addresses.clone());

@@ -347,9 +347,9 @@ fn a_group_that_nobody_uses_sleeps_until_it_is_called() {
     let servers = cluster(data.path(), &addresses);
     let groups = start_group(&servers, "orders");
     for round in 1..=2 {
-        let is_asleep = |group: &Group<Words>| group.status().is_some_and(|status| status.is_asleep);
-        wait_until("all sleep", || groups.iter().all(is_asleep));
+        let is_quiesced = |group: &Group<Words>| group.status().is_some_and(|status| status.is_quiesced);
+        wait_until("all sleep", || groups.iter().all(is_quiesced));
         assert_eq!(groups[0].call(add("a")).unwrap(), round);
     }
-    assert!(servers.iter().all(|server| !server.status().is_asleep), "the main group stays awake");
+    assert!(servers.iter().all(|server| !server.status().is_quiesced), "the main group stays awake");
 }

@@ -120,7 +120,7 @@ fn server_in<R: State>(directory: &Path, address: &str) -> ServerBuilder<R> {
     let builder = Server::open(directory).listen(address).secret(secret()).timeout(PATIENCE);
     builder.tune(|tuning| {
         // Founders wait a little longer than this before they found a cluster.
-        tuning.tcp.max_back_off = Duration::from_millis(200);
+        tuning.tcp.max_backoff = Duration::from_millis(200);
         // Each server fills a whole segment when it starts, and many of these tests run at the same time.
         tuning.disk.segment_bytes = 1 << 20;
     })

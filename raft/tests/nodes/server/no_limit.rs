@@ -15,7 +15,7 @@ const MAX: Duration = Duration::MAX;
 fn without_limits(tuning: &mut Tuning) {
     let tcp = &mut tuning.tcp;
     (tcp.connect_timeout, tcp.handshake_timeout, tcp.idle_timeout) = (MAX, MAX, MAX);
-    (tcp.max_back_off, tcp.snapshot_resume_timeout, tuning.options.stop_timeout) = (MAX, MAX, MAX);
+    (tcp.max_backoff, tcp.snapshot_resume_timeout, tuning.options.stop_timeout) = (MAX, MAX, MAX);
 }
 
 fn count() -> Command {
@@ -69,7 +69,7 @@ fn servers_groups_clients_and_admins_work_without_limits() {
 fn a_server_works_whose_ticks_and_pauses_never_end() {
     let (data, [address, absent]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let builder = server(data.path(), &address).tune(without_limits);
-    let server = builder.tune(|tuning| (tuning.options.tick, tuning.tcp.min_back_off) = (MAX, MAX));
+    let server = builder.tune(|tuning| (tuning.options.tick, tuning.tcp.min_backoff) = (MAX, MAX));
     let server = server.start(Words::default()).unwrap().with_timeout(PATIENCE);
     assert_eq!(server.call(add("a")), Ok(1));
     server.stop().unwrap();

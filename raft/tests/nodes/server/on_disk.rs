@@ -6,7 +6,7 @@ use quorate::{
     SnapshotWriter, backup,
     recovery::{Plan, survey},
     server::Group,
-    typed::{self, DatabaseError, Durable, OnDisk},
+    typed::{self, DatabaseError, OnDisk, OnDiskStateMachine},
 };
 
 use super::*;
@@ -15,19 +15,19 @@ use super::*;
 struct Book {
     path: PathBuf,
     words: Words,
-    note: Option<Vec<u8>>,
+    metadata: Option<Vec<u8>>,
 }
 
 impl Book {
     fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join("words");
-        let (words, note) =
+        let (words, metadata) =
             if path.exists() { typed::decode(&fs::read(&path)?)? } else { Default::default() };
-        Ok(Self { path, words, note })
+        Ok(Self { path, words, metadata })
     }
 }
 
-impl Durable for Book {
+impl OnDiskStateMachine for Book {
     type Command = Command;
     type Reply = u64;
 
@@ -35,15 +35,15 @@ impl Durable for Book {
         Ok(self.words.apply(command))
     }
 
-    fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> {
-        self.note = Some(note.to_vec());
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
+        self.metadata = Some(metadata.to_vec());
         let new = self.path.with_extension("new");
-        fs::write(&new, typed::encode(&(self.words.clone(), self.note.clone()))?)?;
+        fs::write(&new, typed::encode(&(self.words.clone(), self.metadata.clone()))?)?;
         Ok(fs::rename(&new, &self.path)?)
     }
 
-    fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.note.clone())
+    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.clone())
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {

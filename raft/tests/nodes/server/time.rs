@@ -6,7 +6,7 @@ use quorate::{
     RoleKind, SnapshotWriter,
     runtime::Consistency,
     server::Group,
-    typed::{self, DatabaseError, Durable, OnDisk},
+    typed::{self, DatabaseError, OnDisk, OnDiskStateMachine},
 };
 
 use super::*;
@@ -31,12 +31,12 @@ impl Replicated for Tokens {
         self.tokens.push((token, self.now + lifetime));
     }
 
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
         self.tokens.retain(|(_, end)| *end > self.now);
     }
 
-    fn due_in(&self) -> Option<Duration> {
+    fn next_deadline(&self) -> Option<Duration> {
         self.tokens.iter().map(|(_, end)| *end - self.now).min()
     }
 }
@@ -65,7 +65,7 @@ fn start_all(data: &Path) -> Vec<Server<Tokens>> {
     let start = |address: &String| {
         let builder = server_in::<Tokens>(&directory(data, address), address).cluster(&addresses);
         // A stopped leader does not transfer its leadership, as if it had been killed.
-        let builder = builder.tune(|tuning| tuning.options.hand_over_ticks = 0);
+        let builder = builder.tune(|tuning| tuning.options.stop_transfer_ticks = 0);
         builder.start(Tokens::default()).unwrap().with_timeout(PATIENCE)
     };
     thread::scope(|scope| {
@@ -103,8 +103,8 @@ fn a_group_that_sleeps_is_woken_when_a_value_expires() {
         |group: &Group<Tokens>| group.read_at(Consistency::Local, |tokens| tokens.tokens.len()).unwrap();
     let held = || groups.iter().map(held).sum();
     let all_sleep = || {
-        let is_asleep = |group: &Group<Tokens>| group.status().is_some_and(|status| status.is_asleep);
-        wait_until("the group sleeps", || groups.iter().all(is_asleep));
+        let is_quiesced = |group: &Group<Tokens>| group.status().is_some_and(|status| status.is_quiesced);
+        wait_until("the group sleeps", || groups.iter().all(is_quiesced));
     };
     expires(
         |keep| groups[0].call(keep).unwrap(),
@@ -166,19 +166,19 @@ fn a_new_leader_counts_the_quiet_time_before_the_death_of_the_old_one() {
 struct Stored {
     path: PathBuf,
     tokens: Tokens,
-    note: Option<Vec<u8>>,
+    metadata: Option<Vec<u8>>,
 }
 
 impl Stored {
     fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join("tokens");
-        let (tokens, note) =
+        let (tokens, metadata) =
             if path.exists() { typed::decode(&fs::read(&path)?)? } else { Default::default() };
-        Ok(Self { path, tokens, note })
+        Ok(Self { path, tokens, metadata })
     }
 }
 
-impl Durable for Stored {
+impl OnDiskStateMachine for Stored {
     type Command = Keep;
     type Reply = ();
 
@@ -187,22 +187,22 @@ impl Durable for Stored {
         Ok(())
     }
 
-    fn pass_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
-        self.tokens.pass_time(passed);
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.tokens.advance_time(passed);
         Ok(())
     }
 
-    fn due_in(&self) -> Option<Duration> {
-        self.tokens.due_in()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.tokens.next_deadline()
     }
 
-    fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> {
-        self.note = Some(note.to_vec());
-        Ok(fs::write(&self.path, typed::encode(&(self.tokens.clone(), self.note.clone()))?)?)
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
+        self.metadata = Some(metadata.to_vec());
+        Ok(fs::write(&self.path, typed::encode(&(self.tokens.clone(), self.metadata.clone()))?)?)
     }
 
-    fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.note.clone())
+    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.clone())
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {

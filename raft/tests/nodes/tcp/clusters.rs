@@ -48,7 +48,7 @@ impl Proxied {
 fn quick() -> TcpOptions {
     TcpOptions {
         idle_timeout: Duration::from_millis(600),
-        max_back_off: Duration::from_millis(200),
+        max_backoff: Duration::from_millis(200),
         ..TcpOptions::default()
     }
 }

@@ -10,7 +10,7 @@ use quorate::{
 use crate::tcp::{
     cluster::{identity, in_memory, logger},
     recorder::Station,
-    strangers::{Greeting, stranger, until_closed},
+    strangers::{Hello, stranger, until_closed},
     wait::eventually,
 };
 
@@ -27,18 +27,18 @@ pub(crate) fn expect_refused(station: &Station, node: u64, reason: ConnectionRef
 fn each_way_to_be_wrong_is_answered_with_its_reason() {
     let station = Station::new(1, TcpOptions::default());
     station.transport.set_peer(NodeId(2), "127.0.0.1:1");
-    let good = Greeting::GOOD;
+    let good = Hello::GOOD;
     assert_eq!(until_closed_after_answer(&station, good), 0);
     let wrong = [
-        (Greeting { version: 2, ..good }, ConnectionRefusal::Version),
-        (Greeting { cluster: 8, ..good }, ConnectionRefusal::Cluster),
-        (Greeting { other: 3, ..good }, ConnectionRefusal::OtherNode),
-        (Greeting { node: 1, ..good }, ConnectionRefusal::OtherNode),
-        (Greeting { node: 0, ..good }, ConnectionRefusal::OtherNode),
-        (Greeting { incarnation: 9, ..good }, ConnectionRefusal::Incarnation),
-        (Greeting { word: 77, ..good }, ConnectionRefusal::Foreign),
+        (Hello { version: 2, ..good }, ConnectionRefusal::Version),
+        (Hello { cluster: 8, ..good }, ConnectionRefusal::Cluster),
+        (Hello { other: 3, ..good }, ConnectionRefusal::OtherNode),
+        (Hello { node: 1, ..good }, ConnectionRefusal::OtherNode),
+        (Hello { node: 0, ..good }, ConnectionRefusal::OtherNode),
+        (Hello { incarnation: 9, ..good }, ConnectionRefusal::Incarnation),
+        (Hello { word: 77, ..good }, ConnectionRefusal::Foreign),
         // An earlier release that sends a snapshot.
-        (Greeting { word: 2, ..good }, ConnectionRefusal::Version),
+        (Hello { word: 2, ..good }, ConnectionRefusal::Version),
     ];
     for (greeting, reason) in wrong {
         let before = station.statistics().refused(reason);
@@ -48,7 +48,7 @@ fn each_way_to_be_wrong_is_answered_with_its_reason() {
     }
 }
 
-fn until_closed_after_answer(station: &Station, greeting: Greeting) -> u8 {
+fn until_closed_after_answer(station: &Station, greeting: Hello) -> u8 {
     let socket = stranger(station, &greeting.to_bytes());
     socket.shutdown(std::net::Shutdown::Write).unwrap();
     until_closed(socket)[WORD]

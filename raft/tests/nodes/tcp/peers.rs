@@ -135,8 +135,8 @@ fn a_message_that_the_peer_does_not_take_is_dropped_and_the_others_go_on() {
 #[test]
 fn a_peer_that_is_not_there_is_reported_and_found_when_it_comes() {
     let tcp = TcpOptions {
-        min_back_off: Duration::from_millis(5),
-        max_back_off: Duration::from_millis(20),
+        min_backoff: Duration::from_millis(5),
+        max_backoff: Duration::from_millis(20),
         ..TcpOptions::default()
     };
     let mut one = Station::new(1, tcp);
@@ -155,8 +155,8 @@ fn a_peer_that_is_not_there_is_reported_and_found_when_it_comes() {
 #[test]
 fn attempts_become_fewer_the_longer_they_are_in_vain() {
     let tcp = TcpOptions {
-        min_back_off: Duration::from_millis(2),
-        max_back_off: Duration::from_secs(3600),
+        min_backoff: Duration::from_millis(2),
+        max_backoff: Duration::from_secs(3600),
         ..TcpOptions::default()
     };
     let one = Station::new(1, tcp);
@@ -171,8 +171,8 @@ fn attempts_become_fewer_the_longer_they_are_in_vain() {
 #[test]
 fn a_peer_that_calls_is_called_back_at_once() {
     let patient = TcpOptions {
-        min_back_off: Duration::from_secs(3600),
-        max_back_off: Duration::from_secs(3600),
+        min_backoff: Duration::from_secs(3600),
+        max_backoff: Duration::from_secs(3600),
         ..TcpOptions::default()
     };
     let one = Station::new(1, patient);
@@ -273,8 +273,8 @@ fn stopping_ends_all_threads_whatever_they_wait_for() {
     let patient = TcpOptions {
         idle_timeout: hour,
         handshake_timeout: hour,
-        min_back_off: hour,
-        max_back_off: hour,
+        min_backoff: hour,
+        max_backoff: hour,
         ..TcpOptions::default()
     };
     let (one, two) = Station::pair(&patient);
@@ -285,13 +285,13 @@ fn stopping_ends_all_threads_whatever_they_wait_for() {
     one.transport.set_peer(NodeId(4), "127.0.0.1:1");
     eventually("one attempt has failed", || (one.peer(4).failed_attempts == 1).then_some(()));
     let _stranger = crate::tcp::strangers::stranger(&one, b"quorate");
-    eventually("the stranger is there", || (one.statistics().strangers == 1).then_some(()));
+    eventually("the stranger is there", || (one.statistics().unauthenticated == 1).then_some(()));
 
     let (statistics, address) = (one.transport.statistics(), one.transport.local_address());
     let own_prefix = "n1-";
     assert!(names_of_threads().iter().any(|name| name.starts_with(own_prefix)) || !cfg!(target_os = "linux"));
     expect_end(move || one.transport.stop());
-    assert_eq!((statistics.transport().connections, statistics.transport().strangers), (0, 0));
+    assert_eq!((statistics.transport().connections, statistics.transport().unauthenticated), (0, 0));
     eventually("the address is free", || TcpListener::bind(address).ok());
     expect_end(move || drop(two));
 }

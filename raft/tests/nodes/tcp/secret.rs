@@ -15,7 +15,7 @@ use crate::tcp::{
     proxy::Proxy,
     recorder::{Station, append, notice},
     snapshots::{arrived, pattern, reports, snapshot},
-    strangers::{Greeting, expect_node_gets_through, stranger, until_closed},
+    strangers::{Hello, expect_node_gets_through, stranger, until_closed},
     wait::eventually,
 };
 
@@ -108,7 +108,7 @@ fn a_stranger_who_sends_any_bytes_harms_nobody() {
         // At most that it needs the secret, and nothing of the node.
         assert!(said.len() <= 64 && said.iter().skip(11).all(|byte| *byte == 0), "seed {seed}: {said:?}");
     }
-    let said = until_closed(stranger(&station, &Greeting::GOOD.to_bytes()));
+    let said = until_closed(stranger(&station, &Hello::GOOD.to_bytes()));
     assert!(said.starts_with(b"quorate+"), "a node without a secret is told what is the matter: {said:?}");
     assert!(station.record(|record| record.messages.is_empty()));
     expect_node_gets_through(&station, secured());

@@ -43,12 +43,12 @@ impl Servers {
     /// Starts a server with all its groups, as its storages are.
     fn start(&mut self, id: u64) {
         let Options { tick, .. } = options();
-        let transport = transport(id, TcpOptions { max_back_off: tick * 4, ..TcpOptions::default() });
+        let transport = transport(id, TcpOptions { max_backoff: tick * 4, ..TcpOptions::default() });
         for (other, server) in &self.servers {
             server.transport.set_peer(NodeId(id), transport.local_address().to_string());
             transport.set_peer(NodeId(*other), server.transport.local_address().to_string());
         }
-        let host = Host::new(&self.workers).watching(Some(&transport), tick, tick * 10).unwrap();
+        let host = Host::new(&self.workers).with_quiescence(Some(&transport), tick, tick * 10).unwrap();
         self.servers.insert(id, Server { transport, host, nodes: BTreeMap::new() });
         (1..=GROUPS).for_each(|group| self.start_node(id, GroupId(group)));
     }
@@ -70,7 +70,7 @@ impl Servers {
     }
 
     fn wait_for_sleep(&self) {
-        eventually("all sleep", || self.handles().all(|node| node.status().is_asleep).then_some(()));
+        eventually("all sleep", || self.handles().all(|node| node.status().is_quiesced).then_some(()));
     }
 
     /// Proposes in a group, on any server, until it is applied.

@@ -270,7 +270,7 @@ impl SnapshotSource for Broken {
 #[test]
 fn a_snapshot_that_cannot_be_read_to_its_end_does_not_arrive() {
     let (mut one, two) = Station::pair(&TcpOptions::default());
-    one.send(snapshot(1, 2, 1, SnapshotData::elsewhere(Broken)));
+    one.send(snapshot(1, 2, 1, SnapshotData::from_source(Broken)));
     assert_eq!(one.until("it fails", reports), [false]);
     assert!(two.record(|record| arrived(record).is_none()));
 }
@@ -291,7 +291,7 @@ impl SnapshotSource for Panicking {
 #[test]
 fn a_thread_that_panics_over_a_snapshot_reports_it_and_sends_the_next() {
     let (mut one, two) = Station::pair(&TcpOptions::default());
-    one.send(snapshot(1, 2, 1, SnapshotData::elsewhere(Panicking)));
+    one.send(snapshot(1, 2, 1, SnapshotData::from_source(Panicking)));
     assert_eq!(one.until("it fails", reports), [false]);
     assert_eq!(one.statistics().panics, 1);
     one.send(snapshot(1, 2, 1, pattern(10)));
@@ -320,6 +320,6 @@ impl SnapshotSource for Slow {
 #[test]
 fn a_snapshot_arrives_although_its_source_is_slow() {
     let (mut one, _two) = Station::pair(&TcpOptions::default());
-    one.send(snapshot(1, 2, 1, SnapshotData::elsewhere(Slow)));
+    one.send(snapshot(1, 2, 1, SnapshotData::from_source(Slow)));
     assert_eq!(one.until("it is acknowledged", reports), [true]);
 }

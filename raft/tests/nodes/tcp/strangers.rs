@@ -18,7 +18,7 @@ use crate::tcp::{
 
 /// The bytes of a greeting, as the table has them.
 #[derive(Clone, Copy)]
-pub(crate) struct Greeting {
+pub(crate) struct Hello {
     pub(crate) version: u16,
     pub(crate) word: u8,
     pub(crate) cluster: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Greeting {
     pub(crate) life: u64,
 }
 
-impl Greeting {
+impl Hello {
     /// That of node 2, which calls node 1 to send it messages.
     pub(crate) const GOOD: Self =
         Self { version: 1, word: 1, cluster: CLUSTER, node: 2, incarnation: 1002, other: 1, life: 1 };
@@ -71,7 +71,7 @@ pub(crate) fn stranger(station: &Station, bytes: &[u8]) -> TcpStream {
 
 /// Connects as node 2, and reads the answer.
 fn caller(station: &Station) -> TcpStream {
-    let mut socket = stranger(station, &Greeting::GOOD.to_bytes());
+    let mut socket = stranger(station, &Hello::GOOD.to_bytes());
     let mut answer = [0xff; 64];
     socket.read_exact(&mut answer).unwrap();
     assert_eq!(answer[10], 0, "welcome");
@@ -97,7 +97,7 @@ pub(crate) fn expect_node_gets_through(station: &Station, options: TcpOptions) {
     good.knows(1, station);
     good.send_until_heard(3, 1, station);
     assert_eq!(station.statistics().panics, 0);
-    eventually("no stranger is left", || (station.statistics().strangers == 0).then_some(()));
+    eventually("no stranger is left", || (station.statistics().unauthenticated == 0).then_some(()));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn a_stranger_who_sends_garbage_is_told_nothing() {
 fn a_stranger_who_says_nothing_or_half_a_greeting_is_closed_in_time() {
     let station = Station::new(1, quick());
     let silent = stranger(&station, b"");
-    let half = stranger(&station, &Greeting::GOOD.to_bytes()[..30]);
+    let half = stranger(&station, &Hello::GOOD.to_bytes()[..30]);
     assert!(until_closed(silent).is_empty());
     assert!(until_closed(half).is_empty());
     eventually("both are counted", || {
@@ -134,7 +134,7 @@ fn a_stranger_who_says_nothing_or_half_a_greeting_is_closed_in_time() {
 fn a_stranger_who_drips_byte_by_byte_gets_no_more_time() {
     let station = Station::new(1, quick());
     let mut socket = stranger(&station, b"");
-    let greeting = Greeting::GOOD.to_bytes();
+    let greeting = Hello::GOOD.to_bytes();
     // 20 ms for each byte, which would take more than a second in all; each byte comes long before a wait of its own ends.
     let dripped = greeting.iter().take_while(|byte| {
         std::thread::sleep(Duration::from_millis(20));
@@ -150,7 +150,7 @@ fn a_stranger_who_drips_byte_by_byte_gets_no_more_time() {
 #[test]
 fn a_greeting_that_was_damaged_is_refused() {
     let station = Station::new(1, quick());
-    let mut bytes = Greeting::GOOD.to_bytes();
+    let mut bytes = Hello::GOOD.to_bytes();
     bytes[25] ^= 1;
     assert!(until_closed(stranger(&station, &bytes)).is_empty());
     eventually("it is counted", || {
@@ -225,13 +225,13 @@ fn a_question_is_answered_and_nothing_else_is_said() {
 
 #[test]
 fn of_too_many_strangers_the_oldest_go() {
-    let tcp = TcpOptions { max_strangers: 3, ..TcpOptions::default() };
+    let tcp = TcpOptions { max_unauthenticated: 3, ..TcpOptions::default() };
     let station = Station::new(1, tcp);
     let oldest = stranger(&station, b"");
     let others: Vec<_> = (0..3).map(|_| stranger(&station, b"")).collect();
     assert!(until_closed(oldest).is_empty());
-    eventually("three are left", || (station.statistics().strangers == 3).then_some(()));
-    assert_eq!(station.statistics().strangers_closed, 1);
+    eventually("three are left", || (station.statistics().unauthenticated == 3).then_some(()));
+    assert_eq!(station.statistics().unauthenticated_closed, 1);
     // A node gets in though strangers hold every place.
     let mut good = Station::new(3, TcpOptions::default());
     good.knows(1, &station);
@@ -258,7 +258,7 @@ fn there_are_no_more_connections_than_allowed() {
     let station = Station::new(1, tcp);
     let first = caller(&station);
     eventually("it is entered", || (station.statistics().connections == 1).then_some(()));
-    let other = Greeting { node: 3, incarnation: 1003, ..Greeting::GOOD };
+    let other = Hello { node: 3, incarnation: 1003, ..Hello::GOOD };
     until_closed(stranger(&station, &other.to_bytes()));
     assert_eq!((station.statistics().connections, station.statistics().connections_refused), (1, 1));
     drop(first);
@@ -272,7 +272,7 @@ fn a_peer_takes_the_place_of_a_node_that_nobody_knows() {
     tcp.idle_timeout = Duration::from_secs(3600);
     let station = Station::new(1, tcp);
     let unknown = |node| {
-        let greeting = Greeting { node, incarnation: node, life: node, ..Greeting::GOOD };
+        let greeting = Hello { node, incarnation: node, life: node, ..Hello::GOOD };
         stranger(&station, &greeting.to_bytes())
     };
     let entered = |count| {

@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 use crate::tcp::{
     cluster::CLUSTER,
     recorder::{Station, append, notice, numbers},
-    strangers::{Greeting, stranger, until_closed},
+    strangers::{Hello, stranger, until_closed},
     wait::eventually,
 };
 
@@ -144,7 +144,7 @@ fn certificates_are_renewed_without_a_restart() {
 fn a_stranger_without_a_certificate_sees_no_greeting() {
     let authority = Authority::new();
     let station = Station::new(1, authority.options(1));
-    let said = until_closed(stranger(&station, &Greeting::GOOD.to_bytes()));
+    let said = until_closed(stranger(&station, &Hello::GOOD.to_bytes()));
     assert!(!said.windows(7).any(|window| window == b"quorate"), "{said:?}");
     eventually("it is counted", || {
         (station.statistics().refused(ConnectionRefusal::Certificate) == 1).then_some(())

@@ -10,7 +10,7 @@ use crate::tcp::{recorder::Station, wait::eventually};
 fn two_processes_with_the_same_data_are_noticed_on_both_sides_and_one_alone_is_heard_again() {
     let tcp = TcpOptions {
         handshake_timeout: Duration::from_millis(300),
-        max_back_off: Duration::from_millis(100),
+        max_backoff: Duration::from_millis(100),
         ..TcpOptions::default()
     };
     let peer = Station::new(1, tcp.clone());
@@ -18,9 +18,9 @@ fn two_processes_with_the_same_data_are_noticed_on_both_sides_and_one_alone_is_h
     peer.knows(2, &original);
     original.knows(1, &peer);
     copy.knows(1, &peer);
-    let refused = |twin: &Station| twin.peer(1).refused(ConnectionRefusal::Twins);
+    let refused = |twin: &Station| twin.peer(1).refused(ConnectionRefusal::DuplicateNode);
     eventually("the peer and both twins notice", || {
-        let noticed = peer.statistics().refused(ConnectionRefusal::Twins);
+        let noticed = peer.statistics().refused(ConnectionRefusal::DuplicateNode);
         (noticed > 0 && refused(&original) > 0 && refused(&copy) > 0).then_some(())
     });
     copy.transport.stop();

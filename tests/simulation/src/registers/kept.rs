@@ -10,7 +10,7 @@ use bytes::{Buf as _, Bytes};
 use quorate::{
     ApplyError, LogIndex, RestoreError, SnapshotWriter, StateError, StateMachine,
     storage::{FileSystem, OpenMode},
-    typed::{self, DatabaseError, Durable, DurableMachine, MachineOf as _, OnDisk, Place},
+    typed::{self, DatabaseError, DurableMachine, MachineOf as _, OnDisk, OnDiskStateMachine, Place},
 };
 
 use super::machine::{Answer, Registers};
@@ -32,7 +32,7 @@ pub struct Database {
     registers: Registers,
     /// The registers in the file. These are sent to other nodes.
     committed: Registers,
-    note: Option<Vec<u8>>,
+    metadata: Option<Vec<u8>>,
 }
 
 impl Kept {
@@ -89,10 +89,10 @@ impl StateMachine for Kept {
         matches!(self, Self::OnDisk(_))
     }
 
-    fn commit(&mut self, note: &[u8]) -> Result<(), StateError> {
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), StateError> {
         match self {
-            Self::InMemory(registers) => registers.commit(note),
-            Self::OnDisk(machine) => machine.commit(note),
+            Self::InMemory(registers) => registers.commit(metadata),
+            Self::OnDisk(machine) => machine.commit(metadata),
         }
     }
 
@@ -128,7 +128,7 @@ impl StateMachine for Kept {
 impl Database {
     fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, DatabaseError> {
         let mut registers = Registers::default();
-        let mut note = None;
+        let mut metadata = None;
         let directory = path.parent().unwrap_or(Path::new("/"));
         if files.list(directory)?.iter().any(|name| path.ends_with(name)) {
             let file = files.open(&path, OpenMode::Read)?;
@@ -138,13 +138,13 @@ impl Database {
             let length = usize::try_from(contents.try_get_u64_le()?)?;
             let (noted, state) = contents.split_at_checked(length).ok_or("the database is cut short")?;
             registers.restore(&mut &*state)?;
-            note = Some(noted.to_vec());
+            metadata = Some(noted.to_vec());
         }
-        Ok(Self { files, path, committed: registers.clone(), registers, note })
+        Ok(Self { files, path, committed: registers.clone(), registers, metadata })
     }
 }
 
-impl Durable for Database {
+impl OnDiskStateMachine for Database {
     type Command = (u64, Bytes);
     type Reply = bool;
 
@@ -152,9 +152,9 @@ impl Durable for Database {
         Ok(self.registers.apply(LogIndex(index), &command))
     }
 
-    fn commit(&mut self, note: &[u8]) -> Result<(), DatabaseError> {
-        let mut contents = (note.len() as u64).to_le_bytes().to_vec();
-        contents.extend_from_slice(note);
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
+        let mut contents = (metadata.len() as u64).to_le_bytes().to_vec();
+        contents.extend_from_slice(metadata);
         self.registers.snapshot()(&mut contents)?;
         let new = self.path.with_extension("new");
         if self
@@ -171,12 +171,12 @@ impl Durable for Database {
         drop(file);
         // The library makes the new name durable.
         self.files.rename(&new, &self.path)?;
-        (self.committed, self.note) = (self.registers.clone(), Some(note.to_vec()));
+        (self.committed, self.metadata) = (self.registers.clone(), Some(metadata.to_vec()));
         Ok(())
     }
 
-    fn note(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.note.clone())
+    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.clone())
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {

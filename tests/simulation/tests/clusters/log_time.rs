@@ -16,7 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The log's time is rounded down to this.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
-/// A state that answers each command with the log's time. It has no `due_in`.
+/// A state that answers each command with the log's time. It has no `next_deadline`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Stopwatch(Duration);
 
@@ -28,7 +28,7 @@ impl Replicated for Stopwatch {
         self.0
     }
 
-    fn pass_time(&mut self, passed: Duration) {
+    fn advance_time(&mut self, passed: Duration) {
         self.0 += passed;
     }
 }

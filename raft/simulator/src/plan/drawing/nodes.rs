@@ -53,7 +53,7 @@ pub(super) fn draw(profile: Profile, random: &mut Random, voters: u64) -> NodeSe
         leader_timeout_ticks: one_of(random, &[usual.leader_timeout_ticks, 2 * election_ticks]),
         unknown_after_ticks: long(random, usual.unknown_after_ticks),
         read_timeout_ticks: long(random, usual.read_timeout_ticks),
-        hand_over_ticks: one_of(random, &[0, 2 * election_ticks, usual.hand_over_ticks]),
+        stop_transfer_ticks: one_of(random, &[0, 2 * election_ticks, usual.stop_transfer_ticks]),
         apply_on: if random.per_mille(400) { ApplyOn::Worker } else { ApplyOn::OwnThread },
         stop_timeout: one_of(random, &[Duration::from_secs(1), usual.stop_timeout]),
         catch_up_rounds: one_of(random, &[2, 4, usual.catch_up_rounds]),

@@ -69,15 +69,15 @@ impl StateMachine for Counter {
     }
 }
 
-fn client() -> (Client, Ticket<usize>) {
+fn client() -> (ReplySender, Ticket<usize>) {
     let (mut completion, ticket) = Completion::ticket();
-    completion.put_in_doubt();
+    completion.mark_in_doubt();
     (completion.into(), ticket)
 }
 
 /// Returns entries with these commands, beginning at index `first`, and the tickets of the clients that wait for some
 /// of them.
-fn batch(first: u64, commands: &[&'static str], awaited: Vec<(u64, Client)>) -> CommittedEntries {
+fn batch(first: u64, commands: &[&'static str], awaited: Vec<(u64, ReplySender)>) -> CommittedEntries {
     let ids = (first..).map(|index| EntryId::new(1, index));
     let entries: Vec<_> = ids.zip(commands).map(|(id, command)| Entry::command(id, *command)).collect();
     let mut batch = CommittedEntries::EMPTY;
@@ -89,7 +89,7 @@ fn batch(first: u64, commands: &[&'static str], awaited: Vec<(u64, Client)>) -> 
     batch
 }
 
-fn apply(first: u64, commands: &[&'static str], awaited: Vec<(u64, Client)>) -> ApplyJob {
+fn apply(first: u64, commands: &[&'static str], awaited: Vec<(u64, ReplySender)>) -> ApplyJob {
     ApplyJob::Apply(batch(first, commands, awaited))
 }
 
@@ -112,7 +112,7 @@ fn each_client_gets_the_response_to_its_own_entry() {
 #[test]
 fn a_client_gets_the_responses_to_all_commands_that_it_waits_for() {
     let (together, mut to_together) = Completion::<usize>::many(4);
-    let mut together = Client::from(together);
+    let mut together = ReplySender::from(together);
     let (alone, mut to_alone) = client();
     let clients = vec![(2, together.split_front(2)), (4, alone), (6, together.split_front(1))];
     let mut applier = Applier::new(Counter::default());

@@ -212,7 +212,7 @@ fn a_commit_index_alone_wakes_no_disk_and_is_written_with_what_comes_next() {
 fn a_forward_that_is_appended_and_committed_in_one_ready_is_answered() {
     let mut node = Node::new();
     let (mut completion, mut ticket) = Completion::<usize>::ticket();
-    completion.put_in_doubt();
+    completion.mark_in_doubt();
     let id = ForwardId { origin: NodeId(1), sequence: 7 };
     node.driver.waiters.wait_for_forwards(id, completion.into());
     let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, 1), "a")]).unwrap();

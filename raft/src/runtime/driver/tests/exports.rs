@@ -35,7 +35,7 @@ fn a_copy_of_a_follower_contains_all_that_was_acknowledged() {
     let mut export = cluster.export(2);
     cluster.settle();
     assert!(contents(&mut export).is_none(), "the follower lacks an entry");
-    assert!(!cluster.node(2).is_at_rest());
+    assert!(!cluster.node(2).can_quiesce());
     cluster.is_lost = |_| false;
     cluster.tick(5);
     let members = "voters=[n1 n2 n3]".to_owned();

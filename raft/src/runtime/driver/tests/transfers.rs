@@ -41,7 +41,7 @@ fn a_transfer_that_fails_says_why() {
     cluster.tick(9);
     assert_eq!(late.try_take(), None);
     cluster.tick(1);
-    let timed_out = RefusalReason::NotHandedOver(TransferOutcome::TimedOut);
+    let timed_out = RefusalReason::NotTransferred(TransferOutcome::TimedOut);
     assert_eq!(late.try_take(), Some(refused(timed_out, Some(1))));
 }
 
@@ -51,7 +51,7 @@ fn a_transfer_is_redirected_and_called_off() {
     cluster.cut_off.extend([2, 3]);
     let (mut first, mut second) = (cluster.transfer(1, 2), cluster.transfer(1, 3));
     cluster.settle();
-    let cancelled = refused(RefusalReason::NotHandedOver(TransferOutcome::Cancelled), Some(1));
+    let cancelled = refused(RefusalReason::NotTransferred(TransferOutcome::Cancelled), Some(1));
     assert_eq!((first.try_take(), second.try_take()), (Some(cancelled.clone()), None));
     let mut own = cluster.transfer(1, 1);
     cluster.settle();
@@ -100,7 +100,7 @@ fn a_leader_that_is_to_stop_hands_over_to_the_voter_with_most_of_its_log() {
 
 #[test]
 fn a_leader_that_nobody_can_follow_stops_in_the_end() {
-    let mut cluster = Cluster::new(3, &Options { hand_over_ticks: 5, ..options() });
+    let mut cluster = Cluster::new(3, &Options { stop_transfer_ticks: 5, ..options() });
     cluster.cut_off.insert(1);
     cluster.node(1).begin_stop();
     cluster.tick(4);
@@ -115,7 +115,7 @@ fn who_has_nothing_to_hand_over_stops_at_once() {
     assert!(!alone.node(1).may_stop());
     alone.node(1).begin_stop();
     assert!(alone.node(1).may_stop());
-    let mut cluster = Cluster::new(3, &Options { hand_over_ticks: 0, ..options() });
+    let mut cluster = Cluster::new(3, &Options { stop_transfer_ticks: 0, ..options() });
     for id in 1..=2 {
         cluster.node(id).begin_stop();
         assert!(cluster.node(id).may_stop());

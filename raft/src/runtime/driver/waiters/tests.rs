@@ -14,7 +14,7 @@ fn waiters() -> Waiters {
 
 fn wait(waiters: &mut Waiters, term: u64, index: u64) -> Ticket<&'static str> {
     let (mut completion, ticket) = Completion::ticket();
-    completion.put_in_doubt();
+    completion.mark_in_doubt();
     waiters.wait_for_entries(EntryId::new(term, index), completion.into(), 0);
     ticket
 }
@@ -22,7 +22,7 @@ fn wait(waiters: &mut Waiters, term: u64, index: u64) -> Ticket<&'static str> {
 /// Waits for `count` entries, beginning at this one.
 fn wait_for_many(waiters: &mut Waiters, term: u64, first: u64, count: usize) -> Ticket<Vec<&'static str>> {
     let (mut completion, ticket) = Completion::many(count);
-    completion.put_in_doubt();
+    completion.mark_in_doubt();
     waiters.wait_for_entries(EntryId::new(term, first), completion.into(), 0);
     ticket
 }
@@ -130,7 +130,7 @@ fn a_leader_that_makes_progress_is_waited_for_and_a_stuck_one_is_not() {
     let mut ticket = wait(&mut waiters, 1, 3);
     let own = Leadership { term: Term(1), role: RoleKind::Leader, leader: Some(NodeId(1)) };
     waiters.on_leadership(own, 1);
-    let blank = Entry::blank(EntryId::new(1, 1));
+    let blank = Entry::noop(EntryId::new(1, 1));
     waiters.on_committed(&[blank], None, 8, |_, _| panic!("nobody waits for it"));
     waiters.on_tick(18, PATIENCE);
     assert_eq!(ticket.try_take(), None);
@@ -232,7 +232,7 @@ fn a_snapshot_decides_some_of_the_entries_that_a_client_waits_for() {
 fn commands_that_were_passed_on_together_are_told_together() {
     let mut waiters = waiters();
     let (mut completion, mut ticket) = Completion::many(3);
-    completion.put_in_doubt();
+    completion.mark_in_doubt();
     let first = ForwardId { origin: NodeId(2), sequence: 7 };
     waiters.wait_for_forwards(first, completion.into());
     assert_eq!(waiters.len(), 3);

@@ -13,7 +13,7 @@ use crate::{
     runtime::{
         error::StopReason,
         main_loop::channel::{Receiver as Mail, channel},
-        workers::Caller,
+        workers::LoopWaker,
     },
 };
 
@@ -94,7 +94,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let errands = Errands::new("test".to_owned(), 1);
+        let errands = BlockingPool::new("test".to_owned(), 1);
         Self { thread: WriterThread::new("test".to_owned(), errands), calls: Calls::default() }
     }
 
@@ -104,7 +104,7 @@ impl Bench {
 
     fn add(&self, disk: Disk) -> (LaneSender, Mail<Control>) {
         let (to_loop, control) = channel();
-        let to_loop = Inlet::new(to_loop, &Caller::NOBODY);
+        let to_loop = LoopSender::new(to_loop, &LoopWaker::NOOP);
         let lane = self.thread.add(Writer::new(disk), Arc::new(Measurements::new()), to_loop).unwrap();
         (lane, control)
     }

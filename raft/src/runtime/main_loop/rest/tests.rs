@@ -14,7 +14,7 @@ use crate::{
             outcome::{Outcome, RefusalReason},
         },
         main_loop::mailbox::Control,
-        watch::Call,
+        watch::QuiesceSignal,
     },
 };
 
@@ -40,9 +40,8 @@ fn a_group_with_nothing_to_do_sleeps_and_goes_on_sleeping() {
     servers.pass(1000);
     assert_eq!(servers.ticks(), ticks, "nobody counts time");
     assert!(
-        (0..3)
-            .all(|server| servers.is_asleep(server)
-                && servers.process(server).senders.shared.status().is_asleep)
+        (0..3).all(|server| servers.is_quiesced(server)
+            && servers.process(server).senders.shared.status().is_quiesced)
     );
     assert_eq!(servers.leader(), Some(leader));
 }
@@ -55,7 +54,7 @@ fn a_command_wakes_the_group_and_waits_for_nothing() {
         servers.pass(1);
         assert!(matches!(ticket.try_take(), Some(Outcome::Applied(count)) if count == round + 1));
         servers.pass(1);
-        assert!((0..3).all(|server| !servers.is_asleep(server)));
+        assert!((0..3).all(|server| !servers.is_quiesced(server)));
         let patience = servers.until_asleep();
         assert!((ELECTION_TICKS..2 * ELECTION_TICKS).contains(&patience), "{patience}");
     }
@@ -69,12 +68,12 @@ fn a_question_that_the_state_machine_answers_at_once_wakes_nobody() {
         let mut ticket = servers.query(server, Consistency::Local);
         servers.pass(1);
         assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))));
-        assert!((0..3).all(|server| servers.is_asleep(server)));
+        assert!((0..3).all(|server| servers.is_quiesced(server)));
     }
     let mut ticket = servers.query(leader, Consistency::Linearizable);
     servers.pass(2);
     assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))));
-    assert!((0..3).all(|server| !servers.is_asleep(server)), "the followers were asked");
+    assert!((0..3).all(|server| !servers.is_quiesced(server)), "the followers were asked");
 }
 
 #[test]
@@ -82,9 +81,9 @@ fn a_leader_whose_guard_is_held_stays_awake() {
     let (mut servers, leader) = asleep(DEFAULT);
     let process = servers.process(leader);
     process.senders.want_guard();
-    process.senders.control.send(Control::Watch(Call::WakeUp)).unwrap();
+    process.senders.control.send(Control::Quiesce(QuiesceSignal::WakeUp)).unwrap();
     servers.pass(100);
-    assert!((0..3).all(|server| !servers.is_asleep(server)));
+    assert!((0..3).all(|server| !servers.is_quiesced(server)));
     assert!(servers.process(leader).main_loop.driver().guard().is_some());
 }
 
@@ -114,7 +113,7 @@ fn a_leader_whose_followers_die_stops_leading() {
     others(leader).into_iter().for_each(|server| servers.kill(server));
     servers.until("it steps down", |servers| servers.leader().is_none());
     servers.pass(100);
-    assert!(!servers.is_asleep(leader), "it looks for the others");
+    assert!(!servers.is_quiesced(leader), "it looks for the others");
 }
 
 #[test]
@@ -147,7 +146,7 @@ fn a_follower_that_cannot_hear_the_leaders_server_gets_no_votes_while_the_leader
 fn a_leader_has_no_lease_from_the_moment_when_it_falls_asleep() {
     let mut servers = Servers::new(WITH_LEASES);
     let leader_is_asleep =
-        |servers: &Servers| servers.leader().is_some_and(|leader| servers.is_asleep(leader));
+        |servers: &Servers| servers.leader().is_some_and(|leader| servers.is_quiesced(leader));
     servers.until("the leader sleeps", leader_is_asleep);
     let mut ticket = servers.query(servers.leader().unwrap(), Consistency::Lease);
     servers.step();

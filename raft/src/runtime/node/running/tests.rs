@@ -25,7 +25,7 @@ use crate::{
         },
         options::Options,
         status::NodeStatus,
-        workers::Caller,
+        workers::LoopWaker,
     },
     transport::Transport,
 };
@@ -36,19 +36,19 @@ mod slow_turns;
 
 /// A clock that the test moves.
 #[derive(Default)]
-struct Watch {
+struct FailureDetector {
     now: Cell<Duration>,
     /// A pause of the process that begins after the next call of `now`.
     pause: Cell<Duration>,
 }
 
-impl Watch {
+impl FailureDetector {
     fn pass(&self, time: Duration) {
         self.now.set(self.now.get() + time);
     }
 }
 
-impl Clock for Watch {
+impl Clock for FailureDetector {
     fn now(&self) -> Duration {
         let now = self.now.get();
         self.pass(self.pause.take());
@@ -72,7 +72,7 @@ impl Transport for Sent {
 }
 
 struct Bench {
-    node: Parts<MemStorage, Watch>,
+    node: Parts<MemStorage, FailureDetector>,
     senders: Senders,
     sent: Sent,
 }
@@ -96,7 +96,7 @@ impl Bench {
         let logger = Logger::root(Discard, o!());
         let (driver, writer, applier) =
             Driver::open(config, options.clone(), Journal::default(), storage, logger.clone()).unwrap();
-        let (senders, mailbox) = channels(&driver, &Caller::NOBODY);
+        let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
         let sent = Sent::default();
         let effects = NodeEffects {
             transport: Box::new(sent.clone()),
@@ -104,10 +104,10 @@ impl Bench {
             writer: WritePort::InLine(Box::new(writer)),
             applier: ApplyPort::InLine(Box::new(applier)),
             to_control: senders.control.clone(),
-            clock: Watch::default(),
+            clock: FailureDetector::default(),
             measurements: Arc::clone(&senders.shared.measurements),
             slow_turns: SlowTurns::new(TICK, logger),
-            snapshots: Errands::new("test".to_owned(), 1),
+            snapshots: BlockingPool::new("test".to_owned(), 1),
             snapshot: None,
             seat: None,
         };
@@ -117,7 +117,7 @@ impl Bench {
             gate: Arc::clone(&senders.requests),
             shared: Arc::clone(&senders.shared),
             stop_timeout: options.stop_timeout,
-            ends: Errands::new("test".to_owned(), 1),
+            ends: BlockingPool::new("test".to_owned(), 1),
             alive: Alive::new().0,
         };
         Self { node, senders, sent }

@@ -19,10 +19,10 @@ use crate::{
             mailbox::{Control, PeerEvent, Request, Senders, channels},
         },
         options::Options,
-        watch::{Calls, Watch},
-        workers::Caller,
+        watch::{FailureDetector, QuiesceSignals},
+        workers::LoopWaker,
     },
-    transport::beat::Beat,
+    transport::beat::ServerHeartbeat,
 };
 
 pub(super) const GROUP: GroupId = GroupId(7);
@@ -33,7 +33,7 @@ const STEPS: u32 = 5;
 
 pub(super) enum Packet {
     Message(Envelope),
-    Beat(Beat),
+    ServerHeartbeat(ServerHeartbeat),
 }
 
 /// A process of a server.
@@ -48,7 +48,7 @@ struct Parts {
     now: Duration,
     writer: Writer<MemStorage>,
     applier: Applier<Journal>,
-    watch: Watch,
+    watch: FailureDetector,
     sent: Vec<Envelope>,
 }
 
@@ -74,7 +74,10 @@ impl Effects for Parts {
 
     fn make_snapshot(&mut self, _task: SnapshotTask) {}
 
-    fn ask_watch<T>(&mut self, ask: impl FnOnce(GroupId, &mut Watch) -> T) -> Option<T> {
+    fn with_failure_detector<T>(
+        &mut self,
+        ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
+    ) -> Option<T> {
         Some(ask(GROUP, &mut self.watch))
     }
 }
@@ -123,8 +126,8 @@ impl Servers {
         let (logger, storage) = (Logger::root(Discard, o!()), self.storages[server].clone());
         let (driver, writer, applier) =
             Driver::open(config, options, Journal::default(), storage, logger).unwrap();
-        let (senders, mailbox) = channels(&driver, &Caller::NOBODY);
-        let watch = Watch::new(self.lives, TICK * 10, self.now);
+        let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
+        let watch = FailureDetector::new(self.lives, TICK * 10, self.now);
         let parts = Parts { now: self.now, writer, applier, watch, sent: Vec::new() };
         let main_loop = MainLoop::new(driver, mailbox, self.now);
         self.processes[server] = Some(Process { main_loop, senders, parts });
@@ -138,8 +141,8 @@ impl Servers {
         self.processes[server].as_ref().unwrap()
     }
 
-    pub(super) fn is_asleep(&self, server: usize) -> bool {
-        self.process(server).main_loop.is_asleep()
+    pub(super) fn is_quiesced(&self, server: usize) -> bool {
+        self.process(server).main_loop.is_quiesced()
     }
 
     /// Returns the total number of ticks that all nodes have counted.
@@ -186,7 +189,7 @@ impl Servers {
     /// Waits until all running nodes are asleep.
     pub(super) fn until_asleep(&mut self) -> usize {
         self.until("all sleep", |servers| {
-            (0..3).all(|server| servers.processes[server].is_none() || servers.is_asleep(server))
+            (0..3).all(|server| servers.processes[server].is_none() || servers.is_quiesced(server))
         })
     }
 
@@ -197,11 +200,12 @@ impl Servers {
             else {
                 continue;
             };
-            let mut calls = Calls::new();
+            let mut calls = QuiesceSignals::new();
             let beats = process.parts.watch.turn(now, &mut calls);
             process.call(&calls);
             let to = |id: NodeId| usize::try_from(id.0 - 1).unwrap();
-            self.on_the_way.extend(beats.into_iter().map(|(id, beat)| (server, to(id), Packet::Beat(beat))));
+            self.on_the_way
+                .extend(beats.into_iter().map(|(id, beat)| (server, to(id), Packet::ServerHeartbeat(beat))));
         }
     }
 
@@ -263,19 +267,19 @@ impl Servers {
 }
 
 impl Process {
-    fn call(&self, calls: &Calls) {
+    fn call(&self, calls: &QuiesceSignals) {
         for (group, call) in calls {
             assert_eq!(*group, GROUP);
-            self.senders.control.send(Control::Watch(*call)).unwrap();
+            self.senders.control.send(Control::Quiesce(*call)).unwrap();
         }
     }
 
     fn hear(&mut self, from: usize, packet: Packet, now: Duration) {
         match packet {
             Packet::Message(envelope) => self.senders.peers.send(PeerEvent::Message(envelope)).unwrap(),
-            Packet::Beat(beat) => {
-                let mut calls = Calls::new();
-                self.parts.watch.on_beat(NodeId(from as u64 + 1), &beat, now, &mut calls);
+            Packet::ServerHeartbeat(beat) => {
+                let mut calls = QuiesceSignals::new();
+                self.parts.watch.on_server_heartbeat(NodeId(from as u64 + 1), &beat, now, &mut calls);
                 self.call(&calls);
             }
         }
@@ -283,7 +287,7 @@ impl Process {
 
     fn take_turns(&mut self, now: Duration) {
         self.parts.now = now;
-        let is_tick = !self.main_loop.is_asleep() && self.main_loop.until_next_tick(now).is_zero();
+        let is_tick = !self.main_loop.is_quiesced() && self.main_loop.until_next_tick(now).is_zero();
         let mut is_due = is_tick || self.main_loop.has_work();
         while is_due {
             self.main_loop.turn(&mut self.parts).unwrap();
