@@ -15,7 +15,7 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::Parser;
 use quorate_simulator::{
-    Checked, Count, Failure, Simulation, run, trace,
+    CheckSummary, Count, Failure, Simulation, run, trace,
     typed::{Typed, typed},
 };
 
@@ -72,11 +72,11 @@ fn workload(bug: Option<Bug>) -> Typed {
 
 /// Three servers, with faults during the first ten seconds.
 fn small(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).storm(Duration::from_secs(10))
+    simulation.nodes(3).fault_phase(Duration::from_secs(10))
 }
 
 /// Simulates a cluster for each seed.
-fn check(seeds: u64, bug: Option<Bug>) -> Result<Checked, Box<Failure>> {
+fn check(seeds: u64, bug: Option<Bug>) -> Result<CheckSummary, Box<Failure>> {
     Simulation::try_check(1..=seeds, small, || workload(bug))
 }
 

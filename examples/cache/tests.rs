@@ -11,7 +11,7 @@ use quorate_simulator::{
 use serde::{Deserialize, Serialize};
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).storm(Duration::from_secs(3)).clients(3)
+    simulation.nodes(3).fault_phase(Duration::from_secs(3)).clients(3)
 }
 
 /// Each client sets its own key again and again. Most of the values expire.

@@ -150,7 +150,7 @@ impl Replicated for Planted {
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).storm(Duration::from_secs(6)).clients(3)
+    simulation.nodes(3).fault_phase(Duration::from_secs(6)).clients(3)
 }
 
 fn hosts(takes_all: bool, refusals: &Rc<Cell<usize>>) -> Typed {

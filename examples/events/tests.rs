@@ -153,7 +153,7 @@ impl<V: Variant> TypedWorkload for Paying<V> {
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).storm(Duration::from_secs(3)).clients(STATISTICIAN + 1)
+    simulation.nodes(3).fault_phase(Duration::from_secs(3)).clients(STATISTICIAN + 1)
 }
 
 #[test]

@@ -160,7 +160,7 @@ where
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).storm(Duration::from_secs(3)).clients(3)
+    simulation.nodes(3).fault_phase(Duration::from_secs(3)).clients(3)
 }
 
 #[test]
@@ -176,8 +176,8 @@ fn no_id_is_made_twice_although_clocks_jump_and_workers_crash() {
 #[test]
 fn ids_are_roughly_ordered_by_time_while_there_is_a_leader() {
     let workers = || Workers::<_, Generator>::new(Ids::new(LEASE), &Rc::default());
-    let calm = |simulation| short(simulation).faults(Faults::none());
-    Simulation::check(1..=5, calm, || typed(Workers { checks_order: true, ..workers() }));
+    let no_faults = |simulation| short(simulation).faults(Faults::none());
+    Simulation::check(1..=5, no_faults, || typed(Workers { checks_order: true, ..workers() }));
 }
 
 /// The usual algorithm: the time of the clock, the worker's number, and a counter that restarts in each millisecond.

@@ -169,7 +169,7 @@ fn processes<S>(state: S, fencing: Fencing, totals: &Rc<Totals>) -> Processes<S>
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).storm(Duration::from_secs(3)).clients(3)
+    simulation.nodes(3).fault_phase(Duration::from_secs(3)).clients(3)
 }
 
 #[test]

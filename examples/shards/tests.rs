@@ -286,7 +286,7 @@ impl Replicated for Planted {
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).groups(SHARDS).storm(Duration::from_secs(3)).clients(4)
+    simulation.nodes(3).groups(SHARDS).fault_phase(Duration::from_secs(3)).clients(4)
 }
 
 /// Programs that use all shards. `refusals` counts how often a program looked for a key in the wrong group.

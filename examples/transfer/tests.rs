@@ -282,7 +282,7 @@ impl TypedWorkload for Clients {
 
 /// Two groups of three servers, with programs that move money between them.
 fn two_groups(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).groups(1).clients(3).storm(Duration::from_secs(3))
+    simulation.nodes(3).groups(1).clients(3).fault_phase(Duration::from_secs(3))
 }
 
 #[test]

@@ -206,7 +206,7 @@ impl<V: Variant> TypedWorkload for Watching<V> {
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).storm(Duration::from_secs(3)).clients(CLIENTS)
+    simulation.nodes(3).fault_phase(Duration::from_secs(3)).clients(CLIENTS)
 }
 
 #[test]

@@ -184,7 +184,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
 
 fn short(simulation: Simulation) -> Simulation {
     let simulation = simulation.profile(Profile::Clocks).nodes(SERVERS as u64);
-    simulation.storm(Duration::from_secs(8)).clients(SERVERS * TASKS.len())
+    simulation.fault_phase(Duration::from_secs(8)).clients(SERVERS * TASKS.len())
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Chooses which kinds of faults a plan may contain.
 
-use super::plan::{Action, Deed, Plan, Weather};
+use super::plan::{Action, Deed, NetworkConditions, Plan};
 
 /// The kinds of faults that may happen to a cluster. By default, all of them may happen:
 ///
@@ -42,8 +42,8 @@ impl Faults {
     pub(super) fn restrict(self, plan: &mut Plan) {
         plan.actions.retain(|planned| self.has(&planned.action));
         if !self.network {
-            let Weather { delay_min, delay_max, .. } = plan.network;
-            plan.network = Weather { delay_min, delay_max, ..Weather::fair() };
+            let NetworkConditions { delay_min, delay_max, .. } = plan.network;
+            plan.network = NetworkConditions { delay_min, delay_max, ..NetworkConditions::fair() };
         }
         if !self.clocks {
             plan.clock_rates.clear();
@@ -56,8 +56,8 @@ impl Faults {
             | Action::Partition { .. }
             | Action::Cut { .. }
             | Action::Swizzle { .. }
-            | Action::Storm { .. }
-            | Action::Stranger { .. }
+            | Action::DegradeNetwork { .. }
+            | Action::StrayMessage { .. }
             | Action::HoldBack { .. } => self.network,
             Action::Crash { .. }
             | Action::CrashAll { .. }
@@ -84,7 +84,7 @@ impl Faults {
             | Action::Replace { .. }
             | Action::ChangeJointly { .. }
             | Action::FailAfterChange { .. }
-            | Action::BeginGroup
+            | Action::CreateGroup
             | Action::RemoveGroup => self.operators,
             Action::Machine { deed, .. } => match deed {
                 Deed::Isolate { .. } | Deed::Separate { .. } => self.network,

@@ -75,13 +75,12 @@
 //! limited by a clock.
 
 mod actions;
-mod checked;
+mod checker;
 pub mod conformance;
 mod counts;
 pub mod disk;
 mod failure;
 mod faults;
-mod observer;
 mod panics;
 pub mod plan;
 mod random;
@@ -89,6 +88,7 @@ mod readable;
 mod shrink;
 mod simulation;
 mod specification;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod tla;
@@ -98,12 +98,12 @@ mod violation;
 mod workload;
 mod world;
 
-pub use checked::Checked;
 pub use counts::{Count, Counts};
 pub use failure::Failure;
 pub use faults::Faults;
 pub use random::Random;
 pub use shrink::{Shrunk, shrink};
 pub use simulation::{Report, Simulation, run};
+pub use summary::CheckSummary;
 pub use violation::Violation;
-pub use workload::{Call, Leadership, Request, Said, Workload};
+pub use workload::{Call, Leadership, Payload, Request, Workload};

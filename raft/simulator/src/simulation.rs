@@ -3,12 +3,12 @@
 use std::{env, panic::panic_any, time::Duration};
 
 use super::{
-    checked::Checked,
     counts::Counts,
     failure::Failure,
     faults::Faults,
     panics,
     plan::{Plan, Profile},
+    summary::CheckSummary,
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation},
     workload::Workload,
@@ -32,7 +32,7 @@ pub struct Simulation {
     nodes: Option<u64>,
     profile: Profile,
     faults: Faults,
-    storm: Option<Duration>,
+    fault_phase: Option<Duration>,
     clients: Option<usize>,
     groups: Option<usize>,
     plan: Option<Plan>,
@@ -46,7 +46,7 @@ impl Simulation {
             nodes: None,
             profile: Profile::Stormy,
             faults: Faults::all(),
-            storm: None,
+            fault_phase: None,
             clients: None,
             groups: None,
             plan: None,
@@ -72,8 +72,8 @@ impl Simulation {
     }
 
     /// Sets the length of the storm, in which faults happen. Faults that the plan has for a later time are left out.
-    pub fn storm(mut self, storm: Duration) -> Self {
-        self.storm = Some(storm);
+    pub fn fault_phase(mut self, fault_phase: Duration) -> Self {
+        self.fault_phase = Some(fault_phase);
         self
     }
 
@@ -109,9 +109,9 @@ impl Simulation {
         }
         let mut plan = self.profile.draw(self.seed, self.nodes);
         self.faults.restrict(&mut plan);
-        if let Some(storm) = self.storm {
-            plan.storm = storm;
-            plan.actions.retain(|planned| planned.at < storm);
+        if let Some(fault_phase) = self.fault_phase {
+            plan.fault_phase = fault_phase;
+            plan.actions.retain(|planned| planned.at < fault_phase);
         }
         if let Some(clients) = self.clients {
             plan.set_clients(clients);
@@ -162,7 +162,7 @@ impl Simulation {
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
         workload: impl Fn() -> W,
-    ) -> Checked {
+    ) -> CheckSummary {
         Self::try_check(seeds, settings, workload).unwrap_or_else(|failure| fail(&failure.to_string()))
     }
 
@@ -178,8 +178,8 @@ impl Simulation {
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
         workload: impl Fn() -> W,
-    ) -> Result<Checked, Box<Failure>> {
-        let mut checked = Checked::default();
+    ) -> Result<CheckSummary, Box<Failure>> {
+        let mut checked = CheckSummary::default();
         for seed in selected(seeds, number_from_environment(SEED), number_from_environment(SEEDS)) {
             checked.add(&settings(Self::new(seed)).try_run_with(&workload)?);
         }
@@ -281,11 +281,11 @@ pub struct Report {
 /// A plan for [whole servers](Plan::servers) does not use the workload, because these servers have their own state.
 #[must_use]
 pub fn run<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
-    workload.carry_out(plan, keeps_records)
+    workload.execute(plan, keeps_records)
 }
 
-/// Implements [`Workload::carry_out`].
-pub(super) fn carry_out<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
+/// Implements [`Workload::execute`].
+pub(super) fn execute<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
     if plan.servers {
         fail("plans for whole servers cannot be run at present");
     }
@@ -303,14 +303,14 @@ fn report<W: Workload>(
     (end, heard): (Result<Result<(), Violation>, String>, Option<String>),
 ) -> Report {
     let violation = match end {
-        Ok(end) => end.err().map(|violation| with_words(violation, heard)),
+        Ok(end) => end.err().map(|violation| with_descriptions(violation, heard)),
         Err(words) => {
             let violation = BrokenGuarantee::new(Violation::NO_PANIC, heard.unwrap_or(words)).seen(
                 world.now,
                 world.group.number,
                 None,
             );
-            world.note(None, What::Violation(violation.to_string()));
+            world.record(None, What::Violation(violation.to_string()));
             Some(violation)
         }
     };
@@ -318,7 +318,7 @@ fn report<W: Workload>(
 }
 
 /// Adds the location of a panic that the runtime has caught, because the runtime does not know it.
-fn with_words(violation: Violation, heard: Option<String>) -> Violation {
+fn with_descriptions(violation: Violation, heard: Option<String>) -> Violation {
     match heard {
         Some(message) if violation.guarantee == Violation::NO_PANIC => Violation { message, ..violation },
         Some(_) | None => violation,
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_check_stops_at_the_first_seed_that_fails_and_counts_the_others() {
-        let short = |simulation: Simulation| simulation.storm(Duration::from_secs(2));
+        let short = |simulation: Simulation| simulation.fault_phase(Duration::from_secs(2));
         let checked = Simulation::check(1..=5, short, Adding::new);
         assert_eq!(checked.seeds, 5);
         assert!(checked.requests > 0 && checked.simulated >= Duration::from_secs(10), "{checked}");
@@ -390,7 +390,7 @@ mod tests {
 
     #[test]
     fn a_workload_that_does_not_do_the_same_again_is_told_so() {
-        let short = Simulation::new(3).storm(Duration::from_secs(1));
+        let short = Simulation::new(3).fault_phase(Duration::from_secs(1));
         let has_found_fault = AtomicBool::new(false);
         let moody = Adding::checked(move |_| {
             if has_found_fault.swap(true, Ordering::Relaxed) { Ok(()) } else { Err("just so".to_owned()) }
@@ -403,7 +403,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "this simulation cannot be run: ")]
     fn a_plan_that_cannot_be_carried_out_is_refused() {
-        Simulation::new(1).storm(Duration::from_secs(1_000_000)).run(Adding::new());
+        Simulation::new(1).fault_phase(Duration::from_secs(1_000_000)).run(Adding::new());
     }
 
     #[test]
@@ -430,7 +430,7 @@ mod tests {
                 let mut changes = further.filter(|planned| {
                     matches!(
                         planned.action,
-                        Action::BeginGroup
+                        Action::CreateGroup
                             | Action::RemoveGroup
                             | Action::Remove { .. }
                             | Action::Replace { .. }
@@ -443,8 +443,8 @@ mod tests {
 
     #[test]
     fn what_is_said_of_the_cluster_is_in_the_plan() {
-        let plan = Simulation::new(1).clients(2).nodes(5).storm(Duration::from_secs(3)).to_plan();
-        assert_eq!((plan.clients.count, plan.voters, plan.storm), (2, 5, Duration::from_secs(3)));
-        assert!(plan.actions.iter().all(|planned| planned.at < plan.storm));
+        let plan = Simulation::new(1).clients(2).nodes(5).fault_phase(Duration::from_secs(3)).to_plan();
+        assert_eq!((plan.clients.count, plan.voters, plan.fault_phase), (2, 5, Duration::from_secs(3)));
+        assert!(plan.actions.iter().all(|planned| planned.at < plan.fault_phase));
     }
 }

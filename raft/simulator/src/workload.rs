@@ -69,7 +69,7 @@ pub trait Workload {
 
     /// Describes a command, a query, a response or an answer for traces. By default it returns `None`. Then a trace
     /// shows commands that are text, and only the length of all others.
-    fn describe(&self, said: Said<'_, Self::Machine>) -> Option<String> {
+    fn describe(&self, said: Payload<'_, Self::Machine>) -> Option<String> {
         let _ = said;
         None
     }
@@ -98,17 +98,17 @@ pub trait Workload {
     /// calls this method. If many programs use the same type, it can override this method, so that the simulator is
     /// compiled only once, in the crate of the type.
     #[doc(hidden)]
-    fn carry_out(self, plan: Plan, keeps_records: bool) -> Report
+    fn execute(self, plan: Plan, keeps_records: bool) -> Report
     where
         Self: Sized,
     {
-        simulation::carry_out(plan, self, keeps_records)
+        simulation::execute(plan, self, keeps_records)
     }
 }
 
 /// What a client and a node tell each other.
 #[derive(Debug)]
-pub enum Said<'a, S: StateMachine> {
+pub enum Payload<'a, S: StateMachine> {
     /// A command that a client proposes.
     Command(&'a Bytes),
     /// The response of a command that was applied.

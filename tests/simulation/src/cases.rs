@@ -9,7 +9,7 @@ use quorate_simulator::plan::{Plan, Profile};
 pub struct Cases {
     /// The first seed.
     pub from: u64,
-    /// The profiles. If there are none, the profile `calm` is used.
+    /// The profiles. If there are none, the profile `liveness_phase` is used.
     pub profiles: Vec<Profile>,
     /// The numbers of voters. If there are none, the seed decides.
     pub voters: Vec<u64>,

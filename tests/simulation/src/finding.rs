@@ -97,6 +97,6 @@ fn sizes(original: &Plan, plan: &Plan) -> String {
     let pairs = of(original).into_iter().zip(of(plan));
     let numbers: String =
         pairs.map(|((name, before), (_, after))| format!("{name} {before} → {after}, ")).collect();
-    let [before, after] = [original, plan].map(|plan| plan.storm.as_secs_f64());
+    let [before, after] = [original, plan].map(|plan| plan.fault_phase.as_secs_f64());
     format!("{numbers}seconds {before:.1} → {after:.1}")
 }

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use quorate_simulator::plan::{Action, NodeSettings, Plan, Weather};
+use quorate_simulator::plan::{Action, NetworkConditions, NodeSettings, Plan};
 
 use crate::attempt::Simulate;
 
@@ -36,7 +36,7 @@ fn covered(plan: Plan) -> Plan {
     let mut covered = Plan {
         learners: 0,
         spares: 0,
-        network: Weather { doubled: 0, ..plan.network },
+        network: NetworkConditions { doubled: 0, ..plan.network },
         nodes: NodeSettings {
             pre_vote: false,
             lease_reads: false,

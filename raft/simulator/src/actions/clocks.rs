@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    super::{counts::Count, plan::Whom, workload::Workload, world::World},
+    super::{counts::Count, plan::Target, workload::Workload, world::World},
     Done, Fault,
 };
 
@@ -11,22 +11,28 @@ use super::{
 const STANDS_STILL: i32 = -1_000_000;
 
 impl<W: Workload> World<W> {
-    pub(super) fn set_clock_rate(&mut self, number: usize, whom: Whom, rate: i32, lasts: Duration) -> Done {
-        let at = self.find(number, whom)?;
+    pub(super) fn set_clock_rate(
+        &mut self,
+        number: usize,
+        target: Target,
+        rate: i32,
+        lasts: Duration,
+    ) -> Done {
+        let at = self.find(number, target)?;
         self.counts.count(Count::FaultClockRate);
-        self.put_clock_on(number, at, rate, lasts);
+        self.begin_clock_fault(number, at, rate, lasts);
         Ok(())
     }
 
-    pub(super) fn stop_clock(&mut self, number: usize, whom: Whom, lasts: Duration) -> Done {
-        let at = self.find(number, whom)?;
+    pub(super) fn stop_clock(&mut self, number: usize, target: Target, lasts: Duration) -> Done {
+        let at = self.find(number, target)?;
         self.counts.count(Count::FaultClockStop);
-        self.put_clock_on(number, at, STANDS_STILL, lasts);
+        self.begin_clock_fault(number, at, STANDS_STILL, lasts);
         Ok(())
     }
 
-    pub(super) fn jump_clock(&mut self, number: usize, whom: Whom, by: Duration) -> Done {
-        let at = self.find(number, whom)?;
+    pub(super) fn jump_clock(&mut self, number: usize, target: Target, by: Duration) -> Done {
+        let at = self.find(number, target)?;
         self.counts.count(Count::FaultClockJump);
         self.machines[at].clock.jump(by);
         // After the jump, the next tick may be due at once.
@@ -34,8 +40,8 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    fn put_clock_on(&mut self, number: usize, at: usize, rate: i32, lasts: Duration) {
-        self.put_on(number, Fault::ClockRate(at, rate), lasts);
+    fn begin_clock_fault(&mut self, number: usize, at: usize, rate: i32, lasts: Duration) {
+        self.begin_fault(number, Fault::ClockRate(at, rate), lasts);
         self.apply_clock_rate(at);
     }
 

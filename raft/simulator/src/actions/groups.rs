@@ -5,15 +5,15 @@ use std::{io::ErrorKind, time::Duration};
 use super::{
     super::{
         counts::Count,
-        observer::REMOVED_FOR_GOOD,
         plan::PowerLoss,
         trace::What,
         violation::BrokenGuarantee,
         workload::Workload,
-        world::{Standing, Step, World},
+        world::{GroupState, Step, World},
     },
     Done,
 };
+use crate::checker::REMOVED_FOR_GOOD;
 use quorate::{StorageError, storage::OpenError};
 
 /// The longest time until a machine learns that a group was created or removed.
@@ -24,8 +24,8 @@ const AGAIN: Duration = Duration::from_millis(200);
 impl<W: Workload> World<W> {
     /// Creates the current group: each of its machines gets a node. Machines that are down get theirs as soon as they
     /// run.
-    pub(super) fn begin_group(&mut self, number: usize) -> Done {
-        if self.group.standing != Standing::Planned {
+    pub(super) fn create_group(&mut self, number: usize) -> Done {
+        if self.group.state != GroupState::Planned {
             return Err("the group has begun already");
         }
         let mut chance = self.chance(number);
@@ -34,16 +34,16 @@ impl<W: Workload> World<W> {
             self.start_newcomer(at, after);
         }
         self.begin_to_observe();
-        self.counts.count(Count::GroupsBegun);
+        self.counts.count(Count::GroupsCreated);
         Ok(())
     }
 
     /// Removes the current group. Each machine learns of it after a while, and then deletes its files of the group.
     pub(super) fn remove_group(&mut self, number: usize) -> Done {
-        if self.group.number == 0 || self.group.standing != Standing::Exists {
+        if self.group.number == 0 || self.group.state != GroupState::Exists {
             return Err("there is no group that could be removed");
         }
-        self.group.standing = Standing::Removed;
+        self.group.state = GroupState::Removed;
         let mut chance = self.chance(number);
         for at in 0..self.machines.len() {
             let after = chance.duration(Duration::ZERO, SOON);
@@ -55,10 +55,10 @@ impl<W: Workload> World<W> {
 
     /// Deletes a machine's files of the current group, if the group was removed or has no node on this machine any
     /// more.
-    pub(crate) fn clear_away(&mut self, at: usize) -> Step {
+    pub(crate) fn delete_replica(&mut self, at: usize) -> Step {
         let node = &self.group.nodes[at];
-        let is_over = self.group.standing == Standing::Removed || node.is_retired;
-        if node.is_absent || node.is_cleared_away || !is_over {
+        let is_over = self.group.state == GroupState::Removed || node.is_retired;
+        if node.is_absent || node.is_deleted || !is_over {
             return Ok(());
         }
         if self.machines[at].pauses > 0 || !self.is_up(at) {
@@ -69,7 +69,7 @@ impl<W: Workload> World<W> {
         let (id, group) = (self.group.nodes[at].id, self.group.id());
         let removed = self.machines[at].log().map(|log| log.remove_group(group, id));
         match removed {
-            Some(Ok(())) => self.note_cleared_away(at),
+            Some(Ok(())) => self.record_deleted(at),
             None | Some(Err(StorageError::Full(_))) => self.plan_clearing(at, AGAIN),
             // A flush has failed, perhaps one of another group. So the server stops.
             Some(Err(StorageError::Io(error))) if error.kind() != ErrorKind::InvalidInput => {
@@ -83,12 +83,12 @@ impl<W: Workload> World<W> {
     }
 
     /// Notes that a machine has deleted all files of a node.
-    pub(crate) fn note_cleared_away(&mut self, at: usize) {
+    pub(crate) fn record_deleted(&mut self, at: usize) {
         let node = &mut self.group.nodes[at];
-        (node.is_retired, node.is_cleared_away) = (true, true);
+        (node.is_retired, node.is_deleted) = (true, true);
         let id = node.id;
-        self.group.observer.on_retired(id);
-        self.note(Some(id), What::Action("is cleared away".to_owned()));
+        self.group.checker.on_retired(id);
+        self.record(Some(id), What::Action("is cleared away".to_owned()));
     }
 
     /// Checks that a node cannot be started after its log was deleted. It would have forgotten its votes, so its start

@@ -2,14 +2,14 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `whom` | chooses the node that an action affects, when the action begins |
+//! | `target` | chooses the node that an action affects, when the action begins |
 //! | `network`, `processes`, `disks`, `clocks` | faults, and how they end |
 //! | `strangers` | messages from nodes that are not members, and messages that arrive much too late |
 //! | `copies` | disks that are restored from a backup, or given to another node |
 //! | `damage` | what a log with a flipped bit should be able to recover |
 //! | `reach` | the nodes that are expected to make progress |
 //! | `survivable` | prevents more failures than Raft can survive |
-//! | `operators`, `wish` | operators, who change the membership and transfer leadership |
+//! | `operators`, `op` | operators, who change the membership and transfer leadership |
 //! | `departures` | nodes that do not come back |
 //! | `groups` | groups that are created and removed |
 //! | `upgrades` | graceful shutdowns, and restarts with a later version |
@@ -18,23 +18,21 @@
 //! end. So several faults of the same kind can affect the same node at once: each ends at its own time, and the node
 //! works normally again after the last of them.
 
+mod admin;
+mod admin_op;
 mod clocks;
-mod copies;
-pub(crate) mod damage;
-mod departures;
+mod decommission;
 mod disks;
+mod fault_tolerance;
 mod groups;
 mod network;
-mod operators;
 mod processes;
-mod reach;
-mod strangers;
-mod survivable;
+mod reachability;
+mod stray_messages;
+mod target;
 #[cfg(test)]
 mod tests;
 mod upgrades;
-mod whom;
-mod wish;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -48,8 +46,8 @@ use super::{
 };
 use quorate::NodeId;
 
+pub(crate) use admin::Operators;
 use network::Links;
-pub(crate) use operators::Operators;
 use upgrades::Upgrade;
 
 /// Everything that is going on at the moment.
@@ -68,7 +66,7 @@ enum Fault {
     Cut(Links),
     /// The nodes that are cut off, with the links that were cut.
     Swizzle(Vec<(NodeId, Links)>),
-    Storm,
+    DegradeNetwork,
     HoldBack,
     Pause(usize),
     SlowDisk(usize),
@@ -91,63 +89,63 @@ type Done = Result<(), &'static str>;
 impl<W: Workload> World<W> {
     /// Begins the planned action with this number.
     pub(super) fn begin_action(&mut self, number: usize) -> Step {
-        if self.now >= self.plan.storm {
+        if self.now >= self.plan.fault_phase {
             return Ok(());
         }
         self.disturb();
         let Planned { group, action, .. } = self.plan.actions[number].clone();
         self.look_at(group);
-        self.note(None, What::Action(format!("#{number} {action}")));
-        if let Err(why) = self.carry_out(number, action) {
-            self.note(None, What::Action(format!("#{number} is not done: {why}")));
+        self.record(None, What::Action(format!("#{number} {action}")));
+        if let Err(why) = self.execute(number, action) {
+            self.record(None, What::Action(format!("#{number} is not done: {why}")));
         }
         Ok(())
     }
 
-    fn carry_out(&mut self, number: usize, action: Action) -> Done {
+    fn execute(&mut self, number: usize, action: Action) -> Done {
         match action {
-            Action::Isolate { whom, direction, lasts } => self.isolate(number, whom, direction, lasts),
+            Action::Isolate { target, direction, lasts } => self.isolate(number, target, direction, lasts),
             Action::Partition { side, lasts } => self.partition(number, &side, lasts),
             Action::Cut { from, to, lasts } => self.cut_link(number, from, to, lasts),
             Action::Swizzle { .. } => self.begin_swizzle(number),
-            Action::Storm { weather, lasts } => self.begin_storm(number, weather, lasts),
-            Action::Stranger { from, to, claim, ahead } => {
-                self.speak_as_stranger(number, from, to, claim, ahead)
+            Action::DegradeNetwork { conditions, lasts } => self.degrade_network(number, conditions, lasts),
+            Action::StrayMessage { from, to, claim, ahead } => {
+                self.inject_stray_message(number, from, to, claim, ahead)
             }
-            Action::HoldBack { whom, lasts, late } => self.hold_back(number, whom, lasts, late),
-            Action::Crash { whom, power, down } => self.crash_one(number, whom, power, down),
+            Action::HoldBack { target, lasts, late } => self.hold_back(number, target, lasts, late),
+            Action::Crash { target, power, down } => self.crash_one(number, target, power, down),
             Action::CrashAll { down } => self.crash_all(number, down),
-            Action::Pause { whom, lasts } => self.pause(number, whom, lasts),
-            Action::Wipe { whom, down } => self.wipe(number, whom, down),
+            Action::Pause { target, lasts } => self.pause(number, target, lasts),
+            Action::Wipe { target, down } => self.wipe(number, target, down),
             Action::BackUp => self.back_up(number),
-            Action::Restore { whom, down } => self.restore(number, whom, down),
+            Action::Restore { target, down } => self.restore(number, target, down),
             Action::CopyDisk { from, to, down } => self.copy_disk(number, from, to, down),
             Action::SwapDisks { nodes, down } => self.swap_disks(number, nodes, down),
-            Action::SlowDisk { whom, sync, lasts } => self.slow_disk(number, whom, sync, lasts),
-            Action::StallDisk { whom, lasts } => self.stall_disk(number, whom, lasts),
-            Action::FillDisk { whom, lasts } => self.fill_disk(number, whom, lasts),
-            Action::NoDescriptors { whom, lasts } => self.withhold_descriptors(number, whom, lasts),
-            Action::SlowMachine { whom, batch, lasts } => self.slow_machine(number, whom, batch, lasts),
-            Action::FailSync { whom, down } => self.fail_sync(number, whom, down),
-            Action::FlipBit { whom, choice, down } => self.flip_bit(number, whom, choice, down),
-            Action::ClockRate { whom, rate, lasts } => self.set_clock_rate(number, whom, rate, lasts),
-            Action::ClockJump { whom, by } => self.jump_clock(number, whom, by),
-            Action::ClockStop { whom, lasts } => self.stop_clock(number, whom, lasts),
-            Action::Transfer { to, deaf } => self.wish_transfer(number, to, deaf),
-            Action::Campaign { whom } => self.campaign(number, whom),
-            Action::AddVoter { node } => self.wish_voter(node),
-            Action::AddLearner { node } => self.wish_learner(node),
-            Action::Remove { whom } => self.wish_removal(number, whom),
-            Action::Replace { whom, new } => self.wish_replacement(number, whom, new),
+            Action::SlowDisk { target, sync, lasts } => self.slow_disk(number, target, sync, lasts),
+            Action::StallDisk { target, lasts } => self.stall_disk(number, target, lasts),
+            Action::FillDisk { target, lasts } => self.fill_disk(number, target, lasts),
+            Action::NoDescriptors { target, lasts } => self.withhold_descriptors(number, target, lasts),
+            Action::SlowMachine { target, batch, lasts } => self.slow_machine(number, target, batch, lasts),
+            Action::FailSync { target, down } => self.fail_sync(number, target, down),
+            Action::FlipBit { target, choice, down } => self.flip_bit(number, target, choice, down),
+            Action::ClockRate { target, rate, lasts } => self.set_clock_rate(number, target, rate, lasts),
+            Action::ClockJump { target, by } => self.jump_clock(number, target, by),
+            Action::ClockStop { target, lasts } => self.stop_clock(number, target, lasts),
+            Action::Transfer { to, deaf } => self.request_transfer(number, to, deaf),
+            Action::Campaign { target } => self.campaign(number, target),
+            Action::AddVoter { node } => self.request_voter(node),
+            Action::AddLearner { node } => self.request_learner(node),
+            Action::Remove { target } => self.request_removal(number, target),
+            Action::Replace { target, new } => self.request_replacement(number, target, new),
             Action::ChangeJointly { voters, learners, gone, transition } => {
-                self.wish_joint_change(&voters, &learners, &gone, transition)
+                self.request_joint_change(&voters, &learners, &gone, transition)
             }
             Action::FailAfterChange { power, down } => {
                 self.group.operators.fails_next = Some((power, down));
                 Ok(())
             }
-            Action::Upgrade { whom } => self.begin_upgrade(number, whom),
-            Action::BeginGroup => self.begin_group(number),
+            Action::Upgrade { target } => self.begin_upgrade(number, target),
+            Action::CreateGroup => self.create_group(number),
             Action::RemoveGroup => self.remove_group(number),
             Action::Machine { .. } => Err("there are no whole servers in this plan"),
         }
@@ -171,7 +169,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Begins a fault that ends after the time `lasts`.
-    fn put_on(&mut self, number: usize, fault: Fault, lasts: Duration) {
+    fn begin_fault(&mut self, number: usize, fault: Fault, lasts: Duration) {
         self.actions.faults.insert(number, fault);
         self.plan_step(number, END, lasts);
     }
@@ -179,16 +177,16 @@ impl<W: Workload> World<W> {
     /// Undoes the effects of a fault, if it has not ended already.
     fn end_fault(&mut self, number: usize) {
         let Some(fault) = self.actions.faults.remove(&number) else { return };
-        self.note(None, What::Action(format!("#{number} ends")));
+        self.record(None, What::Action(format!("#{number} ends")));
         match fault {
-            Fault::Cut(links) => self.mend(&links),
-            Fault::Swizzle(away) => away.iter().for_each(|(_, links)| self.mend(links)),
-            Fault::Storm => self.network.end_storm(number),
+            Fault::Cut(links) => self.heal(&links),
+            Fault::Swizzle(away) => away.iter().for_each(|(_, links)| self.heal(links)),
+            Fault::DegradeNetwork => self.network.end_degradation(number),
             Fault::HoldBack => self.network.stop_holding_back(number),
-            Fault::Pause(at) => self.go_on(at),
+            Fault::Pause(at) => self.resume(at),
             Fault::SlowDisk(at) => self.machines[at].slowness.retain(|(fault, _)| *fault != number),
             Fault::StallDisk(at) => self.machines[at].stalls -= 1,
-            Fault::FullDisk(at) => self.make_room(at),
+            Fault::FullDisk(at) => self.free_disk(at),
             Fault::NoDescriptors(at) => self.give_descriptors(at),
             Fault::SlowMachine(at) => {
                 self.machines[at].machine_slowness.retain(|(fault, _)| *fault != number);
@@ -206,16 +204,16 @@ impl<W: Workload> World<W> {
         self.heal_disks();
         self.true_clocks();
         self.start_all();
-        self.in_each_group(Self::forget_wishes);
+        self.in_each_group(Self::forget_ops);
         Ok(())
     }
 
     /// Describes what operators still have to do, if there is anything.
-    pub(super) fn unfinished_business(&self) -> Option<String> {
+    pub(super) fn unfinished_action(&self) -> Option<String> {
         if let Some(upgrade) = self.actions.upgrades.values().next() {
             return Some(format!("{} is being upgraded", self.group.nodes[upgrade.at].id));
         }
-        self.unfinished_wish()
+        self.unfinished_op()
     }
 
     /// Returns the random numbers of one action. They stay the same when other actions are removed from the plan.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     super::{
         counts::Count,
-        plan::{Action, Direction, Weather, Whom},
+        plan::{Action, Direction, NetworkConditions, Target},
         trace::What,
         workload::Workload,
         world::World,
@@ -21,11 +21,11 @@ impl<W: Workload> World<W> {
     pub(super) fn isolate(
         &mut self,
         number: usize,
-        whom: Whom,
+        target: Target,
         direction: Direction,
         lasts: Duration,
     ) -> Done {
-        let id = self.group.nodes[self.find(number, whom)?].id;
+        let id = self.group.nodes[self.find(number, target)?].id;
         let links = self.links_of(id, direction);
         let is_whole = direction == Direction::Both;
         self.counts.count(if is_whole { Count::FaultIsolation } else { Count::FaultOneWay });
@@ -69,37 +69,42 @@ impl<W: Workload> World<W> {
             let links = self.links_of(*id, Direction::Both);
             self.cut_all(&links);
             away.push((*id, links));
-            self.note(Some(*id), What::Action(format!("#{number} is cut off")));
+            self.record(Some(*id), What::Action(format!("#{number} is cut off")));
         } else if let Some(id) = back.get(step - 1 - go.len())
             && let Some(place) = away.iter().position(|(gone, _)| gone == id)
         {
             let (id, links) = away.remove(place);
-            self.mend(&links);
-            self.note(Some(id), What::Action(format!("#{number} is back")));
+            self.heal(&links);
+            self.record(Some(id), What::Action(format!("#{number} is back")));
         }
         self.actions.faults.insert(number, Fault::Swizzle(away));
         let next = if step < go.len() + back.len() { step + 1 } else { END };
         self.plan_step(number, next, every);
     }
 
-    pub(super) fn begin_storm(&mut self, number: usize, weather: Weather, lasts: Duration) -> Done {
-        self.network.begin_storm(number, weather);
-        self.counts.count(Count::FaultStorm);
-        self.put_on(number, Fault::Storm, lasts);
+    pub(super) fn degrade_network(
+        &mut self,
+        number: usize,
+        conditions: NetworkConditions,
+        lasts: Duration,
+    ) -> Done {
+        self.network.degrade_network(number, conditions);
+        self.counts.count(Count::FaultDegradedNetwork);
+        self.begin_fault(number, Fault::DegradeNetwork, lasts);
         Ok(())
     }
 
     fn cut_links(&mut self, number: usize, links: Links, lasts: Duration) {
         self.cut_all(&links);
-        self.put_on(number, Fault::Cut(links), lasts);
+        self.begin_fault(number, Fault::Cut(links), lasts);
     }
 
     fn cut_all(&mut self, links: &Links) {
         links.iter().for_each(|(from, to)| self.network.cut(*from, *to));
     }
 
-    pub(super) fn mend(&mut self, links: &Links) {
-        links.iter().for_each(|(from, to)| self.network.mend(*from, *to));
+    pub(super) fn heal(&mut self, links: &Links) {
+        links.iter().for_each(|(from, to)| self.network.heal(*from, *to));
     }
 
     /// Returns the links between a node and all others that exist now.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     super::{
         counts::Count,
-        plan::{PowerLoss, Whom},
+        plan::{PowerLoss, Target},
         trace::What,
         workload::Workload,
         world::World,
@@ -21,8 +21,14 @@ const APART: Duration = Duration::from_millis(300);
 const SOON: Duration = Duration::from_millis(100);
 
 impl<W: Workload> World<W> {
-    pub(super) fn crash_one(&mut self, number: usize, whom: Whom, power: PowerLoss, down: Duration) -> Done {
-        let at = self.find(number, whom)?;
+    pub(super) fn crash_one(
+        &mut self,
+        number: usize,
+        target: Target,
+        power: PowerLoss,
+        down: Duration,
+    ) -> Done {
+        let at = self.find(number, target)?;
         self.counts.count(match power {
             PowerLoss::None => Count::FaultKill,
             PowerLoss::Whole => Count::FaultCrash,
@@ -43,23 +49,23 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    pub(super) fn pause(&mut self, number: usize, whom: Whom, lasts: Duration) -> Done {
-        let at = self.find(number, whom)?;
+    pub(super) fn pause(&mut self, number: usize, target: Target, lasts: Duration) -> Done {
+        let at = self.find(number, target)?;
         self.counts.count(Count::FaultPause);
         self.machines[at].pauses += 1;
         let id = self.group.nodes[at].id;
-        self.note(Some(id), What::Paused(true));
-        self.put_on(number, Fault::Pause(at), lasts);
+        self.record(Some(id), What::Paused(true));
+        self.begin_fault(number, Fault::Pause(at), lasts);
         Ok(())
     }
 
     /// Removes one of the reasons why a process is paused.
-    pub(super) fn go_on(&mut self, at: usize) {
+    pub(super) fn resume(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         machine.pauses -= 1;
         if machine.pauses == 0 {
             let id = self.group.nodes[at].id;
-            self.note(Some(id), What::Paused(false));
+            self.record(Some(id), What::Paused(false));
             self.in_each_group(|world| world.wake_soon(at));
         }
     }
@@ -67,19 +73,19 @@ impl<W: Workload> World<W> {
     pub(super) fn slow_machine(
         &mut self,
         number: usize,
-        whom: Whom,
+        target: Target,
         batch: Duration,
         lasts: Duration,
     ) -> Done {
-        let at = self.find(number, whom)?;
+        let at = self.find(number, target)?;
         self.counts.count(Count::FaultSlowMachine);
         self.machines[at].machine_slowness.push((number, batch));
-        self.put_on(number, Fault::SlowMachine(at), lasts);
+        self.begin_fault(number, Fault::SlowMachine(at), lasts);
         Ok(())
     }
 
-    pub(super) fn campaign(&mut self, number: usize, whom: Whom) -> Done {
-        let at = self.find(number, whom)?;
+    pub(super) fn campaign(&mut self, number: usize, target: Target) -> Done {
+        let at = self.find(number, target)?;
         if let Some(process) = &self.group.nodes[at].process {
             process.control(Control::Campaign);
             self.wake_soon(at);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     super::{
         counts::Count,
-        plan::{PowerLoss, Whom},
+        plan::{PowerLoss, Target},
         workload::Workload,
         world::World,
     },
@@ -27,8 +27,8 @@ pub(super) struct Upgrade {
 }
 
 impl<W: Workload> World<W> {
-    pub(super) fn begin_upgrade(&mut self, number: usize, whom: Whom) -> Done {
-        let at = self.find(number, whom)?;
+    pub(super) fn begin_upgrade(&mut self, number: usize, target: Target) -> Done {
+        let at = self.find(number, target)?;
         if self.actions.upgrades.values().any(|upgrade| upgrade.at == at) || self.group.nodes[at].is_lost {
             return Err("it is being upgraded, or lost");
         }

@@ -27,9 +27,9 @@
 //!
 //! These checks do not simulate power failures. Use [`SimulatedFileSystem`](crate::disk::SimulatedFileSystem) for that.
 
+mod comparison;
 mod reading;
 mod reopening;
-mod seen;
 mod snapshots;
 mod subject;
 mod writing;
@@ -39,8 +39,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use comparison::{Difference, Finding};
 use quorate::{Membership, StorageWriter};
-use seen::{Difference, Finding};
 use subject::Subject;
 
 /// Checks a storage that keeps nothing when it is dropped. `new` creates an empty one, for a cluster with these

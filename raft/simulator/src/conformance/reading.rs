@@ -4,7 +4,7 @@ use quorate::{Entries, Entry, HardState, LogIndex, Storage, StorageError, Storag
 
 use super::{
     Sentence,
-    seen::{Finding, compacted, holds, ids, log, same, unavailable},
+    comparison::{Finding, compacted, holds, ids, log, same, unavailable},
     subject::{Subject, compact, founders, run, snapshot},
 };
 

@@ -4,7 +4,7 @@ use quorate::{HardState, LogIndex, Storage, StorageWriter, Term};
 
 use super::{
     Sentence,
-    seen::{Finding, compacted, holds, log, same, same_snapshot},
+    comparison::{Finding, compacted, holds, log, same, same_snapshot},
     subject::{Subject, compact, founders, hard_state, install, joint, ready, save, snapshot, write},
 };
 

@@ -6,7 +6,7 @@ use quorate::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
 
 use super::{
     Sentence,
-    seen::{Finding, compacted, holds, log, same, same_snapshot},
+    comparison::{Finding, compacted, holds, log, same, same_snapshot},
     subject::{Subject, compact, founders, hard_state, install, ready, save, snapshot, write},
 };
 

@@ -7,7 +7,7 @@ use quorate::{
     Snapshot, SnapshotWriter, StorageWriter, Term, consensus::Voters,
 };
 
-use super::seen::Finding;
+use super::comparison::Finding;
 
 /// The name of a storage, and the function that opens it.
 pub(super) struct Subject<'a, W> {

@@ -4,7 +4,7 @@ use quorate::{HardState, LogIndex, Ready, Storage, StorageWriter};
 
 use super::{
     Sentence,
-    seen::{Finding, log, same, unavailable},
+    comparison::{Finding, log, same, unavailable},
     subject::{Subject, hard_state, ready, run, write},
 };
 

@@ -4,13 +4,13 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{deed::Deed, durations, surroundings::Weather};
+use super::{conditions::NetworkConditions, deed::Deed, serde_micros};
 use quorate::NodeId;
 
 /// The node that is affected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Whom {
+pub enum Target {
     /// This node.
     Node(NodeId),
     /// The leader at that moment, or any running node if there is none.
@@ -84,11 +84,11 @@ pub enum Action {
     /// A node is cut off from all others.
     Isolate {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// The direction in which messages are lost.
         direction: Direction,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// The network is divided into two parts.
@@ -96,7 +96,7 @@ pub enum Action {
         /// The nodes of one part. All others are in the other part.
         side: Vec<NodeId>,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// One link is cut, in one direction.
@@ -106,7 +106,7 @@ pub enum Action {
         /// The node that does not receive them.
         to: NodeId,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// Nodes are cut off one by one, and reconnected one by one in another order.
@@ -116,23 +116,23 @@ pub enum Action {
         /// The order in which they are reconnected.
         back: Vec<NodeId>,
         /// The time between two of these steps.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         step: Duration,
     },
     /// The network gets worse for a while.
-    Storm {
+    DegradeNetwork {
         /// The conditions of the network.
-        weather: Weather,
+        conditions: NetworkConditions,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// A message arrives from a node that is not a member: it was removed, or has never been one.
-    Stranger {
+    StrayMessage {
         /// The node that sends it. If a node with this id is running, nothing happens.
         from: NodeId,
         /// The node that receives it.
-        to: Whom,
+        to: Target,
         /// The content of the message.
         claim: Claim,
         /// How many terms the message is ahead of its receiver. Values from `u64::MAX / 2` on are the term itself.
@@ -142,44 +142,44 @@ pub enum Action {
     /// rest is lost.
     HoldBack {
         /// The node whose messages are held back.
-        whom: Whom,
+        target: Target,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
         /// How much later they arrive, at least. The maximum is twice as much.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         late: Duration,
     },
     /// A process ends, and is started again.
     Crash {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// What is lost with it.
         power: PowerLoss,
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// All nodes lose power at the same moment.
     CrashAll {
         /// After which time the first node is started again. The others follow a little later.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// A process is paused, without noticing it.
     Pause {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// A node loses its disk. It is started again with an empty one, is not trusted, and is replaced.
     Wipe {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// Operators back up the disks of all nodes, each as a power failure would leave it.
@@ -189,20 +189,20 @@ pub enum Action {
     /// leader has sent it everything that is missing.
     Restore {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// An operator starts a node from a copy of another node's disk, so that two nodes run with the same log. This must
     /// be detected, and the node is replaced.
     CopyDisk {
         /// The node whose disk is copied.
-        from: Whom,
+        from: Target,
         /// The node that gets the copy.
-        to: Whom,
+        to: Target,
         /// How long that node is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// An operator swaps the disks of two nodes by mistake. This must be detected, and both nodes are replaced.
@@ -210,115 +210,115 @@ pub enum Action {
         /// The two nodes.
         nodes: [NodeId; 2],
         /// How long they are down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// Every sync of a disk takes longer.
     SlowDisk {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// How long a sync takes.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         sync: Duration,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// A disk does nothing for a while.
     StallDisk {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// A disk is full. The node keeps running, accepts no more than it has room for, and catches up when there is room
     /// again.
     FillDisk {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// A process gets no new file descriptors. It can open no files, and cannot replace a broken connection.
     NoDescriptors {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// A state machine takes longer for each batch.
     SlowMachine {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// How long a batch takes.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         batch: Duration,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// The next sync of a disk fails, and some of the data is lost. The node stops, and is started again.
     FailSync {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The process ends, a bit of its log flips, and it is started again. If it refuses to open its log, the node is
     /// replaced.
     FlipBit {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// A random number that chooses the file, the byte and the bit.
         choice: u64,
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// A clock runs at another rate.
     ClockRate {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// The difference from the true rate, in millionths.
         rate: i32,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// A clock jumps forward.
     ClockJump {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// How far.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         by: Duration,
     },
     /// A clock stops, but the process keeps running.
     ClockStop {
         /// Which node.
-        whom: Whom,
+        target: Target,
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// An operator transfers leadership to a node.
     Transfer {
         /// The new leader.
-        to: Whom,
+        to: Target,
         /// For how long the old leader receives no messages, beginning when it tells the other node to campaign. So it
         /// does not learn that it was replaced, although no election timeout has passed. Zero means that it keeps
         /// receiving messages.
-        #[serde(with = "durations", default)]
+        #[serde(with = "serde_micros", default)]
         deaf: Duration,
     },
     /// A node is told to campaign.
     Campaign {
         /// Which node.
-        whom: Whom,
+        target: Target,
     },
     /// An operator makes a node a voter. If the node does not run yet, it is created first.
     AddVoter {
@@ -334,12 +334,12 @@ pub enum Action {
     /// little later.
     Remove {
         /// Which node.
-        whom: Whom,
+        target: Target,
     },
     /// An operator replaces a node by a new one.
     Replace {
         /// The node that is removed.
-        whom: Whom,
+        target: Target,
         /// The new node.
         new: NodeId,
     },
@@ -359,17 +359,17 @@ pub enum Action {
         /// What is lost with its process.
         power: PowerLoss,
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// A node is shut down and started again with a later version. The messages of this version contain something that
     /// earlier versions do not know.
     Upgrade {
         /// Which node.
-        whom: Whom,
+        target: Target,
     },
     /// The [group](super::Planned::group) is created. Without this action, it exists from the beginning.
-    BeginGroup,
+    CreateGroup,
     /// The [group](super::Planned::group) is removed. All machines delete their files of it.
     RemoveGroup,
     /// Something happens to the machine of a server. Only in plans with [`Plan::servers`](super::Plan::servers).
@@ -398,7 +398,7 @@ impl Action {
     }
 }
 
-impl fmt::Display for Whom {
+impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => node.fmt(f),

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{PowerLoss, durations};
+use super::{PowerLoss, serde_micros};
 
 /// What happens to the machine of a [`Server`](quorate::Server), or what its operator does. Machines are counted from
 /// 1: first the founders, then those that may join later.
@@ -16,7 +16,7 @@ pub enum Deed {
         /// What is lost with it.
         power: PowerLoss,
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The power fails while the server is writing.
@@ -24,26 +24,26 @@ pub enum Deed {
         /// The number of the disk operation that is interrupted, counted from now on.
         operation: u64,
         /// How long the server is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The machine is cut off from all others, and from clients.
     Isolate {
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// The machine is cut off from all others. Clients can still reach it, so a leader keeps accepting commands until
     /// it steps down.
     Separate {
         /// For how long.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         lasts: Duration,
     },
     /// The server's directory is emptied, and the server is started again with the same options.
     Empty {
         /// How long the server is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The server's process ends, and a file of its directory is damaged or lost: a bit flips, the file ends too early,
@@ -55,7 +55,7 @@ pub enum Deed {
         /// the error.
         rejoins: bool,
         /// How long the server is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The directory is backed up, as a power failure would leave it.
@@ -63,7 +63,7 @@ pub enum Deed {
     /// The directory is replaced by its latest backup.
     Restore {
         /// How long the server is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The operator gives this founder a list of founders in which one is missing. It has no effect if the server has
@@ -77,7 +77,7 @@ pub enum Deed {
         /// The latest version of the state that this program knows.
         version: u32,
         /// How long the server is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The operator starts a server here, with `join`.
@@ -103,13 +103,13 @@ pub enum Deed {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         damage: Option<u64>,
         /// After which time the first server is started.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
     /// The server is stopped, and started again with another address.
     Move {
         /// How long it is down.
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         down: Duration,
     },
 }

@@ -4,29 +4,29 @@
 //! read again, and made smaller, because a plan without one of its actions is a valid plan too.
 
 mod action;
-mod apply_on;
+mod action_durations;
+mod conditions;
 mod deed;
+mod display;
 mod drawing;
-mod durations;
 mod profile;
+mod serde_apply_on;
+mod serde_micros;
 mod settings;
-mod surroundings;
 #[cfg(test)]
 mod tests;
-mod times;
-mod validity;
-mod words;
+mod validate;
 
 use std::{str::FromStr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-pub use action::{Action, Claim, Direction, JointTransition, PowerLoss, Whom};
+pub use action::{Action, Claim, Direction, JointTransition, PowerLoss, Target};
+pub use conditions::{ClientSettings, DiskSettings, MachineSettings, NetworkConditions};
 pub use deed::Deed;
 pub use profile::{Profile, UnknownProfile};
 pub use settings::NodeSettings;
-pub use surroundings::{ClientSettings, DiskSettings, MachineSettings, Weather};
-pub use validity::PlanError;
+pub use validate::PlanError;
 
 use quorate::{Membership, NodeId};
 
@@ -46,7 +46,7 @@ pub struct Plan {
     /// The settings of all nodes.
     pub nodes: NodeSettings,
     /// The conditions of the network without faults.
-    pub network: Weather,
+    pub network: NetworkConditions,
     /// The disks without faults.
     pub disks: DiskSettings,
     /// The state machines without faults.
@@ -58,11 +58,11 @@ pub struct Plan {
     /// The clients of the cluster.
     pub clients: ClientSettings,
     /// The length of the storm, in which faults happen.
-    #[serde(with = "durations")]
-    pub storm: Duration,
+    #[serde(with = "serde_micros")]
+    pub fault_phase: Duration,
     /// The time after the storm in which the cluster must recover.
-    #[serde(with = "durations")]
-    pub calm: Duration,
+    #[serde(with = "serde_micros")]
+    pub liveness_phase: Duration,
     /// The nodes belong to whole [`Server`](quorate::Server)s, which found their cluster, join it and replace each
     /// other by themselves. [`voters`](Self::voters) is the number of founders, and [`spares`](Self::spares) is the
     /// number of machines on which a server may be started later.
@@ -129,7 +129,7 @@ const fn is_first(group: &usize) -> bool {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Planned {
     /// The time since the beginning.
-    #[serde(with = "durations")]
+    #[serde(with = "serde_micros")]
     pub at: Duration,
     /// The group in which it happens, counted from 0. It decides which node is the leader, and which membership
     /// changes. What happens to a machine happens to all groups.

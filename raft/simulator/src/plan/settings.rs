@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{apply_on, durations};
+use super::{serde_apply_on, serde_micros};
 use quorate::{
     Config, LogIndex, NodeId,
     runtime::{ApplyOn, Options},
@@ -107,7 +107,7 @@ settings! {
         write_stall_ticks: u32,
     }
     Options {
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         tick: Duration,
         max_pending_requests: usize,
         max_pending_messages: usize,
@@ -117,9 +117,9 @@ settings! {
         unknown_after_ticks: u32,
         read_timeout_ticks: u32,
         stop_transfer_ticks: u32,
-        #[serde(with = "apply_on")]
+        #[serde(with = "serde_apply_on")]
         apply_on: ApplyOn,
-        #[serde(with = "durations")]
+        #[serde(with = "serde_micros")]
         stop_timeout: Duration,
         catch_up_rounds: u32,
         catch_up_ticks: u32,

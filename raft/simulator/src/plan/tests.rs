@@ -32,7 +32,10 @@ fn every_action_is_in_the_storm_and_they_are_in_the_order_of_time() {
         for seed in 1..=50 {
             let plan = profile.draw(seed, None);
             assert!(plan.actions.is_sorted_by_key(|planned| planned.at), "{profile}, seed {seed}");
-            assert!(plan.actions.iter().all(|planned| planned.at <= plan.storm), "{profile}, seed {seed}");
+            assert!(
+                plan.actions.iter().all(|planned| planned.at <= plan.fault_phase),
+                "{profile}, seed {seed}"
+            );
         }
     }
 }

@@ -35,7 +35,7 @@ impl Search<'_> {
                 for planned in &mut plan.actions[number..] {
                     planned.at = planned.at.saturating_sub(sooner);
                 }
-                plan.storm = plan.storm.saturating_sub(sooner);
+                plan.fault_phase = plan.fault_phase.saturating_sub(sooner);
             });
         }
     }

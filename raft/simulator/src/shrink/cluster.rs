@@ -9,13 +9,13 @@ impl Search<'_> {
     /// Ends the storm at the time of the violation, and removes all later actions.
     pub(super) fn end_with_the_violation(&mut self) {
         let end = self.violation.at + Duration::from_millis(1);
-        self.keeps(|plan| end_storm(plan, end.min(plan.storm)));
+        self.keeps(|plan| end_fault_phase(plan, end.min(plan.fault_phase)));
     }
 
     /// Tries a shorter storm, fewer clients, fewer requests, and fewer nodes.
     pub(super) fn shrink_cluster(&mut self) {
-        let storm = u64::try_from(self.plan.storm.as_millis()).unwrap_or(u64::MAX);
-        self.lower(storm, 0, |plan, millis| end_storm(plan, Duration::from_millis(millis)));
+        let fault_phase = u64::try_from(self.plan.fault_phase.as_millis()).unwrap_or(u64::MAX);
+        self.lower(fault_phase, 0, |plan, millis| end_fault_phase(plan, Duration::from_millis(millis)));
         self.lower(self.plan.clients.count as u64, 0, |plan, count| {
             plan.set_clients(usize::try_from(count).unwrap_or(usize::MAX));
         });
@@ -47,7 +47,7 @@ fn drop_group(plan: &mut Plan, number: usize) {
     later.for_each(|planned| planned.group -= 1);
 }
 
-fn end_storm(plan: &mut Plan, end: Duration) {
-    plan.storm = end;
+fn end_fault_phase(plan: &mut Plan, end: Duration) {
+    plan.fault_phase = end;
     plan.actions.retain(|planned| planned.at < end);
 }

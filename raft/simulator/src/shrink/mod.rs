@@ -11,7 +11,7 @@
 
 mod actions;
 mod cluster;
-mod surroundings;
+mod conditions;
 #[cfg(test)]
 mod tests;
 
@@ -46,7 +46,7 @@ pub fn shrink(
         search.drop_actions();
         search.close_gaps();
         search.shrink_cluster();
-        search.calm_surroundings();
+        search.simplify_conditions();
         search.simplify_actions();
         // A change that did not work before may work now, because the plan is different after each round.
         if search.plan == before {

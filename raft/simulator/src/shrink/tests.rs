@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::plan::{Action, Planned, PowerLoss, Profile, Weather, Whom};
+use crate::plan::{Action, NetworkConditions, Planned, PowerLoss, Profile, Target};
 use quorate::NodeId;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -15,11 +15,13 @@ fn plan(actions: u64) -> Plan {
     (plan.learners, plan.spares) = (1, 2);
     (plan.clients.count, plan.clients.requests, plan.clients.lost) = (4, 1000, 10);
     (plan.nodes.max_message_bytes, plan.nodes.keep_entries) = (4096, 10);
-    plan.network = Weather { lost: 10, doubled: 10, ..Weather::fair() };
-    plan.storm = SECOND * 3600;
-    let action = |number| match (Whom::Node(NodeId(1 + number % 5)), number % 7) {
-        (whom, 6) => Action::Campaign { whom },
-        (whom, _) => Action::Crash { whom, power: PowerLoss::Whole, down: Duration::from_micros(1_234_567) },
+    plan.network = NetworkConditions { lost: 10, doubled: 10, ..NetworkConditions::fair() };
+    plan.fault_phase = SECOND * 3600;
+    let action = |number| match (Target::Node(NodeId(1 + number % 5)), number % 7) {
+        (target, 6) => Action::Campaign { target },
+        (target, _) => {
+            Action::Crash { target, power: PowerLoss::Whole, down: Duration::from_micros(1_234_567) }
+        }
     };
     let planned = |number| Planned::new(Duration::from_millis(333 * number), action(number));
     plan.actions = (1..=actions).map(planned).collect();
@@ -38,7 +40,7 @@ fn shrink_while(plan: &Plan, runs: u64, mut breaks: impl FnMut(&Plan) -> bool) -
 }
 
 fn is_crash_of(planned: &Planned, node: u64) -> bool {
-    matches!(planned.action, Action::Crash { whom: Whom::Node(NodeId(id)), .. } if id == node)
+    matches!(planned.action, Action::Crash { target: Target::Node(NodeId(id)), .. } if id == node)
 }
 
 #[test]
@@ -60,8 +62,8 @@ fn what_does_not_matter_goes() {
     assert_eq!(shrunk.actions, []);
     assert_eq!((shrunk.voters, shrunk.learners, shrunk.spares), (1, 0, 0));
     assert_eq!((shrunk.clients.count, shrunk.clients.requests, shrunk.clients.lost), (0, 0, 0));
-    assert_eq!(shrunk.storm, Duration::ZERO);
-    assert_eq!(shrunk.network, Weather::fair());
+    assert_eq!(shrunk.fault_phase, Duration::ZERO);
+    assert_eq!(shrunk.network, NetworkConditions::fair());
     assert!(shrunk.nodes.max_message_bytes > plan(0).nodes.max_message_bytes, "as it is by default");
 }
 
@@ -72,13 +74,13 @@ fn what_matters_stays_and_is_as_small_as_it_may_be() {
         crashes >= 3
             && plan.voters >= 4
             && plan.clients.requests >= 77
-            && plan.storm >= SECOND * 10
+            && plan.fault_phase >= SECOND * 10
             && plan.network.lost > 0
             && plan.nodes.keep_entries == 10
     };
     let shrunk = shrink_while(&plan(400), 10_000, breaks).plan;
     assert_eq!(shrunk.actions.len(), 3);
-    assert_eq!((shrunk.voters, shrunk.clients.requests, shrunk.storm), (4, 77, SECOND * 10));
+    assert_eq!((shrunk.voters, shrunk.clients.requests, shrunk.fault_phase), (4, 77, SECOND * 10));
     assert_eq!(
         (shrunk.network.lost, shrunk.network.doubled, shrunk.nodes.keep_entries),
         (plan(0).network.lost, 0, 10)
@@ -107,7 +109,7 @@ fn a_storm_ends_with_the_violation() {
         plans.push(plan.clone());
         Some(broken("artificial", at))
     });
-    assert_eq!(plans[0].storm, Duration::from_millis(10_501));
+    assert_eq!(plans[0].fault_phase, Duration::from_millis(10_501));
     assert!(plans[0].actions.last().is_some_and(|planned| planned.at <= at), "nothing happens later");
 }
 

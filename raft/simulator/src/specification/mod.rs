@@ -2,7 +2,7 @@
 //!
 //! The code follows the TLA+ specification in Ongaro's thesis (appendix B) and etcd's version of it, `etcdraft.tla`. It
 //! does not follow the code of this project, so that a mistake there is not repeated here. Fields and functions have
-//! the names that these texts give them. [`witness`] runs the specification beside every node of a simulation, and
+//! the names that these texts give them. [`tracer`] runs the specification beside every node of a simulation, and
 //! compares the two after each call.
 //!
 //! The simulator's invariants accept every state that is not harmful yet. The specification also requires the exact
@@ -34,14 +34,14 @@ mod log;
 mod membership;
 #[cfg(test)]
 mod tests;
-mod witness;
+mod tracer;
 
 use std::collections::BTreeMap;
 
 use log::Log;
 use membership::{is_quorum, voters};
 use quorate::{Entries, EntryId, HardState, LogIndex, Membership, NodeId, Snapshot, Term};
-pub(crate) use witness::{Deviation, Specified};
+pub(crate) use tracer::{Deviation, SpecificationTracer};
 
 /// The role of a server. The specification has no name for pre-candidates, and counts them as followers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

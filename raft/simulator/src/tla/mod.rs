@@ -72,7 +72,7 @@ impl Journal {
         self.0.lock().end.get_or_insert(why);
     }
 
-    fn note_sent(&self, envelope: String, message: Message) {
+    fn record_sent(&self, envelope: String, message: Message) {
         self.0.lock().in_flight.entry(envelope).or_default().push(message);
     }
 

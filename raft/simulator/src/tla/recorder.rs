@@ -192,7 +192,7 @@ impl Recorder {
     fn send(&mut self, ready: &Ready) {
         for envelope in ready.messages.iter().chain(&ready.messages_after_write) {
             if let Some((name, request)) = self.request(envelope) {
-                self.journal.note_sent(envelope.to_string(), request.clone());
+                self.journal.record_sent(envelope.to_string(), request.clone());
                 self.add(name, &self.view, Some(request));
             }
         }

@@ -41,7 +41,7 @@ impl Trace {
     }
 
     /// Adds a record.
-    pub(crate) fn note(&mut self, at: Duration, node: Option<NodeId>, what: What) {
+    pub(crate) fn record(&mut self, at: Duration, node: Option<NodeId>, what: What) {
         let nanoseconds = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
         let group = (self.group as u64).rotate_left(40);
         self.fold(nanoseconds ^ group ^ node.map_or(0, |node| node.0).rotate_left(48));

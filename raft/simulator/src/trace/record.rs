@@ -64,7 +64,7 @@ pub enum What {
     /// It was paused, or continues.
     Paused(bool),
     /// It has fallen asleep, or woken up: see `docs/sleep.md`.
-    Asleep(bool),
+    Quiesced(bool),
     /// A client has sent a request, or has learned its outcome.
     Client {
         /// The client.
@@ -123,7 +123,7 @@ impl What {
             Self::Client { client, .. } => (11, *client as u64),
             Self::Action(words) => (12, text(words)),
             Self::Violation(words) => (13, text(words)),
-            Self::Asleep(is_quiesced) => (14, u64::from(*is_quiesced)),
+            Self::Quiesced(is_quiesced) => (14, u64::from(*is_quiesced)),
         };
         value.rotate_left(4) ^ kind
     }
@@ -159,8 +159,8 @@ impl fmt::Display for What {
             Self::Stopped(why) => write!(f, "stopped: {why}"),
             Self::Paused(true) => f.write_str("stands still"),
             Self::Paused(false) => f.write_str("goes on"),
-            Self::Asleep(true) => f.write_str("falls asleep"),
-            Self::Asleep(false) => f.write_str("wakes up"),
+            Self::Quiesced(true) => f.write_str("falls asleep"),
+            Self::Quiesced(false) => f.write_str("wakes up"),
             Self::Client { client, text } => write!(f, "client {client}: {text}"),
             Self::Action(words) => f.write_str(words),
             Self::Violation(words) => write!(f, "VIOLATION: {words}"),

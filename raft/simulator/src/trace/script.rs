@@ -189,7 +189,7 @@ mod tests {
             (Some(one), What::Stopped("killed".to_owned())),
         ];
         for (node, what) in story {
-            trace.note(Duration::from_millis(20), node, what);
+            trace.record(Duration::from_millis(20), node, what);
         }
         let expected = "\
 cluster nodes=2

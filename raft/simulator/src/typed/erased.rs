@@ -15,7 +15,7 @@ use super::{
     calls::{Caller, Ended, Sent},
 };
 use crate::{
-    Call, Leadership, Random, Report, Request, Said, Workload,
+    Call, Leadership, Payload, Random, Report, Request, Workload,
     plan::Plan,
     simulation::{self, fail},
 };
@@ -249,25 +249,25 @@ impl Workload for Typed {
         self.users.check_end(machine.state_machine().0.as_any())
     }
 
-    fn describe(&self, said: Said<'_, Self::Machine>) -> Option<String> {
+    fn describe(&self, said: Payload<'_, Self::Machine>) -> Option<String> {
         match said {
-            Said::Command(command) => {
+            Payload::Command(command) => {
                 if let SessionCommand::Once { command, .. } = SessionCommand::decode(command).ok()? {
                     self.users.command_text(&command)
                 } else {
                     Some("nothing, so that time passes".to_owned())
                 }
             }
-            Said::Response(SessionResponse::Applied(reply)) => self.users.reply_text(reply),
-            Said::Query(command) => self.users.command_text(command),
-            Said::Answer(Some(reply)) => self.users.reply_text(reply),
-            Said::Response(_) | Said::Answer(None) => None,
+            Payload::Response(SessionResponse::Applied(reply)) => self.users.reply_text(reply),
+            Payload::Query(command) => self.users.command_text(command),
+            Payload::Answer(Some(reply)) => self.users.reply_text(reply),
+            Payload::Response(_) | Payload::Answer(None) => None,
         }
     }
 
     /// Repeats the default implementation. Without this, each crate that simulates a replicated type would compile the
     /// simulator again, and without the optimizations of this crate.
-    fn carry_out(self, plan: Plan, keeps_records: bool) -> Report {
-        simulation::carry_out(plan, self, keeps_records)
+    fn execute(self, plan: Plan, keeps_records: bool) -> Report {
+        simulation::execute(plan, self, keeps_records)
     }
 }

@@ -101,7 +101,7 @@ fn commands_take_effect_once_and_time_passes() {
 
 #[test]
 fn commands_that_take_effect_twice_are_noticed() {
-    let simulation = Simulation::new(1).faults(Faults::none()).storm(Duration::from_secs(5));
+    let simulation = Simulation::new(1).faults(Faults::none()).fault_phase(Duration::from_secs(5));
     let counting = Counting { doubles: true, ..Counting::default() };
     let violation = run(simulation.to_plan(), typed(counting), false).violation.expect("the sum is wrong");
     assert_eq!(violation.guarantee, "the workload's end", "{violation}");
@@ -164,8 +164,9 @@ impl TypedWorkload for Sharing {
 #[test]
 fn workloads_of_several_groups_share_what_they_know() {
     for profile in Profile::ALL {
-        let settings =
-            |simulation: Simulation| simulation.profile(*profile).storm(Duration::from_secs(3)).groups(2);
+        let settings = |simulation: Simulation| {
+            simulation.profile(*profile).fault_phase(Duration::from_secs(3)).groups(2)
+        };
         let ledgers = RefCell::new(Vec::new());
         let workload = || {
             let ledger = Rc::<RefCell<Ledger>>::default();
@@ -182,7 +183,7 @@ fn workloads_of_several_groups_share_what_they_know() {
 
 #[test]
 fn traces_show_commands_and_replies() {
-    let plan = Simulation::new(1).storm(Duration::from_secs(2)).to_plan();
+    let plan = Simulation::new(1).fault_phase(Duration::from_secs(2)).to_plan();
     let trace = run(plan, typed(Counting::default()), true).trace.to_string();
     for words in [r#"proposes {"Add":"#, "command done: ", r#"asks "Show", Linearizable"#, "query done: "] {
         assert!(trace.contains(words), "{words} is missing");

@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Event, Order, Standing, Step, What, World};
+use super::{Event, GroupState, Order, Step, What, World};
 use crate::{
     counts::Count,
     random::Random,
-    workload::{Call, Request, Said, Workload},
+    workload::{Call, Payload, Request, Workload},
 };
 use quorate::{
     LogIndex, NodeId, StateMachine,
@@ -35,7 +35,7 @@ pub(super) struct Clients<W: Workload> {
     pub(super) workload: W,
     clients: Vec<Client>,
     /// The answers of nodes that were not handled yet.
-    told: Arc<Mutex<Vec<Told<W::Machine>>>>,
+    told: Arc<Mutex<Vec<Reported<W::Machine>>>>,
     requests: u64,
 }
 
@@ -62,7 +62,7 @@ struct Asked {
 }
 
 /// How a client's request has ended.
-pub(crate) struct Told<S: StateMachine> {
+pub(crate) struct Reported<S: StateMachine> {
     client: usize,
     number: u64,
     end: End<S>,
@@ -97,7 +97,7 @@ impl<W: Workload> Clients<W> {
         end: fn(Outcome<T>) -> End<W::Machine>,
     ) -> Completion<T> {
         let (told, number) = (Arc::clone(&self.told), self.clients[client].number);
-        Completion::callback(move |outcome| told.lock().push(Told { client, number, end: end(outcome) }))
+        Completion::callback(move |outcome| told.lock().push(Reported { client, number, end: end(outcome) }))
     }
 }
 
@@ -120,22 +120,22 @@ impl<W: Workload> World<W> {
         let most = if random.per_mille(200) { self.plan.clients.pause } else { self.plan.clients.pause / 10 };
         let after = random.duration(Duration::ZERO, most);
         // A snapshot may take minutes to arrive. Clients do not have to send a hundred thousand requests in that time.
-        let takes_break = takes_breaks && !self.is_calm && random.per_mille(BREAKS);
+        let takes_break = takes_breaks && !self.is_liveness_phase && random.per_mille(BREAKS);
         let after = if takes_break { random.duration(after, BREAK) } else { after };
-        let is_enough = self.is_calm && self.group.clients.requests >= self.plan.clients.requests;
+        let is_enough = self.is_liveness_phase && self.group.clients.requests >= self.plan.clients.requests;
         let after = if is_enough { after.max(LEISURE) } else { after };
         self.plan_event(self.now + after, Event::ClientTurn(client));
     }
 
     /// Lets a client do what the workload says next.
     pub(super) fn client_turn(&mut self, client: usize) -> Step {
-        if self.is_done || self.group.standing == Standing::Removed {
+        if self.is_done || self.group.state == GroupState::Removed {
             return Ok(());
         }
-        if self.group.is_resting && self.group.clients.clients[client].is_served {
+        if self.group.is_idle && self.group.clients.clients[client].is_served {
             return Ok(());
         }
-        if !self.is_calm && self.group.clients.requests >= self.plan.clients.requests {
+        if !self.is_liveness_phase && self.group.clients.requests >= self.plan.clients.requests {
             self.plan_client_turn(client);
             return Ok(());
         }
@@ -144,7 +144,7 @@ impl<W: Workload> World<W> {
         let request = clients.workload.next(client, self.now, &mut state.random);
         if matches!(request, Request::Pause) {
             // The client wants nothing, so it counts as served.
-            state.is_served |= self.is_calm;
+            state.is_served |= self.is_liveness_phase;
             self.plan_client_turn(client);
             return Ok(());
         }
@@ -184,20 +184,20 @@ impl<W: Workload> World<W> {
             Request::Pause => return,
         };
         let state = &mut clients.clients[client];
-        let committed = self.group.observer.committed();
+        let committed = self.group.checker.committed();
         state.asked = Some(Asked { node, began: self.now, consistency, committed });
         let number = state.number;
         // After the storm every client must get an answer, even if it is very impatient and the network is slow.
-        let least = if self.is_calm { self.plan.calm / 8 } else { Duration::ZERO };
-        let patience = self.plan.clients.patience.max(least);
-        self.plan_event(self.now + patience, Event::ClientPatience { client, number });
-        self.note(Some(node), What::Client { client, text });
-        self.give_order(at, order);
+        let least = if self.is_liveness_phase { self.plan.liveness_phase / 8 } else { Duration::ZERO };
+        let timeout = self.plan.clients.timeout.max(least);
+        self.plan_event(self.now + timeout, Event::ClientPatience { client, number });
+        self.record(Some(node), What::Client { client, text });
+        self.submit(at, order);
     }
 
     /// Gives an order to a node. If the node is not running or has no room, the order is dropped, which counts as a
     /// refusal.
-    pub(crate) fn give_order(&mut self, at: usize, order: Order) {
+    pub(crate) fn submit(&mut self, at: usize, order: Order) {
         if let Some(process) = &self.group.nodes[at].process
             && process.senders.requests.send(order).is_ok()
         {
@@ -206,12 +206,12 @@ impl<W: Workload> World<W> {
     }
 
     /// Gives the answers of nodes to their clients. Some of them are lost.
-    pub(super) fn hear_clients(&mut self) -> Step {
+    pub(super) fn receive_outcomes(&mut self) -> Step {
         let told = std::mem::take(&mut *self.group.clients.told.lock());
         for told in told {
             self.check_current(&told)?;
             let state = &mut self.group.clients.clients[told.client];
-            if self.is_calm || !state.random.per_mille(self.plan.clients.lost) {
+            if self.is_liveness_phase || !state.random.per_mille(self.plan.clients.lost) {
                 let after = state.random.duration(Duration::ZERO, WAY);
                 self.plan_event(self.now + after, Event::ClientTold(told));
             }
@@ -220,21 +220,21 @@ impl<W: Workload> World<W> {
     }
 
     /// Checks that an answer includes everything that it must.
-    fn check_current(&self, told: &Told<W::Machine>) -> Step {
+    fn check_current(&self, told: &Reported<W::Machine>) -> Step {
         let state = &self.group.clients.clients[told.client];
         let asked = state.asked.filter(|_| state.number == told.number);
         if let (Some(asked), End::Query(Outcome::Applied(_))) = (asked, &told.end)
             && let Some(Consistency::Linearizable | Consistency::Lease) = asked.consistency
         {
             self.group
-                .observer
+                .checker
                 .on_answered(asked.node, asked.committed)
                 .map_err(|broken| broken.at(asked.node))?;
         }
         Ok(())
     }
 
-    pub(super) fn client_patience(&mut self, client: usize, number: u64) -> Step {
+    pub(super) fn client_timeout(&mut self, client: usize, number: u64) -> Step {
         let state = &self.group.clients.clients[client];
         if state.number != number {
             return Ok(());
@@ -244,11 +244,11 @@ impl<W: Workload> World<W> {
             None => End::Command(Outcome::Unknown(UnknownReason::Undecided)),
             Some(_) => End::Query(Outcome::Unknown(UnknownReason::Undecided)),
         };
-        self.client_told(Told { client, number, end })
+        self.on_client_outcome(Reported { client, number, end })
     }
 
-    pub(super) fn client_told(&mut self, told: Told<W::Machine>) -> Step {
-        let Told { client, number, end } = told;
+    pub(super) fn on_client_outcome(&mut self, told: Reported<W::Machine>) -> Step {
+        let Reported { client, number, end } = told;
         let state = &mut self.group.clients.clients[client];
         if state.number != number {
             return Ok(());
@@ -259,11 +259,11 @@ impl<W: Workload> World<W> {
             End::Query(outcome) => learn(outcome, node),
         };
         state.leader = leader;
-        state.is_served |= self.is_calm && is_served;
+        state.is_served |= self.is_liveness_phase && is_served;
         self.count_end(&end, consistency, node);
         let workload = &self.group.clients.workload;
-        let text = if self.trace.keeps_records() { end_words(workload, &end) } else { String::new() };
-        self.note(Some(node), What::Client { client, text });
+        let text = if self.trace.keeps_records() { describe_end(workload, &end) } else { String::new() };
+        self.record(Some(node), What::Client { client, text });
         let ended = self.now;
         let workload = &mut self.group.clients.workload;
         match end {
@@ -301,18 +301,18 @@ fn learn<T>(outcome: &Outcome<T>, node: NodeId) -> (bool, Option<NodeId>) {
     }
 }
 
-fn end_words<W: Workload>(workload: &W, end: &End<W::Machine>) -> String {
+fn describe_end<W: Workload>(workload: &W, end: &End<W::Machine>) -> String {
     match end {
         End::Command(outcome) => {
-            outcome_words("command", outcome, |response| workload.describe(Said::Response(response)))
+            describe_outcome("command", outcome, |response| workload.describe(Payload::Response(response)))
         }
         End::Query(outcome) => {
-            outcome_words("query", outcome, |answer| workload.describe(Said::Answer(answer)))
+            describe_outcome("query", outcome, |answer| workload.describe(Payload::Answer(answer)))
         }
     }
 }
 
-fn outcome_words<T>(what: &str, outcome: &Outcome<T>, describe: impl Fn(&T) -> Option<String>) -> String {
+fn describe_outcome<T>(what: &str, outcome: &Outcome<T>, describe: impl Fn(&T) -> Option<String>) -> String {
     match outcome {
         Outcome::Applied(result) => match describe(result) {
             Some(text) => format!("{what} done: {}", shortened(text)),
@@ -326,10 +326,10 @@ fn outcome_words<T>(what: &str, outcome: &Outcome<T>, describe: impl Fn(&T) -> O
 fn words<W: Workload>(workload: &W, request: &Request<W::Machine>) -> String {
     match request {
         Request::Command(command) => {
-            let text = workload.describe(Said::Command(command)).map(shortened);
-            format!("proposes {}", text.unwrap_or_else(|| command_words(command)))
+            let text = workload.describe(Payload::Command(command)).map(shortened);
+            format!("proposes {}", text.unwrap_or_else(|| describe_command(command)))
         }
-        Request::Query(query, consistency) => match workload.describe(Said::Query(query)) {
+        Request::Query(query, consistency) => match workload.describe(Payload::Query(query)) {
             Some(text) => format!("asks {}, {consistency:?}", shortened(text)),
             None => format!("asks, {consistency:?}"),
         },
@@ -346,7 +346,7 @@ fn shortened(text: String) -> String {
 }
 
 /// Returns the text of a command if it is text, or else its length.
-fn command_words(command: &[u8]) -> String {
+fn describe_command(command: &[u8]) -> String {
     match std::str::from_utf8(command) {
         Ok(text) if text.len() <= LEGIBLE && !text.contains(char::is_control) => text.to_owned(),
         Ok(_) | Err(_) => format!("{} bytes", command.len()),

@@ -6,8 +6,8 @@
 use super::{Node, World, clients::Clients};
 use crate::{
     actions::Operators,
+    checker::Checker,
     counts::Count,
-    observer::Observer,
     plan::{Action, Plan, Planned},
     workload::Workload,
 };
@@ -18,7 +18,7 @@ const APART: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Whether a group exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum GroupState {
     /// It will be created later.
     Planned,
     Exists,
@@ -29,11 +29,11 @@ pub(crate) enum Standing {
 /// A Raft group on the machines. A plan without further groups has one, with number 0.
 pub(crate) struct Group<W: Workload> {
     pub(crate) number: usize,
-    pub(crate) standing: Standing,
+    pub(crate) state: GroupState,
     pub(crate) founders: Membership,
     /// Its node on each machine, in the order of the machines.
     pub(crate) nodes: Vec<Node<W::Machine>>,
-    pub(crate) observer: Observer,
+    pub(crate) checker: Checker,
     pub(crate) operators: Operators,
     /// The node whose log was damaged, until it is started and has detected it.
     pub(crate) damaged: Option<usize>,
@@ -47,7 +47,7 @@ pub(crate) struct Group<W: Workload> {
     /// when the storm ended.
     pub(super) goal: Option<LogIndex>,
     /// Whether each client stops after its next successful request.
-    pub(super) is_resting: bool,
+    pub(super) is_idle: bool,
     /// Whether the group has recovered after the storm.
     pub(super) is_done: bool,
 }
@@ -62,9 +62,9 @@ impl<W: Workload> Group<W> {
             };
         Self {
             number,
-            standing: if number == 0 { Standing::Exists } else { Standing::Planned },
+            state: if number == 0 { GroupState::Exists } else { GroupState::Planned },
             nodes: Vec::new(),
-            observer: Observer::new(plan, founders.clone()),
+            checker: Checker::new(plan, founders.clone()),
             founders,
             operators: Operators::default(),
             damaged: None,
@@ -72,7 +72,7 @@ impl<W: Workload> Group<W> {
             keeps_guard,
             is_disturbed: false,
             goal: None,
-            is_resting: false,
+            is_idle: false,
             is_done: false,
         }
     }
@@ -132,7 +132,7 @@ impl<W: Workload> World<W> {
             group.nodes = self.group.nodes.iter().map(|node| Node::absent(node.id)).collect();
             self.others.push(Some(Box::new(group)));
             self.counts.count(Count::Groups);
-            let begins = |planned: &Planned| planned.group == number && planned.action == Action::BeginGroup;
+            let begins = |planned: &Planned| planned.group == number && planned.action == Action::CreateGroup;
             if !self.plan.actions.iter().any(begins) {
                 self.look_at(number);
                 self.set_up_group();
@@ -143,7 +143,7 @@ impl<W: Workload> World<W> {
 
     /// Creates the nodes of the current group. Returns their machines.
     pub(crate) fn set_up_group(&mut self) -> Vec<usize> {
-        self.group.standing = Standing::Exists;
+        self.group.state = GroupState::Exists;
         let founders = self.group.founders.clone();
         founders.members().map(|id| self.set_up(id, founders.clone())).collect()
     }

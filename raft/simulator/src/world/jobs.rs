@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Event, Step, What, World, process::Process};
 use crate::{
+    checker::Turn,
     counts::Count,
-    observer::Turn,
     violation::{BrokenGuarantee, Violation},
     workload::Workload,
 };
@@ -27,7 +27,7 @@ impl<W: Workload> World<W> {
         let applies: Vec<_> = driver.take_apply_jobs().collect();
         let turn = Turn { driver, writes: &writes, applies: &applies };
         self.group
-            .observer
+            .checker
             .on_turn(id, self.now, &turn, &mut self.trace, &mut self.counts)
             .map_err(|broken| broken.at(id))?;
         process.disk.waiting.extend(writes);
@@ -40,11 +40,11 @@ impl<W: Workload> World<W> {
         let node = &mut self.group.nodes[at];
         let Some(process) = &mut node.process else { return Ok(()) };
         if process.disk.begin() {
-            self.group.observer.on_begun(node.id);
+            self.group.checker.on_begun(node.id);
             let slowest = self.machines[at].slowness.iter().map(|(_, sync)| *sync).max().unwrap_or_default();
             let disks = &self.plan.disks;
             let after = node.random.duration(disks.sync_min, disks.sync_max).max(slowest);
-            self.plan_for(at, after, |at, life| Event::Written { at, life });
+            self.plan_for(at, after, |at, boot| Event::Written { at, boot });
         }
         self.begin_apply(at)
     }
@@ -60,7 +60,7 @@ impl<W: Workload> World<W> {
             self.machines[at].machine_slowness.iter().map(|(_, batch)| *batch).max().unwrap_or_default();
         let mut after = node.random.duration(Duration::ZERO, machines.applying).max(slowest);
         let is_snapshot = |job: &ApplyJob| matches!(job, ApplyJob::BeginSnapshot(_));
-        let copies = process.machine.under_way.iter().any(is_snapshot) && !machines.copying.is_zero();
+        let copies = process.machine.in_progress.iter().any(is_snapshot) && !machines.copying.is_zero();
         if copies {
             after += machines.copying;
             process.copying_until = self.now + after;
@@ -69,7 +69,7 @@ impl<W: Workload> World<W> {
             process.held_up_until = self.now + after;
             self.apply(at)?;
         } else {
-            self.plan_for(at, after, |at, life| Event::Applied { at, life });
+            self.plan_for(at, after, |at, boot| Event::Applied { at, boot });
         }
         if copies {
             self.count_copies();
@@ -95,13 +95,13 @@ impl<W: Workload> World<W> {
         let Some(process) = &mut node.process else { return };
         process.snapshot = Some(task);
         let after = node.random.duration(Duration::ZERO, self.plan.machines.writing);
-        self.plan_for(at, after, |at, life| Event::SnapshotMade { at, life });
+        self.plan_for(at, after, |at, boot| Event::SnapshotMade { at, boot });
     }
 
     /// Returns whether a job of a node's process can finish now. If the process is paused, this is tried again later.
-    fn is_ready(&mut self, at: usize, life: u32, uses_disk: bool, again: fn(usize, u32) -> Event<W>) -> bool {
+    fn is_ready(&mut self, at: usize, boot: u32, uses_disk: bool, again: fn(usize, u32) -> Event<W>) -> bool {
         let node = &self.group.nodes[at];
-        if node.life != life || node.process.is_none() {
+        if node.boot != boot || node.process.is_none() {
             return false;
         }
         let machine = &self.machines[at];
@@ -114,17 +114,17 @@ impl<W: Workload> World<W> {
 
     /// Finishes a write. One thread writes for all nodes of a machine: it first stages the writes of each node, and
     /// then syncs all of them together.
-    pub(super) fn finish_write(&mut self, at: usize, life: u32) -> Step {
-        if !self.is_ready(at, life, true, |at, life| Event::Written { at, life }) {
+    pub(super) fn finish_write(&mut self, at: usize, boot: u32) -> Step {
+        if !self.is_ready(at, boot, true, |at, boot| Event::Written { at, boot }) {
             return Ok(());
         }
         let mut round = Vec::new();
         let mut staged = Ok(());
         self.in_each_group(|world| {
             let Some(process) = &mut world.group.nodes[at].process else { return };
-            if staged.is_ok() && !process.disk.under_way.is_empty() {
+            if staged.is_ok() && !process.disk.in_progress.is_empty() {
                 round.push(world.group.number);
-                staged = process.writer.stage(process.disk.under_way.drain(..));
+                staged = process.writer.stage(process.disk.in_progress.drain(..));
             }
         });
         if let Err(reason) = staged {
@@ -150,13 +150,13 @@ impl<W: Workload> World<W> {
                 if report.is_full() {
                     self.counts.count(Count::StorageFull);
                 }
-                let durable = self.group.observer.on_written(id, report.readys(), report.is_compacted());
+                let durable = self.group.checker.on_written(id, report.readys(), report.is_compacted());
                 process.control(Control::Written(report));
-                if self.group.observer.is_repaired(id) {
+                if self.group.checker.is_repaired(id) {
                     self.counts.count(Count::DisksRepaired);
                 }
                 if let Some(index) = durable {
-                    self.note(Some(id), What::Durable(index));
+                    self.record(Some(id), What::Durable(index));
                 }
                 self.wake_soon(at);
                 self.begin_jobs(at)
@@ -165,8 +165,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    pub(super) fn finish_apply(&mut self, at: usize, life: u32) -> Step {
-        if !self.is_ready(at, life, false, |at, life| Event::Applied { at, life }) {
+    pub(super) fn finish_apply(&mut self, at: usize, boot: u32) -> Step {
+        if !self.is_ready(at, boot, false, |at, boot| Event::Applied { at, boot }) {
             return Ok(());
         }
         self.apply(at)?;
@@ -178,24 +178,24 @@ impl<W: Workload> World<W> {
         let node = &mut self.group.nodes[at];
         let Some(process) = &mut node.process else { return Ok(()) };
         let id = node.id;
-        let has_changed = process.machine.under_way.iter().any(changes_state);
-        let reported = process.applier.run(process.machine.under_way.drain(..));
+        let has_changed = process.machine.in_progress.iter().any(changes_state);
+        let reported = process.applier.run(process.machine.in_progress.drain(..));
         let report = match reported {
             Ok(report) => report,
             Err(reason @ (StopReason::Panicked { .. } | StopReason::CommandPanicked { .. })) => {
                 return Err(BrokenGuarantee::new(Violation::NO_PANIC, reason.to_string()).at(id));
             }
             Err(reason) => {
-                self.group.observer.on_apply_failed(id, process.applier.reached());
+                self.group.checker.on_apply_failed(id, process.applier.reached());
                 // Check the answers from this turn before the observer forgets the process.
-                self.hear_clients()?;
+                self.receive_outcomes()?;
                 return self.on_failed(at, &reason);
             }
         };
         if has_changed {
             if let Some(index) = report.applied() {
-                self.group.observer.on_applied(id, index).map_err(|broken| broken.at(id))?;
-                self.note(Some(id), What::Applied(index));
+                self.group.checker.on_applied(id, index).map_err(|broken| broken.at(id))?;
+                self.record(Some(id), What::Applied(index));
             }
             self.check_state(at)?;
         }
@@ -215,8 +215,8 @@ impl<W: Workload> World<W> {
         checked.map_err(|what| BrokenGuarantee::new("the workload's invariant", what).at(node.id))
     }
 
-    pub(super) fn finish_snapshot(&mut self, at: usize, life: u32) -> Step {
-        if !self.is_ready(at, life, true, |at, life| Event::SnapshotMade { at, life }) {
+    pub(super) fn finish_snapshot(&mut self, at: usize, boot: u32) -> Step {
+        if !self.is_ready(at, boot, true, |at, boot| Event::SnapshotMade { at, boot }) {
             return Ok(());
         }
         if let Some(process) = &mut self.group.nodes[at].process

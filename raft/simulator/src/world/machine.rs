@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{clock::NodeClock, lives::DIRECTORY};
+use super::{clock::NodeClock, lifecycle::DIRECTORY};
 use crate::disk::SimulatedFileSystem;
 use quorate::{NodeId, internals::quiesce::FailureDetector, storage::DiskLog};
 
@@ -17,10 +17,10 @@ pub(crate) struct Machine {
     /// The log, if the process is running and has opened it.
     pub(super) log: Option<DiskLog>,
     /// Monitors the other machines while the process is running, if there are several groups.
-    pub(super) watch: Option<FailureDetector>,
+    pub(super) failure_detector: Option<FailureDetector>,
     pub(crate) clock: NodeClock,
     /// Counts processes and their ends. If a start was planned for an earlier process, it does not happen.
-    pub(super) life: u32,
+    pub(super) boot: u32,
     /// How often its disk had failed when its process was started.
     pub(super) disk_failures: u64,
     /// How many faults pause its process at the moment.
@@ -48,9 +48,9 @@ impl Machine {
             files: SimulatedFileSystem::new(seed.wrapping_mul(1024).wrapping_add(id.0)),
             directory: DIRECTORY,
             log: None,
-            watch: None,
+            failure_detector: None,
             clock: NodeClock::new(clock_rate),
-            life: 0,
+            boot: 0,
             disk_failures: 0,
             pauses: 0,
             stalls: 0,

@@ -2,7 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `agenda` | the planned events |
+//! | `event_queue` | the planned events |
 //! | `machine`, `clock` | what the nodes of all groups on a machine share |
 //! | `group` | a Raft group on the machines |
 //! | `node`, `process` | a node: what survives the end of its process, and what does not |
@@ -13,31 +13,30 @@
 //! | `network`, `link` | messages between nodes; one direction between two nodes |
 //! | `clients` | the clients of the cluster |
 //! | `watching` | machines monitor each other, so that groups can sleep |
-//! | `calm` | the end, when the cluster must recover |
+//! | `liveness_phase` | the end, when the cluster must recover |
 
-mod agenda;
-mod calm;
 mod clients;
 mod clock;
+mod event_queue;
+mod failure_detector;
 mod group;
-mod guards;
 mod jobs;
-mod link;
-mod lives;
+mod leadership_guards;
+mod lifecycle;
+mod liveness_phase;
 mod machine;
+mod main_loop;
 mod network;
 mod node;
 mod process;
-mod turns;
-mod watching;
 
 use std::time::Duration;
 
 use slog::{Discard, Logger, o};
 
-pub(crate) use agenda::Agenda;
-pub(crate) use group::{Group, Standing};
-pub(crate) use lives::DIRECTORY;
+pub(crate) use event_queue::EventQueue;
+pub(crate) use group::{Group, GroupState};
+pub(crate) use lifecycle::DIRECTORY;
 pub(crate) use machine::Machine;
 pub(crate) use network::{Packet, machine_of};
 pub(crate) use node::Node;
@@ -46,14 +45,14 @@ pub(crate) use process::Process;
 /// workload lets a client do.
 pub(crate) use quorate::internals::Request as Order;
 
-use clients::Told;
+use clients::Reported;
+use failure_detector::Signal;
 use network::Network;
-use watching::Signal;
 
 use super::{
     actions::Actions,
+    checker::FORGOTTEN,
     counts::{Count, Counts},
-    observer::FORGOTTEN,
     plan::{Plan, PowerLoss},
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation, ensure},
@@ -81,29 +80,29 @@ pub(crate) struct World<W: Workload> {
     pub(crate) counts: Counts,
     pub(crate) actions: Actions,
     /// The planned events, each with its group.
-    agenda: Agenda<(usize, Event<W>)>,
+    event_queue: EventQueue<(usize, Event<W>)>,
     logger: Logger,
     /// Whether the storm is over.
-    is_calm: bool,
+    is_liveness_phase: bool,
     is_done: bool,
 }
 
 /// Everything that can be planned.
 pub(crate) enum Event<W: Workload> {
     /// A turn of a node's loop.
-    Turn { at: usize, life: u32 },
+    Turn { at: usize, boot: u32 },
     /// A message arrives.
     Arrival(Packet),
     /// A node's disk has finished its jobs.
-    Written { at: usize, life: u32 },
+    Written { at: usize, boot: u32 },
     /// A node's state machine has finished its jobs.
-    Applied { at: usize, life: u32 },
+    Applied { at: usize, boot: u32 },
     /// A snapshot is finished.
-    SnapshotMade { at: usize, life: u32 },
+    SnapshotMade { at: usize, boot: u32 },
     /// A machine's process is started.
-    Start { at: usize, life: u32 },
+    Start { at: usize, boot: u32 },
     /// A machine tells the others that it is running.
-    Beats { at: usize, life: u32 },
+    Beats { at: usize, boot: u32 },
     /// Such a signal arrives.
     Signal(Signal),
     /// A machine deletes its files of a group that was removed.
@@ -111,7 +110,7 @@ pub(crate) enum Event<W: Workload> {
     /// A client does something.
     ClientTurn(usize),
     /// A client learns how its request has ended.
-    ClientTold(Told<W::Machine>),
+    ClientTold(Reported<W::Machine>),
     /// A client gives up waiting for an answer.
     ClientPatience { client: usize, number: u64 },
     /// The planned action with this number begins.
@@ -171,9 +170,9 @@ impl<W: Workload> World<W> {
             trace: Trace::new(keeps_records),
             counts: Counts::default(),
             actions: Actions::default(),
-            agenda: Agenda::new(),
+            event_queue: EventQueue::new(),
             logger: Logger::root(Discard, o!()),
-            is_calm: false,
+            is_liveness_phase: false,
             is_done: false,
             plan,
         }
@@ -184,32 +183,33 @@ impl<W: Workload> World<W> {
         self.begin();
         let mut at_once = 0;
         while !self.is_done
-            && let Some((now, (group, event))) = self.agenda.take()
+            && let Some((now, (group, event))) = self.event_queue.take()
         {
             at_once = if now == self.now { at_once + 1 } else { 0 };
             self.now = now;
             self.look_at(group);
-            let step =
-                does_time_pass(at_once).and_then(|()| self.happen(event)).and_then(|()| self.hear_clients());
-            if !self.judge(step)? {
+            let step = does_time_pass(at_once)
+                .and_then(|()| self.handle_event(event))
+                .and_then(|()| self.receive_outcomes());
+            if !self.classify(step)? {
                 return Ok(());
             }
-            self.hear_reports();
+            self.receive_reports();
         }
         Ok(())
     }
 
     /// Returns whether the simulation continues after this step.
-    pub(crate) fn judge(&mut self, step: Step) -> Result<bool, Violation> {
+    pub(crate) fn classify(&mut self, step: Step) -> Result<bool, Violation> {
         let Err(Seen { broken, node }) = step else { return Ok(true) };
         if broken.guarantee == FORGOTTEN {
             // The consequences of a forgotten promise are not errors of the library.
             self.counts.count(Count::ForgottenPromises);
-            self.note(node, What::Action(format!("the run ends: {}", broken.message)));
+            self.record(node, What::Action(format!("the run ends: {}", broken.message)));
             return Ok(false);
         }
         let violation = broken.seen(self.now, self.group.number, node);
-        self.note(node, What::Violation(violation.to_string()));
+        self.record(node, What::Violation(violation.to_string()));
         Err(violation)
     }
 
@@ -217,7 +217,7 @@ impl<W: Workload> World<W> {
         (0..self.machines.len()).for_each(|at| self.plan_start(at, Duration::ZERO));
         self.begin_actions();
         self.in_each_group(|world| {
-            if world.group.standing == Standing::Exists {
+            if world.group.state == GroupState::Exists {
                 world.begin_to_observe();
             }
         });
@@ -234,40 +234,40 @@ impl<W: Workload> World<W> {
         for number in 0..self.plan.actions.len() {
             self.plan_event(self.plan.actions[number].at, Event::Action(number));
         }
-        self.plan_event(self.plan.storm, Event::Calm);
+        self.plan_event(self.plan.fault_phase, Event::Calm);
     }
 
     /// Plans an event in the current group.
     fn plan_event(&mut self, at: Duration, event: Event<W>) {
-        self.agenda.add(at, (self.group.number, event));
+        self.event_queue.add(at, (self.group.number, event));
     }
 
-    pub(crate) fn happen(&mut self, event: Event<W>) -> Step {
+    pub(crate) fn handle_event(&mut self, event: Event<W>) -> Step {
         match event {
-            Event::Turn { at, life } => self.turn(at, life),
+            Event::Turn { at, boot } => self.turn(at, boot),
             Event::Arrival(packet) => self.arrive(packet),
-            Event::Written { at, life } => self.finish_write(at, life),
-            Event::Applied { at, life } => self.finish_apply(at, life),
-            Event::SnapshotMade { at, life } => self.finish_snapshot(at, life),
-            Event::Start { at, life } => self.start(at, life),
-            Event::Beats { at, life } => self.send_beats(at, life),
-            Event::Signal(signal) => self.hear_beat(signal),
-            Event::Clearing(at) => self.clear_away(at),
+            Event::Written { at, boot } => self.finish_write(at, boot),
+            Event::Applied { at, boot } => self.finish_apply(at, boot),
+            Event::SnapshotMade { at, boot } => self.finish_snapshot(at, boot),
+            Event::Start { at, boot } => self.start(at, boot),
+            Event::Beats { at, boot } => self.send_server_heartbeats(at, boot),
+            Event::Signal(signal) => self.receive_server_heartbeat(signal),
+            Event::Clearing(at) => self.delete_replica(at),
             Event::ClientTurn(client) => self.client_turn(client),
-            Event::ClientTold(told) => self.client_told(told),
-            Event::ClientPatience { client, number } => self.client_patience(client, number),
+            Event::ClientTold(told) => self.on_client_outcome(told),
+            Event::ClientPatience { client, number } => self.client_timeout(client, number),
             Event::Action(number) => self.begin_action(number),
             Event::ActionStep { number, step } => self.step_action(number, step),
-            Event::Calm => self.calm_down(),
-            Event::LookAround => self.look_around(),
+            Event::Calm => self.begin_liveness_phase(),
+            Event::LookAround => self.poll_recovery(),
             Event::CheckProgress => self.check_progress(),
         }
     }
 
     /// Plans an event for a node. It only happens if the node's current process is still running.
     fn plan_for(&mut self, at: usize, after: Duration, event: impl FnOnce(usize, u32) -> Event<W>) {
-        let life = self.group.nodes[at].life;
-        self.plan_event(self.now + after, event(at, life));
+        let boot = self.group.nodes[at].boot;
+        self.plan_event(self.now + after, event(at, boot));
     }
 
     /// Plans that a machine deletes its files of the current group.
@@ -302,21 +302,21 @@ impl<W: Workload> World<W> {
     }
 
     fn check_progress(&mut self) -> Step {
-        if self.group.standing == Standing::Removed {
+        if self.group.state == GroupState::Removed {
             return Ok(());
         }
         let is_undisturbed = !std::mem::take(&mut self.group.is_disturbed);
         let reach = if is_undisturbed { self.reach() } else { None };
         self.plan_event(self.now + PROGRESS, Event::CheckProgress);
-        if self.group.observer.check_progress(self.now, reach, is_undisturbed)? {
+        if self.group.checker.check_progress(self.now, reach, is_undisturbed)? {
             self.counts.count(Count::ProgressExpected);
         }
         Ok(())
     }
 
     /// Adds a line to the trace.
-    pub(crate) fn note(&mut self, node: Option<NodeId>, what: What) {
-        self.trace.note(self.now, node, what);
+    pub(crate) fn record(&mut self, node: Option<NodeId>, what: What) {
+        self.trace.record(self.now, node, what);
     }
 }
 

@@ -16,13 +16,13 @@ pub(crate) struct Node<S: StateMachine> {
     /// Whether it was ever started.
     pub(super) has_run: bool,
     /// Counts its lives. Events that were planned for an earlier life do not happen.
-    pub(super) life: u32,
+    pub(super) boot: u32,
     /// Its disk has a log that cannot be opened, or nothing. The node must be replaced.
     pub(crate) is_lost: bool,
     /// It was shut down for good.
     pub(crate) is_retired: bool,
     /// Its group was removed, and its machine has deleted all its files.
-    pub(crate) is_cleared_away: bool,
+    pub(crate) is_deleted: bool,
     /// The group has no node on this machine, and has never had one.
     pub(crate) is_absent: bool,
 }
@@ -35,10 +35,10 @@ impl<S: StateMachine> Node<S> {
             founders,
             random: Random::new(seed.wrapping_mul(1024).wrapping_add(id.0), "node"),
             has_run: false,
-            life: 0,
+            boot: 0,
             is_lost: false,
             is_retired: false,
-            is_cleared_away: false,
+            is_deleted: false,
             is_absent: false,
         }
     }

@@ -11,7 +11,7 @@ use quorate::{
     storage::DiskStorage,
 };
 
-use super::guards::LeaderOnly;
+use super::leadership_guards::LeaderOnly;
 
 /// Everything that a node's process has in memory. It is lost when the process ends.
 pub(crate) struct Process<S: StateMachine> {
@@ -40,7 +40,7 @@ pub(crate) struct Process<S: StateMachine> {
 pub(super) struct Queue<J> {
     pub(super) waiting: Vec<J>,
     /// The jobs that are being carried out together.
-    pub(super) under_way: Vec<J>,
+    pub(super) in_progress: Vec<J>,
 }
 
 impl<S: StateMachine> Process<S> {
@@ -99,15 +99,15 @@ impl<S: StateMachine> Process<S> {
 
 impl<J> Queue<J> {
     fn new() -> Self {
-        Self { waiting: Vec::new(), under_way: Vec::new() }
+        Self { waiting: Vec::new(), in_progress: Vec::new() }
     }
 
     /// Begins all waiting jobs together, unless others are being carried out. Returns whether it did.
     pub(super) fn begin(&mut self) -> bool {
-        if !self.under_way.is_empty() || self.waiting.is_empty() {
+        if !self.in_progress.is_empty() || self.waiting.is_empty() {
             return false;
         }
-        std::mem::swap(&mut self.waiting, &mut self.under_way);
+        std::mem::swap(&mut self.waiting, &mut self.in_progress);
         true
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_simulator::{
     Count, Report,
     plan::{
-        Action, ClientSettings, DiskSettings, MachineSettings, NodeSettings, Plan, Planned, Profile, Weather,
-        Whom,
+        Action, ClientSettings, DiskSettings, MachineSettings, NetworkConditions, NodeSettings, Plan,
+        Planned, Profile, Target,
     },
 };
 use simulations::simulate;
@@ -19,7 +19,7 @@ fn plan() -> Plan {
     let clients = ClientSettings {
         count: 8,
         pause: 100 * MILLISECOND,
-        patience: 5 * SECOND,
+        timeout: 5 * SECOND,
         lost: 0,
         requests: 5_000,
         steady_reads: false,
@@ -28,12 +28,12 @@ fn plan() -> Plan {
         learners: 0,
         spares: 0,
         nodes: NodeSettings::default(),
-        network: Weather::fair(),
+        network: NetworkConditions::fair(),
         disks: DiskSettings { sync_min: MILLISECOND / 10, sync_max: MILLISECOND },
         machines: MachineSettings::default(),
         clock_rates: Vec::new(),
         clients,
-        storm: 30 * SECOND,
+        fault_phase: 30 * SECOND,
         actions: Vec::new(),
         ..Profile::Calm.draw(1, Some(3))
     }
@@ -51,7 +51,7 @@ fn a_follower_with_a_slow_disk_is_sent_each_entry_once() {
     for ticks in [2, 5, 10] {
         let mut plan = plan();
         let slow = |node| Action::SlowDisk {
-            whom: Whom::Node(quorate::NodeId(node)),
+            target: Target::Node(quorate::NodeId(node)),
             sync: plan.nodes.tick * ticks,
             lasts: 27 * SECOND,
         };

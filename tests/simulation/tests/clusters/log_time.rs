@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use quorate::Replicated;
 use quorate_simulator::{
     Faults, Random, Simulation,
-    plan::{Action, NodeSettings, Plan, Planned, PowerLoss, Profile, Weather, Whom},
+    plan::{Action, NetworkConditions, NodeSettings, Plan, Planned, PowerLoss, Profile, Target},
     run,
     typed::{Done, Step, TypedWorkload, typed},
 };
@@ -94,7 +94,7 @@ impl TypedWorkload for Timing {
 #[test]
 fn the_logs_time_never_runs_ahead_whatever_fails_besides_clocks() {
     let settings = |simulation: Simulation| {
-        simulation.faults(Faults { clocks: false, ..Faults::all() }).storm(15 * SECOND).groups(0)
+        simulation.faults(Faults { clocks: false, ..Faults::all() }).fault_phase(15 * SECOND).groups(0)
     };
     let timing = || typed(Timing { quiet: 3 * SECOND..9 * SECOND, loss: None, readings: Vec::new() });
     Simulation::check(1..=12, settings, timing);
@@ -107,10 +107,10 @@ fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
         learners: 0,
         spares: 0,
         nodes: NodeSettings::default(),
-        network: Weather::fair(),
+        network: NetworkConditions::fair(),
         clock_rates: Vec::new(),
         groups: Vec::new(),
-        storm: 75 * SECOND,
+        fault_phase: 75 * SECOND,
         actions: actions.into_iter().map(|(second, action)| Planned::new(second * SECOND, action)).collect(),
         ..Profile::Calm.draw(1, Some(3))
     };
@@ -119,8 +119,8 @@ fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
     assert_eq!(run(plan, typed(timing), false).violation, None);
 }
 
-fn crash(whom: Whom, down: Duration) -> Action {
-    Action::Crash { whom, power: PowerLoss::Whole, down }
+fn crash(target: Target, down: Duration) -> Action {
+    Action::Crash { target, power: PowerLoss::Whole, down }
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_long_quiet_time_counts_in_full() {
 
 #[test]
 fn a_change_of_leader_loses_no_more_than_the_time_without_one() {
-    check_loss(vec![(59, crash(Whom::Leader, SECOND))], Duration::ZERO..SECOND);
+    check_loss(vec![(59, crash(Target::Leader, SECOND))], Duration::ZERO..SECOND);
 }
 
 /// The new leader has not seen the quiet time itself, so it relies on the timestamps of the old one.
@@ -143,6 +143,6 @@ fn the_time_in_which_all_nodes_are_down_does_not_count_and_the_time_before_it_do
 #[test]
 fn the_time_without_a_majority_does_not_count() {
     let (down, election) = (20 * SECOND, 3 * SECOND);
-    let actions = vec![(30, crash(Whom::Follower, down)), (30, crash(Whom::Follower, down))];
+    let actions = vec![(30, crash(Target::Follower, down)), (30, crash(Target::Follower, down))];
     check_loss(actions, down - election..down + election + 5 * SECOND);
 }

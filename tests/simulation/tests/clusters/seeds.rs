@@ -130,8 +130,8 @@ const RESTORED_ENTRIES: &str = "a restored node took another entry for the commi
 /// Returns the plan of a case with a shorter storm.
 fn short(case: Case) -> Plan {
     let mut plan = case.plan();
-    plan.storm = plan.storm.min(STORM);
-    let end = plan.storm;
+    plan.fault_phase = plan.fault_phase.min(STORM);
+    let end = plan.fault_phase;
     plan.actions.retain(|planned| planned.at < end);
     plan
 }

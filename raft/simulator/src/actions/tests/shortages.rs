@@ -7,18 +7,18 @@ use quorate::{runtime::ApplyOn, storage::DiskOptions};
 use super::{
     super::super::{
         Count,
-        plan::{Action, Direction, MachineSettings, NodeSettings, PowerLoss, Weather},
+        plan::{Action, Direction, MachineSettings, NetworkConditions, NodeSettings, PowerLoss},
         trace::{Fate, What},
     },
-    carry_out, node, plan, seconds,
+    execute, node, plan, seconds,
 };
 use quorate::NodeId;
 
 #[test]
 fn a_node_without_descriptors_is_not_reached_again_until_it_has_some() {
-    let lacks = Action::NoDescriptors { whom: node(2), lasts: seconds(6) };
+    let lacks = Action::NoDescriptors { target: node(2), lasts: seconds(6) };
     // When they are back, both of them need its vote.
-    let crash = |id| Action::Crash { whom: node(id), power: PowerLoss::None, down: seconds(1) };
+    let crash = |id| Action::Crash { target: node(id), power: PowerLoss::None, down: seconds(1) };
     let is_cut = |record: &&crate::trace::Record| {
         record.node == Some(NodeId(2)) && matches!(record.what, What::Ended { fate: Fate::Cut, .. })
     };
@@ -27,7 +27,7 @@ fn a_node_without_descriptors_is_not_reached_again_until_it_has_some() {
     for seed in 1..=10 {
         let mut plan = plan(3, [(2, lacks.clone()), (3, crash(1)), (3, crash(3))]);
         plan.seed = seed;
-        let report = carry_out(plan);
+        let report = execute(plan);
         cut.extend(report.trace.records().iter().filter(is_cut).map(|record| record.at.as_secs()));
     }
     assert!(!cut.is_empty() && cut.iter().all(|second| (4..9).contains(second)), "{cut:?}");
@@ -41,11 +41,14 @@ fn a_leader_whose_state_machine_is_slow_in_line_loses_its_office() {
         let batch = plan.nodes.election_timeout() * 3;
         plan.actions = (5..8)
             .map(|at| {
-                let whom = crate::plan::Whom::Leader;
-                crate::plan::Planned::new(seconds(at), Action::SlowMachine { whom, batch, lasts: seconds(1) })
+                let target = crate::plan::Target::Leader;
+                crate::plan::Planned::new(
+                    seconds(at),
+                    Action::SlowMachine { target, batch, lasts: seconds(1) },
+                )
             })
             .collect();
-        carry_out(plan).counts.of(Count::Leaders)
+        execute(plan).counts.of(Count::Leaders)
     };
     let [in_line, on_a_thread] = [ApplyOn::Worker, ApplyOn::OwnThread].map(elections);
     assert!(
@@ -56,10 +59,10 @@ fn a_leader_whose_state_machine_is_slow_in_line_loses_its_office() {
 
 #[test]
 fn a_snapshot_takes_as_long_as_the_link_makes_it_take() {
-    let isolate = Action::Isolate { whom: node(3), direction: Direction::Both, lasts: seconds(8) };
+    let isolate = Action::Isolate { target: node(3), direction: Direction::Both, lasts: seconds(8) };
     let simulated = |snapshot_bytes| {
         let mut plan = plan(3, [(1, isolate.clone())]);
-        plan.network = Weather { bandwidth: Some(200_000), ..Weather::fair() };
+        plan.network = NetworkConditions { bandwidth: Some(200_000), ..NetworkConditions::fair() };
         plan.machines = MachineSettings { snapshot_bytes, ..MachineSettings::default() };
         plan.nodes = NodeSettings {
             compact_after_bytes: 500,
@@ -72,8 +75,8 @@ fn a_snapshot_takes_as_long_as_the_link_makes_it_take() {
         };
         // Only whole segments of the log are removed, so the clients have to fill some.
         (plan.clients.count, plan.clients.requests, plan.clients.pause) = (3, 500, Duration::from_millis(50));
-        plan.calm = seconds(500);
-        let report = carry_out(plan);
+        plan.liveness_phase = seconds(500);
+        let report = execute(plan);
         assert!(report.counts.of(Count::SnapshotsInstalled) > 0, "{}", report.counts);
         report.simulated
     };

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::{
-    plan::{Action, GroupSettings, Plan, Planned, PowerLoss, Profile, Whom},
+    plan::{Action, GroupSettings, Plan, Planned, PowerLoss, Profile, Target},
     random::Random,
     world::machine_of,
 };
@@ -96,8 +96,9 @@ fn draw_moves(plan: &mut Plan, random: &mut Random) {
     for group in 1..=plan.groups.len() {
         let mut present = plan.groups[group - 1].voters.clone();
         let mut lives = vec![0; usize::try_from(plan.voters).unwrap_or_default()];
-        let mut times: Vec<_> =
-            (0..random.below(MOVES_MAX + 1)).map(|_| random.duration(Duration::ZERO, plan.storm)).collect();
+        let mut times: Vec<_> = (0..random.below(MOVES_MAX + 1))
+            .map(|_| random.duration(Duration::ZERO, plan.fault_phase))
+            .collect();
         times.sort_unstable();
         for at in times {
             let free: Vec<_> = (1..=plan.voters)
@@ -114,13 +115,13 @@ fn draw_moves(plan: &mut Plan, random: &mut Random) {
                         Action::AddVoter { node: new }
                     } else {
                         lives[usize::try_from(machine_of(old).0 - 1).unwrap_or_default()] += 1;
-                        Action::Replace { whom: Whom::Node(old), new }
+                        Action::Replace { target: Target::Node(old), new }
                     }
                 }
                 None if present.len() > 1 => {
                     let old = present.remove(gone);
                     lives[usize::try_from(machine_of(old).0 - 1).unwrap_or_default()] += 1;
-                    Action::Remove { whom: Whom::Node(old) }
+                    Action::Remove { target: Target::Node(old) }
                 }
                 None => continue,
             };
@@ -133,8 +134,8 @@ fn draw_moves(plan: &mut Plan, random: &mut Random) {
 /// notice this by themselves.
 fn draw_absence(plan: &mut Plan, random: &mut Random) {
     if random.per_mille(ABSENCES) {
-        let at = random.duration(plan.storm / 8, plan.storm / 3);
-        let crash = Action::Crash { whom: Whom::Leader, power: PowerLoss::Whole, down: plan.storm };
+        let at = random.duration(plan.fault_phase / 8, plan.fault_phase / 3);
+        let crash = Action::Crash { target: Target::Leader, power: PowerLoss::Whole, down: plan.fault_phase };
         plan.actions.push(Planned { at, group: 1, action: crash });
         plan.groups[0].clients = 0;
     }
@@ -143,13 +144,13 @@ fn draw_absence(plan: &mut Plan, random: &mut Random) {
 /// Chooses when groups are created and removed, for those that do not exist during the whole storm.
 fn draw_lives(plan: &mut Plan, random: &mut Random) {
     for group in 1..=plan.groups.len() {
-        let middle = random.duration(Duration::ZERO, plan.storm);
+        let middle = random.duration(Duration::ZERO, plan.fault_phase);
         if random.per_mille(BEGUN_LATER) {
             let at = random.duration(Duration::ZERO, middle);
-            plan.actions.push(Planned { at, group, action: Action::BeginGroup });
+            plan.actions.push(Planned { at, group, action: Action::CreateGroup });
         }
         if random.per_mille(REMOVED) {
-            let at = random.duration(middle, plan.storm);
+            let at = random.duration(middle, plan.fault_phase);
             plan.actions.push(Planned { at, group, action: Action::RemoveGroup });
         }
     }
@@ -176,17 +177,17 @@ fn group(machines: u64, random: &mut Random) -> GroupSettings {
 
 /// Returns whether the group of an action matters, because the action chooses a node by its role in the group.
 fn is_about_nodes(action: &Action) -> bool {
-    let is_role = |whom: &Whom| !matches!(whom, Whom::Node(_));
-    if let Action::Isolate { whom, .. }
-    | Action::Crash { whom, .. }
-    | Action::Pause { whom, .. }
-    | Action::SlowDisk { whom, .. }
-    | Action::StallDisk { whom, .. }
-    | Action::SlowMachine { whom, .. }
-    | Action::Transfer { to: whom, .. }
-    | Action::Campaign { whom } = action
+    let is_role = |target: &Target| !matches!(target, Target::Node(_));
+    if let Action::Isolate { target, .. }
+    | Action::Crash { target, .. }
+    | Action::Pause { target, .. }
+    | Action::SlowDisk { target, .. }
+    | Action::StallDisk { target, .. }
+    | Action::SlowMachine { target, .. }
+    | Action::Transfer { to: target, .. }
+    | Action::Campaign { target } = action
     {
-        is_role(whom)
+        is_role(target)
     } else {
         false
     }

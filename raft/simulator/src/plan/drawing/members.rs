@@ -1,7 +1,7 @@
 //! Keeps track of the members while a plan is drawn, as if every change succeeded.
 
 use crate::{
-    plan::{Action, JointTransition, Plan, Whom},
+    plan::{Action, JointTransition, Plan, Target},
     random::Random,
 };
 use quorate::NodeId;
@@ -42,7 +42,7 @@ impl Members {
     }
 
     /// Returns a node that is not a member any more, or has never been one.
-    pub(super) fn stranger(&self, random: &mut Random) -> NodeId {
+    pub(super) fn non_member(&self, random: &mut Random) -> NodeId {
         let gone = if random.per_mille(500) { random.pick(&self.gone) } else { None };
         gone.copied().unwrap_or_else(|| NodeId(STRANGERS + random.below(3)))
     }
@@ -90,8 +90,9 @@ impl Members {
         }
         let node = learner.or_else(|| Self::take(&mut self.voters, random))?;
         self.gone.push(node);
-        let whom = if learner.is_none() && random.per_mille(200) { Whom::Leader } else { Whom::Node(node) };
-        Some(Action::Remove { whom })
+        let target =
+            if learner.is_none() && random.per_mille(200) { Target::Leader } else { Target::Node(node) };
+        Some(Action::Remove { target })
     }
 
     /// Replaces a node by a new one.
@@ -100,8 +101,8 @@ impl Members {
         let new = self.newcomer();
         self.voters.push(new);
         self.gone.push(old);
-        let whom = if random.per_mille(200) { Whom::Leader } else { Whom::Node(old) };
-        Some(Action::Replace { whom, new })
+        let target = if random.per_mille(200) { Target::Leader } else { Target::Node(old) };
+        Some(Action::Replace { target, new })
     }
 
     /// Adds and removes several nodes at once.

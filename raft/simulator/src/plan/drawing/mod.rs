@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `nodes` | the configuration of the nodes |
 //! | `surroundings` | the conditions of network, disks, state machines and clients |
-//! | `recipe` | which actions a profile contains, and how often |
+//! | `mix` | which actions a profile contains, and how often |
 //! | `schedule` | the actions and their times |
 //! | `members` | which nodes can be added and removed |
 //! | `leases` | how much the rates of clocks may differ |
@@ -12,22 +12,22 @@
 //! | `healing` | how long the cluster has to recover |
 //! | `servers` | plans for whole servers |
 
+mod action_mix;
+mod clock_drift;
+mod conditions;
 mod groups;
-mod healing;
-mod leases;
+mod liveness_phase;
 mod members;
 mod nodes;
-mod recipe;
 mod schedule;
 mod servers;
-mod surroundings;
 
 use std::time::Duration;
 
 use super::{Plan, Profile};
 use crate::{counts::Count, random::Random};
 
-use recipe::Recipe;
+use action_mix::ActionMix;
 
 /// The numbers of voters, if the caller does not choose one. Each is as likely as it is often in this list.
 const VOTERS: [u64; 12] = [3, 3, 3, 3, 3, 5, 5, 5, 1, 2, 4, 7];
@@ -38,15 +38,15 @@ pub(super) fn draw(profile: Profile, seed: u64, voters: Option<u64>) -> Plan {
         return servers::draw(profile, seed, voters);
     }
     let mut random = Random::new(seed, "plan");
-    let recipe = Recipe::of(profile);
+    let mix = ActionMix::of(profile);
     let drawn = VOTERS[random.index(VOTERS.len())];
     let usual = if profile == Profile::Stormy { 3 } else { drawn };
-    let mut plan = surroundings::draw(profile, seed, &mut random, voters.unwrap_or(usual).max(1));
-    plan.storm = random.duration(recipe.storm.0, recipe.storm.1);
-    let clocks = leases::Clocks::of(&plan);
+    let mut plan = conditions::draw(profile, seed, &mut random, voters.unwrap_or(usual).max(1));
+    plan.fault_phase = random.duration(mix.fault_phase.0, mix.fault_phase.1);
+    let clocks = clock_drift::Clocks::of(&plan);
     plan.clock_rates = clocks.draw_rates(profile, &mut random, plan.voters);
-    plan.actions = schedule::draw(&plan, &recipe, &clocks, &mut random);
-    plan.calm = healing::time(&plan);
+    plan.actions = schedule::draw(&plan, &mix, &clocks, &mut random);
+    plan.liveness_phase = liveness_phase::time(&plan);
     groups::draw(profile, &mut plan);
     plan
 }
@@ -56,7 +56,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
     if Profile::SERVERS.contains(&profile) {
         return servers::expected(profile);
     }
-    Recipe::of(profile).expected(profile)
+    ActionMix::of(profile).expected(profile)
 }
 
 /// Returns a random duration between 0.1 and 12.8 times `usual`, on a logarithmic scale: a value from 0.1 to 0.2 is as

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::{
+    action_mix::{ActionMix, Kind},
     around,
-    leases::Clocks,
+    clock_drift::Clocks,
     members::Members,
-    recipe::{Kind, Recipe},
 };
 use crate::{
-    plan::{Action, Claim, Direction, Plan, Planned, PowerLoss, Weather, Whom},
+    plan::{Action, Claim, Direction, NetworkConditions, Plan, Planned, PowerLoss, Target},
     random::Random,
 };
 use quorate::{NodeId, Term};
@@ -32,17 +32,17 @@ struct Schedule<'a> {
 }
 
 /// Draws the actions in the storm of a plan, ordered by time.
-pub(super) fn draw(plan: &Plan, recipe: &Recipe, clocks: &Clocks, random: &mut Random) -> Vec<Planned> {
-    let count = recipe.actions.0 + random.below(recipe.actions.1 - recipe.actions.0 + 1);
+pub(super) fn draw(plan: &Plan, mix: &ActionMix, clocks: &Clocks, random: &mut Random) -> Vec<Planned> {
+    let count = mix.actions.0 + random.below(mix.actions.1 - mix.actions.0 + 1);
     // If a cluster would never recover from a fault, this can only be seen if the next fault does not follow at once.
     // So some plans have few actions.
     let count = if random.per_mille(SPARSE) { 1 + count / 8 } else { count };
-    let mut times: Vec<_> = (0..count).map(|_| random.duration(Duration::ZERO, plan.storm)).collect();
+    let mut times: Vec<_> = (0..count).map(|_| random.duration(Duration::ZERO, plan.fault_phase)).collect();
     times.sort_unstable();
     let members = Members::of(plan);
     let mut schedule = Schedule { plan, clocks, random, members, jumped: None, has_copies: false };
     let planned = times.into_iter().flat_map(|at| {
-        let kind = schedule.kind(recipe);
+        let kind = schedule.kind(mix);
         let action = schedule.action(kind, at).map(|action| Planned::new(at, action));
         let next = action.as_ref().and_then(|planned| schedule.what_follows(planned));
         action.into_iter().chain(next)
@@ -53,10 +53,10 @@ pub(super) fn draw(plan: &Plan, recipe: &Recipe, clocks: &Clocks, random: &mut R
 }
 
 impl Schedule<'_> {
-    fn kind(&mut self, recipe: &Recipe) -> Kind {
-        let all: u64 = recipe.kinds.iter().map(|(_, weight)| weight).sum();
+    fn kind(&mut self, mix: &ActionMix) -> Kind {
+        let all: u64 = mix.kinds.iter().map(|(_, weight)| weight).sum();
         let mut left = self.random.below(all);
-        for (kind, weight) in &recipe.kinds {
+        for (kind, weight) in &mix.kinds {
             if left < *weight {
                 return *kind;
             }
@@ -76,55 +76,61 @@ impl Schedule<'_> {
             Kind::Partition => self.partition()?,
             Kind::Cut => self.cut()?,
             Kind::Swizzle => self.swizzle()?,
-            Kind::Storm => Action::Storm { weather: self.weather(), lasts: self.lasts() },
-            Kind::Stranger => self.stranger(),
+            Kind::DegradeNetwork => {
+                Action::DegradeNetwork { conditions: self.conditions(), lasts: self.lasts() }
+            }
+            Kind::StrayMessage => self.non_member(),
             Kind::HoldBack => {
-                let late = self.random.duration(Duration::from_secs(1), self.plan.storm);
-                Action::HoldBack { whom: self.whom(), lasts: self.lasts(), late }
+                let late = self.random.duration(Duration::from_secs(1), self.plan.fault_phase);
+                Action::HoldBack { target: self.target(), lasts: self.lasts(), late }
             }
             Kind::ClockJump => self.clock_jump(at)?,
             Kind::ClockStop if self.clocks.may_stop => {
-                Action::ClockStop { whom: self.whom(), lasts: self.lasts() }
+                Action::ClockStop { target: self.target(), lasts: self.lasts() }
             }
             Kind::ClockRate | Kind::ClockStop => {
                 let rate = self.clocks.draw_rate(self.random, self.clocks.rate_max);
-                Action::ClockRate { whom: self.whom(), rate, lasts: self.lasts() }
+                Action::ClockRate { target: self.target(), rate, lasts: self.lasts() }
             }
             Kind::AddVoter => return self.members.add_voter(self.random),
             Kind::AddLearner => return self.members.add_learner(self.random),
             Kind::Remove => return self.members.remove(self.random),
             Kind::Replace => return self.members.replace(self.random),
             Kind::ChangeJointly => return self.members.change_jointly(self.random),
-            Kind::Crash => Action::Crash { whom: self.whom(), power: PowerLoss::Whole, down: self.lasts() },
-            Kind::Kill => Action::Crash { whom: self.whom(), power: PowerLoss::None, down: self.lasts() },
+            Kind::Crash => {
+                Action::Crash { target: self.target(), power: PowerLoss::Whole, down: self.lasts() }
+            }
+            Kind::Kill => Action::Crash { target: self.target(), power: PowerLoss::None, down: self.lasts() },
             Kind::CrashAll => Action::CrashAll { down: self.lasts() },
-            Kind::Pause => Action::Pause { whom: self.whom(), lasts: self.lasts() },
-            Kind::Wipe => Action::Wipe { whom: self.whom(), down: self.lasts() },
+            Kind::Pause => Action::Pause { target: self.target(), lasts: self.lasts() },
+            Kind::Wipe => Action::Wipe { target: self.target(), down: self.lasts() },
             Kind::Restore => self.restore(),
-            Kind::CopyDisk => Action::CopyDisk { from: self.whom(), to: self.follower(), down: self.lasts() },
+            Kind::CopyDisk => {
+                Action::CopyDisk { from: self.target(), to: self.follower(), down: self.lasts() }
+            }
             Kind::SwapDisks => {
                 let nodes = self.members_in_any_order()?;
                 Action::SwapDisks { nodes: [nodes[0], nodes[1]], down: self.lasts() }
             }
             Kind::SlowDisk => {
                 let sync = around(self.random, self.plan.nodes.election_timeout() / 10);
-                Action::SlowDisk { whom: self.whom(), sync, lasts: self.lasts() }
+                Action::SlowDisk { target: self.target(), sync, lasts: self.lasts() }
             }
-            Kind::StallDisk => Action::StallDisk { whom: self.whom(), lasts: self.lasts() },
-            Kind::FillDisk => Action::FillDisk { whom: self.whom(), lasts: self.lasts() },
-            Kind::NoDescriptors => Action::NoDescriptors { whom: self.whom(), lasts: self.lasts() },
+            Kind::StallDisk => Action::StallDisk { target: self.target(), lasts: self.lasts() },
+            Kind::FillDisk => Action::FillDisk { target: self.target(), lasts: self.lasts() },
+            Kind::NoDescriptors => Action::NoDescriptors { target: self.target(), lasts: self.lasts() },
             Kind::SlowMachine => {
                 let batch = around(self.random, self.plan.nodes.election_timeout() / 10);
-                Action::SlowMachine { whom: self.whom(), batch, lasts: self.lasts() }
+                Action::SlowMachine { target: self.target(), batch, lasts: self.lasts() }
             }
-            Kind::FailSync => Action::FailSync { whom: self.whom(), down: self.lasts() },
+            Kind::FailSync => Action::FailSync { target: self.target(), down: self.lasts() },
             Kind::FlipBit => {
-                Action::FlipBit { whom: self.whom(), choice: self.random.number(), down: self.lasts() }
+                Action::FlipBit { target: self.target(), choice: self.random.number(), down: self.lasts() }
             }
             Kind::Transfer => Action::Transfer { to: self.follower(), deaf: self.deafness() },
-            Kind::Campaign => Action::Campaign { whom: self.follower() },
+            Kind::Campaign => Action::Campaign { target: self.follower() },
             Kind::FailAfterChange => self.fail_after_change(),
-            Kind::Upgrade => Action::Upgrade { whom: self.whom() },
+            Kind::Upgrade => Action::Upgrade { target: self.target() },
         };
         Some(action)
     }
@@ -146,7 +152,7 @@ impl Schedule<'_> {
             // This is the change after which the node will fail.
             return self.change().map(|action| Planned::new(*at, action));
         }
-        if let Action::Restore { whom, down } = action
+        if let Action::Restore { target, down } = action
             && self.random.per_mille(600)
         {
             // By then a leader may have told the node that entries are missing. After another restart, the node must
@@ -154,9 +160,9 @@ impl Schedule<'_> {
             let timeout = self.plan.nodes.election_timeout();
             let at = *at + *down + self.random.duration(Duration::ZERO, timeout * 3);
             let down = self.random.duration(Duration::ZERO, timeout);
-            let kill = Action::Crash { whom: *whom, power: PowerLoss::None, down };
+            let kill = Action::Crash { target: *target, power: PowerLoss::None, down };
             let action = if self.random.per_mille(500) { Action::CrashAll { down } } else { kill };
-            return (at <= self.plan.storm).then_some(Planned::new(at, action));
+            return (at <= self.plan.fault_phase).then_some(Planned::new(at, action));
         }
         None
     }
@@ -175,11 +181,11 @@ impl Schedule<'_> {
     fn fail_after_change(&mut self) -> Action {
         let power = if self.random.per_mille(500) { PowerLoss::Whole } else { PowerLoss::None };
         let timeout = self.plan.nodes.election_timeout();
-        let down = self.random.duration(timeout * 10, timeout * 80).min(self.plan.storm);
+        let down = self.random.duration(timeout * 10, timeout * 80).min(self.plan.fault_phase);
         Action::FailAfterChange { power, down }
     }
 
-    fn stranger(&mut self) -> Action {
+    fn non_member(&mut self) -> Action {
         let claims = [
             Claim::Vote,
             Claim::PreVote,
@@ -196,7 +202,7 @@ impl Schedule<'_> {
             // The last term, one after it, and one that is far from both.
             _ => [Term::LAST.0, u64::MAX, u64::MAX / 2][self.random.index(3)],
         };
-        Action::Stranger { from: self.members.stranger(self.random), to: self.whom(), claim, ahead }
+        Action::StrayMessage { from: self.members.non_member(self.random), to: self.target(), claim, ahead }
     }
 
     /// Draws the restoration of a disk. There must be a backup first.
@@ -205,12 +211,12 @@ impl Schedule<'_> {
             return Action::BackUp;
         }
         let members = self.members.all();
-        let whom = self.random.pick(&members).map_or(Whom::Follower, |node| Whom::Node(*node));
-        Action::Restore { whom, down: self.lasts() }
+        let target = self.random.pick(&members).map_or(Target::Follower, |node| Target::Node(*node));
+        Action::Restore { target, down: self.lasts() }
     }
 
     fn isolate(&mut self, direction: Direction) -> Option<Action> {
-        let action = Action::Isolate { whom: self.whom(), direction, lasts: self.lasts() };
+        let action = Action::Isolate { target: self.target(), direction, lasts: self.lasts() };
         (self.members.all().len() > 1).then_some(action)
     }
 
@@ -238,7 +244,7 @@ impl Schedule<'_> {
         }
         self.jumped = Some(at);
         let by = around(self.random, self.plan.nodes.election_timeout() / 2);
-        Some(Action::ClockJump { whom: self.whom(), by })
+        Some(Action::ClockJump { target: self.target(), by })
     }
 
     /// Returns the length of a fault: usually about an election timeout, sometimes a large part of the storm.
@@ -248,15 +254,15 @@ impl Schedule<'_> {
         around(self.random, usual).min(LASTS_MAX)
     }
 
-    fn whom(&mut self) -> Whom {
-        if self.random.per_mille(400) { Whom::Leader } else { self.follower() }
+    fn target(&mut self) -> Target {
+        if self.random.per_mille(400) { Target::Leader } else { self.follower() }
     }
 
-    fn follower(&mut self) -> Whom {
+    fn follower(&mut self) -> Target {
         let members = self.members.all();
         match self.random.pick(&members) {
-            Some(node) if self.random.per_mille(600) => Whom::Node(*node),
-            _ => Whom::Follower,
+            Some(node) if self.random.per_mille(600) => Target::Node(*node),
+            _ => Target::Follower,
         }
     }
 
@@ -268,7 +274,7 @@ impl Schedule<'_> {
     }
 
     /// Returns conditions of the network that are worse than usual in some way.
-    fn weather(&mut self) -> Weather {
+    fn conditions(&mut self) -> NetworkConditions {
         let usual = &self.plan.network;
         let chances: [u32; 4] =
             std::array::from_fn(|_| if self.random.per_mille(400) { 10 << self.random.below(6) } else { 0 });
@@ -276,6 +282,14 @@ impl Schedule<'_> {
         let delay_max = usual.delay_max * (1 << self.random.below(6));
         let bandwidth = usual.bandwidth.map(|usual| usual >> self.random.below(3));
         let corrupted = corrupted / 4;
-        Weather { delay_min: usual.delay_min, delay_max, lost, doubled, overtaken, corrupted, bandwidth }
+        NetworkConditions {
+            delay_min: usual.delay_min,
+            delay_max,
+            lost,
+            doubled,
+            overtaken,
+            corrupted,
+            bandwidth,
+        }
     }
 }

@@ -8,8 +8,8 @@ use super::around;
 use crate::{
     counts::Count,
     plan::{
-        Action, ClientSettings, Deed, DiskSettings, MachineSettings, NodeSettings, Plan, Planned, PowerLoss,
-        Profile, Weather,
+        Action, ClientSettings, Deed, DiskSettings, MachineSettings, NetworkConditions, NodeSettings, Plan,
+        Planned, PowerLoss, Profile,
     },
     random::Random,
 };
@@ -22,9 +22,9 @@ const FOUNDERS: [u64; 8] = [3, 3, 3, 3, 2, 4, 5, 1];
 const CALM: Duration = Duration::from_secs(180);
 
 /// The actions of a profile.
-struct Recipe {
+struct ActionMix {
     /// The minimum and maximum length of the storm, in seconds.
-    storm: (u64, u64),
+    fault_phase: (u64, u64),
     /// The minimum and maximum number of deeds.
     deeds: (u64, u64),
     spares: u64,
@@ -92,15 +92,17 @@ const AROUND_DISASTERS: &[Kind] = &[
     Kind::Move,
 ];
 
-fn recipe(profile: Profile) -> Recipe {
+fn mix(profile: Profile) -> ActionMix {
     use Kind::{
         Add, Crash, CrashInWrite, Damage, Empty, Install, Isolate, Join, Move, Remove, Replace, Restore,
         Transfer,
     };
     match profile {
-        Profile::Founding => Recipe { storm: (3, 12), deeds: (1, 10), spares: 1, kinds: AROUND_FOUNDINGS },
-        Profile::Clients => Recipe {
-            storm: (8, 20),
+        Profile::Founding => {
+            ActionMix { fault_phase: (3, 12), deeds: (1, 10), spares: 1, kinds: AROUND_FOUNDINGS }
+        }
+        Profile::Clients => ActionMix {
+            fault_phase: (8, 20),
             deeds: (4, 20),
             spares: 1,
             kinds: &[
@@ -108,9 +110,11 @@ fn recipe(profile: Profile) -> Recipe {
                 Transfer, Transfer, Move, Join, Remove, Install, Install, Install, Install,
             ],
         },
-        Profile::Disasters => Recipe { storm: (10, 30), deeds: (3, 12), spares: 2, kinds: AROUND_DISASTERS },
-        _ => Recipe {
-            storm: (10, 30),
+        Profile::Disasters => {
+            ActionMix { fault_phase: (10, 30), deeds: (3, 12), spares: 2, kinds: AROUND_DISASTERS }
+        }
+        _ => ActionMix {
+            fault_phase: (10, 30),
             deeds: (4, 16),
             spares: 3,
             kinds: &[
@@ -182,18 +186,18 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
 /// Returns the plan of a profile for this seed.
 pub(super) fn draw(profile: Profile, seed: u64, founders: Option<u64>) -> Plan {
     let mut random = Random::new(seed, "servers");
-    let recipe = recipe(profile);
+    let mix = mix(profile);
     let drawn = FOUNDERS[random.index(FOUNDERS.len())];
     let voters = founders.unwrap_or(drawn).max(1);
     let seconds = |(least, most)| (Duration::from_secs(least), Duration::from_secs(most));
-    let (least, most) = seconds(recipe.storm);
+    let (least, most) = seconds(mix.fault_phase);
     let mut plan = Plan {
         groups: Vec::new(),
         seed,
         profile: profile.name().to_owned(),
         voters,
         learners: 0,
-        spares: recipe.spares,
+        spares: mix.spares,
         nodes: draw_nodes(&mut random),
         network: draw_network(&mut random),
         disks: DiskSettings {
@@ -203,12 +207,12 @@ pub(super) fn draw(profile: Profile, seed: u64, founders: Option<u64>) -> Plan {
         machines: MachineSettings { durable: draw_durable(profile, seed), ..MachineSettings::default() },
         clock_rates: Vec::new(),
         clients: draw_clients(profile, &mut random),
-        storm: random.duration(least, most),
-        calm: CALM,
+        fault_phase: random.duration(least, most),
+        liveness_phase: CALM,
         servers: true,
         actions: Vec::new(),
     };
-    plan.actions = draw_deeds(&plan, &recipe, &mut random);
+    plan.actions = draw_deeds(&plan, &mix, &mut random);
     plan
 }
 
@@ -232,10 +236,10 @@ fn draw_durable(profile: Profile, seed: u64) -> u64 {
     if may_be_durable && Random::new(seed, "states").per_mille(400) { u64::MAX } else { 0 }
 }
 
-fn draw_network(random: &mut Random) -> Weather {
+fn draw_network(random: &mut Random) -> NetworkConditions {
     let delay_max = Duration::from_millis(1 << random.below(6));
     let lost = if random.per_mille(300) { 1 << random.below(6) } else { 0 };
-    Weather { delay_max, lost, ..Weather::fair() }
+    NetworkConditions { delay_max, lost, ..NetworkConditions::fair() }
 }
 
 fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
@@ -246,7 +250,7 @@ fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
     ClientSettings {
         count: 1 + random.index(most),
         pause: random.duration(Duration::from_millis(pauses.0), Duration::from_millis(pauses.1)),
-        patience: random.duration(Duration::from_millis(500), Duration::from_secs(10)),
+        timeout: random.duration(Duration::from_millis(500), Duration::from_secs(10)),
         // For so many of a thousand requests, the connection breaks before the answer arrives.
         lost: [0, 10, 50, 100][random.index(4)],
         requests: if is_busy { 1_500 } else { 300 },
@@ -254,14 +258,14 @@ fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
     }
 }
 
-fn draw_deeds(plan: &Plan, recipe: &Recipe, random: &mut Random) -> Vec<Planned> {
-    let count = recipe.deeds.0 + random.below(recipe.deeds.1 - recipe.deeds.0 + 1);
+fn draw_deeds(plan: &Plan, mix: &ActionMix, random: &mut Random) -> Vec<Planned> {
+    let count = mix.deeds.0 + random.below(mix.deeds.1 - mix.deeds.0 + 1);
     let mut all = Vec::new();
     for _ in 0..count {
         // Many of the faults must happen during the founding, which takes only the first seconds.
-        let latest = if random.per_mille(300) { Duration::from_secs(4) } else { plan.storm };
-        let mut at = random.duration(Duration::ZERO, latest.min(plan.storm));
-        let kind = recipe.kinds[random.index(recipe.kinds.len())];
+        let latest = if random.per_mille(300) { Duration::from_secs(4) } else { plan.fault_phase };
+        let mut at = random.duration(Duration::ZERO, latest.min(plan.fault_phase));
+        let kind = mix.kinds[random.index(mix.kinds.len())];
         let (machine, deed) = draw_deed(plan, kind, random);
         match kind {
             Kind::LeaveOut => at = Duration::ZERO,

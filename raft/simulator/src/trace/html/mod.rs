@@ -57,7 +57,7 @@ mod tests {
     fn page_of(records: Vec<What>, violation: Option<Violation>) -> String {
         let mut trace = Trace::new(true);
         for (number, what) in records.into_iter().enumerate() {
-            trace.note(Duration::from_millis(number as u64), Some(NodeId(1)), what);
+            trace.record(Duration::from_millis(number as u64), Some(NodeId(1)), what);
         }
         let (simulated, counts) = (Duration::from_secs(1), Counts::default());
         html(&Profile::Calm.draw(7, Some(3)), &Report { simulated, counts, requests: 0, trace, violation })
