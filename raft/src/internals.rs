@@ -24,6 +24,14 @@ pub fn handle<S: crate::StateMachine>(senders: &Senders) -> crate::Handle<S> {
     crate::Handle::of(senders)
 }
 
+/// The library's access to the operating system, which the simulator replaces.
+pub mod env {
+    pub use crate::env::{
+        Descriptor, Env, Instant, Local, Network, channel, file_system, fs, install, net, random_u64, sync,
+        thread, unix_millis,
+    };
+}
+
 /// The frames in which [`TcpTransport`](crate::TcpTransport) sends messages.
 pub mod frame {
     pub use crate::transport::tcp::frame::{Frame, FrameError, FrameReader, Kind, put};

@@ -96,6 +96,7 @@ mod back_off;
 pub mod backup;
 #[cfg(feature = "dashboard")]
 mod dashboard;
+mod env;
 mod group;
 // The guide has no code. It is compiled for the documentation, and to test its examples.
 #[cfg(any(doc, doctest))]
@@ -116,7 +117,6 @@ pub mod sessions;
 mod shortage;
 mod state_machine;
 pub mod storage;
-mod sync;
 pub mod transport;
 pub mod typed;
 pub mod wire;

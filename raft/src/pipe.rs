@@ -2,7 +2,7 @@
 
 use std::io::{self, Cursor, Read, Write};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crate::env::channel::{Receiver, Sender, bounded};
 
 /// The writing end of a pipe. If it is dropped, the reader reaches the end of the data. If it [fails](Self::fail), the
 /// reader gets the error.

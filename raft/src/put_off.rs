@@ -12,12 +12,9 @@
 //! thread to the same server. At the latest, this is the server's next heartbeat. Loops that were called wait until the
 //! step ends, so a thread [carries out](Steps::carry_out) its work before it waits for a connection.
 
-use std::{
-    cell::RefCell,
-    marker::PhantomData,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{cell::RefCell, marker::PhantomData, sync::Arc, time::Duration};
+
+use crate::env::{Instant, per_thread};
 
 /// The time after which a thread carries out the deferred work, even if it has more to do. It is enough for about a
 /// hundred short turns of main loops.
@@ -28,7 +25,7 @@ pub(crate) trait Work: Send + Sync {
     fn carry_out(&self);
 }
 
-thread_local! {
+per_thread! {
     /// `None` on threads without [`Steps`]. They defer nothing.
     static PUT_OFF: RefCell<Option<PutOff>> = const { RefCell::new(None) };
 }

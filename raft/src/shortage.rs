@@ -5,9 +5,10 @@
 
 use std::{
     io::{self, ErrorKind},
-    thread,
     time::Duration,
 };
+
+use crate::env::{is_out_of_descriptors, thread};
 
 /// The number of attempts, and the pause between two of them. Together, this is 10 s.
 const ATTEMPTS: usize = 200;
@@ -22,12 +23,6 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
     is_full || is_out_of_descriptors(error)
 }
 
-/// Returns whether the process or the whole system has run out of file descriptors.
-pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
-    // ENFILE and EMFILE. `ErrorKind` has no names for them, but their numbers are the same on all Unix systems.
-    matches!(error.raw_os_error(), Some(23 | 24))
-}
-
 /// Makes a call without which the thread cannot continue. During a shortage, tries again for up to 10 s.
 pub(crate) fn wait_out<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for _ in 1..ATTEMPTS {
@@ -37,11 +32,6 @@ pub(crate) fn wait_out<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result
         }
     }
     call()
-}
-
-/// Returns the limit of open file descriptors of this process (`ulimit -n`), or `None` if there is none.
-pub(crate) fn max_descriptors() -> Option<u64> {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
 #[cfg(test)]

@@ -31,13 +31,10 @@ mod writer;
 
 use std::{
     fmt,
-    fs::File,
-    io::{self, BufReader, Read, Seek as _, SeekFrom},
+    io::{self, BufReader, Read},
     path::{Path, PathBuf},
     sync::Arc,
 };
-
-use parking_lot::Mutex;
 
 pub use self::{
     error::BackupError,
@@ -53,8 +50,8 @@ pub(crate) use self::{
 };
 use crate::{
     consensus::{EntryId, SnapshotWriter},
+    env::{file_system, fs::File, sync::Mutex},
     server::{predecessor::Predecessor, successor::Successor},
-    storage::LocalFileSystem,
 };
 
 /// A complete backup file, which was verified when it was opened. Its `Display` implementation prints the contents as a
@@ -131,7 +128,7 @@ impl Backup {
         progress: impl FnMut(Progress) + Send + 'static,
     ) -> Result<(), BackupError> {
         let predecessor = self.predecessor()?;
-        let mut successor = Successor::begin(Arc::new(LocalFileSystem), into.as_ref(), predecessor)?;
+        let mut successor = Successor::begin(file_system(), into.as_ref(), predecessor)?;
         let groups_total = self.places.len() as u64;
         let meter =
             Arc::new(Mutex::new(Meter { at: Progress { groups_total, ..Progress::default() }, progress }));
@@ -202,7 +199,7 @@ struct State {
 impl State {
     fn open(path: &Path, place: Place) -> io::Result<Self> {
         let mut file = File::open(path)?;
-        file.seek(SeekFrom::Start(place.offset))?;
+        file.set_position(place.offset);
         Ok(Self { records: Records::resume(BufReader::new(file), place.chain), piece: Vec::new(), taken: 0 })
     }
 

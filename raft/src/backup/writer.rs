@@ -1,9 +1,7 @@
 //! Writes a backup to a file, or to another server or program.
 
 use std::{
-    fs::{File, TryLockError},
     io::{self, BufWriter, Read, Write},
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -12,7 +10,8 @@ use super::{
     records::{Kind, PIECE_BYTES, RecordError, Records},
     summary::{ClusterSummary, Contents, GroupSummary},
 };
-use crate::storage::{LocalFileSystem, sync_directories_above};
+
+use crate::env::{file_system, fs::File, sync_directories_above};
 
 /// Why a copy is incomplete.
 #[derive(Debug)]
@@ -113,30 +112,33 @@ pub(crate) fn save(
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".unfinished");
     let unfinished = PathBuf::from(unfinished);
-    let file = create(&unfinished).map_err(failed)?.ok_or_else(|| BackupError::InUse(path.to_owned()))?;
-    let mut output = BufWriter::new(Output { file: &file, failure: None });
+    let file = File::create_locked(&unfinished)
+        .map_err(failed)?
+        .ok_or_else(|| BackupError::InUse(path.to_owned()))?;
+    let mut output = BufWriter::new(Output { file, failure: None });
     let written = write(&mut output).and_then(|()| output.flush().map_err(failed));
     // If writing to the file has failed, report that error, because it is clearer than those that follow from it.
     let written = output.get_mut().failure.take().map_or(written, |failure| Err(failed(failure)));
+    let files = file_system();
     let saved = written.and_then(|()| {
-        file.sync_all().map_err(failed)?;
-        std::fs::rename(&unfinished, path).map_err(failed)?;
-        sync_directories_above(&LocalFileSystem, path).map_err(|(_, source)| failed(source))
+        output.get_ref().file.sync_all().map_err(failed)?;
+        files.rename(&unfinished, path).map_err(failed)?;
+        sync_directories_above(&*files, path).map_err(|(_, source)| failed(source))
     });
     if saved.is_err() {
         // If this fails, the file only uses disk space, and the next backup with this name removes it.
-        let _removed = std::fs::remove_file(&unfinished);
+        let _removed = files.remove(&unfinished);
     }
     saved
 }
 
 /// Stores the error with which writing to the file has failed.
-struct Output<'a> {
-    file: &'a File,
+struct Output {
+    file: File,
     failure: Option<io::Error>,
 }
 
-impl Write for Output<'_> {
+impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes).map_err(|error| {
             let kind = error.kind();
@@ -147,29 +149,6 @@ impl Write for Output<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// Creates an empty file at `path` and locks it. Returns `None` if another process is writing to it.
-fn create(path: &Path) -> io::Result<Option<File>> {
-    loop {
-        // Truncate the file only after locking it, because another process may be writing to it.
-        let file = File::options().create(true).write(true).truncate(false).open(path)?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(None),
-            Err(TryLockError::Error(error)) => return Err(error),
-        }
-        // Another process may have finished its backup after this one opened the file. In that case, the open file has
-        // been renamed and is a backup, so open a new one.
-        let named = std::fs::metadata(path).map(|named| (named.dev(), named.ino()));
-        let opened = file.metadata()?;
-        if named.is_ok_and(|named| named == (opened.dev(), opened.ino())) {
-            if opened.len() > 0 {
-                file.set_len(0)?;
-            }
-            return Ok(Some(file));
-        }
     }
 }
 

@@ -1,20 +1,18 @@
 //! Selects the page for a request, and checks who may read it.
 
-use std::{
-    net::IpAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use rand::{TryRngCore as _, rngs::OsRng};
 
 use super::{
     Cluster,
     http::{Request, Response},
     view::View,
 };
-use crate::metrics;
+use crate::{
+    env::{Instant, random_u64},
+    metrics,
+};
 
 const JSON: &str = "application/json; charset=utf-8";
 
@@ -112,12 +110,7 @@ fn json(body: Bytes) -> Response {
 fn page() -> Response {
     // The browser runs only scripts and styles that have this random number. So a script in a log message, for example,
     // is shown as text.
-    let Ok(number) = OsRng.try_next_u64() else {
-        return Response::text(
-            "500 Internal Server Error",
-            "The operating system provides no random numbers.\n",
-        );
-    };
+    let number = random_u64();
     let nonce = format!("{number:016x}");
     let page = PAGE.replace("{nonce}", &nonce).replace("{styles}", STYLES).replace("{script}", SCRIPT);
     let headers = format!(

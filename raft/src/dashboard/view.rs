@@ -1,12 +1,7 @@
 //! Combines the latest reports of all servers into the data of the page.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::{
@@ -15,7 +10,8 @@ use super::{
 };
 use crate::{
     consensus::NodeId,
-    runtime::{Totals, milliseconds_since_1970},
+    env::{Instant, sync::Mutex, unix_millis},
+    runtime::Totals,
     server::{EventReport, GroupOverview, ServerReport},
 };
 
@@ -148,7 +144,7 @@ impl View {
             counted.insert(node, (uptime_ms, totals));
         }
         if !self.counted.is_empty() {
-            self.history.note(milliseconds_since_1970(), work.as_ref(), took);
+            self.history.note(unix_millis(), work.as_ref(), took);
         }
         self.counted = counted;
     }
@@ -177,7 +173,7 @@ impl View {
         let groups = self.cluster.groups();
         let (group_count, history) = (groups.len(), self.history.points().iter().map(numbers).collect());
         Shown {
-            clock_ms: milliseconds_since_1970(),
+            clock_ms: unix_millis(),
             own: self.own,
             servers,
             events,

@@ -43,7 +43,6 @@ mod page;
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
-use parking_lot::Mutex;
 // The official Prometheus client. It is only used to write the format, and starts no server or thread.
 use prometheus_client::{
     collector::Collector,
@@ -55,7 +54,7 @@ pub use durations::Durations;
 pub use histogram::Histogram;
 pub use page::{MetricSource, Page};
 
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, env::sync::Mutex};
 
 /// The content type with which to serve a page.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -14,12 +14,13 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, EntryKind, LogIndex, SnapshotWriter, Storage as _, Term},
+    env::file_system,
     group::GroupId,
     server::{
         predecessor::{MainRegister, Predecessor, write_beginning_of_group},
         successor::{Admission, Successor},
     },
-    storage::{FileSystem, LocalFileSystem, OfflineGroup, OfflineLog},
+    storage::{FileSystem, OfflineGroup, OfflineLog},
 };
 
 impl Plan {
@@ -38,7 +39,7 @@ impl Plan {
         into: impl AsRef<Path>,
         on_progress: impl FnMut(usize, usize),
     ) -> Result<(), RecoveryError> {
-        let files: Arc<dyn FileSystem> = Arc::new(LocalFileSystem);
+        let files: Arc<dyn FileSystem> = file_system();
         let successor = Successor::begin(Arc::clone(&files), into.as_ref(), self.predecessor()?)?;
         self.carry_out_in(&files, successor, on_progress).map(drop)
     }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -15,10 +15,11 @@ use crate::{
         Entries, EntryId, EntryKind, Joint, LogIndex, Membership, NodeId, Storage as _, StorageError, Term,
         Voters,
     },
+    env::{file_system, fs},
     group::GroupId,
     runtime::open_checkpoint_marker,
     server::predecessor::{Cluster, Founders, Identity, MainRegister, identity},
-    storage::{FileSystem, LocalFileSystem, OfflineGroup, OfflineLog},
+    storage::{FileSystem, OfflineGroup, OfflineLog},
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -94,7 +95,7 @@ pub fn survey(directory: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
     let directory = directory.as_ref();
     // Use an absolute path, so that it is still valid if a program with another working directory uses the survey.
     let directory = fs::canonicalize(directory).map_err(|source| RecoveryError::read(directory, source))?;
-    survey_in(Arc::new(LocalFileSystem), &directory)
+    survey_in(file_system(), &directory)
 }
 
 /// Does the same as [`survey`], in the given file system.

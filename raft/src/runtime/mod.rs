@@ -80,7 +80,7 @@ pub(crate) use driver::durable_state::open_checkpoint_marker;
 pub use driver::{exports::Export, membership_goal::MembershipGoal, membership_operation::MembershipError};
 pub use error::{Part, StartError, StopReason};
 pub use host::Host;
-pub(crate) use main_loop::clock::{Clock, SystemClock, milliseconds_since_1970};
+pub(crate) use main_loop::clock::{Clock, SystemClock};
 pub use measurements::Totals;
 pub use node::Node;
 pub(crate) use node::fitting::free_descriptors;

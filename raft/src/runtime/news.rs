@@ -2,7 +2,7 @@
 
 use std::{ops::ControlFlow, time::Duration};
 
-use crate::sync::{Condvar, Mutex};
+use crate::env::sync::{Condvar, Mutex};
 
 /// A condition variable for changes of the data that a node publishes. The data themselves are stored elsewhere.
 #[derive(Default)]

@@ -1,9 +1,8 @@
 //! Commands and reads of programs. Both the server's own state and the groups use this code.
 
-use std::{borrow::Borrow, panic::resume_unwind, sync::Arc, thread, time::Duration};
+use std::{borrow::Borrow, panic::resume_unwind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::{
     address_book::AddressBook,
@@ -20,10 +19,10 @@ use super::{
     waiting::{Trouble, Waiting},
 };
 use crate::{
+    env::{sync::Mutex, thread, unix_millis},
     group::GroupId,
     runtime::{
         Clock as _, Completion, Consistency, Handle, Outcome, Refusal, RefusalReason, SystemClock, Ticket,
-        milliseconds_since_1970,
     },
     sessions::{Route, Session, SessionOptions, SessionResponse},
     typed::{self, CallError, MachineOf as _, ReadResult, Reading, State},
@@ -270,7 +269,7 @@ impl<R: State> Access<R> {
     }
 
     pub(super) fn begin_epoch(&self, at_least: u64) -> Result<u64, CallError> {
-        let change = Change::BeginEpoch(milliseconds_since_1970().max(at_least));
+        let change = Change::BeginEpoch(unix_millis().max(at_least));
         match self.session.call(Order::Change(change).encode(), self.timeout) {
             Ok(ReplicaResponse::Change(ChangeReply::EpochBegun(epoch))) => Ok(epoch),
             end => reply_of(end, self.way.line().as_deref()).and(Err(CallError::Misunderstood)),

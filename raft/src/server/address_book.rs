@@ -8,11 +8,10 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, RwLock};
-
 use super::{directory::Directory, known_groups::KnownGroups, protocol::Servers, versions::Versions};
 use crate::{
     consensus::NodeId,
+    env::sync::{Mutex, RwLock},
     group::{GroupId, server_of},
     transport::TcpTransport,
 };

@@ -7,11 +7,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
-
-use parking_lot::Mutex;
 
 use super::{
     cluster_pin::ClusterPin,
@@ -25,6 +22,7 @@ use super::{
 };
 use crate::{
     back_off::Backoff,
+    env::{Instant, sync::Mutex, thread},
     group::GroupId,
     runtime::{Outcome, Ticket},
     transport::tcp::HandshakeError,

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Write as _},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::BytesMut;
@@ -13,6 +13,7 @@ use super::{
     protocol::{Answer, Request},
 };
 use crate::{
+    env::Instant,
     transport::tcp::{
         DialError, ServerConnection, TcpOptions,
         frame::{self, Frame, FrameError, FrameReader, Kind},

@@ -16,9 +16,10 @@ pub(super) use self::starting::{bind, founders};
 use super::{Server, error::ServerError, skipping::Skipped};
 use crate::{
     consensus::{Config, NodeId},
+    env::file_system,
     logging::default_logger,
     runtime::Options,
-    storage::{DiskOptions, FileSystem, ReservingFileSystem},
+    storage::{DiskOptions, FileSystem},
     transport::{
         TcpOptions,
         tcp::{Secret, SecretError},
@@ -115,7 +116,7 @@ impl Settings {
             tuning,
             #[cfg(feature = "dashboard")]
             dashboard: None,
-            file_system: Arc::new(ReservingFileSystem::default()),
+            file_system: file_system(),
             logger: default_logger(),
             known_version,
         }

@@ -16,13 +16,12 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
-
 use super::{
     machine::Machine,
     surroundings::{Surroundings, until},
 };
 use crate::{
+    env::sync::Mutex,
     runtime::{Completion, Consistency, Handle, Outcome, RefusalReason, SystemClock, Ticket},
     typed::{Query, State},
 };

@@ -10,13 +10,10 @@ use std::{
     mem,
     sync::{Arc, OnceLock, Weak},
     task::{Wake, Waker},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::BytesMut;
-use crossbeam_channel::{Sender, bounded};
-use parking_lot::Mutex;
 
 use super::{
     asking::answer_of,
@@ -25,6 +22,12 @@ use super::{
     protocol::{Answer, Request},
 };
 use crate::{
+    env::{
+        Instant,
+        channel::{Sender, bounded},
+        sync::Mutex,
+        thread,
+    },
     runtime::{Completion, Outcome, RefusalReason, UnknownReason},
     sessions::wake_after,
     transport::tcp::{
@@ -197,7 +200,7 @@ impl Connection {
         let (writer, calls) = bounded(1);
         let connection = Arc::downgrade(self);
         let write = move || {
-            for () in calls {
+            for () in calls.iter() {
                 // After the connection was dropped, the channel is closed and this loop ends.
                 connection.upgrade().iter().for_each(|connection| connection.send(usize::MAX));
             }

@@ -13,11 +13,12 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
-
-use crate::transport::{
-    TcpOptions,
-    tcp::{DialError, HandshakeError, ServerConnection, connect_to_server},
+use crate::{
+    env::sync::Mutex,
+    transport::{
+        TcpOptions,
+        tcp::{DialError, HandshakeError, ServerConnection, connect_to_server},
+    },
 };
 
 /// The id of a client's cluster. All connections of the client and of its clones share it.

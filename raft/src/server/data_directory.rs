@@ -21,13 +21,12 @@ use std::{
     sync::Arc,
 };
 
-use rand::{TryRngCore as _, rngs::OsRng};
 use serde::{Deserialize, Serialize};
 
 use super::{codec, error::ServerError, founding::Founders, protocol::Admission, versions::Versions};
 use crate::{
+    env::{random_u64, unix_millis},
     replaced_file,
-    runtime::milliseconds_since_1970,
     storage::{FileSystem, sync_directories_above},
     typed::States,
 };
@@ -71,7 +70,7 @@ pub(crate) enum Stage {
 impl DataDirectory {
     #[cfg(test)]
     pub(crate) fn open(path: PathBuf) -> Result<Self, ServerError> {
-        Self::open_in(Arc::new(crate::storage::LocalFileSystem), path, new_record)
+        Self::open_in(crate::env::file_system(), path, new_record)
     }
 
     /// Opens the directory, or creates it. `new_record` returns the record for a new directory.
@@ -145,8 +144,8 @@ impl DataDirectory {
 }
 
 pub(super) fn new_record() -> io::Result<Record> {
-    let store = OsRng.try_next_u64().map_err(|error| io::Error::other(error.to_string()))?;
-    Ok(Record { store, created_ms: milliseconds_since_1970(), stage: Stage::New })
+    let store = random_u64();
+    Ok(Record { store, created_ms: unix_millis(), stage: Stage::New })
 }
 
 /// Writes `record` into the directory at `path`.

@@ -9,13 +9,10 @@ use std::{
     collections::BTreeMap,
     io::{self, Read, Write},
     sync::Arc,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use rand::{TryRngCore as _, rngs::OsRng};
 
 use self::pieces::{CANCELLED, Download, Piece};
 use super::{
@@ -25,7 +22,12 @@ use super::{
     service::say,
     surroundings::until,
 };
-use crate::{back_off::Backoff, runtime::Outcome, sessions::Pause};
+use crate::{
+    back_off::Backoff,
+    env::{Instant, random_u64, sync::Mutex, thread},
+    runtime::Outcome,
+    sessions::Pause,
+};
 
 /// The maximum number of concurrent downloads of a server. Each of them may keep a whole state in memory, as it was
 /// when the download began.
@@ -66,7 +68,7 @@ impl Downloads {
         if downloads.len() >= DOWNLOADS_MAX {
             return Answer::Refused { reason: Reason::Busy, leader: None };
         }
-        let Ok(id) = OsRng.try_next_u64() else { return Answer::Unknown };
+        let id = random_u64();
         let download = Download::new();
         let own = Arc::clone(&download);
         let run = move || own.write(max_bytes.min(PIECE_BYTES), write);

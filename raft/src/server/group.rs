@@ -1,6 +1,6 @@
 //! Groups: further replicated states of a server, each with its own Raft group.
 
-use std::{borrow::Borrow, fmt, sync::Arc, thread, time::Duration};
+use std::{borrow::Borrow, fmt, sync::Arc, time::Duration};
 
 use super::{
     access::{Access, Way as _},
@@ -10,6 +10,7 @@ use super::{
     waiting::Waiting,
 };
 use crate::{
+    env::thread,
     group::GroupId,
     runtime::{
         Consistency, NodeStatus,

@@ -17,10 +17,8 @@ use std::{
     mem,
     sync::{Arc, OnceLock, Weak},
     task::{Wake, Waker},
-    time::{Duration, Instant},
+    time::Duration,
 };
-
-use parking_lot::Mutex;
 
 use super::{
     client_connection::CHECK_INTERVAL,
@@ -32,6 +30,7 @@ use super::{
     waiting_line::SpareLines,
 };
 use crate::{
+    env::{Instant, sync::Mutex},
     group::GroupId,
     runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason},
     sessions::wake_after,

@@ -5,13 +5,8 @@
 //! progress" until the operation has ended. If the server fails meanwhile, the caller sends the request to another one,
 //! which starts the operation again. This is safe, because steps that are already done have no effect.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -20,6 +15,7 @@ use super::{
     operator::Operator,
     protocol::{Answer, Reason},
 };
+use crate::env::{Instant, sync::Mutex};
 
 /// The maximum number of such operations that are in progress at the same time. Each of them has a thread.
 const UNDER_WAY_MAX: usize = 64;

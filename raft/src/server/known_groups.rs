@@ -3,13 +3,14 @@
 
 use std::{collections::BTreeSet, mem};
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-
 use super::{
     catalogue::{Catalogue, GroupChange, GroupReply},
     successor::Succession,
 };
-use crate::group::GroupId;
+use crate::{
+    env::sync::{Mutex, RwLock, RwLockReadGuard},
+    group::GroupId,
+};
 
 /// The catalogue, and the groups that have changed since the keeper last read them.
 ///

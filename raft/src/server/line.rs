@@ -3,15 +3,7 @@
 //! A separate thread connects when there is a request, and then reads the answers. No other thread blocks: requests are
 //! queued until there is a connection.
 
-use std::{
-    collections::BTreeMap,
-    mem,
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
-};
-
-use parking_lot::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use super::{
     client_connection::{Asked, Connection, QUEUED_MAX},
@@ -19,6 +11,11 @@ use super::{
     protocol::{Answer, Request},
 };
 use crate::{
+    env::{
+        Instant,
+        sync::{Mutex, MutexGuard},
+        thread,
+    },
     runtime::{Completion, RefusalReason, Ticket},
     transport::{
         TcpOptions,

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use slog::{Logger, warn};
 
 use super::{
@@ -18,7 +17,12 @@ use super::{
     surroundings::{Surroundings, are_apart},
     versions::Knowledge,
 };
-use crate::{alarm::Alarm, back_off::Backoff, group::GroupId, runtime::milliseconds_since_1970};
+use crate::{
+    alarm::Alarm,
+    back_off::Backoff,
+    env::{sync::Mutex, unix_millis},
+    group::GroupId,
+};
 
 /// The shortest and the longest pause before the other servers are asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -99,7 +103,7 @@ impl Answering {
 
 impl Service for Answering {
     fn answer(&self, request: &[u8]) -> Pending {
-        let reply = |request| self.reply(request, milliseconds_since_1970());
+        let reply = |request| self.reply(request, unix_millis());
         say(&codec::decode(request).map_or(Answer::NotUnderstood, reply)).into()
     }
 }

@@ -18,7 +18,8 @@ use super::{
     seen::{ReadConsistency, Seen},
 };
 use crate::{
-    runtime::{Clock as _, Completion, Outcome, RefusalReason, SystemClock, Ticket, milliseconds_since_1970},
+    env::unix_millis,
+    runtime::{Clock as _, Completion, Outcome, RefusalReason, SystemClock, Ticket},
     sessions::{Attempts, Repeatable, SessionError, SessionResponse},
     typed::{self, CallError, State},
 };
@@ -157,7 +158,7 @@ pub(super) fn fetch_state(
 
 impl Question {
     fn ask(self) -> Attempts<Answer, Self> {
-        Attempts::begin(self, milliseconds_since_1970())
+        Attempts::begin(self, unix_millis())
     }
 
     /// Returns the final answer of the servers.

@@ -131,8 +131,6 @@ mod waiting_line;
 
 use std::{borrow::Borrow, fmt, path::Path, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
-
 use self::{
     access::{Access, MainGroup},
     groups::Groups,
@@ -160,6 +158,7 @@ pub use self::{
     waiting::Waiting,
 };
 use crate::{
+    env::sync::Mutex,
     group::GroupId,
     runtime::{Consistency, Handle, StopReason},
     typed::{CallError, Reading, State},

@@ -4,11 +4,13 @@ use std::{
     future::Future,
     pin::Pin,
     task::{Context, Poll},
-    thread,
     time::Duration,
 };
 
-use crate::runtime::{Completion, Outcome, Ticket};
+use crate::{
+    env::thread,
+    runtime::{Completion, Outcome, Ticket},
+};
 
 /// An operation on the cluster that is in progress.
 ///

@@ -5,11 +5,13 @@
 
 use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc};
 
-use parking_lot::Mutex;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
 use super::report::EventReport;
-use crate::{logging::Pairs, runtime::milliseconds_since_1970};
+use crate::{
+    env::{sync::Mutex, unix_millis},
+    logging::Pairs,
+};
 
 /// The maximum number of events.
 const EVENTS_MAX: usize = 200;
@@ -59,7 +61,7 @@ impl Drain for Keeping {
             if group.is_none() || !matches!(kind, "election" | "membership") {
                 let of_group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
                 let text = format!("{}{of_group}", record.msg());
-                let (clock_ms, kind) = (milliseconds_since_1970(), kind.to_owned());
+                let (clock_ms, kind) = (unix_millis(), kind.to_owned());
                 self.events.keep(EventReport { clock_ms, kind, text });
             }
         }

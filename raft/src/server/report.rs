@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{address_book::AddressBook, groups::Groups, operator::Operator};
 use crate::{
     consensus::{NodeId, RoleKind},
+    env::unix_millis,
     group::{GroupId, server_of},
-    runtime::{Clock as _, MemberReport, NodeStatus, Totals, milliseconds_since_1970},
+    runtime::{Clock as _, MemberReport, NodeStatus, Totals},
     state_machine::KeyUsage,
 };
 
@@ -190,7 +191,7 @@ impl Operator {
             address: self.book.address_of(node).unwrap_or_default(),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             state_version: self.book.versions.in_force(GroupId::MAIN),
-            clock_ms: milliseconds_since_1970(),
+            clock_ms: unix_millis(),
             uptime_ms: u64::try_from(uptime).unwrap_or(u64::MAX),
             role: role_of(&status),
             term: core.hard_state.term.0,

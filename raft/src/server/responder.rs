@@ -11,7 +11,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::{
     address_book::AddressBook,
@@ -27,6 +26,7 @@ use super::{
 };
 use crate::{
     consensus::{LogIndex, NodeId, TransferError},
+    env::sync::Mutex,
     group::GroupId,
     runtime::{Consistency, Handle, Outcome, Refusal, RefusalReason},
     typed::{self, MachineOf as _, Query, State},

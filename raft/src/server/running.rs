@@ -1,9 +1,7 @@
 //! Starts and stops the parts of a server that belongs to a cluster.
 
-use std::{collections::BTreeMap, convert::Infallible, fs, io, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, io, sync::Arc, time::Duration};
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
-use parking_lot::{Mutex, RwLock};
 use slog::{Logger, o, warn};
 
 use super::{
@@ -31,6 +29,12 @@ use super::{
     surroundings::{World, block_on},
 };
 use crate::{
+    env::{
+        channel::{RecvTimeoutError, Sender, bounded},
+        file_system,
+        sync::{Mutex, RwLock},
+        thread,
+    },
     group::GroupId,
     runtime::{Host, Node, StopReason, SystemClock, Workers, free_descriptors},
     storage::{DiskLog, FileSystem},
@@ -255,7 +259,7 @@ fn listen_at(
                 "{} is damaged, so this server begins a new one: check the disk and the memory of this machine",
                 path.display()
             );
-            fs::remove_file(&path).map_err(|source| ServerError::Directory { path, source })?;
+            file_system().remove(&path).map_err(|source| ServerError::Directory { path, source })?;
             listen()
         }
         listening => listening,

@@ -1,9 +1,7 @@
 //! Tracks what a client has seen of a state, so that its later reads do not return an older state.
 
-use parking_lot::Mutex;
-
 use super::protocol::{Answer, Response};
-use crate::runtime::Outcome;
+use crate::{env::sync::Mutex, runtime::Outcome};
 
 /// Determines how current the reply to [`Client::look_at`](super::Client::look_at) must be. Weaker guarantees are
 /// cheaper.

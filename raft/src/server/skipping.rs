@@ -9,7 +9,7 @@
 //! refuses to start if another server has applied the command. The agreed commands are stored in the file `skipped` of
 //! the server's directory. It contains a checksum and the indexes of the commands, like `identity`.
 
-use std::{collections::BTreeSet, io, path::Path, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 
 use slog::{Logger, warn};
 
@@ -25,9 +25,9 @@ use super::{
 use crate::{
     alarm::Alarm,
     back_off::Backoff,
+    env::{file_system, thread},
     replaced_file,
     runtime::{Clock as _, SystemClock},
-    storage::LocalFileSystem,
     transport::{TcpOptions, TcpTransport},
 };
 
@@ -139,7 +139,7 @@ impl Service for Told {
 
 /// Reads the commands on which the servers have already agreed.
 fn read(file: &Path) -> Result<Skipped, ServerError> {
-    let bytes = match replaced_file::read(&LocalFileSystem, file) {
+    let bytes = match replaced_file::read(&*file_system(), file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Skipped::new()),
         Err(source) => return Err(ServerError::Directory { path: file.to_owned(), source }),
@@ -150,7 +150,7 @@ fn read(file: &Path) -> Result<Skipped, ServerError> {
 
 fn write(file: &Path, skipped: &Skipped) -> io::Result<()> {
     let skipped = codec::encode(skipped).map_err(io::Error::other)?;
-    replaced_file::write(&LocalFileSystem, file, &replaced_file::with_checksum(&skipped))
+    replaced_file::write(&*file_system(), file, &replaced_file::with_checksum(&skipped))
 }
 
 #[cfg(test)]

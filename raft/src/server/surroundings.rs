@@ -9,7 +9,6 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
-    thread::{self, Thread},
     time::Duration,
 };
 
@@ -18,7 +17,11 @@ use super::{
     protocol::{Answer, Request},
 };
 use crate::{
-    runtime::{Clock as _, SystemClock, milliseconds_since_1970},
+    env::{
+        thread::{self, Thread},
+        unix_millis,
+    },
+    runtime::{Clock as _, SystemClock},
     sessions::Pause,
     transport::TcpOptions,
 };
@@ -84,7 +87,7 @@ impl Surroundings for World {
     }
 
     fn clock_ms(&self) -> u64 {
-        milliseconds_since_1970()
+        unix_millis()
     }
 }
 

@@ -28,7 +28,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use slog::{Logger, warn};
 
@@ -46,6 +45,7 @@ use crate::{
     alarm::Alarm,
     back_off::Backoff,
     consensus::NodeId,
+    env::sync::Mutex,
     group::{GroupId, server_of},
     replaced_file,
     runtime::{Completion, Handle, Outcome, RefusalReason, Ticket},

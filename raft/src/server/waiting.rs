@@ -9,10 +9,8 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
-
 use super::surroundings::{Later, block_on_timeout};
-use crate::typed::CallError;
+use crate::{env::sync::Mutex, typed::CallError};
 
 /// The error of the latest attempt to read the state. `None` if it was successful.
 pub(super) type Trouble = Arc<Mutex<Option<CallError>>>;

@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use super::{
     group_line::Ask,
     protocol::{Answer, GroupRequest},
 };
-use crate::runtime::{Completion, Ticket};
+use crate::{
+    env::sync::Mutex,
+    runtime::{Completion, Ticket},
+};
 
 /// The maximum number of connections that are kept for later requests.
 const SPARE_MAX: usize = 64;

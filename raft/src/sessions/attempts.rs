@@ -4,7 +4,6 @@ use std::{
     future::Future,
     pin::Pin,
     task::{Context, Poll, ready},
-    thread,
     time::Duration,
 };
 
@@ -16,6 +15,7 @@ use super::{
 };
 use crate::{
     back_off::Backoff,
+    env::thread,
     runtime::{Clock, Outcome, Refusal, RefusalReason, StillPending, SystemClock, Ticket},
 };
 

@@ -7,15 +7,22 @@ use std::{
     collections::BTreeMap,
     future::Future,
     pin::Pin,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll, Waker},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
-
-use crate::runtime::call;
+use crate::{
+    env::{
+        Instant, PerProcess,
+        sync::{Condvar, Mutex, unlocked},
+        thread,
+    },
+    runtime::call,
+};
 
 /// A future that completes when the pause has ended.
 pub(crate) struct Pause {
@@ -28,15 +35,16 @@ const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The end of a pause, and a unique number.
 type End = (Instant, u64);
 
-static TIMER: Timer =
-    Timer { state: Mutex::new(State { tasks: BTreeMap::new(), is_running: false }), sooner: Condvar::new() };
+static TIMER: PerProcess<Timer> = PerProcess::new();
 
+#[derive(Default)]
 struct Timer {
     state: Mutex<State>,
     /// Notified when a pause begins that ends before all others.
     sooner: Condvar,
 }
 
+#[derive(Default)]
 struct State {
     /// The task to wake at the end of each pause.
     tasks: BTreeMap<End, Waker>,
@@ -46,7 +54,7 @@ struct State {
 
 /// Wakes `task` after `length`.
 pub(crate) fn wake_after(length: Duration, task: Waker) {
-    TIMER.wake_at(Pause::new(length).end, task);
+    TIMER.get().wake_at(Pause::new(length).end, task);
 }
 
 impl Pause {
@@ -64,13 +72,13 @@ impl Future for Pause {
         if self.end.0 <= Instant::now() {
             return Poll::Ready(());
         }
-        TIMER.wake_at(self.end, context.waker().clone());
+        TIMER.get().wake_at(self.end, context.waker().clone());
         Poll::Pending
     }
 }
 
 impl Timer {
-    fn wake_at(&'static self, end: End, task: Waker) {
+    fn wake_at(self: &Arc<Self>, end: End, task: Waker) {
         let mut state = self.state.lock();
         state.tasks.insert(end, task);
         if state.is_running {
@@ -80,7 +88,8 @@ impl Timer {
             return;
         }
         let timer = thread::Builder::new().name("quorate-timer".to_owned());
-        state.is_running = timer.spawn(move || self.run()).is_ok();
+        let own = Arc::clone(self);
+        state.is_running = timer.spawn(move || own.run()).is_ok();
         if !state.is_running {
             // The system cannot create a thread. Wake the task at once. It checks the time and comes back here, until
             // the pause has ended or a thread can be created.
@@ -98,7 +107,7 @@ impl Timer {
                 self.sooner.wait_until(&mut state, end.0);
             } else if let Some(task) = state.tasks.remove(&end) {
                 // Release the lock first, because an executor may poll the task in this call.
-                MutexGuard::unlocked(&mut state, || call(Waker::wake, task));
+                unlocked(&mut state, || call(Waker::wake, task));
             }
         }
         state.is_running = false;

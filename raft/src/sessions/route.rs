@@ -3,7 +3,6 @@
 use std::{future::Future, pin::Pin, time::Duration};
 
 use bytes::Bytes;
-use rand::{TryRngCore as _, rngs::OsRng};
 
 use super::{
     Sessions,
@@ -11,7 +10,8 @@ use super::{
     response::{SessionResponse, StoredResponse},
 };
 use crate::{
-    runtime::{Handle, RefusalReason, Ticket, milliseconds_since_1970},
+    env::random_u64,
+    runtime::{Handle, RefusalReason, Ticket},
     state_machine::StateMachine,
 };
 
@@ -31,7 +31,7 @@ pub(crate) trait Route<R>: Send + Sync {
 
     /// Returns a new random number.
     fn random(&self) -> u64 {
-        OsRng.try_next_u64().unwrap_or_else(|_| milliseconds_since_1970())
+        random_u64()
     }
 
     /// Returns the future that a task awaits between two attempts.

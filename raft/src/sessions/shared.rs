@@ -9,14 +9,16 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{
     command::{SessionCommand, SessionId, SessionOptions},
     response::{SessionResponse, StoredResponse},
     route::{Pausing, Route},
 };
-use crate::runtime::{Completion, Outcome, RefusalReason, Ticket, call};
+use crate::{
+    env::sync::{Mutex, MutexGuard, RwLock, unlocked},
+    runtime::{Completion, Outcome, RefusalReason, Ticket, call},
+};
 
 pub(super) struct Shared<R> {
     options: SessionOptions,
@@ -230,7 +232,7 @@ impl<R: StoredResponse> Shared<R> {
         on_done: impl FnOnce(Outcome<SessionResponse<R>>) + Send + 'static,
     ) {
         // The route checks the command with code of the user. If that panics, the other commands must still be sent.
-        MutexGuard::unlocked(state, || call(|on_done| self.send(command).on_done(on_done), on_done));
+        unlocked(state, || call(|on_done| self.send(command).on_done(on_done), on_done));
     }
 
     /// Handles the outcome of an attempt to open a session. If it was opened, sends the commands that have waited for

@@ -13,7 +13,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::{
     attempts::{Attempts, Repeatable},
@@ -23,6 +22,7 @@ use super::{
     shared::Shared,
 };
 use crate::{
+    env::sync::Mutex,
     runtime::{RefusalReason, Ticket},
     state_machine::StateMachine,
 };

@@ -5,13 +5,13 @@ use std::{path::Path, sync::Arc};
 use super::{
     disk_reader::DiskReader,
     error::OpenError,
-    file_system::{FileSystem, OpenMode},
     groups::{GroupLog, Groups},
     recovery::{Listing, Opened, check_group},
     shared::Shared,
 };
 use crate::{
     consensus::{EntryId, NodeId},
+    env::{FileSystem, OpenMode},
     group::GroupId,
     logging,
 };

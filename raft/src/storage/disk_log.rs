@@ -4,10 +4,7 @@ use std::{
     io,
     ops::{Deref, DerefMut},
     sync::Arc,
-    thread,
 };
-
-use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     disk_storage::DiskStorage,
@@ -22,6 +19,10 @@ use super::{
 };
 use crate::{
     consensus::{HardState, Membership, NodeId, StorageError},
+    env::{
+        sync::{Mutex, MutexGuard},
+        thread,
+    },
     group::GroupId,
 };
 

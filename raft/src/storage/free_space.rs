@@ -1,12 +1,12 @@
 //! Warns operators when the disk is almost full. When it is full, the cluster can no longer accept commands.
 
-use std::time::Instant;
-
-use parking_lot::Mutex;
 use slog::{info, warn};
 
 use super::{error::OpenError, shared::Shared};
-use crate::alarm::Alarm;
+use crate::{
+    alarm::Alarm,
+    env::{Instant, sync::Mutex},
+};
 
 /// Operators are warned when the disk has room for fewer segments than this.
 const SEGMENTS_MIN: u64 = 8;

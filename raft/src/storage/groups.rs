@@ -11,8 +11,6 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, RwLock};
-
 use super::{
     frame::FramePurpose,
     note::Note,
@@ -21,6 +19,7 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, HardState, LogIndex, NodeId},
+    env::sync::{Mutex, RwLock},
     group::GroupId,
 };
 

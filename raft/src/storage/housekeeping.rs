@@ -11,11 +11,8 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    thread::{self, JoinHandle},
 };
 
-use crossbeam_channel::Sender;
-use parking_lot::{Condvar, Mutex};
 use slog::debug;
 
 use super::{
@@ -27,7 +24,15 @@ use super::{
     shared::Shared,
     snapshots,
 };
-use crate::{consensus::EntryId, group::GroupId};
+use crate::{
+    consensus::EntryId,
+    env::{
+        channel::{Sender, unbounded},
+        sync::{Condvar, Mutex},
+        thread::{self, JoinHandle},
+    },
+    group::GroupId,
+};
 
 /// Keeps a spare file ready and removes old files, either on a background thread or during the call.
 pub(super) struct Housekeeper {
@@ -84,7 +89,7 @@ impl Housekeeper {
         if !background {
             return Ok(Self { desk, orders: None, thread: None });
         }
-        let (orders, receiver) = crossbeam_channel::unbounded();
+        let (orders, receiver) = unbounded();
         let working = Working(Arc::clone(&desk));
         let work = move || receiver.iter().for_each(|order| working.0.carry_out(order));
         let spawned = thread::Builder::new().name("log housekeeping".to_owned()).spawn(work);

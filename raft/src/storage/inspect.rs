@@ -7,7 +7,6 @@ use std::{
 
 use super::{
     error::{Damage, Naming, OpenError},
-    file_system::{FileSystem, LocalFileSystem, OpenMode},
     frame::FramePurpose,
     names::Name,
     recovery::{self, Listing, Recovered},
@@ -17,6 +16,7 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, HardState, LogIndex, Membership, NodeId},
+    env::{FileSystem, OpenMode, file_system},
     group::GroupId,
 };
 
@@ -120,7 +120,7 @@ pub struct SnapshotReport {
 /// Returns [`OpenError::Io`] if the directory cannot be listed. Problems of the log itself are part of the returned
 /// [`Inspection`].
 pub fn inspect(directory: &Path) -> Result<Inspection, OpenError> {
-    inspect_in(&LocalFileSystem, directory)
+    inspect_in(&*file_system(), directory)
 }
 
 /// Does the same as [`inspect`], in the given file system.

@@ -98,12 +98,10 @@
 
 mod at_rest;
 mod codec;
-mod descriptor_reserve;
 mod disk_log;
 mod disk_reader;
 mod disk_storage;
 mod error;
-mod file_system;
 mod frame;
 mod free_space;
 mod groups;
@@ -128,15 +126,14 @@ mod storable;
 mod tests;
 mod upkeep;
 
+pub(crate) use crate::env::sync_directories_above;
+pub use crate::env::{File, FileSystem, LocalFileSystem, OpenMode};
 pub(crate) use at_rest::{OfflineGroup, OfflineLog};
 pub(crate) use codec::checksum;
-pub(crate) use descriptor_reserve::ReservingFileSystem;
 pub use disk_log::DiskLog;
 pub use disk_reader::DiskReader;
 pub use disk_storage::DiskStorage;
 pub use error::{Damage, OpenError};
-pub(crate) use file_system::sync_directories_above;
-pub use file_system::{File, FileSystem, LocalFileSystem, OpenMode};
 pub use inspect::{
     GroupReport, Inspection, LogReport, SegmentCondition, SegmentReport, SnapshotReport, inspect,
 };

@@ -7,15 +7,12 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
-use rand::{TryRngCore as _, rngs::OsRng};
 use slog::{Logger, debug, info};
 
 use super::{
     DiskStorage,
-    descriptor_reserve::ReservingFileSystem,
     disk_log::{DiskLog, OpenLog},
     error::{Damage, Naming, OpenError},
-    file_system::{FileSystem, OpenMode, sync_directories_above},
     groups::Groups,
     header::Header,
     housekeeping::{Housekeeper, spares_max},
@@ -30,6 +27,7 @@ use super::{
 };
 use crate::{
     consensus::{Membership, StorageWriter as _},
+    env::{FileSystem, OpenMode, file_system, random_u64, sync_directories_above},
     group::GroupId,
 };
 
@@ -46,7 +44,7 @@ impl DiskLog {
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
-        Self::open_in(Arc::new(ReservingFileSystem::default()), directory, options, logger)
+        Self::open_in(file_system(), directory, options, logger)
     }
 
     /// Does the same as [`open`](Self::open), in the given file system.
@@ -101,7 +99,7 @@ impl DiskStorage {
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
-        Self::open_in(Arc::new(ReservingFileSystem::default()), directory, founders, options, logger)
+        Self::open_in(file_system(), directory, founders, options, logger)
     }
 
     /// Does the same as [`open`](Self::open), in the given file system.
@@ -187,10 +185,7 @@ fn tell(logger: &Logger, directory: &Path, groups: &Groups) {
 fn create(files: &dyn FileSystem, directory: &Path, options: DiskOptions) -> Result<(), OpenError> {
     let log = match options.seed {
         Some(seed) => seed,
-        None => OsRng
-            .try_next_u64()
-            .map_err(|error| io::Error::other(error.to_string()))
-            .naming("choose a random id for", directory)?,
+        None => random_u64(),
     };
     let (sequence, size) = (FIRST_SEQUENCE, options.segment_bytes);
     let header = Header { log, sequence, size, previous_end: 0, beginning: None };

@@ -13,7 +13,6 @@ use std::{
 
 use super::{
     error::{Damage, Naming, OpenError},
-    file_system::{FileSystem, OpenMode},
     frame::{FramePurpose, Head},
     groups::{DurableFrame, GroupLog, Groups},
     header::Header,
@@ -23,7 +22,11 @@ use super::{
     snapshot_file::{Owner, SnapshotFile},
     state::LogState,
 };
-use crate::{consensus::EntryId, group::GroupId};
+use crate::{
+    consensus::EntryId,
+    env::{FileSystem, OpenMode},
+    group::GroupId,
+};
 
 /// The number of the first segment of a log.
 pub(super) const FIRST_SEQUENCE: u64 = 1;

@@ -4,12 +4,12 @@ use std::io;
 
 use super::{
     codec::{PAGE, Put as _, ZEROS, round_up},
-    file_system::File,
     frame::{ALIGNMENT, CANDIDATE_BYTES, EntryHead, Head, may_be_head},
     note::Note,
     segment::Segment,
     state::{Placed, Position},
 };
+use crate::env::File;
 
 /// The part of a file that is in memory. It moves forward as the file is read. Memory use is limited by the file's real
 /// size, not by lengths that are stored in the file.

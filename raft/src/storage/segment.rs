@@ -12,10 +12,10 @@ use std::{
 use super::{
     codec::seed,
     error::{Damage, Naming, OpenError},
-    file_system::{File, FileSystem, OpenMode},
     header::{Header, HeaderError, VERSION, frames_start},
     names::{Name, unfinished},
 };
+use crate::env::{File, FileSystem, OpenMode};
 
 /// A file of the log.
 pub(super) struct Segment {

@@ -8,11 +8,8 @@ use std::{
 
 use slog::{Logger, error};
 
-use super::{
-    error::{Naming, OpenError},
-    file_system::FileSystem,
-};
-use crate::consensus::StorageError;
+use super::error::{Naming, OpenError};
+use crate::{consensus::StorageError, env::FileSystem};
 
 /// The shared data of an open log.
 pub(super) struct Shared {

@@ -16,11 +16,11 @@ use std::{
 use super::{
     codec::{Fields, Put, checksum, seed},
     error::{Damage, Naming, OpenError},
-    file_system::{File, FileSystem, OpenMode},
     header::LENGTH_MAX,
 };
 use crate::{
     consensus::{EntryId, Membership, SnapshotSource},
+    env::{File, FileSystem, OpenMode},
     group::GroupId,
 };
 

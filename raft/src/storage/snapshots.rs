@@ -10,7 +10,6 @@ use std::{
 
 use super::{
     error::{Naming, OpenError},
-    file_system::OpenMode,
     groups::GroupLog,
     names::{Name, unfinished_copy},
     segment::remove_if_there,
@@ -19,6 +18,7 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotWriter, StorageError},
+    env::OpenMode,
     group::GroupId,
 };
 

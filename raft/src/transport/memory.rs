@@ -9,10 +9,11 @@ use std::{
     },
 };
 
-use parking_lot::RwLock;
-
 use super::{Inbox, Transport};
-use crate::consensus::{Envelope, Message, NodeId, SnapshotStatus};
+use crate::{
+    consensus::{Envelope, Message, NodeId, SnapshotStatus},
+    env::sync::RwLock,
+};
 
 /// A network of nodes in one process, whose links can be cut and healed. Clones refer to the same network.
 ///

@@ -116,11 +116,12 @@ pub(super) fn write<T: Serialize>(value: &T, output: &mut dyn Write) -> io::Resu
 }
 
 /// Like [`write()`], but fails unless the bytes that were written decode to the same value.
-pub(super) fn write_verified<T: Serialize + DeserializeOwned>(
+pub(super) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
     value: &T,
     output: &mut dyn Write,
 ) -> io::Result<()> {
-    let decode = |source: &mut dyn Read| fingerprint(&read::<T>(source)?).map_err(EncodingError::from);
+    let decode: fn(&mut dyn Read) -> _ =
+        |source| fingerprint(&read::<T>(source)?).map_err(EncodingError::from);
     let decoded = write_and_verify(output, |output| write(value, output), decode)?;
     if decoded.map_err(|error| io::Error::other(not_preserved(error)))? != fingerprint(value)? {
         return Err(io::Error::other(EncodingError::NotPreserved(OTHER_VALUE.into())));

@@ -1,8 +1,6 @@
 //! The handle through which programs use a replicated type.
 
-use std::{sync::Arc, thread, time::Duration};
-
-use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
 
 use super::{
     Replicated,
@@ -12,9 +10,10 @@ use super::{
 };
 use crate::{
     back_off::Backoff,
+    env::{sync::Mutex, thread, unix_millis},
     runtime::{
         Clock, Completion, Consistency, Handle, Outcome, Refusal, RefusalReason, SystemClock, Ticket,
-        UnknownReason, milliseconds_since_1970,
+        UnknownReason,
     },
     sessions::SessionError,
 };
@@ -139,7 +138,7 @@ impl<R: Replicated> TypedHandle<R> {
     pub fn call(&self, command: &R::Command) -> Result<R::Reply, CallError> {
         let command = encode(command)?;
         let clock = SystemClock::new();
-        let mut back_off = Backoff::new(FIRST_PAUSE, LAST_PAUSE, milliseconds_since_1970());
+        let mut back_off = Backoff::new(FIRST_PAUSE, LAST_PAUSE, unix_millis());
         loop {
             let remaining = || self.timeout.saturating_sub(clock.now());
             let end = self.handle.propose(command.clone()).wait(remaining());

@@ -336,9 +336,10 @@ impl<D: OnDiskStateMachine> StateMachine for DurableMachine<D> {
         let (open, place) = (self.open.clone(), self.place.clone());
         Box::new(move |output| {
             let directory = place.temporary_directory()?;
-            let restore = |snapshot: &mut dyn Read| {
+            let (open, path) = (open.clone(), directory.path().to_owned());
+            let restore = move |snapshot: &mut dyn Read| {
                 read_format(snapshot)?;
-                (open.open)(directory.path())?.restore(snapshot)
+                (open.open)(&path)?.restore(snapshot)
             };
             write_and_verify(output, &write, restore)?.map_err(|error| {
                 io::Error::other(format!(

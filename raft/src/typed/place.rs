@@ -17,6 +17,7 @@ use std::{
 
 use crate::{
     consensus::NodeId,
+    env::PerProcess,
     group::GroupId,
     replaced_file,
     storage::{FileSystem, sync_directories_above},
@@ -124,9 +125,9 @@ impl Place {
     /// Creates a temporary directory. If the process ends before it is removed, [`enter`](Self::enter) removes it.
     pub(super) fn temporary_directory(&self) -> io::Result<TemporaryDirectory> {
         // Several backups may be written at the same time.
-        static CREATED: AtomicU64 = AtomicU64::new(0);
+        static CREATED: PerProcess<AtomicU64> = PerProcess::new();
         let mut path = self.path.clone().into_os_string();
-        path.push(format!("-temporary-{}", CREATED.fetch_add(1, Ordering::Relaxed)));
+        path.push(format!("-temporary-{}", CREATED.get().fetch_add(1, Ordering::Relaxed)));
         let directory = TemporaryDirectory { files: self.files(), path: path.into() };
         directory.files.create_directories(&directory.path)?;
         Ok(directory)

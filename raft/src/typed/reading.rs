@@ -6,17 +6,15 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    thread,
     time::Duration,
 };
-
-use parking_lot::Mutex;
 
 use super::{
     handle::{CallError, result_of},
     state_machine::Query,
 };
 use crate::{
+    env::{sync::Mutex, thread},
     runtime::{Consistency, Handle, Outcome, Ticket},
     state_machine::StateMachine,
 };

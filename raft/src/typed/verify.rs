@@ -4,22 +4,22 @@
 //! cannot be read would be noticed only when it is needed. By then, every node would have removed the log that the
 //! snapshot replaces, and the backups would have the same fault.
 
-use std::{
-    io::{self, Read, Write},
-    thread,
-};
+use std::io::{self, Read, Write};
 
-use crate::pipe::{PipeWriter, pipe};
+use crate::{
+    env::thread,
+    pipe::{PipeWriter, pipe},
+};
 
 /// Calls `write` with `output`, and returns the result of `verify`, which reads the same bytes on another thread. So the
 /// bytes are never all in memory. If `verify` fails, the output may be incomplete.
 ///
 /// # Errors
 /// The error of `write`, unless `verify` has caused it by failing.
-pub(super) fn write_and_verify<T: Send, E: Send>(
+pub(super) fn write_and_verify<T: Send + 'static, E: Send + 'static>(
     output: &mut dyn Write,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    verify: impl FnOnce(&mut dyn Read) -> Result<T, E> + Send,
+    verify: impl FnOnce(&mut dyn Read) -> Result<T, E> + Send + 'static,
 ) -> io::Result<Result<T, E>> {
     let (pipe, mut source) = pipe();
     let verify = move || {
@@ -28,15 +28,14 @@ pub(super) fn write_and_verify<T: Send, E: Send>(
         let _rest = io::copy(&mut source, &mut io::sink());
         Ok(verified)
     };
-    thread::scope(|scope| {
-        let verifier = thread::Builder::new().name("quorate-verify".into()).spawn_scoped(scope, verify)?;
-        let mut tee = Tee { output, pipe, has_verifier_failed: false };
-        let written = write(&mut tee);
-        let has_verifier_failed = tee.has_verifier_failed;
-        drop(tee);
-        let verified = verifier.join().map_err(|_| io::Error::other("reading the state back has panicked"));
-        if has_verifier_failed { verified } else { written.and(verified) }
-    })
+    let verifier =
+        thread::JoinGuard::new(thread::Builder::new().name("quorate-verify".into()).spawn(verify)?);
+    let mut tee = Tee { output, pipe, has_verifier_failed: false };
+    let written = write(&mut tee);
+    let has_verifier_failed = tee.has_verifier_failed;
+    drop(tee);
+    let verified = verifier.join().ok_or_else(|| io::Error::other("reading the state back has panicked"));
+    if has_verifier_failed { verified } else { written.and(verified) }
 }
 
 /// Passes the same bytes to the output and to the verifier.

@@ -13,13 +13,16 @@ use std::{
 use loom::thread::{self, park};
 
 use crate::{
+    env::{
+        sync::{AtomicUsize, Ordering},
+        thread::{Thread, current},
+    },
     explore,
     runtime::{
         Completion, Outcome, RefusalReason, ReplySender, StillPending, Ticket, UnknownReason,
         main_loop::{channel::channel, clock::SystemClock},
         news::News,
     },
-    sync::{AtomicUsize, Ordering, Thread, current},
 };
 
 /// Longer than any test. No time passes here.

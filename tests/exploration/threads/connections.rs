@@ -6,8 +6,8 @@ use std::{mem, time::Duration};
 use loom::{sync::Arc, thread};
 
 use crate::{
+    env::sync::{AtomicUsize, Mutex, Ordering},
     explore,
-    sync::{AtomicUsize, Mutex, Ordering},
     transport::tcp::{
         queue::{Item, Queue, Woken},
         time::Deadline,

@@ -2,15 +2,15 @@
 //! news may be lost, no thread may wait forever, and the end of a part must reach everyone who waits for it.
 //!
 //! The source files of the library are compiled again here, with locks and threads that stop at each step and try every
-//! possible continuation ([`sync`]). The other modules replace what these files need from the rest of the library.
+//! possible continuation ([`env`](mod@env)). The other modules replace what these files need from the rest of the library.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
 mod backups;
 mod clients;
 mod connections;
+mod env;
 mod sleep;
-mod sync;
 mod workers;
 
 use std::{
@@ -82,7 +82,7 @@ mod runtime {
             }
 
             /// A clock that stands still.
-            #[derive(Clone, Copy)]
+            #[derive(Clone, Copy, PartialEq, Eq)]
             pub(crate) struct SystemClock;
 
             impl SystemClock {
@@ -119,7 +119,7 @@ mod runtime {
 mod push_exact;
 
 mod group {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash)]
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub(crate) struct GroupId;
 }
 

@@ -8,6 +8,7 @@ use std::{
 use loom::thread;
 
 use crate::{
+    env::sync::{AtomicUsize, Mutex, Ordering},
     explore,
     group::GroupId,
     runtime::{
@@ -19,7 +20,6 @@ use crate::{
             hand_over,
         },
     },
-    sync::{AtomicUsize, Mutex, Ordering},
 };
 
 /// The watch of a server with one follower, whose leader is on another server. Its rules are those of the library's

@@ -5,9 +5,9 @@ use std::time::Duration;
 use loom::sync::{Arc, atomic::AtomicUsize};
 
 use crate::{
+    env::sync::Ordering,
     run,
     runtime::workers::hand_over::{Calls, Queue},
-    sync::Ordering,
 };
 
 /// Loops that only count their calls, and the queue in which they wait.

@@ -7,8 +7,8 @@ use super::{
     ticket::{Slot, Ticket, WakeUp},
 };
 use crate::{
+    env::sync::Mutex,
     runtime::{main_loop::clock::SystemClock, measurements::RequestMeasurements},
-    sync::Mutex,
 };
 
 /// Collects the outcomes of requests that were made together, and fills their ticket when the last one has arrived.

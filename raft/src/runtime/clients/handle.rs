@@ -8,7 +8,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use crossbeam_channel::TrySendError;
 
 use super::{
     completion::Completion,
@@ -17,23 +16,26 @@ use super::{
     status_changes::StatusChanges,
     ticket::Ticket,
 };
-use crate::runtime::{
-    driver::{exports::Export, jobs::Questions, membership_goal::MembershipGoal},
-    error::{Part, StopReason},
-    leadership::LeadershipChanges,
-    main_loop::{
-        clock::SystemClock,
-        mailbox::{Control, PeerEvent, Request, RequestSender, Senders},
-    },
-    measurements::Totals,
-    status::NodeStatus,
-    watch::QuiesceSignal,
-};
 use crate::{
     consensus::{ConfChange, Envelope, LogIndex, Membership, NodeId, SnapshotStatus, Term},
     metrics::{MetricSource, Metrics, Page},
     state_machine::StateMachine,
     transport::Inbox,
+};
+use crate::{
+    env::channel::TrySendError,
+    runtime::{
+        driver::{exports::Export, jobs::Questions, membership_goal::MembershipGoal},
+        error::{Part, StopReason},
+        leadership::LeadershipChanges,
+        main_loop::{
+            clock::SystemClock,
+            mailbox::{Control, PeerEvent, Request, RequestSender, Senders},
+        },
+        measurements::Totals,
+        status::NodeStatus,
+        watch::QuiesceSignal,
+    },
 };
 
 /// Proposes commands to a running node, asks its state machine, and changes the membership. Clones refer to the same

@@ -12,8 +12,12 @@ use std::{
 
 use super::{completion::call, outcome::Outcome};
 use crate::{
+    env::{
+        per_thread,
+        sync::Mutex,
+        thread::{Thread, current, park_timeout},
+    },
     runtime::main_loop::clock::{Clock, SystemClock},
-    sync::{Mutex, Thread, current, park_timeout},
 };
 
 /// The future outcome of a command or a query.
@@ -51,9 +55,10 @@ enum Sleeper {
     Task(Waker),
 }
 
-thread_local! {
-    /// The slot of the last command that this thread has proposed, by its address.
-    static LAST_ASKED: Cell<usize> = const { Cell::new(0) };
+per_thread! {
+    /// When the last command that this thread has proposed began. This identifies its ticket well enough, and unlike an
+    /// address it is the same in each run of a simulation.
+    static LAST_ASKED: Cell<Option<SystemClock>> = const { Cell::new(None) };
     /// Whether this thread waited for that command before it proposed another.
     static WAITS_AT_ONCE: Cell<bool> = const { Cell::new(false) };
 }
@@ -81,7 +86,7 @@ impl<T> Ticket<T> {
     /// [`StillPending`] after the timeout. The command may still be applied later. Also returned, without waiting, if
     /// the outcome was [taken](Self::try_take) before.
     pub fn wait(self, timeout: Duration) -> Result<Outcome<T>, StillPending<T>> {
-        WAITS_AT_ONCE.set(LAST_ASKED.get() == self.address());
+        WAITS_AT_ONCE.set(LAST_ASKED.get() == Some(self.slot.begin));
         let clock = SystemClock::new();
         loop {
             let time_left = timeout.saturating_sub(clock.now());
@@ -97,12 +102,8 @@ impl<T> Ticket<T> {
     /// Notes that this thread has proposed the command of this ticket. Returns whether the thread will probably wait
     /// for the outcome at once, because it did so the last time.
     pub(crate) fn note_asked(&self) -> bool {
-        LAST_ASKED.set(self.address());
+        LAST_ASKED.set(Some(self.slot.begin));
         WAITS_AT_ONCE.take()
-    }
-
-    fn address(&self) -> usize {
-        Arc::as_ptr(&self.slot).addr()
     }
 
     /// Returns whether the outcome has arrived. This stays true after it was taken.

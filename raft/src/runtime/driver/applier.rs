@@ -11,8 +11,6 @@ use std::{
     },
 };
 
-use parking_lot::Mutex;
-
 use super::{
     durable_state::{self, checkpoint_marker},
     exports::{Export, ExportPlan},
@@ -20,20 +18,23 @@ use super::{
     queries::Asked,
     snapshots::{SnapshotPlan, SnapshotTask},
 };
-use crate::runtime::{
-    clients::{
-        completion::{Completion, ReplySender},
-        outcome::Outcome,
-        ticket::WakeUp,
-    },
-    error::{Part, StopReason},
-    main_loop::clock::{Clock as _, SystemClock},
-    node::slow_turns::Call,
-};
 use crate::{
     consensus::{EntryId, EntryKind, LogIndex, SnapshotWriter, StorageError},
     shortage::wait_out,
     state_machine::StateMachine,
+};
+use crate::{
+    env::sync::Mutex,
+    runtime::{
+        clients::{
+            completion::{Completion, ReplySender},
+            outcome::Outcome,
+            ticket::WakeUp,
+        },
+        error::{Part, StopReason},
+        main_loop::clock::{Clock as _, SystemClock},
+        node::slow_turns::Call,
+    },
 };
 
 /// Owns the state machine, and carries out the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.

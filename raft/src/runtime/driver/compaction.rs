@@ -7,13 +7,15 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use super::snapshots::{SharedSaver, SnapshotPlan};
-use crate::consensus::{EntryId, LogIndex, Membership, NodeId, Progress, Snapshot, SnapshotSaver};
 use crate::runtime::options::Options;
+use crate::{
+    consensus::{EntryId, LogIndex, Membership, NodeId, Progress, Snapshot, SnapshotSaver},
+    env::sync::Mutex,
+};
 
 /// Decides when the next snapshot of the state machine is due. Only one is made at a time.
 pub(crate) struct Compaction {

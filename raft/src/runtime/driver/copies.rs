@@ -9,10 +9,7 @@
 use std::{
     io::{self, BufWriter, Read, Write},
     sync::Arc,
-    thread,
 };
-
-use parking_lot::Mutex;
 
 use super::durable_state::is_checkpoint_marker;
 use crate::{
@@ -20,6 +17,7 @@ use crate::{
         Entries, InitialState, LogIndex, Snapshot, SnapshotData, SnapshotSource, SnapshotWriter, Storage,
         StorageError, Term,
     },
+    env::{sync::Mutex, thread},
     pipe::pipe,
 };
 

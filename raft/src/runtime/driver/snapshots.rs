@@ -5,12 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::Mutex;
 use slog::debug;
 
 use super::{Driver, cancellation::Cancellation, copies::streamed, jobs::WriteJob};
 use crate::{
     consensus::{EntryId, LogIndex, Membership, Snapshot, SnapshotSaver, SnapshotWriter, StorageError},
+    env::sync::Mutex,
     runtime::error::panic_message,
 };
 

@@ -1,10 +1,11 @@
 //! Threads for rare work of the nodes that may take long: making snapshots, and waiting for the end of a node.
 
-use std::{collections::VecDeque, io, sync::Arc, thread, time::Duration};
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
-
-use crate::runtime::node::end::{Alive, Ended};
+use crate::{
+    env::{sync::Mutex, thread},
+    runtime::node::end::{Alive, Ended},
+};
 
 /// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
 /// would be too many.

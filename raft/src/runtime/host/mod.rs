@@ -6,7 +6,6 @@ pub(crate) mod writer_thread;
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use slog::Logger;
 
 use self::{budget::Budget, errands::BlockingPool, writer_thread::WriterThread};
@@ -21,6 +20,7 @@ use super::{
 use crate::{
     TcpTransport,
     consensus::{Config, StorageWriter},
+    env::sync::Mutex,
     state_machine::StateMachine,
     transport::Transport,
 };

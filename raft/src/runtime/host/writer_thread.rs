@@ -14,16 +14,17 @@ use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
-    thread,
     time::Duration,
 };
-
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::Mutex;
 
 use super::errands::BlockingPool;
 use crate::{
     consensus::StorageWriter,
+    env::{
+        channel::{Receiver, Sender, unbounded},
+        sync::Mutex,
+        thread,
+    },
     put_off::Steps,
     runtime::{
         driver::{jobs::WriteJob, writer::Writer},

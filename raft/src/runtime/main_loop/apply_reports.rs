@@ -3,9 +3,7 @@
 //! The applier answers the clients itself, so the loop need not know at once that a batch is finished. It takes the
 //! report in its next turn. The applier wakes the loop only if it waits for the report.
 
-use parking_lot::Mutex;
-
-use crate::runtime::driver::jobs::ApplyReport;
+use crate::{env::sync::Mutex, runtime::driver::jobs::ApplyReport};
 
 /// Collects the applier's reports until the loop takes them.
 #[derive(Default)]

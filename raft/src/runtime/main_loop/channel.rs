@@ -6,11 +6,12 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use crossbeam_channel::TrySendError;
-
 use crate::{
+    env::{
+        channel::TrySendError,
+        sync::{AtomicUsize, Mutex, Ordering},
+    },
     push_exact::PushExact as _,
-    sync::{AtomicUsize, Mutex, Ordering},
 };
 
 /// The sending end. Clones send into the same channel.

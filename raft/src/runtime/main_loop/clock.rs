@@ -1,6 +1,8 @@
 //! Clocks. This is the only place in the runtime that reads the time.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
+
+use crate::env::Instant;
 
 /// The clock of a main loop.
 pub(crate) trait Clock {
@@ -9,7 +11,7 @@ pub(crate) trait Clock {
 }
 
 /// The operating system's monotonic clock.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SystemClock {
     start: Instant,
 }
@@ -23,12 +25,6 @@ impl SystemClock {
     pub(crate) fn since(&self, earlier: &Self) -> Duration {
         self.start.saturating_duration_since(earlier.start)
     }
-}
-
-/// Returns the wall-clock time. It may be wrong, and may go back. It is used only for timestamps in the log.
-pub(crate) fn milliseconds_since_1970() -> u64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Clock for SystemClock {

@@ -9,38 +9,42 @@ use std::{
 };
 
 use bytes::Bytes;
-use crossbeam_channel::{SendError, TrySendError};
-use parking_lot::Mutex;
 
 use super::{
     apply_reports::ApplyReports,
     channel::{Receiver, Sender, channel},
 };
-use crate::runtime::{
-    clients::{
-        completion::{Completion, ReplySender},
-        consistency::Consistency,
-        outcome::{Outcome, RefusalReason},
-    },
-    driver::{
-        Driver,
-        exports::Export,
-        jobs::{Questions, WriteReport},
-        membership_goal::MembershipGoal,
-        snapshots::SnapshotMade,
-        unknown_commands::Check,
-    },
-    error::{Part, StopReason},
-    leadership::guard::SharedGuard,
-    measurements::Measurements,
-    news::News,
-    status::NodeStatus,
-    watch::QuiesceSignal,
-    workers::LoopWaker,
-};
 use crate::{
     consensus::{ConfChange, Envelope, LogIndex, Membership, NodeId, SnapshotStatus, Term},
     metrics::AddedSources,
+};
+use crate::{
+    env::{
+        channel::{SendError, TrySendError},
+        sync::Mutex,
+    },
+    runtime::{
+        clients::{
+            completion::{Completion, ReplySender},
+            consistency::Consistency,
+            outcome::{Outcome, RefusalReason},
+        },
+        driver::{
+            Driver,
+            exports::Export,
+            jobs::{Questions, WriteReport},
+            membership_goal::MembershipGoal,
+            snapshots::SnapshotMade,
+            unknown_commands::Check,
+        },
+        error::{Part, StopReason},
+        leadership::guard::SharedGuard,
+        measurements::Measurements,
+        news::News,
+        status::NodeStatus,
+        watch::QuiesceSignal,
+        workers::LoopWaker,
+    },
 };
 
 /// Events from the transport. Any of them may be lost.

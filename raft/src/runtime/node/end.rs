@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::{Condvar, Mutex};
+use crate::env::sync::{Condvar, Mutex};
 
 /// Held by the work. Dropping it signals the end.
 pub(crate) struct Alive(Arc<End>);

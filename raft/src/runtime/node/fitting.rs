@@ -2,12 +2,11 @@
 
 use slog::{Logger, warn};
 
-use crate::runtime::error::StartError;
 use crate::{
     consensus::{Config, NodeId, Storage as _, StorageWriter, Term},
-    shortage::max_descriptors,
     transport::Transport,
 };
+use crate::{env::max_descriptors, runtime::error::StartError};
 
 /// The maximum size of a message without its entries.
 const ENVELOPE_BYTES: usize = 4 << 10;

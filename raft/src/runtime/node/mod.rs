@@ -10,7 +10,7 @@ pub(crate) mod slow_turns;
 pub(crate) mod start;
 pub(crate) mod threads;
 
-use std::{fmt, thread, time::Duration};
+use std::{fmt, time::Duration};
 
 use slog::Logger;
 
@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     consensus::{Config, StorageWriter},
+    env::thread,
     state_machine::StateMachine,
     transport::Transport,
 };

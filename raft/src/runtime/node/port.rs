@@ -1,18 +1,21 @@
 //! Decides where the driver's jobs are carried out: in line, or on a thread outside the loop.
 
-use std::{io, sync::Arc, thread::ThreadId};
+use std::{io, sync::Arc};
 
 use super::{
     reporter::Reporter,
     threads::{ClosedWorker, Worker},
 };
-use crate::consensus::{NodeId, StorageWriter};
 use crate::runtime::{
     driver::{applier::AnyApplier, jobs::ApplyJob, writer::Writer},
     host::writer_thread::{ClosedLane, LaneSender, WriterThread},
     main_loop::mailbox::{Control, LoopSender, Senders},
     measurements::Measurements,
     options::ApplyOn,
+};
+use crate::{
+    consensus::{NodeId, StorageWriter},
+    env::thread::ThreadId,
 };
 
 /// The place where write jobs are carried out.

@@ -1,10 +1,11 @@
 //! Reports from a node's other threads to its main loop.
 
-use std::thread;
-
-use crate::runtime::{
-    error::{Part, StopReason},
-    main_loop::mailbox::{Control, LoopSender},
+use crate::{
+    env::thread,
+    runtime::{
+        error::{Part, StopReason},
+        main_loop::mailbox::{Control, LoopSender},
+    },
 };
 
 /// Sends reports to the loop. If its thread dies of a panic, it reports that too.

@@ -6,11 +6,9 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use slog::{Logger, error, info};
 
 use super::{effects::NodeEffects, end::Alive};
-use crate::consensus::StorageWriter;
 use crate::runtime::{
     error::{Part, StopReason},
     host::errands::BlockingPool,
@@ -21,6 +19,7 @@ use crate::runtime::{
     },
     workers::{Calls, Pool, Runnable, Ticks},
 };
+use crate::{consensus::StorageWriter, env::sync::Mutex};
 
 /// The maximum number of turns that a loop takes in a row. After that, other loops get their turn.
 const TURNS: usize = 16;

@@ -1,6 +1,6 @@
 //! Assembles the parts of a node and starts it.
 
-use std::{sync::Arc, thread::ThreadId, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use slog::{Logger, o};
 
@@ -13,25 +13,28 @@ use super::{
     running::{Parts, RunningNode},
     slow_turns::SlowTurns,
 };
-use crate::runtime::{
-    clients::handle::Handle,
-    driver::{Driver, applier::AnyApplier, writer::Writer},
-    error::StartError,
-    host::Host,
-    main_loop::{
-        MainLoop,
-        clock::{Clock as _, SystemClock},
-        mailbox::{Control, LoopSender, Senders, measured_channels},
-    },
-    options::{ApplyOn, Options},
-    watch::seats::Registration,
-    workers::{LoopWaker, Runnable},
-};
 use crate::{
     consensus::{Config, StorageWriter},
     group::GroupId,
     state_machine::StateMachine,
     transport::Transport,
+};
+use crate::{
+    env::thread::ThreadId,
+    runtime::{
+        clients::handle::Handle,
+        driver::{Driver, applier::AnyApplier, writer::Writer},
+        error::StartError,
+        host::Host,
+        main_loop::{
+            MainLoop,
+            clock::{Clock as _, SystemClock},
+            mailbox::{Control, LoopSender, Senders, measured_channels},
+        },
+        options::{ApplyOn, Options},
+        watch::seats::Registration,
+        workers::{LoopWaker, Runnable},
+    },
 };
 
 /// See [`Host::start`].

@@ -1,10 +1,12 @@
 //! The threads of a node: one that can be joined with a timeout, and one that processes a queue of jobs.
 
-use std::{io, iter, thread, time::Duration};
-
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use std::{io, iter, time::Duration};
 
 use super::end::{Alive, Ended};
+use crate::env::{
+    channel::{Receiver, Sender, unbounded},
+    thread,
+};
 
 /// A thread of a node.
 pub(crate) struct Thread {
@@ -101,9 +103,8 @@ impl<J> ClosedWorker<J> {
 
 #[cfg(test)]
 mod tests {
-    use crossbeam_channel::bounded;
-
     use super::*;
+    use crate::env::channel::bounded;
 
     const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -4,11 +4,8 @@ use std::{
     convert::Infallible,
     io,
     sync::{Arc, Weak},
-    thread,
     time::Duration,
 };
-
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::{
     FailureDetector, QuiesceSignal,
@@ -17,6 +14,10 @@ use super::{
 use crate::{
     TcpTransport,
     consensus::NodeId,
+    env::{
+        channel::{Receiver, RecvTimeoutError, Sender, bounded},
+        thread,
+    },
     runtime::main_loop::{
         clock::{Clock as _, SystemClock},
         mailbox::{Control, LoopSender},

@@ -5,10 +5,10 @@
 //!
 //! `tests/exploration/threads/` tries every order in which threads can execute this.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{FailureDetector, QuiesceSignal, QuiesceSignals};
-use crate::{group::GroupId, sync::Mutex};
+use crate::{env::sync::Mutex, group::GroupId};
 
 /// A channel into the loop of a node.
 pub(crate) trait ToNode {
@@ -19,7 +19,7 @@ pub(crate) trait ToNode {
 /// The watch of a server, and the registered nodes.
 pub(crate) struct Registry<N> {
     watch: Mutex<FailureDetector>,
-    nodes: Mutex<HashMap<GroupId, Arc<N>>>,
+    nodes: Mutex<BTreeMap<GroupId, Arc<N>>>,
 }
 
 /// The registration of a node. Dropping it ends the registration.

@@ -11,8 +11,8 @@ use std::{
 
 use super::Runnable;
 use crate::{
+    env::sync::{AtomicBool, Condvar, Mutex, Ordering},
     runtime::main_loop::clock::{Clock, SystemClock, next_beat},
-    sync::{AtomicBool, Condvar, Mutex, Ordering},
 };
 
 /// Whether a loop is called in its ticks.

@@ -6,12 +6,13 @@
 //!   runs is run once more, so no call is lost.
 //! - [`Queue`] contains the loops that were called, and the workers that are idle.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, time::Duration};
 
-use crate::sync::{AtomicU8, AtomicUsize, Mutex, MutexGuard, Ordering, Thread, current, park_timeout};
+use crate::env::{
+    Instant,
+    sync::{AtomicU8, AtomicUsize, Mutex, MutexGuard, Ordering},
+    thread::{Thread, current, park_timeout},
+};
 
 /// Whether a loop was called, and whether it is running.
 #[derive(Default)]

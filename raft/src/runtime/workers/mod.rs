@@ -29,11 +29,8 @@ use std::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
-    thread,
     time::Duration,
 };
-
-use parking_lot::Mutex;
 
 use beat::Beats;
 pub(super) use beat::Ticks;
@@ -42,7 +39,10 @@ use hand_over::Queue;
 use worker::{IDLE, REPLACED, Worker};
 
 use super::main_loop::clock::{Clock, SystemClock};
-use crate::put_off::{Steps, Work, put_off};
+use crate::{
+    env::{PerProcess, per_thread, sync::Mutex, thread},
+    put_off::{Steps, Work, put_off},
+};
 
 /// Threads that run the main loops of nodes. Clones refer to the same threads, which end with the last clone and the
 /// last node.
@@ -73,7 +73,7 @@ const RUNS_OF_A_CLIENT: usize = 32;
 /// If a client's thread finds that others use the node too, it leaves this number of its next commands to the workers.
 const AVOIDED_AMONG_OTHERS: u32 = 100;
 
-thread_local! {
+per_thread! {
     /// The number of further commands for which this thread runs no loops.
     static AVOIDS: Cell<u32> = const { Cell::new(0) };
     /// Loops that were called by the loops that this client's thread runs. It runs these next. Other workers do not see
@@ -215,8 +215,9 @@ impl Workers {
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
     pub fn shared() -> io::Result<Self> {
-        static SHARED: Mutex<Weak<Owner>> = Mutex::new(Weak::new());
-        let mut shared = SHARED.lock();
+        static SHARED: PerProcess<Mutex<Weak<Owner>>> = PerProcess::new();
+        let shared = SHARED.get();
+        let mut shared = shared.lock();
         if let Some(owner) = shared.upgrade() {
             return Ok(Self { owner });
         }

@@ -1,16 +1,16 @@
 //! The threads of a pool, and the order in which each of them runs main loops.
 
 use std::{
+    collections::HashSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    thread,
     time::Duration,
 };
 
 use super::{LoopWaker, Pool, Ran, Runnable};
-use crate::{put_off::Steps, runtime::main_loop::clock::Clock as _};
+use crate::{env::thread, put_off::Steps, runtime::main_loop::clock::Clock as _};
 
 /// The time for which an idle worker looks for work before it sleeps. It is a few times as long as it takes to put a
 /// thread to sleep and wake it.
@@ -107,8 +107,8 @@ impl<'a> Own<'a> {
         }
         if self.postponing.len() == self.postponing.capacity() {
             // A busy loop is added again and again.
-            self.postponing.sort_unstable_by_key(|known| Arc::as_ptr(known).addr());
-            self.postponing.dedup_by(|one, other| Arc::ptr_eq(one, other));
+            let mut seen = HashSet::new();
+            self.postponing.retain(|known| seen.insert(Arc::as_ptr(known).addr()));
         }
         self.postponing.push(runnable);
     }

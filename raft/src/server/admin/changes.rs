@@ -1,12 +1,11 @@
 //! Changes of the cluster that an [`Admin`] asks for.
 
-use std::{sync::Arc, thread, time::Instant};
-
-use rand::{TryRngCore as _, rngs::OsRng};
+use std::sync::Arc;
 
 use super::{Admin, AskedServer, PATIENCE, PAUSE, not_understood, unreachable};
 use crate::{
     back_off::Backoff,
+    env::{Instant, random_u64, thread},
     group::GroupId,
     runtime::Outcome,
     server::{
@@ -102,9 +101,7 @@ impl Admin {
     ) -> Operation {
         let admin = self.clone();
         Operation::begin(move || {
-            let Ok(number) = OsRng.try_next_u64() else {
-                return refused("the operating system provides no random numbers");
-            };
+            let number = random_u64();
             admin.follow(&Request::Operate { number, instruction: instruction(&admin)? })
         })
     }

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use rand::{TryRngCore as _, rngs::OsRng};
 use slog::info;
 
 use super::{Settings, Way};
 use crate::{
+    env::random_u64,
     server::{
         data_directory::{DataDirectory, Stage, new_record},
         error::ServerError,
@@ -49,7 +49,7 @@ impl Settings {
             DataDirectory::open_in(Arc::clone(&self.file_system), self.directory.clone(), new_record)?;
         self.tuning.tcp.incarnations = Some(directory.join("incarnations"));
         self.tuning.tcp.snapshot_directory = Some(directory.join("arriving"));
-        let seed = OsRng.try_next_u64().unwrap_or(directory.record().store);
+        let seed = random_u64();
         self.tell_start(&directory, &address);
         let admission = self.admission(&mut directory, &mut address)?;
         if rejoins {

@@ -11,14 +11,17 @@ use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 
 use crate::{
+    env::{
+        Instant,
+        sync::{Condvar, Mutex, MutexGuard},
+    },
     runtime::{Completion, Outcome, Ticket},
-    sync::{Condvar, Mutex, MutexGuard},
 };
 
 /// A download is cancelled if its visitor sends no request for this time.

@@ -8,16 +8,16 @@ use std::{
     io::{self, Write},
     path::Path,
     sync::Arc,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use super::Groups;
 use crate::{
     back_off::Backoff,
     backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, GroupSummary, RecordError, Stream},
+    env::{Instant, thread, unix_millis},
     group::GroupId,
-    runtime::{Export, Outcome, Ticket, milliseconds_since_1970},
+    runtime::{Export, Outcome, Ticket},
     server::{
         downloads::Fetching,
         line::Lines,
@@ -69,7 +69,7 @@ impl Groups {
     }
 
     fn write_backup(&self, output: &mut dyn Write) -> Result<(), BackupError> {
-        let clock_ms = milliseconds_since_1970();
+        let clock_ms = unix_millis();
         block_on(self.operator.refresh_within(PATIENCE))
             .map_err(|error| BackupError::NotTaken(error.to_string()))?;
         // Write the main group first. Its state lists all groups that come after it, unless they are removed meanwhile.

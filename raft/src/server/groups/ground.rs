@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
 use slog::Logger;
 
 use crate::{
     consensus::{Config, Envelope, Membership, NodeId},
+    env::sync::{Mutex, RwLock},
     group::GroupId,
     runtime::{Host, Node, Options, StartError, SystemClock},
     server::{

@@ -25,8 +25,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::RwLock;
-
 use self::site::{Birth, Site};
 pub use self::{error::GroupError, ground::GroupTuning};
 pub(super) use self::{
@@ -49,8 +47,9 @@ use super::{
 };
 use crate::{
     consensus::{NodeId, StorageError},
+    env::{sync::RwLock, unix_millis},
     group::{GroupId, server_of},
-    runtime::{NodeStatus, RefusalReason, milliseconds_since_1970},
+    runtime::{NodeStatus, RefusalReason},
     server::codec,
     typed::State,
 };
@@ -112,7 +111,7 @@ impl Groups {
         let missing: Vec<_> = names.iter().filter(|name| self.find(name).is_none()).collect();
         if !missing.is_empty() {
             let servers = on.iter().map(|server| self.find_server(server)).collect::<Result<Vec<_>, _>>();
-            let (servers, clock_ms) = (servers.map_err(failed)?, milliseconds_since_1970());
+            let (servers, clock_ms) = (servers.map_err(failed)?, unix_millis());
             let create = |name: &&String| GroupChange::Create {
                 name: (*name).clone(),
                 servers: servers.clone(),

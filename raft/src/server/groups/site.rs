@@ -7,7 +7,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
 use slog::{Logger, o};
 
 use super::{
@@ -15,6 +14,7 @@ use super::{
     ground::{Ground, GroupTuning, Part},
 };
 use crate::{
+    env::sync::{Mutex, RwLock},
     group::GroupId,
     runtime::{Completion, Handle, Node, Outcome, RefusalReason, StopReason, Ticket},
     server::{

@@ -5,7 +5,7 @@ use std::{
     task::{Wake, Waker},
 };
 
-use parking_lot::Mutex;
+use crate::env::{net::PollWaker, sync::Mutex};
 
 /// The connections of one desk that have received an answer.
 ///
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 pub(super) struct Answered {
     /// The numbers of the connections.
     connections: Mutex<Vec<usize>>,
-    desk: mio::Waker,
+    desk: PollWaker,
 }
 
 /// The waker of one connection.
@@ -25,7 +25,7 @@ struct Caller {
 }
 
 impl Answered {
-    pub(super) fn new(desk: mio::Waker) -> Self {
+    pub(super) fn new(desk: PollWaker) -> Self {
         Self { connections: Mutex::default(), desk }
     }
 

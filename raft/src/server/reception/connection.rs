@@ -5,16 +5,18 @@ use std::{
     mem,
     pin::Pin,
     task::{Context, Poll, Waker},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
-use mio::event::Event;
 
 use super::{Pending, Service};
-use crate::transport::tcp::{
-    ClientConnection, Codec, Socket,
-    frame::{self, FrameError, Kind},
+use crate::{
+    env::{Instant, net::Event},
+    transport::tcp::{
+        ClientConnection, Codec, Socket,
+        frame::{self, FrameError, Kind},
+    },
 };
 
 /// The maximum number of requests of one visitor that are processed together.
@@ -120,8 +122,8 @@ impl Connection {
 
     /// Processes an event of the socket.
     pub(super) fn note(&mut self, event: &Event) {
-        self.is_readable |= event.is_readable();
-        self.is_ending |= event.is_read_closed() || event.is_error();
+        self.is_readable |= event.is_readable;
+        self.is_ending |= event.is_closed;
     }
 
     /// Returns whether the visitor waits for no answer, or only for a change. It may have begun to send a request.

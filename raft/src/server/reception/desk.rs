@@ -3,14 +3,11 @@
 use std::{
     collections::BTreeMap,
     fmt, io,
-    os::fd::AsRawFd as _,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use mio::{Events, Interest, Poll, Token, Waker, unix::SourceFd};
-use parking_lot::Mutex;
 use slog::{Logger, debug, error, info, warn};
 
 use super::{
@@ -18,13 +15,15 @@ use super::{
     answered::Answered,
     connection::{Connection, Next},
 };
-use crate::{alarm::Alarm, runtime::simulated::panic_message, transport::tcp::ClientConnection};
+use crate::{
+    alarm::Alarm,
+    env::{Instant, net::Poller, sync::Mutex},
+    runtime::simulated::panic_message,
+    transport::tcp::ClientConnection,
+};
 
 /// The maximum number of bytes that are read from one connection at a time.
 const PIECE_BYTES: usize = 64 << 10;
-
-/// The maximum number of events that the operating system reports at a time.
-const EVENTS: usize = 256;
 
 /// The interval of [pongs](Connection::round), and of the checks for connections that are
 /// [overdue](Connection::overdue).
@@ -33,12 +32,9 @@ const ROUND: Duration = Duration::from_millis(250);
 /// All incomplete requests together may use as much memory as this number of requests of the maximum size.
 const UNFINISHED_MAX: usize = 16;
 
-/// The token of the desk's own waker. No connection has this number.
-const WAKER: Token = Token(usize::MAX);
-
 /// A thread and the connections that it serves.
 pub(super) struct Desk {
-    poll: Poll,
+    poll: Poller,
     queue: Arc<Queue>,
     connections: BTreeMap<usize, Connection>,
     /// The number of the next connection. Numbers are never used again, so a late answer cannot reach another
@@ -83,8 +79,8 @@ impl Desk {
         max_bytes: usize,
         logger: Logger,
     ) -> io::Result<Self> {
-        let poll = Poll::new()?;
-        let answered = Arc::new(Answered::new(Waker::new(poll.registry(), WAKER)?));
+        let (poll, waker) = Poller::new()?;
+        let answered = Arc::new(Answered::new(waker));
         let queue = Arc::new(Queue { newcomers: Mutex::new(Some(Vec::new())), answered });
         let connections = BTreeMap::new();
         let (next_number, opened, lost_clients) = (0, Instant::now(), Alarm::default());
@@ -108,7 +104,7 @@ impl Desk {
 
     /// Serves visitors until the queue is closed.
     pub(super) fn run(mut self) {
-        let mut events = Events::with_capacity(EVENTS);
+        let mut events = Vec::new();
         let (mut piece, mut ready, mut unfinished) = (vec![0; PIECE_BYTES], Vec::new(), Vec::new());
         let mut last_round = Instant::now();
         loop {
@@ -121,9 +117,9 @@ impl Desk {
                 );
             }
             for event in &events {
-                if let Some(connection) = self.connections.get_mut(&event.token().0) {
+                if let Some(connection) = self.connections.get_mut(&event.token) {
                     connection.note(event);
-                    ready.push(event.token().0);
+                    ready.push(event.token);
                 }
             }
             if !self.take_newcomers(&mut ready) {
@@ -169,9 +165,7 @@ impl Desk {
             }
             let number = self.next_number;
             self.next_number += 1;
-            let descriptor = visitor.socket.as_raw_fd();
-            let interest = Interest::READABLE | Interest::WRITABLE;
-            match self.poll.registry().register(&mut SourceFd(&descriptor), Token(number), interest) {
+            match self.poll.register(&visitor.socket, number) {
                 Ok(()) => {
                     let waker = self.queue.answered.waker(number);
                     self.connections.insert(number, Connection::new(visitor, waker));

@@ -28,14 +28,16 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    thread,
 };
 
 use bytes::Bytes;
 use slog::Logger;
 
 use self::desk::{Desk, Queue};
-use crate::transport::tcp::{self, ClientConnection};
+use crate::{
+    env::thread,
+    transport::tcp::{self, ClientConnection},
+};
 
 /// The maximum number of threads that serve visitors. The node's own threads need processors too.
 const DESKS_MAX: usize = 4;

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use parking_lot::Mutex;
-
 use super::{statistics::ConnectionRefusal, time::Stopwatch};
-use crate::{alarm::Alarm, consensus::NodeId};
+use crate::{alarm::Alarm, consensus::NodeId, env::sync::Mutex};
 
 /// How long a peer may be unreachable, or refused, before there is a warning. Before that, one of the two nodes may
 /// just be starting.

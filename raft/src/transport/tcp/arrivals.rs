@@ -4,9 +4,7 @@
 //! group. A new connection with a snapshot for the same group closes the older connection, even if it comes from
 //! another server. If both carry the same snapshot, the new connection continues where the old one stopped.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
-
-use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
     sockets::{Socket, WeakSocket},
@@ -15,13 +13,14 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, NodeId},
+    env::sync::Mutex,
     group::GroupId,
 };
 
 /// The partly received snapshots, one for each group.
 #[derive(Default)]
 pub(super) struct Arrivals {
-    places: Mutex<HashMap<GroupId, Place>>,
+    places: Mutex<BTreeMap<GroupId, Place>>,
 }
 
 #[derive(Default)]

@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, IoSlice, Read, Write},
-    net::TcpStream,
     time::Duration,
 };
 
@@ -15,7 +14,7 @@ use super::{
     time::Deadline,
     visit::{Codec, PlainCodec},
 };
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, env::net::TcpStream};
 
 /// The receiving direction of a connection.
 pub(crate) type Reading = Box<dyn Read + Send>;
@@ -115,24 +114,13 @@ impl Channel for Socket {
     }
 }
 
-/// On other systems, a socket is either blocking for reads and writes, or for neither. So writing without blocking is
-/// not supported there.
-#[cfg(not(target_os = "linux"))]
-impl Outgoing for Socket {}
-
-#[cfg(target_os = "linux")]
 impl Outgoing for Socket {
     fn takes_at_once(&self) -> bool {
-        true
+        self.supports_try_write()
     }
 
     fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
-
-        // The system accepts at most 1,024 slices in one call.
-        let slices = slices.get(..1024).unwrap_or(slices);
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        Ok(sendmsg(&**self, slices, &mut SendAncillaryBuffer::default(), flags)?)
+        self.try_write_vectored(slices)
     }
 }
 

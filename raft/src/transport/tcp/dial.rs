@@ -1,10 +1,6 @@
 //! Connects to a peer.
 
-use std::{
-    io,
-    net::{SocketAddr, TcpStream, ToSocketAddrs as _},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
 use super::{
     channel::{self, Reading, Writing},
@@ -16,6 +12,7 @@ use super::{
     sockets::Socket,
     statistics::ConnectionRefusal,
 };
+use crate::env::net::{TcpStream, resolve};
 
 /// A connection to a peer whose handshake was successful.
 pub(super) struct Connection {
@@ -86,7 +83,7 @@ pub(super) fn reach(
     timeout: Duration,
     is_stopping: impl Fn() -> bool,
 ) -> Result<TcpStream, DialError> {
-    let places: Vec<SocketAddr> = address.to_socket_addrs().map_err(DialError::Unresolved)?.collect();
+    let places = resolve(address).map_err(DialError::Unresolved)?;
     let mut last = DialError::Nowhere;
     for place in places {
         if is_stopping() {

@@ -27,10 +27,6 @@ pub enum TcpError {
          if only the cluster's nodes can reach this network, set `TcpOptions::insecure`"
     )]
     Unprotected(SocketAddr),
-    /// The operating system provides no random numbers. The transport needs one to tell two processes with the same
-    /// data apart.
-    #[error("the operating system provides no random numbers: {0}")]
-    Random(String),
     /// The operating system cannot start a thread.
     #[error("cannot start a thread: {0}; raise the limit on threads, or stop other programs")]
     Thread(#[source] io::Error),

@@ -9,8 +9,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::RwLock;
-
 use super::{
     channel::{Channel, is_timeout},
     greeting::{Hello, InvalidHello, LENGTH, OLDER_SNAPSHOT, Protection, Purpose, VERSION},
@@ -21,7 +19,7 @@ use super::{
     time::Deadline,
     twins::PeerProcesses,
 };
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, env::sync::RwLock};
 
 const WELCOME: u8 = 0;
 

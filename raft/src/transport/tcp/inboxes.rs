@@ -1,15 +1,13 @@
 //! The inboxes to which received messages are delivered, one for each group on this server.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
-use parking_lot::RwLock;
-
-use crate::{consensus::NodeId, group::GroupId, transport::Inbox};
+use crate::{consensus::NodeId, env::sync::RwLock, group::GroupId, transport::Inbox};
 
 /// The inboxes of a server's groups.
 #[derive(Default)]
 pub(super) struct Inboxes {
-    attached: RwLock<HashMap<GroupId, Attached>>,
+    attached: RwLock<BTreeMap<GroupId, Attached>>,
 }
 
 struct Attached {

@@ -8,14 +8,16 @@
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
-use parking_lot::Mutex;
-
 use super::error::TcpError;
-use crate::{consensus::NodeId, replaced_file, storage::LocalFileSystem};
+use crate::{
+    consensus::NodeId,
+    env::{file_system, fs, sync::Mutex},
+    replaced_file,
+};
 
 const FORMAT: &str = "quorate incarnations 1";
 
@@ -58,7 +60,7 @@ impl Incarnations {
             None => {
                 known.insert(node, incarnation);
                 let written = self.file.as_ref().map_or(Ok(()), |path| {
-                    replaced_file::write(&LocalFileSystem, path, render(&known).as_bytes())
+                    replaced_file::write(&*file_system(), path, render(&known).as_bytes())
                 });
                 // If the incarnation could not be written to disk, a restart would forget it. So do not rely on it now
                 // either.
@@ -72,11 +74,14 @@ impl Incarnations {
 }
 
 fn read(path: &Path) -> io::Result<BTreeMap<NodeId, u64>> {
-    let text = match fs::read_to_string(path) {
+    let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         other => other?,
     };
-    parse(&text).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))
+    str::from_utf8(&bytes)
+        .ok()
+        .and_then(parse)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))
 }
 
 fn parse(text: &str) -> Option<BTreeMap<NodeId, u64>> {
@@ -105,6 +110,8 @@ fn render(known: &BTreeMap<NodeId, u64>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     const NODE: NodeId = NodeId(2);

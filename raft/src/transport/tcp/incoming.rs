@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use parking_lot::Mutex;
-
 use super::{greeting::Purpose, handshake::Caller, sockets::Socket};
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, env::sync::Mutex};
 
 /// The incoming connections from peers. A new connection of the same node with the same purpose replaces the older one,
 /// which the node must have lost without this side noticing. Of two snapshots for the same group, only one is received:

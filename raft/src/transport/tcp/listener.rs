@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -10,7 +10,11 @@ use std::{
 use slog::{info, warn};
 
 use super::{alarms::Trouble, message_receiver, shared::Shared, sockets::Socket, statistics::add};
-use crate::shortage::is_out_of_descriptors;
+
+use crate::env::{
+    is_out_of_descriptors,
+    net::{TcpListener, TcpStream},
+};
 
 /// How long to wait for the connection that wakes the listening thread.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(100);

@@ -4,7 +4,11 @@
 //! node's event loop could not write without blocking, and sends pings. A second thread reads the answers while the
 //! connection is open, so that a broken connection is noticed at once, and not only with the next message.
 
-use std::{io, sync::atomic::Ordering, thread, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use slog::{debug, info};
 
@@ -20,13 +24,13 @@ use super::{
     shared::Shared,
     time::{Deadline, Stopwatch},
 };
-use crate::{back_off::Backoff, group::GroupId};
+use crate::{back_off::Backoff, env::thread, group::GroupId};
 
 /// The size of the answer to a ping.
 const PONG_BYTES: usize = 8;
 
 /// Sends messages to `peer` until it is closed.
-pub(super) fn run(shared: &Shared, peer: &Peer) {
+pub(super) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>) {
     let mut back_off = shared.back_off(peer.id.0);
     while !peer.is_closed() {
         peer.set_connected(false);
@@ -47,12 +51,12 @@ pub(super) fn run(shared: &Shared, peer: &Peer) {
 }
 
 /// Connects to the peer, and sends messages until the connection breaks.
-fn attempt(shared: &Shared, peer: &Peer, back_off: &mut Backoff) {
+fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, back_off: &mut Backoff) {
     match dial(shared, peer, Purpose::Messages) {
         Ok(connection) => {
             peer.queue.settle();
             peer.note_connected();
-            let link = Link { shared, peer, since: Stopwatch::start() };
+            let link = Link { shared: Arc::clone(shared), peer: Arc::clone(peer), since: Stopwatch::start() };
             let end = link.carry(connection);
             if !peer.is_closed() {
                 info!(
@@ -77,13 +81,14 @@ fn attempt(shared: &Shared, peer: &Peer, back_off: &mut Backoff) {
 }
 
 /// An open connection to a peer.
-struct Link<'a> {
-    shared: &'a Shared,
-    peer: &'a Peer,
+#[derive(Clone)]
+struct Link {
+    shared: Arc<Shared>,
+    peer: Arc<Peer>,
     since: Stopwatch,
 }
 
-impl Link<'_> {
+impl Link {
     /// Sends messages and reads answers until one of them fails. Returns the error.
     fn carry(&self, connection: Connection) -> io::Error {
         let Connection { reading, writing, terms, open } = connection;
@@ -92,21 +97,24 @@ impl Link<'_> {
             outlet.introduce(address);
         }
         *self.peer.outlet.lock() = Some(outlet);
-        let end = thread::scope(|scope| {
-            let name = self.shared.thread_name(&format!("ear-{}", self.peer.id));
-            let hear = || {
-                self.shared.threads.catch("ear", || self.hear(reading));
-                // Wake the other thread, which may be waiting for messages or blocked in a write.
-                self.peer.queue.interrupt();
+        let open = Arc::new(open);
+        let (link, socket) = (self.clone(), Arc::clone(&open));
+        let hear = move || {
+            link.shared.threads.catch("ear", || link.hear(reading));
+            // Wake the other thread, which may be waiting for messages or blocked in a write.
+            link.peer.queue.interrupt();
+            socket.shut();
+        };
+        let name = self.shared.thread_name(&format!("ear-{}", self.peer.id));
+        let end = match thread::Builder::new().name(name).spawn(hear).map(thread::JoinGuard::new) {
+            Ok(_reader) => {
+                let end = self.speak(terms);
                 open.shut();
-            };
-            let end = match thread::Builder::new().name(name).spawn_scoped(scope, hear) {
-                Ok(_ear) => self.speak(terms),
-                Err(error) => error,
-            };
-            open.shut();
-            end
-        });
+                end
+            }
+            Err(error) => error,
+        };
+        open.shut();
         *self.peer.outlet.lock() = None;
         end
     }
@@ -130,8 +138,8 @@ impl Link<'_> {
             }
             let mut outlet = self.peer.outlet.lock();
             let written = match &mut *outlet {
-                Some(outlet) if is_time => outlet.ask(self.peer, self.since.micros().to_be_bytes()),
-                Some(outlet) => outlet.write(self.peer),
+                Some(outlet) if is_time => outlet.ask(&self.peer, self.since.micros().to_be_bytes()),
+                Some(outlet) => outlet.write(&self.peer),
                 None => return io::Error::other("the connection is closed"),
             };
             if let Err(error) = written {

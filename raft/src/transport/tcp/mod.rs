@@ -157,7 +157,7 @@ mod visit;
 
 use std::{
     fmt,
-    net::{SocketAddr, TcpListener, ToSocketAddrs},
+    net::{SocketAddr, ToSocketAddrs},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -165,8 +165,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, RwLock};
-use rand::{TryRngCore as _, rngs::OsRng};
 use slog::{Logger, info, o, warn};
 
 #[cfg(feature = "tls")]
@@ -195,7 +193,16 @@ use super::{
     Inbox,
     beat::{HeartbeatInbox, ServerHeartbeat},
 };
-use crate::{consensus::NodeId, group::GroupId, shortage::max_descriptors};
+use crate::{
+    consensus::NodeId,
+    env::{
+        max_descriptors,
+        net::TcpListener,
+        random_u64,
+        sync::{Mutex, RwLock},
+    },
+    group::GroupId,
+};
 
 /// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to the same
 /// transport. Its threads end when the last clone is dropped, or when [`stop`](Self::stop) is called.
@@ -268,7 +275,7 @@ impl TcpTransport {
             path: options.snapshot_directory.clone().unwrap_or_default(),
             source,
         })?;
-        let life = OsRng.try_next_u64().map_err(|error| TcpError::Random(error.to_string()))?;
+        let life = random_u64();
         let listener = TcpListener::bind(&listen[..]).map_err(TcpError::Listen)?;
         let local_address = listener.local_addr().map_err(TcpError::Listen)?;
         let mut options = options;

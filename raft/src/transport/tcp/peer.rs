@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     consensus::NodeId,
-    sync::{Condvar, Mutex},
+    env::sync::{Condvar, Mutex},
 };
 
 /// A node to which this one sends messages, with its address, its queue and its statistics.
@@ -265,7 +265,7 @@ impl SnapshotSlot {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
+    use crate::env::net::{TcpListener, TcpStream};
 
     use slog::Discard;
 
@@ -295,7 +295,10 @@ mod tests {
         let logger = Logger::root(Discard, o!());
         let peer = Peer::new(NodeId(2), "old".to_owned(), &TcpOptions::default(), &logger);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let socket = Socket::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let socket = Socket::new(
+            TcpStream::connect_timeout(&listener.local_addr().unwrap(), std::time::Duration::from_secs(60))
+                .unwrap(),
+        );
         assert!(peer.add_socket(&socket, "old").unwrap().is_some());
         peer.move_to("new".to_owned());
         assert!(peer.add_socket(&socket, "old").unwrap().is_none());

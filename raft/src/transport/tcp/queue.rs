@@ -6,7 +6,8 @@
 use std::{collections::VecDeque, time::Duration};
 
 use super::time::Deadline;
-use crate::sync::{Condvar, Mutex};
+
+use crate::env::sync::{Condvar, Mutex};
 
 /// A message in the queue.
 pub(crate) trait Item {

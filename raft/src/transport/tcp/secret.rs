@@ -1,11 +1,13 @@
 //! The secret that all nodes of a cluster share.
 
 use std::{
-    fmt, fs, io,
+    fmt, io,
     path::{Path, PathBuf},
 };
 
 use blake2::{Blake2s256, Digest as _};
+
+use crate::env::fs;
 
 /// The minimum size of a secret. A shorter one could be guessed.
 const MIN_BYTES: usize = 16;
@@ -103,7 +105,7 @@ impl Secret {
             0 => SecretError::Empty { path: path.to_owned() },
             bytes => SecretError::TooShort { path: Some(path.to_owned()), bytes },
         })?;
-        let is_open = can_others_read(path).map_err(unreadable)?;
+        let is_open = fs::can_others_read(path).map_err(unreadable)?;
         let readable_by_others = is_open.then(|| path.to_owned()).into_iter().collect();
         Ok(Self { own, accepted: Vec::new(), readable_by_others })
     }
@@ -150,12 +152,6 @@ fn derive(secret: &[u8]) -> Result<Key, usize> {
     Ok(Blake2s256::new().chain_update(CONTEXT).chain_update(secret).finalize().into())
 }
 
-/// Returns whether the group of the file, or all users, may read it.
-fn can_others_read(path: &Path) -> io::Result<bool> {
-    use std::os::unix::fs::PermissionsExt as _;
-    Ok(fs::metadata(path)?.permissions().mode() & 0o044 != 0)
-}
-
 /// Never shows the secret.
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -165,7 +161,7 @@ impl fmt::Debug for Secret {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
+    use std::{fs, os::unix::fs::PermissionsExt as _};
 
     use super::*;
 

@@ -10,7 +10,6 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, RwLock};
 use slog::{Logger, info, warn};
 
 use super::{
@@ -37,6 +36,7 @@ use super::{
 use crate::{
     back_off::Backoff,
     consensus::{Envelope, NodeId, SnapshotStatus},
+    env::sync::{Mutex, RwLock},
     group::GroupId,
     transport::beat::{HeartbeatInbox, ServerHeartbeat},
 };

@@ -8,14 +8,14 @@
 use std::{
     collections::VecDeque,
     io::{self, Write as _},
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use bytes::{BufMut, BytesMut};
-use crossbeam_channel::{RecvTimeoutError, bounded};
-use parking_lot::Mutex;
 use slog::{debug, info, warn};
 
 use super::{
@@ -37,6 +37,11 @@ use super::{
 use crate::{
     back_off::Backoff,
     consensus::{Message, SnapshotStatus},
+    env::{
+        channel::{RecvTimeoutError, bounded},
+        sync::Mutex,
+        thread,
+    },
     wire,
 };
 
@@ -48,7 +53,7 @@ const POSITION_BYTES: usize = 8;
 const SKIP_BYTES: usize = 256 << 10;
 
 /// Sends snapshots to `peer` until it is closed.
-pub(super) fn run(shared: &Shared, peer: &Peer) {
+pub(super) fn run(shared: &Arc<Shared>, peer: &Peer) {
     // A snapshot is still marked as being sent, so sending it made this thread panic. Report it as lost.
     if let Some(snapshot) = peer.snapshot.finish() {
         shared.report_snapshot(&snapshot, SnapshotStatus::Lost);
@@ -107,7 +112,7 @@ impl From<io::Error> for SendError {
 /// Sends one snapshot, or the part that the receiver does not have, and waits for the acknowledgement. Returns the size
 /// of the snapshot's data in bytes.
 fn send(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     peer: &Peer,
     message: &GroupMessage,
     back_off: &mut Backoff,
@@ -117,7 +122,7 @@ fn send(
     };
     let mut source = Source::open(&snapshot.data).map_err(SendError::Unreadable)?;
     let Connection { reading, writing, terms, open: _open } = dial(shared, peer, Purpose::Snapshot)?;
-    let output = Output { writing: Mutex::new(writing), is_reading_source: AtomicBool::new(false) };
+    let output = Arc::new(Output { writing: Mutex::new(writing), is_reading_source: AtomicBool::new(false) });
     let mut stream = Stream {
         shared,
         peer,
@@ -130,19 +135,21 @@ fn send(
     };
     stream.head(source.size(), terms.max_message_bytes)?;
     let held = stream.hear(source.size())?;
-    thread::scope(|scope| {
-        let (_running, ended) = bounded::<()>(0);
-        let output = &output;
+    {
+        let (running, ended) = bounded::<()>(0);
+        let (own, pinged, reported) = (Arc::clone(shared), Arc::clone(&output), message.clone());
         let ping = move || {
             while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if output.ping_if_reading() {
-                    shared.report_snapshot(message, SnapshotStatus::Arriving);
+                if pinged.ping_if_reading() {
+                    own.report_snapshot(&reported, SnapshotStatus::Arriving);
                 }
             }
         };
         let name = shared.thread_name(&format!("ping-{}", peer.id));
         // Without this thread, the transfer fails only if the source is slow.
-        let _started = thread::Builder::new().name(name).spawn_scoped(scope, ping);
+        let pinger = thread::Builder::new().name(name).spawn(ping).map(thread::JoinGuard::new);
+        // The sender is dropped first, which ends the thread.
+        let _running = (running, pinger);
         output.while_reading(|| skip(&mut source, held))?;
         if source.prefix() == held {
             if held.bytes > 0 {
@@ -151,8 +158,8 @@ fn send(
         } else {
             source = output.while_reading(|| Source::open(&snapshot.data))?;
         }
-        stream.data(&mut source, back_off)
-    })?;
+        stream.data(&mut source, back_off)?;
+    }
     stream.end(&source)?;
     Ok(source.size())
 }

@@ -3,7 +3,7 @@
 
 use std::{
     io::{self, IoSlice, Read, Write},
-    net::{Shutdown, TcpStream},
+    net::Shutdown,
     ops::Deref,
     sync::{
         Arc, Weak,
@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use parking_lot::Mutex;
+use crate::env::{net::TcpStream, sync::Mutex};
 
 /// A socket that several threads share. It needs only one file descriptor. `TcpStream::try_clone` would need one for
 /// each clone, so that unknown callers could use up the descriptors of the process sooner.

@@ -5,14 +5,16 @@
 //! still verified when they are read, in case the disk has changed them.
 
 use std::{
-    fs::{self, File},
     io::{self, BufWriter, Read, Write as _},
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };
 
 use super::snapshot_prefix::{GrowingPrefix, Prefix};
-use crate::consensus::{SnapshotData, SnapshotSource};
+use crate::{
+    consensus::{SnapshotData, SnapshotSource},
+    env::{file_system, fs::File},
+};
 
 const SUFFIX: &str = ".arriving";
 
@@ -40,7 +42,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         // This fails if the file no longer exists, which is fine. After any other error, the next start removes the
         // file.
-        let _removed = fs::remove_file(&self.0);
+        let _removed = file_system().remove(&self.0);
     }
 }
 
@@ -68,10 +70,11 @@ impl Spools {
 }
 
 fn remove_what_is_left(directory: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
+    let files = file_system();
+    for name in files.list(directory)? {
+        let path = directory.join(name);
         if path.to_str().is_some_and(|path| path.ends_with(SUFFIX)) {
-            fs::remove_file(path)?;
+            files.remove(&path)?;
         }
     }
     Ok(())
@@ -154,6 +157,8 @@ impl Read for Checked {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     struct Folder(PathBuf);

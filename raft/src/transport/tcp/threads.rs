@@ -7,15 +7,19 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    thread::{self, ThreadId},
     time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex};
 use slog::{Logger, error};
 
 use super::time::Deadline;
-use crate::back_off::Backoff;
+use crate::{
+    back_off::Backoff,
+    env::{
+        sync::{Condvar, Mutex},
+        thread::{self, ThreadId},
+    },
+};
 
 /// All threads of one transport.
 pub(super) struct Threads {

@@ -1,6 +1,8 @@
 //! The clock of the transport. No other part of it reads the time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::env::Instant;
 
 /// A longer wait is shortened to this, which is a century. An `Instant` cannot express `Duration::MAX` from now.
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);

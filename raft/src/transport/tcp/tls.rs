@@ -6,14 +6,13 @@
 //! another.
 
 use std::{
-    fmt, fs,
+    fmt,
     io::{self, Read, Write},
     path::Path,
     sync::Arc,
     time::Duration,
 };
 
-use parking_lot::{Mutex, RwLock};
 use rustls::{
     ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
     client::verify_server_name,
@@ -31,7 +30,13 @@ use super::{
     time::Deadline,
     visit::Codec,
 };
-use crate::consensus::NodeId;
+use crate::{
+    consensus::NodeId,
+    env::{
+        fs,
+        sync::{Mutex, RwLock},
+    },
+};
 
 /// The size of the read buffer for encrypted data.
 const BUFFER_BYTES: usize = 32 << 10;

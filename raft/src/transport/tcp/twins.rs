@@ -7,10 +7,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use parking_lot::Mutex;
-
 use super::time::Deadline;
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, env::sync::Mutex};
 
 /// How often an earlier process must have returned. A single return may be a delayed greeting from before a restart.
 const RETURNS: u32 = 3;

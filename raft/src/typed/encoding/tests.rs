@@ -141,7 +141,7 @@ fn any_value(is_awkward: bool) -> impl Strategy<Value = Any> {
 }
 
 /// Returns whether `value` is accepted. Panics if it is changed, or if commands and states are treated differently.
-fn is_preserved<T: Serialize + DeserializeOwned + Debug>(value: &T) -> bool {
+fn is_preserved<T: Serialize + DeserializeOwned + Debug + 'static>(value: &T) -> bool {
     let mut snapshot = Vec::new();
     let is_written = write_verified(value, &mut snapshot).is_ok();
     let Ok(bytes) = encode(value) else {

@@ -1,8 +1,6 @@
 //! One thread that writes for several nodes: which nodes have to wait for which others.
 
-use std::{io, time::Instant};
-
-use crossbeam_channel::bounded;
+use std::io;
 
 use super::*;
 use crate::{
@@ -10,6 +8,7 @@ use crate::{
         Entries, Entry, EntryId, MemStorage, Membership, NodeId, Ready, Snapshot, SnapshotData,
         SnapshotSaver, StorageError,
     },
+    env::{Instant, channel::bounded},
     runtime::{
         error::StopReason,
         main_loop::channel::{Receiver as Mail, channel},

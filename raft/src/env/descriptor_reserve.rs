@@ -14,10 +14,15 @@ use std::{
 use parking_lot::Mutex;
 
 use super::file_system::{File, FileSystem, LocalFileSystem, OpenMode};
-use crate::shortage::is_out_of_descriptors;
 
 /// There are several, because another thread may take the descriptor of a placeholder that was just closed.
 const PLACEHOLDERS: usize = 8;
+
+/// Returns whether the process or the whole system has run out of file descriptors.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    // ENFILE and EMFILE. `ErrorKind` has no names for them, but their numbers are the same on all Unix systems.
+    matches!(error.raw_os_error(), Some(23 | 24))
+}
 
 /// The local file system, with a reserve of file descriptors. The reserve exists from the moment when the log's
 /// directory is locked.

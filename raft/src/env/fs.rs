@@ -1,0 +1,130 @@
+//! Files outside the log, such as secrets and backups, like [`std::fs`]. They are in the process's default
+//! [file system](super::file_system).
+//!
+//! All functions fail with the error of the operating system.
+
+use std::{
+    fs::{self, TryLockError},
+    io::{self, Read, Write},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use super::{OpenMode, file_system, simulated};
+
+/// An open file that is read or written in order.
+pub struct File {
+    file: Box<dyn super::File>,
+    position: u64,
+    _lock: Option<Box<dyn Send + Sync>>,
+}
+
+impl File {
+    fn new(file: Box<dyn super::File>) -> Self {
+        Self { file, position: 0, _lock: None }
+    }
+
+    /// Opens a file for reading.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        file_system().open(path, OpenMode::Read).map(Self::new)
+    }
+
+    /// Creates an empty file, which replaces an existing one.
+    pub fn create(path: &Path) -> io::Result<Self> {
+        let files = file_system();
+        match files.remove(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => files.open(path, OpenMode::CreateNew).map(Self::new),
+        }
+    }
+
+    /// Creates an empty file, and locks it while it is open. Returns `None` if another process has locked it.
+    pub fn create_locked(path: &Path) -> io::Result<Option<Self>> {
+        let Some(env) = simulated() else {
+            return Ok(create_locked(path)?.map(|file| Self::new(Box::new(file))));
+        };
+        let files = env.file_system();
+        let lock = match files.lock(path) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+            lock => lock?,
+        };
+        let file = files.open(path, OpenMode::ReadWrite)?;
+        file.set_size(0)?;
+        Ok(Some(Self { file, position: 0, _lock: Some(lock) }))
+    }
+
+    /// Sets the offset of the next read or write.
+    pub fn set_position(&mut self, position: u64) {
+        self.position = position;
+    }
+
+    /// Makes the contents and the attributes durable.
+    pub fn sync_all(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
+    loop {
+        // Truncate the file only after locking it, because another process may be writing to it.
+        let file = fs::File::options().create(true).write(true).truncate(false).open(path)?;
+        match file.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Ok(None),
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+        // Another process may have finished and renamed the file after this one opened it. In that case, open a new
+        // one.
+        let named = fs::metadata(path).map(|named| (named.dev(), named.ino()));
+        let opened = file.metadata()?;
+        if named.is_ok_and(|named| named == (opened.dev(), opened.ino())) {
+            if opened.len() > 0 {
+                file.set_len(0)?;
+            }
+            return Ok(Some(file));
+        }
+    }
+}
+
+impl Read for File {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read_at(buffer, self.position)?;
+        self.position += count as u64;
+        Ok(count)
+    }
+}
+
+impl Write for File {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.file.write_at(bytes, self.position)?;
+        self.position += count as u64;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the contents of a file. In production, this may also be a pipe.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    if simulated().is_none() {
+        return fs::read(path);
+    }
+    let mut contents = Vec::new();
+    File::open(path)?.read_to_end(&mut contents)?;
+    Ok(contents)
+}
+
+/// Returns the absolute path of an existing file or directory.
+pub(crate) fn canonicalize(path: &Path) -> io::Result<PathBuf> {
+    match simulated() {
+        Some(_) => Ok(Path::new("/").join(path)),
+        None => fs::canonicalize(path),
+    }
+}
+
+/// Returns whether the group of the file, or all users, may read it.
+pub(crate) fn can_others_read(path: &Path) -> io::Result<bool> {
+    Ok(simulated().is_none() && fs::metadata(path)?.permissions().mode() & 0o044 != 0)
+}

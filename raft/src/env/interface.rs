@@ -1,0 +1,136 @@
+//! The calls that a simulated operating system has to provide.
+
+use std::{
+    any::Any,
+    io::{self, IoSlice},
+    net::{Shutdown, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{FileSystem, net::Event};
+
+/// A value of which each simulated thread has its own.
+pub type Local = std::rc::Rc<dyn Any>;
+
+/// A simulated operating system. Each call acts for the simulated thread that is running, and for its process.
+///
+/// A `timeout` of `None` means no limit. A `key` is an address, which must only be compared for equality.
+pub trait Env {
+    /// Returns the monotonic time of the machine.
+    fn now(&self) -> Duration;
+
+    /// Returns the wall clock of the machine, in milliseconds since 1970.
+    fn unix_millis(&self) -> u64;
+
+    /// Returns a random number.
+    fn random_u64(&self) -> u64;
+
+    /// Returns the number of processors of the machine.
+    fn processors(&self) -> usize;
+
+    /// Returns the files of the machine.
+    fn file_system(&self) -> Arc<dyn FileSystem>;
+
+    /// Returns the network.
+    fn network(&self) -> &dyn Network;
+
+    /// Starts a thread, and returns its id.
+    ///
+    /// # Errors
+    /// Fails if the process cannot start threads.
+    fn spawn(&self, name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<u64>;
+
+    /// Returns the id of the running thread.
+    fn current_thread(&self) -> u64;
+
+    /// Returns whether the running thread is unwinding.
+    fn panicking(&self) -> bool;
+
+    /// Blocks for `duration`.
+    fn sleep(&self, duration: Duration);
+
+    /// Lets other threads run, and some time pass.
+    fn yield_now(&self);
+
+    /// Blocks like [`std::thread::park_timeout`].
+    fn park(&self, timeout: Option<Duration>);
+
+    /// Wakes a thread like [`std::thread::Thread::unpark`].
+    fn unpark(&self, thread: u64);
+
+    /// Blocks until another thread [wakes](Self::wake) `key`. Returns false if the timeout has passed instead.
+    fn wait(&self, key: usize, timeout: Option<Duration>) -> bool;
+
+    /// Wakes up to `count` threads that wait for `key`.
+    fn wake(&self, key: usize, count: usize);
+
+    /// Blocks until `is_free` returns true. Releasing a lock does not call the environment, so that it costs nothing in
+    /// production. The environment has to ask again after other threads have run.
+    fn wait_for_lock(&self, is_free: &dyn Fn() -> bool);
+
+    /// Returns the thread's value for `key`, which `create` makes at the first call.
+    fn thread_local(&self, key: usize, create: &dyn Fn() -> Local) -> Local;
+
+    /// Returns the process's value for `key`, which `create` makes at the first call.
+    fn process_local(
+        &self,
+        key: usize,
+        create: fn() -> Arc<dyn Any + Send + Sync>,
+    ) -> Arc<dyn Any + Send + Sync>;
+}
+
+/// Identifies a simulated connection, listener or poller.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Descriptor(pub u64);
+
+/// Simulated TCP. The calls fail with the errors of their real counterparts. A call with a timeout of zero does not
+/// block.
+pub trait Network {
+    /// Returns the addresses for `host:port`.
+    fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>>;
+
+    /// Creates a listener.
+    fn listen(&self, address: SocketAddr) -> io::Result<Descriptor>;
+
+    /// Waits for a connection to `listener`.
+    fn accept(&self, listener: Descriptor) -> io::Result<Descriptor>;
+
+    /// Connects to `address`.
+    fn connect(&self, address: SocketAddr, timeout: Duration) -> io::Result<Descriptor>;
+
+    /// Reads some bytes, or none at the end of the stream.
+    fn read(&self, socket: Descriptor, buffer: &mut [u8], timeout: Option<Duration>) -> io::Result<usize>;
+
+    /// Writes some bytes.
+    fn write(
+        &self,
+        socket: Descriptor,
+        slices: &[IoSlice<'_>],
+        timeout: Option<Duration>,
+    ) -> io::Result<usize>;
+
+    /// Ends one direction of a connection, or both.
+    fn shutdown(&self, socket: Descriptor, how: Shutdown) -> io::Result<()>;
+
+    /// Returns the address of a listener, or of this end of a connection.
+    fn local_address(&self, socket: Descriptor) -> io::Result<SocketAddr>;
+
+    /// Returns the address of the other end of a connection.
+    fn peer_address(&self, socket: Descriptor) -> io::Result<SocketAddr>;
+
+    /// Closes a connection, a listener or a poller.
+    fn close(&self, descriptor: Descriptor);
+
+    /// Creates a poller.
+    fn create_poller(&self) -> Descriptor;
+
+    /// Makes `poller` report the current state of `socket`, and every change of it.
+    fn register(&self, poller: Descriptor, socket: Descriptor, token: usize) -> io::Result<()>;
+
+    /// Waits for events or for [`wake_poller`](Self::wake_poller), and appends the events.
+    fn poll(&self, poller: Descriptor, events: &mut Vec<Event>, timeout: Option<Duration>) -> io::Result<()>;
+
+    /// Ends the current or the next call of [`poll`](Self::poll).
+    fn wake_poller(&self, poller: Descriptor);
+}

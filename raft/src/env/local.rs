@@ -1,0 +1,102 @@
+//! Values of which each process or each thread has its own. A plain `static` or `thread_local!` would be shared by all
+//! simulated processes and threads.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    sync::{Arc, OnceLock},
+    thread::LocalKey,
+};
+
+use super::simulated;
+
+/// A `static` of which each process has its own. It begins with the default value.
+pub(crate) struct PerProcess<T>(OnceLock<Arc<T>>);
+
+impl<T: Default + Send + Sync + 'static> PerProcess<T> {
+    pub(crate) const fn new() -> Self {
+        Self(OnceLock::new())
+    }
+
+    pub(crate) fn get(&'static self) -> Arc<T> {
+        let key = std::ptr::from_ref(self).addr();
+        let own =
+            simulated().and_then(|env| env.process_local(key, || Arc::new(T::default())).downcast().ok());
+        own.unwrap_or_else(|| Arc::clone(self.0.get_or_init(Arc::default)))
+    }
+}
+
+/// A `static` of which each thread has its own. [`per_thread`] declares it.
+pub(crate) struct PerThread<T: 'static> {
+    pub(crate) real: LocalKey<T>,
+    pub(crate) create: fn() -> T,
+}
+
+/// Declares values like `thread_local!`.
+macro_rules! per_thread {
+    ($($(#[$attribute:meta])* static $name:ident: $type:ty = const $value:block;)+) => {$(
+        $(#[$attribute])*
+        static $name: $crate::env::PerThread<$type> = {
+            thread_local!(static REAL: $type = const $value);
+            $crate::env::PerThread { real: REAL, create: || $value }
+        };
+    )+};
+}
+pub(crate) use per_thread;
+
+impl<T> PerThread<T> {
+    #[inline]
+    fn with<R>(&'static self, body: impl FnOnce(&T) -> R) -> R {
+        if let Some(env) = simulated() {
+            let own = env.thread_local(std::ptr::from_ref(self).addr(), &|| Rc::new((self.create)()));
+            if let Some(own) = own.downcast_ref() {
+                return body(own);
+            }
+        }
+        self.real.with(body)
+    }
+}
+
+impl<T: Copy + Default> PerThread<Cell<T>> {
+    #[inline]
+    pub(crate) fn get(&'static self) -> T {
+        self.with(Cell::get)
+    }
+
+    #[inline]
+    pub(crate) fn set(&'static self, value: T) {
+        self.replace(value);
+    }
+
+    #[inline]
+    pub(crate) fn take(&'static self) -> T {
+        self.with(Cell::take)
+    }
+
+    #[inline]
+    pub(crate) fn replace(&'static self, value: T) -> T {
+        self.with(|cell| cell.replace(value))
+    }
+}
+
+impl<T: Default> PerThread<RefCell<T>> {
+    #[inline]
+    pub(crate) fn set(&'static self, value: T) {
+        self.with(|cell| cell.replace(value));
+    }
+
+    #[inline]
+    pub(crate) fn take(&'static self) -> T {
+        self.with(RefCell::take)
+    }
+
+    #[inline]
+    pub(crate) fn with_borrow<R>(&'static self, body: impl FnOnce(&T) -> R) -> R {
+        self.with(|cell| body(&cell.borrow()))
+    }
+
+    #[inline]
+    pub(crate) fn with_borrow_mut<R>(&'static self, body: impl FnOnce(&mut T) -> R) -> R {
+        self.with(|cell| body(&mut cell.borrow_mut()))
+    }
+}

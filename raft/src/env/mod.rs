@@ -1,0 +1,85 @@
+//! The library's only access to the operating system: clocks, random numbers, threads, blocking, sockets and files.
+//!
+//! The types here have the names and methods of those in `std`, `parking_lot` and `crossbeam_channel`. In production,
+//! they call those directly. The simulator [installs](install) an [`Env`] on its thread, and the same calls then go to
+//! a simulated operating system. So the rest of the library is the same code in both, and passes no environment around.
+//!
+//! Simulated threads share one real thread, and take turns only where one of them blocks. Code outside this module must
+//! therefore never block in another way, for example in the initializer of a `OnceLock`. It also must not depend on the
+//! order of a `HashMap` or on addresses, because a seed would no longer repeat a run.
+
+pub mod channel;
+mod descriptor_reserve;
+mod file_system;
+pub mod fs;
+mod interface;
+mod local;
+pub mod net;
+mod poller;
+pub mod sync;
+pub mod thread;
+mod time;
+
+use std::{
+    cell::Cell,
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+};
+
+use rand::{TryRngCore as _, rngs::OsRng};
+
+pub(crate) use self::{
+    descriptor_reserve::is_out_of_descriptors,
+    file_system::sync_directories_above,
+    local::{PerProcess, PerThread, per_thread},
+};
+pub use self::{
+    file_system::{File, FileSystem, LocalFileSystem, OpenMode},
+    interface::{Descriptor, Env, Local, Network},
+    time::{Instant, unix_millis},
+};
+
+thread_local! {
+    static SIMULATED: Cell<Option<&'static dyn Env>> = const { Cell::new(None) };
+}
+
+/// Sends all calls of this real thread to `env`, or to the real operating system again if it is `None`.
+pub fn install(env: Option<&'static dyn Env>) {
+    SIMULATED.set(env);
+}
+
+/// Returns the simulated operating system, or `None` in production.
+#[inline]
+fn simulated() -> Option<&'static dyn Env> {
+    SIMULATED.get()
+}
+
+/// Returns a random number that another process is very unlikely to draw too.
+#[must_use]
+pub fn random_u64() -> u64 {
+    match simulated() {
+        Some(env) => env.random_u64(),
+        // The standard library has more sources for the keys of its hasher, and the time differs between processes.
+        None => {
+            OsRng.try_next_u64().unwrap_or_else(|_| RandomState::new().hash_one(std::time::SystemTime::now()))
+        }
+    }
+}
+
+/// Returns the default file system of this process. Each log needs its own, because the real one reserves file
+/// descriptors for the first directory that is locked through it.
+#[must_use]
+pub fn file_system() -> Arc<dyn FileSystem> {
+    match simulated() {
+        Some(env) => env.file_system(),
+        None => Arc::new(descriptor_reserve::ReservingFileSystem::default()),
+    }
+}
+
+/// Returns the limit of open file descriptors of this process (`ulimit -n`), or `None` if there is none.
+pub(crate) fn max_descriptors() -> Option<u64> {
+    match simulated() {
+        Some(_) => None,
+        None => rustix::process::getrlimit(rustix::process::Resource::Nofile).current,
+    }
+}

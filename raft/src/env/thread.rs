@@ -1,0 +1,211 @@
+//! Threads, like [`std::thread`]. There are no scoped threads, because a simulated thread cannot borrow from another.
+
+use std::{
+    io,
+    num::NonZeroUsize,
+    panic::{AssertUnwindSafe, catch_unwind},
+    thread as real,
+    time::Duration,
+};
+
+pub use std::thread::Result;
+
+use super::{
+    channel::{Receiver, bounded},
+    simulated,
+};
+
+/// Starts a thread with a name.
+#[derive(Default, Debug)]
+pub struct Builder {
+    name: String,
+}
+
+/// Waits for the end of a thread. Dropping it detaches the thread.
+#[derive(Debug)]
+pub struct JoinHandle<T> {
+    thread: Thread,
+    end: End<T>,
+}
+
+/// Waits for the end of a thread when it is dropped, as the end of a [`std::thread::scope`] does.
+#[derive(Debug)]
+pub(crate) struct JoinGuard<T>(Option<JoinHandle<T>>);
+
+#[derive(Debug)]
+enum End<T> {
+    Real(real::JoinHandle<T>),
+    Simulated(Receiver<Result<T>>),
+}
+
+/// A handle with which a thread can be woken.
+#[derive(Clone, Debug)]
+pub struct Thread(Either<real::Thread>);
+
+/// Identifies a thread.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ThreadId(Either<real::ThreadId>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Either<T> {
+    Real(T),
+    Simulated(u64),
+}
+
+impl Builder {
+    /// Creates a builder for a thread without a name.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the name, which debuggers and the messages of panics show.
+    #[must_use]
+    pub fn name(self, name: String) -> Self {
+        Self { name }
+    }
+
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// Returns the error of the operating system.
+    pub fn spawn<T: Send + 'static>(
+        self,
+        body: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<JoinHandle<T>> {
+        // Boxed, so that the code below is compiled once for each type of result, and not for each closure.
+        self.spawn_boxed(Box::new(body))
+    }
+
+    fn spawn_boxed<T: Send + 'static>(
+        self,
+        body: Box<dyn FnOnce() -> T + Send>,
+    ) -> io::Result<JoinHandle<T>> {
+        let Some(env) = simulated() else {
+            let handle = real::Builder::new().name(self.name).spawn(body)?;
+            return Ok(JoinHandle {
+                thread: Thread(Either::Real(handle.thread().clone())),
+                end: End::Real(handle),
+            });
+        };
+        let (sender, result) = bounded(1);
+        let id =
+            env.spawn(self.name, Box::new(move || drop(sender.send(catch_unwind(AssertUnwindSafe(body))))))?;
+        Ok(JoinHandle { thread: Thread(Either::Simulated(id)), end: End::Simulated(result) })
+    }
+}
+
+impl<T> JoinHandle<T> {
+    /// Waits for the end of the thread, and returns its result.
+    ///
+    /// # Errors
+    /// Returns the payload of the thread's panic.
+    pub fn join(self) -> Result<T> {
+        match self.end {
+            End::Real(handle) => handle.join(),
+            End::Simulated(result) => result.recv().unwrap_or_else(|never_ran| Err(Box::new(never_ran))),
+        }
+    }
+
+    /// Returns whether the thread has ended.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        match &self.end {
+            End::Real(handle) => handle.is_finished(),
+            End::Simulated(result) => !result.is_empty(),
+        }
+    }
+
+    /// Returns the thread.
+    #[must_use]
+    pub fn thread(&self) -> &Thread {
+        &self.thread
+    }
+}
+
+impl<T> JoinGuard<T> {
+    pub(crate) fn new(handle: JoinHandle<T>) -> Self {
+        Self(Some(handle))
+    }
+
+    /// Waits for the end of the thread, and returns its result, or `None` if it has panicked.
+    pub(crate) fn join(mut self) -> Option<T> {
+        self.0.take()?.join().ok()
+    }
+}
+
+impl<T> Drop for JoinGuard<T> {
+    fn drop(&mut self) {
+        let _ended = self.0.take().map(JoinHandle::join);
+    }
+}
+
+impl Thread {
+    /// Returns the id of the thread.
+    #[must_use]
+    pub fn id(&self) -> ThreadId {
+        ThreadId(match &self.0 {
+            Either::Real(thread) => Either::Real(thread.id()),
+            Either::Simulated(id) => Either::Simulated(*id),
+        })
+    }
+
+    /// Ends the thread's current or next call of [`park_timeout`].
+    pub fn unpark(&self) {
+        match (&self.0, simulated()) {
+            (Either::Real(thread), _) => thread.unpark(),
+            (Either::Simulated(id), Some(env)) => env.unpark(*id),
+            (Either::Simulated(_), None) => {}
+        }
+    }
+}
+
+/// Returns the running thread.
+#[must_use]
+pub fn current() -> Thread {
+    Thread(match simulated() {
+        Some(env) => Either::Simulated(env.current_thread()),
+        None => Either::Real(real::current()),
+    })
+}
+
+/// Blocks for at least `duration`.
+pub fn sleep(duration: Duration) {
+    match simulated() {
+        Some(env) => env.sleep(duration),
+        None => real::sleep(duration),
+    }
+}
+
+/// Blocks until the thread is [unparked](Thread::unpark), or for `timeout`. It may also return earlier.
+pub fn park_timeout(timeout: Duration) {
+    match simulated() {
+        Some(env) => env.park(Some(timeout)),
+        None => real::park_timeout(timeout),
+    }
+}
+
+/// Lets other threads run.
+pub fn yield_now() {
+    match simulated() {
+        Some(env) => env.yield_now(),
+        None => real::yield_now(),
+    }
+}
+
+/// Returns whether the running thread is unwinding because of a panic.
+#[must_use]
+pub fn panicking() -> bool {
+    real::panicking() && simulated().is_none_or(|env| env.panicking())
+}
+
+/// Returns the number of processors that this process can use.
+///
+/// # Errors
+/// Fails if the operating system does not tell.
+pub fn available_parallelism() -> io::Result<NonZeroUsize> {
+    match simulated() {
+        Some(env) => Ok(NonZeroUsize::new(env.processors()).unwrap_or(NonZeroUsize::MIN)),
+        None => real::available_parallelism(),
+    }
+}

@@ -1,0 +1,109 @@
+//! Replaces the library's module of this name. These locks and threads stop at each step, and every possible
+//! continuation is tried.
+//!
+//! No time passes here, so no wait ends because of its timeout, unless that is zero. If a thread is not woken for some
+//! news, it sleeps for ever, and the test fails with a deadlock.
+
+pub(crate) use std::{thread_local as per_thread, time::Instant};
+
+pub(crate) mod thread {
+    use std::time::Duration;
+
+    pub(crate) use loom::thread::{Thread, current};
+
+    pub(crate) fn park_timeout(timeout: Duration) {
+        if timeout.is_zero() { loom::thread::yield_now() } else { loom::thread::park() }
+    }
+}
+
+pub(crate) mod channel {
+    pub(crate) use crossbeam_channel::TrySendError;
+}
+
+pub(crate) mod sync {
+    use std::{
+        ops::{Deref, DerefMut},
+        sync::PoisonError,
+        time::{Duration, Instant},
+    };
+
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+
+    /// A mutex with the methods of `parking_lot`.
+    #[derive(Default)]
+    pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
+
+    /// `None` only while the thread waits for a [`Condvar`].
+    pub(crate) struct MutexGuard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
+
+    impl<T> Mutex<T> {
+        pub(crate) fn new(value: T) -> Self {
+            Self(loom::sync::Mutex::new(value))
+        }
+
+        pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+            MutexGuard(Some(self.0.lock().unwrap_or_else(PoisonError::into_inner)))
+        }
+
+        pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
+            self.0.try_lock().ok().map(|guard| MutexGuard(Some(guard)))
+        }
+    }
+
+    impl<T> Deref for MutexGuard<'_, T> {
+        type Target = T;
+
+        fn deref(&self) -> &T {
+            self.0.as_ref().unwrap()
+        }
+    }
+
+    impl<T> DerefMut for MutexGuard<'_, T> {
+        fn deref_mut(&mut self) -> &mut T {
+            self.0.as_mut().unwrap()
+        }
+    }
+
+    /// A condition variable with the methods of `parking_lot`.
+    #[derive(Default)]
+    pub(crate) struct Condvar(loom::sync::Condvar);
+
+    /// Tells that a wait has not timed out.
+    pub(crate) struct Notified;
+
+    impl Notified {
+        #[expect(clippy::unused_self, reason = "the real type has this method")]
+        pub(crate) fn timed_out(&self) -> bool {
+            false
+        }
+    }
+
+    impl Condvar {
+        pub(crate) fn new() -> Self {
+            Self::default()
+        }
+
+        pub(crate) fn notify_one(&self) {
+            self.0.notify_one();
+        }
+
+        pub(crate) fn notify_all(&self) {
+            self.0.notify_all();
+        }
+
+        pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
+            let waiting = guard.0.take().unwrap();
+            guard.0 = Some(self.0.wait(waiting).unwrap_or_else(PoisonError::into_inner));
+        }
+
+        pub(crate) fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, _timeout: Duration) -> Notified {
+            self.wait(guard);
+            Notified
+        }
+
+        pub(crate) fn wait_until<T>(&self, guard: &mut MutexGuard<'_, T>, _deadline: Instant) -> Notified {
+            self.wait(guard);
+            Notified
+        }
+    }
+}
