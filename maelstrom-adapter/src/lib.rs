@@ -89,14 +89,14 @@
 //! `apply` must do the same on all nodes. So do not use clocks, random numbers, or the order of a `HashMap`.
 
 mod cluster;
-mod data_directory;
-mod detours;
+mod data_dir;
+mod log_names;
 mod lossy_file_system;
-mod names;
 mod options;
-mod peers;
+mod relay;
 mod service;
-mod state;
+mod state_machine;
+mod transport;
 
 use std::io::{self, Read, Write};
 

@@ -13,12 +13,14 @@ use quorate::{Envelope, MemStorage, Replicated, StorageWriter};
 use serde::Serialize;
 use slog::{Logger, info, o, warn};
 
-use crate::cluster::Cluster;
-use crate::data_directory::{self, Kept};
-use crate::names::with_names;
-use crate::options::NodeOptions;
-use crate::peers::{Arrival, Links, PeerError, PeerTransport};
-use crate::state::{Guarded, unless_it_panics};
+use crate::{
+    cluster::Cluster,
+    data_dir::{self, Kept},
+    log_names::with_names,
+    options::NodeOptions,
+    state_machine::{Guarded, unless_it_panics},
+    transport::{Arrival, Links, PeerError, PeerTransport},
+};
 
 /// How long answers may take after the input has ended.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
@@ -57,7 +59,7 @@ impl<S: Replicated> Service<S> {
             return self.start(MemStorage::with_voters(cluster.ids()), 1, cluster, outbox);
         };
         let (files, options) = (self.options.file_system(), self.options.disk());
-        let kept = data_directory::open(parent, files, &cluster, options, self.logger.clone());
+        let kept = data_dir::open(parent, files, &cluster, options, self.logger.clone());
         let Kept { storage, life } = kept.map_err(|error| crash(&error))?;
         self.start(storage, life, cluster, outbox)
     }

@@ -1,24 +1,22 @@
 //! A small library for nodes of Jepsen's Maelstrom, without async.
 #![doc = include_str!("../README.md")]
 
-mod body;
-mod calls;
 mod error;
-mod lines;
-mod locks;
+pub(crate) mod io;
 mod message;
 mod node;
-mod outbox;
 pub mod raw;
 mod reply;
+mod rpc;
 mod run;
-mod schedule;
+mod scheduler;
 mod services;
+mod sync;
 mod timers;
 mod workers;
 
-pub use calls::Ticket;
 pub use error::{Error, ErrorCode, Result};
 pub use node::Node;
+pub use rpc::Ticket;
 pub use run::{run, run_on};
 pub use services::KeyValueStore;

@@ -7,11 +7,12 @@ use serde::Deserialize;
 use serde::de::value::MapDeserializer;
 use serde_json::value::RawValue;
 
-use crate::body::route;
-use crate::error::{Error, ErrorCode, Result};
-use crate::node::Node;
-use crate::outbox::Outbox;
-use crate::reply::ReturnAddress;
+use crate::{
+    error::{Error, ErrorCode, Result},
+    io::{encode::route, stdout::Outbox},
+    node::Node,
+    reply::ReturnAddress,
+};
 
 /// A message from a client or another node.
 #[derive(Debug)]

@@ -7,11 +7,15 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::body::{Reserved, append_body, route};
-use crate::calls::{Calls, Ticket};
-use crate::error::{Error, ErrorCode, Result};
-use crate::outbox::Outbox;
-use crate::schedule::Schedule;
+use crate::{
+    error::{Error, ErrorCode, Result},
+    io::{
+        encode::{Reserved, append_body, route},
+        stdout::Outbox,
+    },
+    rpc::{Calls, Ticket},
+    scheduler::Schedule,
+};
 
 /// How long [`Node::deliver`] waits before it sends a message again. It is enough for an answer over a slow link. Each
 /// wait is longer than the last, up to [`LAST_WAIT`].

@@ -39,15 +39,17 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 
-use crate::calls::Calls;
-use crate::error::{Error, ErrorCode, Result};
-use crate::lines::LineReader;
-use crate::message::{Envelope, parse};
-use crate::node::{Init, Node};
-use crate::schedule::Schedule;
+use crate::{
+    error::{Error, ErrorCode, Result},
+    io::lines::LineReader,
+    message::{Envelope, parse},
+    node::{Init, Node},
+    rpc::Calls,
+    scheduler::Schedule,
+};
 
+pub use crate::io::stdout::Outbox;
 pub use crate::message::Message;
-pub use crate::outbox::Outbox;
 pub use crate::reply::ReturnAddress;
 
 /// The maximum length of a line. Longer ones are skipped.

@@ -4,9 +4,13 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::body::{NotAnObject, Reserved, append_body};
-use crate::error::{Error, Result};
-use crate::outbox::Outbox;
+use crate::{
+    error::{Error, Result},
+    io::{
+        encode::{NotAnObject, Reserved, append_body},
+        stdout::Outbox,
+    },
+};
 
 /// How long Maelstrom's clients wait for an answer. After that they are gone, and Maelstrom reports a message to them
 /// as an error. Clients of the workload `lin-kv` only wait for one second, or for ten times the latency of the network.

@@ -6,9 +6,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::error::{Error, ErrorCode, Result};
-use crate::node::Node;
-use crate::schedule::later;
+use crate::{
+    error::{Error, ErrorCode, Result},
+    node::Node,
+    scheduler::later,
+};
 
 /// The default timeout for a service. A client of the workload `lin-kv` waits for one second, so the handler still has
 /// time to answer.

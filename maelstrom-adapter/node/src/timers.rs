@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::node::Node;
-use crate::schedule::later;
+use crate::{node::Node, scheduler::later};
 
 impl Node {
     /// Passes a message from this node to its own handler, again and again.

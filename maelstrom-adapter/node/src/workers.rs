@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-use crate::locks::{lock, wait, wait_for};
-use crate::raw::spawn;
+use crate::{
+    raw::spawn,
+    sync::{lock, wait, wait_for},
+};
 
 /// The maximum number of messages that are handled at the same time. Further ones have to wait.
 const THREADS_MAX: usize = 1000;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
 
-use crate::wire::INIT_CLIENT;
+use crate::network::wire::INIT_CLIENT;
 
 /// A request that was sent and not answered yet.
 #[derive(Debug)]

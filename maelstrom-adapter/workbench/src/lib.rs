@@ -24,32 +24,15 @@
 mod checker;
 mod clients;
 mod cluster;
-mod console;
-mod conversation;
-mod diagram;
 mod error;
 pub mod history;
-mod initialize;
-mod journal;
-mod judge;
-mod names;
 mod nemesis;
 mod network;
-mod node_binary;
 pub mod options;
-mod partition;
-mod pipes;
-mod process;
-mod record;
-mod replay;
 mod report;
 mod run;
+mod runner;
 mod services;
-mod statistics;
-mod store;
-mod test;
-mod timeline;
-mod wire;
 pub mod workload;
 
 use std::process::ExitCode;
@@ -64,15 +47,15 @@ use options::{Command, CommandLine};
 pub fn main() -> ExitCode {
     match CommandLine::parse().command {
         Command::RunNode { command } => {
-            let error = process::become_node(&command);
-            console::notice(&format!("running {} failed: {error}", command.join(" ")));
+            let error = cluster::process::become_node(&command);
+            report::console::notice(&format!("running {} failed: {error}", command.join(" ")));
             ExitCode::from(127)
         }
-        Command::Test(options) => match test::run(&options) {
+        Command::Test(options) => match runner::run(&options) {
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::from(1),
             Err(error) => {
-                console::notice(&format!("error: {error}"));
+                report::console::notice(&format!("error: {error}"));
                 ExitCode::from(2)
             }
         },

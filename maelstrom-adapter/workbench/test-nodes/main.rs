@@ -6,9 +6,9 @@
 mod central;
 mod counter;
 mod echo;
-mod hand_over;
 mod kafka;
 mod lin_kv;
+mod primary_backup;
 mod set;
 mod transactions;
 mod unique_ids;
@@ -27,7 +27,7 @@ enum Node {
     TxnListAppend(Flaw<transactions::Bug>),
     TxnRwRegister(Flaw<transactions::Bug>),
     LinKv(Flaw<lin_kv::Bug>),
-    HandOver(hand_over::Options),
+    HandOver(primary_backup::Options),
 }
 
 #[derive(Args)]
@@ -48,6 +48,6 @@ fn main() -> maelstrom::Result {
         Node::TxnListAppend(Flaw { bug }) => transactions::run(transactions::Kind::Lists, bug),
         Node::TxnRwRegister(Flaw { bug }) => transactions::run(transactions::Kind::Registers, bug),
         Node::LinKv(Flaw { bug }) => lin_kv::run(bug),
-        Node::HandOver(options) => hand_over::run(options),
+        Node::HandOver(options) => primary_backup::run(options),
     }
 }

@@ -12,10 +12,12 @@ use quorate::{
 
 use crate::{
     failure::Failure,
-    output::Output,
-    progress::{self, Waiting},
     recover::next_steps,
-    table::bytes,
+    terminal::{
+        output::Output,
+        progress::{self, Waiting},
+        table::bytes,
+    },
 };
 
 pub(crate) fn back_up(

@@ -4,8 +4,10 @@ use quorate::server::Admin;
 
 use crate::{
     failure::Failure,
-    output::Output,
-    table::{Table, number, or_unknown},
+    terminal::{
+        output::Output,
+        table::{Table, number, or_unknown},
+    },
 };
 
 pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), Failure> {

@@ -10,8 +10,10 @@ use serde_json::{Value, json};
 
 use crate::{
     failure::Failure,
-    output::Output,
-    table::{bytes, or_unknown},
+    terminal::{
+        output::Output,
+        table::{bytes, or_unknown},
+    },
 };
 
 pub(crate) fn run(directory: &Path, json: bool, output: &mut Output) -> Result<(), Failure> {

@@ -5,7 +5,6 @@
 //! clusters, and with `quorate::storage::inspect` for the directories of servers.
 
 mod backup;
-mod choice;
 mod cluster;
 mod connection;
 mod failure;
@@ -14,11 +13,9 @@ mod inspect;
 mod members;
 mod operations;
 mod options;
-mod output;
-mod progress;
 mod recover;
 mod status;
-mod table;
+pub(crate) mod terminal;
 mod top;
 
 use std::process::ExitCode;
@@ -28,7 +25,7 @@ use clap::{CommandFactory as _, Parser as _};
 use self::{
     failure::Failure,
     options::{Command, CommandLine},
-    output::Output,
+    terminal::output::Output,
 };
 
 fn main() -> ExitCode {

@@ -5,8 +5,10 @@ use quorate::{runtime::MemberReport, server::Admin};
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    output::Output,
-    table::{Table, number, or_unknown},
+    terminal::{
+        output::Output,
+        table::{Table, number, or_unknown},
+    },
 };
 
 pub(crate) fn run(

@@ -2,7 +2,11 @@
 
 use quorate::server::Admin;
 
-use crate::{choice::Choice, cluster::Cluster, failure::Failure, output::Output, progress::Waiting};
+use crate::{
+    cluster::Cluster,
+    failure::Failure,
+    terminal::{confirm::Choice, output::Output, progress::Waiting},
+};
 
 pub(crate) fn add(
     admin: &Admin,

@@ -5,7 +5,10 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::{choice::Choice, connection::Connection, progress::Waiting};
+use crate::{
+    connection::Connection,
+    terminal::{confirm::Choice, progress::Waiting},
+};
 
 /// Manages a cluster of Quorate servers
 #[derive(Parser, Debug)]

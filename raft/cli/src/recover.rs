@@ -7,7 +7,10 @@ use std::{
 
 use quorate::recovery::{Plan, Survey, survey};
 
-use crate::{choice::Choice, failure::Failure, output::Output, progress};
+use crate::{
+    failure::Failure,
+    terminal::{confirm::Choice, output::Output, progress},
+};
 
 const WARNING: &str = "\n\
 Never start a server of the old cluster again after this. If the missing servers are only cut off, they may still serve clients:

@@ -8,8 +8,10 @@ use serde_json::json;
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    output::Output,
-    table::{Table, UNKNOWN, age, bytes, number, or_unknown},
+    terminal::{
+        output::Output,
+        table::{Table, UNKNOWN, age, bytes, number, or_unknown},
+    },
 };
 
 pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), Failure> {

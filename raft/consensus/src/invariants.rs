@@ -6,9 +6,11 @@
 use super::{
     entries::Entries,
     message::{Envelope, Message},
-    raft::Raft,
+    raft::{
+        Raft,
+        role::{Leader, Role, RoleKind},
+    },
     ready::{Leadership, Ready},
-    role::{Leader, Role, RoleKind},
     types::{EntryId, LogIndex, NodeId, Term, Tick},
 };
 

@@ -107,41 +107,25 @@
 //! Byzantine faults are out of scope by design. A message that no correct node would send is refused ([`StepError`]),
 //! but a peer that lies consistently can break the agreement.
 
-mod commit;
 mod config;
-mod election;
+mod debug_as_display;
 mod entries;
 mod entry;
 mod error;
-mod forwards;
 mod invariants;
 mod log;
-mod lost_entries;
-mod membership;
 mod message;
-mod pending_reads;
 mod progress;
-mod proposals;
-mod queue;
 mod quorum;
 mod raft;
 mod raw_node;
-mod readable;
-mod reads;
 mod ready;
-mod replication;
-mod rest;
-mod role;
-mod runs;
-mod snapshot;
+mod small_queue;
 mod status;
-mod step;
 mod storage;
-mod thrift;
-mod transfer;
-mod types;
 #[doc(hidden)]
-pub mod witness;
+pub mod tracer;
+mod types;
 
 pub use config::{Config, ConfigError};
 pub use entries::{Entries, NotContiguous};
@@ -152,12 +136,12 @@ pub use error::{
 pub use message::{Echo, Envelope, Message};
 pub use progress::{Inflight, Progress, ProgressState, SnapshotStatus};
 pub use quorum::{ChangeError, ChangeStep, ConfChange, Joint, Membership, Transition, VoteResult, Voters};
+pub use raft::role::RoleKind;
 pub use raw_node::RawNode;
 pub use ready::{
     Forward, ForwardOutcome, Leadership, Proposed, Read, ReadId, ReadOutcome, Ready, SpareReady, Transfer,
     TransferOutcome,
 };
-pub use role::RoleKind;
 pub use status::{Elections, Status};
 pub use storage::{
     HardState, InitialState, MemStorage, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource,

@@ -17,8 +17,8 @@ use super::{
     raft::Raft,
     ready::{Leadership, Proposed, ReadId, Ready, SpareReady},
     storage::{HardState, Storage, StorageError},
+    tracer::{Call, Tracers},
     types::{EntryId, LogIndex, NodeId, Term},
-    witness::{Call, Tracers},
 };
 
 /// One Raft node, as a state machine without I/O, threads, or clocks.

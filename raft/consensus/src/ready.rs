@@ -4,7 +4,7 @@ use super::{
     entries::Entries,
     entry::ForwardId,
     message::Envelope,
-    role::RoleKind,
+    raft::role::RoleKind,
     storage::{HardState, Snapshot},
     types::{EntryId, LogIndex, NodeId, Term},
 };

@@ -3,8 +3,8 @@
 use super::{
     progress::Progress,
     quorum::Membership,
+    raft::role::{Role, RoleKind},
     raw_node::RawNode,
-    role::{Role, RoleKind},
     storage::HardState,
     types::{LogIndex, NodeId},
 };

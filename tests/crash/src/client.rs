@@ -13,7 +13,7 @@ use rand_pcg::Pcg64;
 
 use crate::{
     history::{Action, Record},
-    places::Places,
+    placement::Places,
     registers::Command,
 };
 

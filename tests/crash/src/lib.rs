@@ -23,9 +23,11 @@
 //! runs with the same seed may have different results.
 
 pub mod client;
+mod convergence;
+mod disaster_recovery;
 pub mod history;
 pub mod options;
-mod places;
+mod placement;
 pub mod plan;
 pub mod registers;
 mod report;
@@ -33,8 +35,6 @@ mod rounds;
 mod run;
 pub mod server;
 pub mod servers;
-mod settle;
-mod worst_day;
 
 pub use options::{CommandLine, Fault};
 pub use report::Report;

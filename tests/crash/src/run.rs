@@ -13,14 +13,14 @@ use tempfile::TempDir;
 
 use crate::{
     client::Worker,
+    convergence::settle,
+    disaster_recovery::WorstDays,
     history::Record,
     options::{CommandLine, Fault},
-    places::Places,
+    placement::Places,
     report::Report,
     rounds::Rounds,
     servers::{Servers, ServersError},
-    settle::settle,
-    worst_day::WorstDays,
 };
 
 /// How long anything may take when all servers are running, on a busy machine.

@@ -22,7 +22,7 @@ use quorate::{
     server::{Group, GroupError, Operation, OperationError},
 };
 
-use crate::{places::name_of, registers::Registers};
+use crate::{placement::name_of, registers::Registers};
 
 /// How long a change of the membership may take. After that, the crash test asks again.
 const PATIENCE: Duration = Duration::from_secs(20);

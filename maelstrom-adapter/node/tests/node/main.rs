@@ -8,8 +8,8 @@
     reason = "a test should fail at once if an assumption is wrong"
 )]
 
-mod conversation;
-mod others;
+mod harness;
+mod init;
 mod requests;
+mod rpc;
 mod services;
-mod start;

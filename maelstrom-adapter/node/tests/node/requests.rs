@@ -6,7 +6,7 @@ use maelstrom::{Error, ErrorCode, Node, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::conversation::{Conversation, code};
+use crate::harness::{Conversation, code};
 
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]

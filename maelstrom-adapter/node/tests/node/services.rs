@@ -4,7 +4,7 @@ use maelstrom::{Node, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::conversation::{Conversation, code};
+use crate::harness::{Conversation, code};
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]

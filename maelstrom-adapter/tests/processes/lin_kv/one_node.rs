@@ -5,8 +5,10 @@ use std::{thread, time::Duration};
 
 use serde_json::{Value, json};
 
-use super::lone::Lone;
-use super::process::{SILENCE, spawn};
+use super::{
+    process::{SILENCE, spawn},
+    single_node::Lone,
+};
 
 fn alive(node: &mut Lone) {
     assert_eq!(node.call(&json!({"type": "read", "key": "ready"})), json!({"type": "read_ok", "value": 1}));

@@ -4,11 +4,12 @@
 //! some additions. But no answer can be less than the sum of all subtractions up to then, or more than the sum of all
 //! additions.
 
-use crate::history::{Findings, Operation, Outcome, Problem};
-use crate::names::Names;
-use crate::workload::counter::{Reply, Request};
-
-use super::telling::{TOLD, count, line};
+use super::describe::{TOLD, count, line};
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, Operation, Outcome, Problem},
+    workload::counter::{Reply, Request},
+};
 
 type History = [Operation<Request, Reply>];
 

@@ -1,10 +1,11 @@
 //! Checks `echo`: each node must answer with the value that it was sent.
 
-use crate::history::{Findings, Operation, Problem};
-use crate::names::Names;
-use crate::workload::echo::{Reply, Request};
-
-use super::telling::{TOLD, count, line};
+use super::describe::{TOLD, count, line};
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, Operation, Problem},
+    workload::echo::{Reply, Request},
+};
 
 /// Compares each answer with its request.
 pub(crate) fn check(history: &[Operation<Request, Reply>], names: &Names) -> Findings {

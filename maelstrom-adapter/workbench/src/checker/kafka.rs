@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Findings, Operation, Outcome, Problem};
-use crate::names::Names;
-use crate::workload::kafka::{Offset, Reply, Request};
-
-use super::telling::{TOLD, count, latencies, line};
+use super::describe::{TOLD, count, latencies, line};
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, Operation, Outcome, Problem},
+    workload::kafka::{Offset, Reply, Request},
+};
 
 type History = [Operation<Request, Reply>];
 

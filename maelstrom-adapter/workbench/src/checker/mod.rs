@@ -4,12 +4,13 @@
 //! find the same problems as those of Maelstrom, and use the same names.
 
 pub(crate) mod counter;
+mod describe;
 pub(crate) mod echo;
 pub(crate) mod kafka;
 pub(crate) mod lin_kv;
 pub(crate) mod sets;
-mod telling;
 #[cfg(test)]
 mod testing;
 pub(crate) mod transactions;
 pub(crate) mod unique_ids;
+pub(crate) mod verdict;

@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Findings, Operation, Problem};
-use crate::names::Names;
-
-use super::telling::{TOLD, count, latencies, line, list};
+use super::describe::{TOLD, count, latencies, line, list};
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, Operation, Problem},
+};
 
 /// The operations on a set.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,7 +1,9 @@
 //! Short histories for the tests of checkers.
 
-use crate::history::{Doubt, Findings, Operation, Outcome};
-use crate::names::Names;
+use crate::{
+    cluster::node_names::Names,
+    history::{Doubt, Findings, Operation, Outcome},
+};
 
 /// A second. Operation number *n* happens in second *n*.
 const SECOND: u64 = 1_000_000_000;

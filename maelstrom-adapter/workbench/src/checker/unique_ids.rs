@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Findings, Operation, Problem};
-use crate::names::Names;
-use crate::workload::unique_ids::Reply;
-
-use super::telling::{TOLD, count, line};
+use super::describe::{TOLD, count, line};
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, Operation, Problem},
+    workload::unique_ids::Reply,
+};
 
 /// Looks for ids that were returned more than once.
 pub(crate) fn check<Q>(history: &[Operation<Q, Reply>], names: &Names) -> Findings {

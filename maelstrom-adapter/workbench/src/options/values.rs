@@ -6,8 +6,7 @@ use std::str::FromStr;
 use clap::ValueEnum;
 use serde_json::Value;
 
-use crate::names::Names;
-use crate::wire::Body;
+use crate::{cluster::node_names::Names, network::wire::Body};
 
 /// The supported workloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

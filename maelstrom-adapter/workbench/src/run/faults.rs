@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
-use crate::nemesis::{Fault, Step};
-use crate::record::{FaultRecord, nanoseconds};
-
 use super::Run;
+use crate::{
+    nemesis::{Fault, Step},
+    run::fault_log::{FaultRecord, nanoseconds},
+};
 
 impl Run<'_> {
     /// Carries out the steps of the nemesis that are due.

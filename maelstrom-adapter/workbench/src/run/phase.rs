@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use rand::Rng as _;
 use serde_json::Value;
 
-use crate::network::{Message, Place};
-use crate::wire::{Body, request_line};
-
 use super::Run;
+use crate::network::{
+    Message, Place,
+    wire::{Body, request_line},
+};
 
 /// What clients do.
 #[derive(Debug, Clone, Copy)]

@@ -10,7 +10,7 @@ mod stores;
 use rand_pcg::Pcg64Mcg;
 use serde_json::Value;
 
-use crate::wire::{Body, excerpt};
+use crate::network::wire::{Body, excerpt};
 use requests::{Request, body, error};
 use stores::{LastWriteWins, Linearizable, Sequential};
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::wire::Body;
+use crate::network::wire::Body;
 
 /// A request to a store, without its key.
 pub(super) enum Request {

@@ -6,9 +6,8 @@ use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
 use serde_json::Value;
 
-use crate::wire::Body;
-
 use super::requests::Request;
+use crate::network::wire::Body;
 
 /// Every request sees the latest state.
 #[derive(Default)]

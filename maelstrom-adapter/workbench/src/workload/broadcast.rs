@@ -5,10 +5,12 @@ use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::checker::sets;
-use crate::history::{Findings, Operation};
-use crate::names::Names;
-use crate::wire::Body;
+use crate::{
+    checker::sets,
+    cluster::node_names::Names,
+    history::{Findings, Operation},
+    network::wire::Body,
+};
 
 /// The requests of clients.
 #[derive(Debug, Clone, PartialEq, Serialize)]

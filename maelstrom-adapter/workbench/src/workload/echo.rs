@@ -5,9 +5,11 @@ use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::checker;
-use crate::history::{Findings, Operation};
-use crate::names::Names;
+use crate::{
+    checker,
+    cluster::node_names::Names,
+    history::{Findings, Operation},
+};
 
 /// The requests of clients.
 #[derive(Debug, Clone, PartialEq, Serialize)]

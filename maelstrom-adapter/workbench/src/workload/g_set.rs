@@ -4,9 +4,11 @@ use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 
-use crate::checker::sets;
-use crate::history::{Findings, Operation};
-use crate::names::Names;
+use crate::{
+    checker::sets,
+    cluster::node_names::Names,
+    history::{Findings, Operation},
+};
 
 /// The requests of clients.
 #[derive(Debug, Clone, PartialEq, Serialize)]

@@ -6,12 +6,12 @@ use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 
-use crate::checker;
-use crate::history::{Findings, Operation, Outcome};
-use crate::names::Names;
-
-use super::KeyOptions;
-use super::keys::Keys;
+use super::{KeyOptions, keys::Keys};
+use crate::{
+    checker,
+    cluster::node_names::Names,
+    history::{Findings, Operation, Outcome},
+};
 
 /// The position of a message in its log. There may be offsets without a message.
 pub type Offset = u64;

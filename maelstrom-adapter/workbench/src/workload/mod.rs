@@ -4,6 +4,7 @@
 //! reply with missing or additional fields is refused. The requests are the same as in Maelstrom
 //! (`src/maelstrom/workload` there).
 
+pub(crate) mod adapter;
 pub mod broadcast;
 pub mod counter;
 pub mod echo;
@@ -18,11 +19,13 @@ use rand_pcg::Pcg64Mcg;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::conversation::{Conversation, Typed};
-use crate::history::{Findings, Operation};
-use crate::names::Names;
-use crate::options::{self, TestOptions};
-use crate::wire::Body;
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, Operation},
+    network::wire::Body,
+    options::{self, TestOptions},
+    workload::adapter::{Conversation, Typed},
+};
 pub(crate) use keys::KeyOptions;
 
 /// A workload. Each client has a row. The client in row `i` sends its requests to node `i mod n`. If it is replaced,

@@ -9,12 +9,13 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::checker::{self, transactions::Judged};
-use crate::history::{Findings, Operation};
-use crate::names::Names;
-use crate::options::TestOptions;
-
 use super::keys::Keys;
+use crate::{
+    checker::{self, transactions::Judged},
+    cluster::node_names::Names,
+    history::{Findings, Operation},
+    options::TestOptions,
+};
 
 /// The requests of clients.
 #[derive(Debug, Clone, PartialEq, Serialize)]

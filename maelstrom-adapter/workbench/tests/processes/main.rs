@@ -6,8 +6,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start a process fails")]
 
-mod flaws;
 mod kills;
+mod planted_bugs;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

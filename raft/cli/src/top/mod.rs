@@ -20,8 +20,10 @@ use crate::{
     cluster::Cluster,
     connection::Connection,
     failure::Failure,
-    output::Output,
-    table::{Table, UNKNOWN, latency, number, or_unknown},
+    terminal::{
+        output::Output,
+        table::{Table, UNKNOWN, latency, number, or_unknown},
+    },
 };
 
 /// The answers of all servers, or the reason why none has answered.

@@ -4,9 +4,9 @@
 
 mod certificates;
 mod directories;
+mod errors;
 mod operations;
 mod status;
-mod wrong;
 
 use std::{
     io::Write as _,

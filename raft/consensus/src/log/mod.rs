@@ -9,24 +9,25 @@
 //!
 //! `applied ≤ applying ≤ min(committed, durable)`, and `committed ≤ last`. A leader may commit entries that are not
 //! durable here, if they are durable on a quorum of other nodes. Recent entries stay in memory as shared
-//! [runs](super::runs), so that writing, sending and applying them copies nothing. [`writes`] tracks which of them are
+//! [runs](in_memory), so that writing, sending and applying them copies nothing. [`writes`] tracks which of them are
 //! being written, and [`applying`] which of them the state machine has not applied yet. `Log::check` states what is true
 //! of these positions.
 
 mod applying;
-mod writes;
+pub(crate) mod in_memory;
+mod unstable;
 
-use writes::Writes;
+use unstable::Writes;
 
 use super::{
     config::Config,
     entries::Entries,
     entry::{Entry, EntryKind, Proposal},
-    queue::Queue,
-    runs::Runs,
+    small_queue::Queue,
     storage::{Snapshot, Storage, StorageError},
     types::{EntryId, LogIndex, Term, Tick},
 };
+use in_memory::Runs;
 
 /// How much of the log is searched at a time. This way, a long log that waits to be applied is never in memory as a
 /// whole.

@@ -1,7 +1,7 @@
 //! What a [thrifty](crate::Config::thrifty) leader remembers about a follower, to decide what it must send at once.
 
 use crate::{
-    queue::Queue,
+    small_queue::Queue,
     types::{LogIndex, Tick},
 };
 

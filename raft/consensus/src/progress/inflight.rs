@@ -1,6 +1,6 @@
 //! The window of appends that were sent to one follower and are not acknowledged yet.
 
-use crate::{queue::Queue, types::LogIndex};
+use crate::{small_queue::Queue, types::LogIndex};
 
 /// The appends that were sent and are not acknowledged yet. Their number and their size are limited.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,11 +2,11 @@
 
 mod contact;
 mod inflight;
-mod set;
+mod tracker;
 
 pub(crate) use contact::Contact;
 pub use inflight::Inflight;
-pub(super) use set::ProgressSet;
+pub(super) use tracker::ProgressSet;
 
 use std::sync::Arc;
 

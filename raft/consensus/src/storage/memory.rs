@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{HardState, InitialState, Snapshot, SnapshotData, Storage, StorageError, StorageWriter};
 use crate::{
     entries::Entries,
+    log::in_memory::Runs,
     quorum::Membership,
     ready::Ready,
-    runs::Runs,
     types::{EntryId, LogIndex, NodeId, Term},
 };
 

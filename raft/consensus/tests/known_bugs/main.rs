@@ -7,27 +7,15 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test a broken premise must stop it")]
 
-mod acknowledgements;
 mod clients;
 mod elections;
-mod flow;
-mod joining;
 mod leases;
 mod lost_disks;
 mod membership;
-mod membership_joint;
-mod memory;
 mod persistence;
 mod pipelined;
-mod pre_votes;
 mod reads;
 mod replication;
-mod settled_changes;
 mod slow_disks;
-mod snapshot_memberships;
 mod snapshots;
 mod storage;
-mod strangers;
-mod thrifty;
-mod transfers;
-mod votes;

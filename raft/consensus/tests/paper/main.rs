@@ -25,12 +25,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test a broken premise must stop it")]
 
-mod figure_2_requests;
-mod figure_2_rules;
-mod figure_2_state;
-mod figure_3;
-mod figure_4;
-mod figures_7_and_8;
+pub(crate) mod figures;
 mod messages;
 mod section_5_1_terms;
 mod section_5_2_elections;
@@ -40,8 +35,4 @@ mod section_5_5_and_5_6;
 mod section_6_membership;
 mod section_7_snapshots;
 mod section_8_clients;
-mod thesis_3_raft;
-mod thesis_4_1_one_at_a_time;
-mod thesis_4_2_to_4_4_membership;
-mod thesis_6_clients;
-mod thesis_9_and_10;
+pub(crate) mod thesis;

@@ -6,10 +6,10 @@ use quorate_consensus::{Envelope, NodeId, RawNode};
 
 use crate::{
     arguments::{Arguments, Parse, Refusal},
-    founding,
-    journal::Journal,
+    bootstrap,
     network::{self, Network, Selection},
-    server::Server,
+    node::Server,
+    output::Journal,
 };
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl Cluster {
 
     pub(crate) fn found(&mut self, arguments: &mut Arguments<'_>) -> Result<(), Refusal> {
         self.network = Network::default();
-        self.servers = founding::found(arguments, &self.journal)?;
+        self.servers = bootstrap::found(arguments, &self.journal)?;
         Ok(())
     }
 

@@ -4,16 +4,16 @@
 
 mod arguments;
 mod arithmetic;
+mod bootstrap;
 mod cluster;
-mod difference;
-mod founding;
-mod journal;
-mod language;
-mod machine;
+mod commands;
+mod diff;
 mod membership;
 mod network;
-mod server;
+mod node;
+mod output;
 mod show;
+mod state_machine;
 
 use std::{
     collections::BTreeSet,
@@ -75,13 +75,13 @@ fn scripts_in(root: &Path, topic: &Path) -> Result<Vec<String>, Box<dyn Error>> 
 fn check(path: &Path, rewrite: bool) -> Result<(), Box<dyn Error>> {
     let expected = fs::read_to_string(path)?;
     check_opening(&expected)?;
-    let actual = goldenscript::generate(&mut language::Script::new(), &expected)?;
+    let actual = goldenscript::generate(&mut commands::Script::new(), &expected)?;
     if actual == expected {
         Ok(())
     } else if rewrite {
         Ok(fs::write(path, actual)?)
     } else {
-        Err(difference::between(&expected, &actual).into())
+        Err(diff::between(&expected, &actual).into())
     }
 }
 

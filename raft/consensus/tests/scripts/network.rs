@@ -4,7 +4,7 @@ use quorate_consensus::{Envelope, NodeId};
 
 use crate::{
     arguments::{Arguments, Refusal},
-    journal::Journal,
+    output::Journal,
 };
 
 #[derive(Default)]

@@ -5,7 +5,7 @@ use quorate_consensus::{
     ConfChange, Entry, EntryKind, Inflight, LogIndex, NodeId, Progress, ProgressState, Ready, Status, Storage,
 };
 
-use crate::{arguments::Refusal, membership, server::Server};
+use crate::{arguments::Refusal, membership, node::Server};
 
 pub(crate) fn entry(entry: &Entry) -> String {
     let what = match entry.kind() {

@@ -19,17 +19,17 @@
     reason = "in a test a broken premise must stop it"
 )]
 
-mod calm;
-mod churn;
 mod clients;
 mod clocks;
 mod counts;
-mod handovers;
+mod fault_phase;
+mod leader_transfers;
+mod liveness_phase;
+mod membership_changes;
 mod memberships;
 mod oracle;
 mod profile;
 mod reads;
-mod storm;
 mod world;
 
 use std::{panic::resume_unwind, thread};

@@ -11,7 +11,7 @@ use crate::{
     clients::Clients,
     clocks::Clocks,
     counts::Counts,
-    handovers::Handovers,
+    leader_transfers::Handovers,
     memberships::Memberships,
     oracle::Oracle,
     profile::{Profile, Weather},

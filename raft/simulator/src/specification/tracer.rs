@@ -13,7 +13,7 @@ use std::{fmt::Debug, sync::Arc};
 use parking_lot::Mutex;
 use quorate::{
     Config, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, Ready, RoleKind, Term,
-    witness::{Call, Tracer},
+    tracer::{Call, Tracer},
 };
 
 use super::{Reply, Server, State, log::Log, membership};

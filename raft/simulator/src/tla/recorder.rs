@@ -9,7 +9,7 @@ use std::{
 
 use quorate::{
     EntryId, Envelope, LogIndex, Message as Sent, NodeId, RawNode, Ready, RoleKind,
-    witness::{Call, Tracer},
+    tracer::{Call, Tracer},
 };
 
 use super::{

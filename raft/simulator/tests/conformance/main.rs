@@ -2,11 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
-mod flawed;
+mod buggy_storages;
 
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
-use flawed::{Flaw, Flawed};
+use buggy_storages::{Flaw, Flawed};
 use quorate::{DiskOptions, DiskStorage, MemStorage, Membership};
 use quorate_simulator::{
     conformance::{check, check_durable},
@@ -52,7 +52,7 @@ fn storage_without_flaw_conforms() {
 #[test]
 fn each_flaw_breaks_its_sentence() {
     let mut missed = Vec::new();
-    for (flaw, words) in flawed::ALL {
+    for (flaw, words) in buggy_storages::ALL {
         let broken = check_durable(with_flaw(*flaw)).err();
         let sentences = broken.iter().flat_map(|broken| broken.sentences());
         let found: Vec<_> = sentences.map(|sentence| sentence.words).collect();

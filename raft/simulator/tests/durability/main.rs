@@ -28,7 +28,7 @@ mod full_cluster;
 mod groups;
 mod model;
 mod node;
-mod reused;
+mod recycled_segments;
 mod server;
 mod sweep;
 mod workload;

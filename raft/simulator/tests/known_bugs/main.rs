@@ -7,7 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
 mod failed_writes;
-mod installing;
 mod log_files;
 mod returning_members;
+mod snapshot_install;
 mod whole_node;

@@ -27,7 +27,7 @@ use super::{
     watch::FailureDetector,
 };
 use crate::{
-    consensus::{Envelope, Message, RoleKind, witness::Tracer},
+    consensus::{Envelope, Message, RoleKind, tracer::Tracer},
     group::GroupId,
 };
 

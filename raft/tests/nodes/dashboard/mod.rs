@@ -1,7 +1,7 @@
 //! The page that shows a cluster: who may read it, and that nobody can hold it up.
 
 mod browser;
-mod looks;
+mod rendering;
 
 use std::{
     io::{Read as _, Write as _},

@@ -6,13 +6,13 @@
 mod administration;
 mod cluster;
 mod empty_storage;
-mod ends;
 mod host;
 mod leadership;
 mod pipeline;
 mod proposals;
 mod queries;
-mod silence;
+mod shutdown;
 mod snapshots;
 mod tickets;
+mod wakeups;
 mod workers;

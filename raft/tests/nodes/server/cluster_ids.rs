@@ -8,7 +8,7 @@ use quorate::{
 };
 
 use super::*;
-use crate::tcp::proxy::Proxy;
+use crate::tcp::support::proxy::Proxy;
 
 /// Starts the only server of a cluster in the folder `name`.
 fn alone(data: &Path, name: &str, address: &str) -> Server<Words> {

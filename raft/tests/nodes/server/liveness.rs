@@ -10,7 +10,7 @@ use quorate::{
 };
 
 use super::*;
-use crate::tcp::proxy::Proxy;
+use crate::tcp::support::proxy::Proxy;
 
 /// Longer than a client waits for a server that is silent.
 const SLOW: Duration = Duration::from_secs(4);

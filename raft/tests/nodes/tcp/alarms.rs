@@ -6,8 +6,10 @@ use crate::{
     log::Log,
     server::free_addresses,
     tcp::{
-        cluster::{identity, in_memory},
-        recorder::{Station, notice},
+        support::{
+            cluster::{identity, in_memory},
+            recorder::{Station, notice},
+        },
         wait::eventually,
     },
 };

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use quorate::{NodeId, Options, TcpOptions, transport::tcp::Secret};
 
 use crate::tcp::{
-    cluster::{Cluster, options},
-    proxy::Proxy,
+    support::{
+        cluster::{Cluster, options},
+        proxy::Proxy,
+    },
     wait::eventually,
 };
 
@@ -120,7 +122,7 @@ fn expect_damage_is_noticed(tcp: &TcpOptions) {
     let all_whole = |lines: Vec<Bytes>| lines.iter().all(|line| *line == command || **line == *b"undamaged");
     assert!(proxied.cluster.members.values().all(|member| all_whole(member.journal.lines())));
     let malformed =
-        |member: &crate::tcp::cluster::Member| member.transport.statistics().transport().malformed;
+        |member: &crate::tcp::support::cluster::Member| member.transport.statistics().transport().malformed;
     assert!(proxied.cluster.members.values().map(malformed).sum::<u64>() > 0, "the damage was noticed");
 }
 

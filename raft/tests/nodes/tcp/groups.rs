@@ -3,8 +3,8 @@
 use quorate::{GroupId, NodeId, TcpOptions};
 
 use crate::tcp::{
-    recorder::{Record, Station, notice, numbers},
     snapshots::snapshot,
+    support::recorder::{Record, Station, notice, numbers},
     wait::eventually,
 };
 

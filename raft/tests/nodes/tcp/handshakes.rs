@@ -8,9 +8,11 @@ use quorate::{
 };
 
 use crate::tcp::{
-    cluster::{identity, in_memory, logger},
-    recorder::Station,
-    strangers::{Hello, stranger, until_closed},
+    support::{
+        cluster::{identity, in_memory, logger},
+        recorder::Station,
+    },
+    unauthenticated::{Hello, stranger, until_closed},
     wait::eventually,
 };
 

@@ -4,21 +4,19 @@
 //! after [`PATIENCE`](wait::PATIENCE).
 
 mod alarms;
-mod broken_off_snapshots;
-mod cluster;
 mod clusters;
+mod duplicate_nodes;
 mod groups;
 mod handshakes;
 mod peers;
-pub(crate) mod proxy;
-mod recorder;
+mod quiesce;
 mod secret;
-mod sleep;
 mod slow_links;
+mod snapshot_resume;
 mod snapshots;
-mod strangers;
+pub(crate) mod support;
 #[cfg(feature = "tls")]
 mod tls;
-mod twins;
+mod unauthenticated;
 
 use crate::wait;

@@ -10,8 +10,10 @@ use std::{
 use quorate::{NodeId, TcpOptions, transport::tcp::Dropped};
 
 use crate::tcp::{
-    proxy::Proxy,
-    recorder::{Station, append, notice, numbers},
+    support::{
+        proxy::Proxy,
+        recorder::{Station, append, notice, numbers},
+    },
     wait::{PATIENCE, eventually},
 };
 
@@ -181,7 +183,7 @@ fn a_peer_that_calls_is_called_back_at_once() {
     drop(listener);
     one.transport.set_peer(NodeId(2), address.to_string());
     eventually("it fails", || (one.peer(2).failed_attempts == 1).then_some(()));
-    let two = crate::tcp::cluster::transport_at(address, 2);
+    let two = crate::tcp::support::cluster::transport_at(address, 2);
     two.set_peer(NodeId(1), one.address());
     one.wait_until_connected(2);
 }
@@ -248,7 +250,7 @@ fn messages_for_a_peer_that_was_removed_or_never_set_are_dropped() {
 #[test]
 fn what_comes_before_an_inbox_is_attached_is_dropped_and_counted() {
     let mut one = Station::new(1, TcpOptions::default());
-    let two = crate::tcp::cluster::transport(2, TcpOptions::default());
+    let two = crate::tcp::support::cluster::transport(2, TcpOptions::default());
     one.transport.set_peer(NodeId(2), two.local_address().to_string());
     eventually("it is counted", || {
         one.send(notice(1, 2, 1));
@@ -284,7 +286,7 @@ fn stopping_ends_all_threads_whatever_they_wait_for() {
     one.transport.set_peer(NodeId(3), silent.local_addr().unwrap().to_string());
     one.transport.set_peer(NodeId(4), "127.0.0.1:1");
     eventually("one attempt has failed", || (one.peer(4).failed_attempts == 1).then_some(()));
-    let _stranger = crate::tcp::strangers::stranger(&one, b"quorate");
+    let _stranger = crate::tcp::unauthenticated::stranger(&one, b"quorate");
     eventually("the stranger is there", || (one.statistics().unauthenticated == 1).then_some(()));
 
     let (statistics, address) = (one.transport.statistics(), one.transport.local_address());
@@ -315,7 +317,7 @@ fn the_last_handle_may_be_dropped_by_a_message() {
     }
 
     let mut one = Station::new(1, TcpOptions::default());
-    let two = crate::tcp::cluster::transport(2, TcpOptions::default());
+    let two = crate::tcp::support::cluster::transport(2, TcpOptions::default());
     one.transport.set_peer(NodeId(2), two.local_address().to_string());
     let (told, end) = mpsc::channel();
     let (attaching, statistics) = (two.clone(), two.statistics());

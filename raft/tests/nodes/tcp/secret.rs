@@ -10,12 +10,14 @@ use quorate::{
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::tcp::{
-    cluster::{Cluster, options},
     handshakes::expect_refused,
-    proxy::Proxy,
-    recorder::{Station, append, notice},
     snapshots::{arrived, pattern, reports, snapshot},
-    strangers::{Hello, expect_node_gets_through, stranger, until_closed},
+    support::{
+        cluster::{Cluster, options},
+        proxy::Proxy,
+        recorder::{Station, append, notice},
+    },
+    unauthenticated::{Hello, expect_node_gets_through, stranger, until_closed},
     wait::eventually,
 };
 

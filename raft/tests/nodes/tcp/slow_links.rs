@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate::{NodeId, TcpOptions, transport::tcp::PeerStatistics};
 
 use crate::tcp::{
-    cluster::{SNAPSHOT_TICKS, options},
     clusters::Proxied,
+    support::cluster::{SNAPSHOT_TICKS, options},
     wait::{PATIENCE, eventually},
 };
 

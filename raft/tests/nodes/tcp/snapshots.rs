@@ -13,8 +13,10 @@ use quorate::{
 };
 
 use crate::tcp::{
-    proxy::Proxy,
-    recorder::{Record, Station, envelope, notice},
+    support::{
+        proxy::Proxy,
+        recorder::{Record, Station, envelope, notice},
+    },
     wait::eventually,
 };
 

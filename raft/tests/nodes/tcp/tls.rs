@@ -7,9 +7,11 @@ use quorate::{
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
 use crate::tcp::{
-    cluster::CLUSTER,
-    recorder::{Station, append, notice, numbers},
-    strangers::{Hello, stranger, until_closed},
+    support::{
+        cluster::CLUSTER,
+        recorder::{Station, append, notice, numbers},
+    },
+    unauthenticated::{Hello, stranger, until_closed},
     wait::eventually,
 };
 

@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use linearizability::is_linearizable;
 
-use crate::history::{Findings, KEY_DOES_NOT_EXIST, Operation, Outcome, Problem};
-use crate::names::Names;
-use crate::workload::lin_kv::{Reply, Request};
+use super::describe::line;
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, KEY_DOES_NOT_EXIST, Operation, Outcome, Problem},
+    workload::lin_kv::{Reply, Request},
+};
 
-use super::telling::line;
 use explain::Conflict;
 use model::{Action, Register};
 use values::Values;

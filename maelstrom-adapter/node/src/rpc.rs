@@ -1,0 +1,211 @@
+//! Requests to other nodes, and their answers.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+
+use crate::{
+    error::{Error, ErrorCode, Result},
+    scheduler::later,
+    sync::lock,
+};
+
+/// The requests that this node waits for.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    table: Mutex<Table>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    last_id: i64,
+    waiting: HashMap<i64, Asker>,
+    /// Whether stdin has ended, so that no answer can arrive any more.
+    is_closed: bool,
+}
+
+/// What waits for an answer.
+#[derive(Debug)]
+enum Asker {
+    /// The holder of a ticket.
+    Ticket(Sender<Result<String>>),
+    /// Only the library, which sends the message again until there is an answer.
+    Delivery,
+}
+
+impl Calls {
+    /// Assigns a number to a request.
+    pub(crate) fn begin<T>(self: &Arc<Self>, to: &str, timeout: Duration) -> (i64, Ticket<T>) {
+        let (answer, answers) = mpsc::channel();
+        let msg_id = self.insert(Asker::Ticket(answer));
+        let end = later(Instant::now(), timeout);
+        let ticket = Ticket {
+            calls: self.clone(),
+            msg_id,
+            to: to.to_owned(),
+            answers,
+            timeout,
+            end,
+            answer: PhantomData,
+        };
+        (msg_id, ticket)
+    }
+
+    /// Assigns a number to a message that is sent until there is an answer.
+    pub(crate) fn begin_delivery(&self) -> i64 {
+        self.insert(Asker::Delivery)
+    }
+
+    fn insert(&self, asker: Asker) -> i64 {
+        let mut table = lock(&self.table);
+        table.last_id += 1;
+        let msg_id = table.last_id;
+        table.waiting.insert(msg_id, asker);
+        if table.is_closed {
+            table.give_up();
+        }
+        msg_id
+    }
+
+    /// Handles an answer. It is dropped if nobody waits for it any more.
+    pub(crate) fn end(&self, msg_id: i64, answer: Result<String>) {
+        let mut table = lock(&self.table);
+        let asker = table.waiting.remove(&msg_id);
+        match (asker, answer) {
+            (Some(Asker::Delivery), Err(error)) if may_pass(&error) => {
+                table.waiting.insert(msg_id, Asker::Delivery);
+            }
+            (Some(Asker::Delivery), Err(error)) => {
+                eprintln!("maelstrom: a message was refused, and is not sent again: {error}");
+            }
+            // The ticket may have been dropped.
+            (Some(Asker::Ticket(ticket)), answer) => drop(ticket.send(answer)),
+            (Some(Asker::Delivery), Ok(_)) | (None, _) => {}
+        }
+    }
+
+    pub(crate) fn is_waiting(&self, msg_id: i64) -> bool {
+        lock(&self.table).waiting.contains_key(&msg_id)
+    }
+
+    /// Stops waiting for the answer to this request.
+    pub(crate) fn forget(&self, msg_id: i64) {
+        lock(&self.table).waiting.remove(&msg_id);
+    }
+
+    /// Ends the wait for all open requests and for all later ones, because no more answers will arrive.
+    pub(crate) fn close(&self) {
+        let mut table = lock(&self.table);
+        table.is_closed = true;
+        table.give_up();
+    }
+}
+
+impl Table {
+    fn give_up(&mut self) {
+        for (_, asker) in self.waiting.drain() {
+            if let Asker::Ticket(ticket) = asker {
+                let text = "the node's input has ended, so no answer can come";
+                // The ticket may have been dropped.
+                let _ = ticket.send(Err(Error::new(ErrorCode::Crash, text)));
+            }
+        }
+    }
+}
+
+/// Returns whether the same request may succeed later.
+fn may_pass(error: &Error) -> bool {
+    !error.is_definite() || error.code() == ErrorCode::TemporarilyUnavailable
+}
+
+/// An answer that has not arrived yet.
+#[must_use = "the answer is lost with it"]
+pub struct Ticket<T> {
+    calls: Arc<Calls>,
+    msg_id: i64,
+    to: String,
+    answers: Receiver<Result<String>>,
+    timeout: Duration,
+    end: Instant,
+    answer: PhantomData<fn() -> T>,
+}
+
+impl<T: DeserializeOwned> Ticket<T> {
+    /// Waits for the answer, up to the timeout that was given to [`ask`](crate::Node::ask).
+    ///
+    /// # Errors
+    /// Returns the error of the other node. After a timeout, it returns [`ErrorCode::Timeout`]. In this case, the other
+    /// node may have done what it was asked for, or not.
+    pub fn wait(self) -> Result<T> {
+        let left = self.end.saturating_duration_since(Instant::now());
+        match self.answers.recv_timeout(left) {
+            Ok(answer) => read(&answer?),
+            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
+                let text = format!("{} has not answered within {:?}", self.to, self.timeout);
+                Err(Error::new(ErrorCode::Timeout, text))
+            }
+        }
+    }
+}
+
+fn read<T: DeserializeOwned>(answer: &str) -> Result<T> {
+    match serde_json::from_str(answer) {
+        // `()` means that the answer has no fields, as in the results of handlers.
+        Err(_) if size_of::<T>() == 0 => Ok(serde_json::from_str("null")?),
+        answer => Ok(answer?),
+    }
+}
+
+impl<T> Drop for Ticket<T> {
+    fn drop(&mut self) {
+        self.calls.forget(self.msg_id);
+    }
+}
+
+impl<T> fmt::Debug for Ticket<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ticket").field("msg_id", &self.msg_id).field("to", &self.to).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delivery_ends_with_an_answer_that_will_not_change() {
+        let calls = Calls::default();
+        let answers = [
+            (Ok("{}".to_owned()), false),
+            (Err(Error::new(ErrorCode::TemporarilyUnavailable, "no leader")), true),
+            (Err(Error::new(ErrorCode::Crash, "a bug")), true),
+            (Err(Error::new(ErrorCode::NotSupported, "an old version")), false),
+        ];
+        for (answer, goes_on) in answers {
+            let msg_id = calls.begin_delivery();
+            assert!(calls.is_waiting(msg_id));
+            calls.end(msg_id, answer.clone());
+            assert_eq!(calls.is_waiting(msg_id), goes_on, "{answer:?}");
+        }
+    }
+
+    #[test]
+    fn a_request_may_have_no_time_limit() {
+        let calls = Arc::new(Calls::default());
+        let (msg_id, ticket) = calls.begin::<serde_json::Value>("n2", Duration::MAX);
+        calls.end(msg_id, Ok("{}".to_owned()));
+        assert!(ticket.wait().is_ok());
+    }
+
+    #[test]
+    fn a_ticket_that_is_dropped_leaves_nothing_behind() {
+        let calls = Arc::new(Calls::default());
+        drop(calls.begin::<()>("n2", Duration::ZERO));
+        assert!(lock(&calls.table).waiting.is_empty());
+    }
+}

@@ -1,0 +1,157 @@
+//! Tests the messages between nodes.
+
+use std::time::Duration;
+
+use maelstrom::{ErrorCode, Node, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::harness::{Conversation, code};
+
+const LONG: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Request {
+    Send,
+    Broadcast,
+    Deliver,
+    Call,
+    Hurry,
+    Neighbours,
+    Remind,
+    Tick { number: u32 },
+}
+
+fn answer(node: &Node, request: Request) -> Result<Value> {
+    match request {
+        Request::Send => node.send("n2", Request::Tick { number: 1 }),
+        Request::Broadcast => node.broadcast(Request::Tick { number: 2 }),
+        Request::Deliver => node.deliver("n2", Request::Tick { number: 3 }),
+        Request::Call => return node.call("n2", json!({ "type": "square", "of": 3 }), LONG),
+        Request::Hurry => return node.call("n2", json!({ "type": "square" }), Duration::ZERO),
+        Request::Neighbours => return Ok(json!({ "neighbours": node.neighbours() })),
+        Request::Remind => node.after(Duration::from_millis(1), Request::Tick { number: 4 }),
+        Request::Tick { number } => node.send("c9", json!({ "number": number, "from": node.sender() })),
+    }
+    Ok(json!({}))
+}
+
+#[test]
+fn a_message_to_another_node_has_no_number_and_wants_no_answer() {
+    let mut node = Conversation::start(answer);
+    let id = node.ask(json!({"type": "send"}));
+    assert_eq!(node.line(), json!({"src": "n1", "dest": "n2", "body": {"type": "tick", "number": 1}}));
+    assert_eq!(node.answer_to(id), json!({"type": "send_ok"}));
+}
+
+#[test]
+fn an_answer_of_another_node_reaches_the_handler_that_waits() {
+    let mut node = Conversation::start(answer);
+    let (first, second) = (node.ask(json!({"type": "call"})), node.ask(json!({"type": "call"})));
+    let (one, other) = (node.line(), node.line());
+    assert_eq!((&one["dest"], &one["body"]["of"]), (&json!("n2"), &json!(3)));
+    let number = |line: &Value| line["body"]["msg_id"].as_i64().unwrap();
+    assert_ne!(number(&one), number(&other));
+    node.send("n2", &json!({"type": "square_ok", "in_reply_to": number(&other), "square": 9}));
+    let answer = node.line()["body"].take();
+    assert_eq!((&answer["type"], &answer["square"]), (&json!("square_ok"), &json!(9)));
+    let error = json!({"type": "error", "in_reply_to": number(&one), "code": 22, "text": "no"});
+    node.send("n2", &error);
+    let refused = if answer["in_reply_to"] == first { second } else { first };
+    assert_eq!(code(&node.answer_to(refused)), 22, "the error of a call passes on");
+}
+
+#[test]
+fn a_call_that_is_not_answered_ends_with_a_timeout() {
+    let mut node = Conversation::start(answer);
+    let id = node.ask(json!({"type": "hurry"}));
+    let call = node.line();
+    let answer = node.answer_to(id);
+    assert_eq!(code(&answer), 0);
+    assert!(answer["text"].as_str().unwrap().contains("n2 has not answered"), "{answer}");
+    node.send("n2", &json!({"type": "square_ok", "in_reply_to": call["body"]["msg_id"]}));
+    assert_eq!(
+        node.call(json!({"type": "neighbours"}))["type"],
+        "neighbours_ok",
+        "a late answer does no harm"
+    );
+}
+
+#[test]
+fn at_the_end_of_input_nobody_waits_for_answers() {
+    let mut node = Conversation::start(answer);
+    node.ask(json!({"type": "call"}));
+    node.line();
+    let (rest, result) = node.end();
+    assert_eq!((rest.len(), &rest[0]["body"]["code"], result), (1, &json!(13), Ok(())));
+}
+
+#[test]
+fn a_delivery_is_sent_again_until_it_is_answered() {
+    let mut node = Conversation::start(answer);
+    let id = node.ask(json!({"type": "deliver"}));
+    let first = node.line();
+    assert_eq!(node.answer_to(id), json!({"type": "deliver_ok"}));
+    let again = node.line();
+    assert_eq!(again, first, "the same number: it can be told that it is the same message");
+    let msg_id = &first["body"]["msg_id"];
+    let not_yet =
+        json!({"type": "error", "in_reply_to": msg_id, "code": ErrorCode::TemporarilyUnavailable.number()});
+    node.send("n2", &not_yet);
+    assert_eq!(node.line(), first);
+}
+
+#[test]
+fn neighbours_are_those_of_the_topology_and_else_all() {
+    let mut node = Conversation::start(answer);
+    assert_eq!(node.call(json!({"type": "neighbours"}))["neighbours"], json!(["n2", "n3"]));
+    let topology = json!({"n1": ["n3"], "n2": [], "n3": ["n1"]});
+    assert_eq!(node.call(json!({"type": "topology", "topology": topology})), json!({"type": "topology_ok"}));
+    assert_eq!(node.call(json!({"type": "neighbours"}))["neighbours"], json!(["n3"]));
+}
+
+#[test]
+fn a_broadcast_reaches_all_neighbours_but_the_sender() {
+    let mut node = Conversation::start(answer);
+    node.send("n3", &json!({"type": "broadcast"}));
+    assert_eq!(node.line()["dest"], "n2");
+    let id = node.ask(json!({"type": "broadcast"}));
+    assert_eq!((&node.line()["dest"], &node.line()["dest"]), (&json!("n2"), &json!("n3")));
+    assert_eq!(node.answer_to(id), json!({"type": "broadcast_ok"}));
+}
+
+#[test]
+fn a_timer_is_a_message_of_the_node_to_itself() {
+    let mut node = Conversation::start(answer);
+    node.send("c1", &json!({"type": "remind"}));
+    assert_eq!(node.line()["body"], json!({"number": 4, "from": "n1"}));
+}
+
+#[test]
+fn a_repeated_timer_waits_for_the_handler() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type", rename_all = "snake_case")]
+    enum Timer {
+        Init {},
+        Tick {},
+    }
+    let is_busy = std::sync::Mutex::new(());
+    let mut node = Conversation::uninitialized(move |node, request| {
+        match request {
+            Timer::Init {} => node.every(Duration::from_millis(1), Timer::Tick {}),
+            Timer::Tick {} => {
+                let alone = is_busy.try_lock().is_ok_and(|_alone| {
+                    std::thread::sleep(Duration::from_millis(5));
+                    true
+                });
+                node.send("c9", json!({ "alone": alone }));
+            }
+        }
+        Ok(())
+    });
+    assert_eq!(node.call(json!({"type": "init", "node_id": "n1", "node_ids": ["n1"]}))["type"], "init_ok");
+    for _ in 0..5 {
+        assert_eq!(node.line()["body"]["alone"], true);
+    }
+}

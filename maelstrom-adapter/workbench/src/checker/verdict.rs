@@ -1,0 +1,115 @@
+//! The verdict of a run: the result of the workload's checker, and the requirements of all workloads.
+
+use crate::{
+    cluster::node_names::Names,
+    history::{Findings, Problem},
+    options::Availability,
+    report::statistics::ratio,
+    run::Finished,
+    workload::adapter::Conversation,
+};
+
+/// Checks a run. It is valid if there are no problems.
+pub(crate) fn judge(
+    finished: &Finished,
+    conversation: &mut dyn Conversation,
+    names: &Names,
+    availability: Option<Availability>,
+) -> Findings {
+    if let Some(violation) = &finished.violation {
+        let (summary, explanation) = violation.split_once('\n').unwrap_or((violation, ""));
+        let (summary, explanation) = (summary.to_owned(), explanation.to_owned());
+        let problem = Problem { summary, explanation, operations: Vec::new() };
+        return Findings { problems: vec![problem], remarks: Vec::new() };
+    }
+    let mut findings = conversation.judge(names);
+    let demands = [silence(finished), availability.and_then(|expected| too_little(finished, expected))];
+    let problems = demands.into_iter().flatten();
+    findings.problems.extend(problems.map(|summary| Problem { summary, ..Problem::default() }));
+    findings
+}
+
+/// Checks that there were successful operations, and also some after the last fault. A system that never answers is not
+/// correct.
+fn silence(finished: &Finished) -> Option<String> {
+    let statistics = &finished.statistics;
+    if statistics.last_success.is_none() && finished.is_service_due {
+        Some("no operation succeeded".to_owned())
+    } else if finished.is_recovery_due && statistics.last_success < statistics.last_heal {
+        Some("no operation succeeded after the last fault had ended".to_owned())
+    } else {
+        None
+    }
+}
+
+fn too_little(finished: &Finished, expected: Availability) -> Option<String> {
+    let total = finished.statistics.total;
+    let is_enough = match expected {
+        Availability::Total => total.ok == total.all(),
+        Availability::AtLeast(part) => ratio(total.ok, total.all()) >= part,
+    };
+    let missed = || {
+        let (ok, all) = (total.ok, total.all());
+        format!("{ok} of {all} operations succeeded; --availability {expected} asks for more")
+    };
+    (!is_enough).then(missed)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+    use rand_pcg::Pcg64Mcg;
+
+    use crate::history::Outcome;
+    use crate::workload::adapter::Typed;
+    use crate::workload::lin_kv::LinKv;
+
+    use super::*;
+
+    fn problem(finished: &Finished, availability: Option<Availability>) -> Option<String> {
+        let mut conversation = Typed::new(LinKv::new(1, 1, Pcg64Mcg::seed_from_u64(1)), 1);
+        let findings = judge(finished, &mut conversation, &Names::numbered(1), availability);
+        findings.problems.into_iter().next().map(|problem| problem.summary)
+    }
+
+    fn run(outcomes: &[(u64, Outcome<()>)], last_heal: Option<u64>) -> Finished {
+        let mut finished = Finished { is_recovery_due: true, is_service_due: true, ..Finished::default() };
+        outcomes.iter().for_each(|(end, outcome)| finished.statistics.count("read", 0, *end, outcome));
+        finished.statistics.last_heal = last_heal;
+        finished
+    }
+
+    const OK: Outcome<()> = Outcome::Ok(());
+    const FAILED: Outcome<()> = Outcome::Failed(11);
+
+    #[test]
+    fn a_run_in_which_nothing_succeeded_is_not_valid() {
+        assert_eq!(problem(&run(&[], None), None).as_deref(), Some("no operation succeeded"));
+        assert_eq!(problem(&run(&[(1, FAILED)], None), None).as_deref(), Some("no operation succeeded"));
+        assert_eq!(problem(&run(&[(1, OK)], None), None), None);
+    }
+
+    #[test]
+    fn a_cluster_that_does_not_recover_is_not_valid_if_it_had_the_time() {
+        let late = run(&[(2, OK)], Some(9));
+        assert!(problem(&late, None).is_some_and(|problem| problem.contains("after the last fault")));
+        assert_eq!(problem(&Finished { is_recovery_due: false, ..late }, None), None);
+        assert_eq!(problem(&run(&[(2, OK)], Some(1)), None), None);
+    }
+
+    #[test]
+    fn a_broken_protocol_is_the_verdict_whatever_the_history() {
+        let finished = Finished { violation: Some("n0 ended\nwhy".to_owned()), ..Finished::default() };
+        assert_eq!(problem(&finished, None).as_deref(), Some("n0 ended"));
+    }
+
+    #[test]
+    fn availability_is_what_was_asked_for() {
+        let half = run(&[(1, OK), (2, FAILED)], None);
+        assert_eq!(problem(&half, Some(Availability::AtLeast(0.5))), None);
+        for expected in [Availability::Total, Availability::AtLeast(0.51)] {
+            let problem = problem(&half, Some(expected));
+            assert!(problem.is_some_and(|problem| problem.starts_with("1 of 2 operations succeeded")));
+        }
+    }
+}

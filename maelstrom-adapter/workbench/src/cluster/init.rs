@@ -1,0 +1,79 @@
+//! The beginning of a run: all nodes receive `init`, and answer it.
+
+use std::time::Instant;
+
+use crate::{
+    cluster::{
+        Cluster, INIT_TIMEOUT,
+        pipes::{FromNode, NodeLines},
+    },
+    error::Error,
+    network::{
+        Network, Place,
+        wire::{Destination, INIT_CLIENT},
+    },
+};
+
+/// Waits until every node has answered `init`. Nodes may already send messages to each other.
+///
+/// # Errors
+///
+/// Fails if a node ends, writes anything unexpected, or does not answer in time.
+pub(crate) fn initialize(cluster: &mut Cluster, network: &mut Network) -> Result<(), Error> {
+    while let Some((deadline, silent)) = cluster.next_deadline() {
+        cluster.flush();
+        let wake = network.next_due().map_or(deadline, |due| due.min(deadline));
+        let news = cluster.news(wake);
+        if news.is_empty() && Instant::now() >= deadline {
+            return Err(no_init(cluster, silent));
+        }
+        for news in news {
+            match news {
+                FromNode::Lines(batch) => accept(&batch, cluster, network)?,
+                FromNode::Violation(violation) => return Err(Error::Protocol { violation }),
+                FromNode::Ended(speaker) => return Err(ended_early(cluster, speaker.node)),
+            }
+        }
+        while let Some((node, message)) = network.due(Instant::now()) {
+            if cluster.send(node, message.line()) {
+                network.journal.received(message.number, Instant::now());
+            }
+        }
+    }
+    cluster.flush();
+    Ok(())
+}
+
+fn accept(batch: &NodeLines, cluster: &mut Cluster, network: &mut Network) -> Result<(), Error> {
+    let node = batch.speaker.node;
+    for line in &batch.lines {
+        let kind = line.kind();
+        match line.destination {
+            Destination::Node(to) => network.send(batch.arrival, batch.message(line, Place::Node(to)), kind),
+            Destination::Service(to) => {
+                network.send(batch.arrival, batch.message(line, Place::Service(to)), kind);
+            }
+            Destination::Client { client: INIT_CLIENT, in_reply_to } => {
+                let confirmed = cluster.confirmed(node, in_reply_to, batch.text(&line.body));
+                confirmed.map_err(|violation| Error::Protocol { violation })?;
+            }
+            Destination::Client { client, .. } => {
+                let name = cluster.name(node);
+                let violation = format!("{name} wrote to c{client}, which has not asked yet");
+                return Err(Error::Protocol { violation });
+            }
+        }
+    }
+    Ok(())
+}
+
+fn ended_early(cluster: &mut Cluster, node: usize) -> Error {
+    let status = cluster.burial(node);
+    Error::EndedEarly { node: cluster.name(node).to_owned(), status, stderr: cluster.last_words(node) }
+}
+
+/// Returns the error for a node that did not answer `init` in time.
+pub(crate) fn no_init(cluster: &Cluster, node: usize) -> Error {
+    let seconds = INIT_TIMEOUT.as_secs();
+    Error::NoInit { node: cluster.name(node).to_owned(), seconds, stderr: cluster.last_words(node) }
+}

@@ -1,0 +1,197 @@
+//! A node process, with the threads for its pipes.
+//!
+//! No node keeps running when the workbench ends, even if that is killed by Ctrl-C or SIGKILL, and even if the node is
+//! paused. For this, the workbench starts itself with a hidden subcommand, which asks the kernel for a SIGKILL on the
+//! death of its parent, and then executes the node program.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cluster::{
+    node_names::Names,
+    pipes::{self, Inbox, Outbox, Speaker},
+};
+
+/// The hidden subcommand that executes a node program.
+pub(crate) const SUBCOMMAND: &str = "run-node";
+
+/// The node program with its arguments.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeProgram {
+    pub(crate) binary: PathBuf,
+    pub(crate) arguments: Vec<String>,
+    /// The option for its data directory, if it gets one.
+    pub(crate) data_directory_flag: Option<String>,
+    pub(crate) is_stderr_shown: bool,
+    /// The names of all nodes.
+    pub(crate) names: Names,
+}
+
+/// While a node is paused, this many messages wait for it, in addition to those in its pipe. Further ones are lost.
+/// Maelstrom does the same, with the same number.
+const MESSAGES_FOR_PAUSED_MAX: usize = 10;
+
+/// How often to check whether a process has ended.
+const POLL: Duration = Duration::from_millis(2);
+
+/// The process of a node.
+pub(crate) struct Process {
+    child: Child,
+    /// The thread that writes the log. It ends with the node's stderr.
+    log_keeper: Option<JoinHandle<()>>,
+    outbox: Arc<Outbox>,
+    /// Messages since the last flush.
+    unsent: Vec<u8>,
+    unsent_count: usize,
+    is_paused: bool,
+}
+
+impl Process {
+    /// Starts a process that ends with the calling thread. Its stderr is written to `log`.
+    ///
+    /// # Errors
+    /// Returns the error of the operating system.
+    pub(crate) fn start(
+        program: &NodeProgram,
+        data_directory: &Path,
+        speaker: Speaker,
+        log: File,
+        inbox: &Arc<Inbox>,
+    ) -> io::Result<Self> {
+        let mut command = node_command(&program.binary, &program.arguments)?;
+        if let Some(flag) = &program.data_directory_flag {
+            command.arg(flag).arg(data_directory);
+        }
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let outbox = Arc::new(Outbox::default());
+        if let Some(stdin) = child.stdin.take() {
+            let outbox = Arc::clone(&outbox);
+            thread::spawn(move || pipes::fill_stdin(stdin, &outbox));
+        }
+        if let Some(stdout) = child.stdout.take() {
+            let (inbox, names) = (Arc::clone(inbox), program.names.clone());
+            thread::spawn(move || pipes::read_stdout(stdout, speaker, &names, &inbox));
+        }
+        let is_shown = program.is_stderr_shown;
+        let name = program.names.of(speaker.node).to_owned();
+        let stderr = child.stderr.take();
+        let log_keeper =
+            stderr.map(|stderr| thread::spawn(move || pipes::keep_stderr(stderr, &name, log, is_shown)));
+        Ok(Self { child, log_keeper, outbox, unsent: Vec::new(), unsent_count: 0, is_paused: false })
+    }
+
+    /// Queues a line; `flush` sends it. Returns whether there was room for it.
+    pub(crate) fn send(&mut self, line: &[u8]) -> bool {
+        let has_room = !self.is_paused || self.outbox.waiting() + self.unsent_count < MESSAGES_FOR_PAUSED_MAX;
+        if has_room {
+            self.unsent.extend_from_slice(line);
+            self.unsent_count += 1;
+        }
+        has_room
+    }
+
+    /// Passes all queued lines to the writer thread.
+    pub(crate) fn flush(&mut self) {
+        if !self.unsent.is_empty() {
+            self.outbox.append(&mut self.unsent, std::mem::take(&mut self.unsent_count));
+        }
+    }
+
+    /// Pauses the process.
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = true;
+        self.signal(Signal::STOP);
+    }
+
+    /// Continues the process if it was paused.
+    pub(crate) fn resume(&mut self) {
+        self.is_paused = false;
+        self.signal(Signal::CONT);
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Kills the process, without waiting until it is gone. A write to its disk may delay that.
+    pub(crate) fn kill(&mut self) {
+        self.signal(Signal::KILL);
+        self.unsent.clear();
+        self.unsent_count = 0;
+        self.outbox.close();
+    }
+
+    /// Closes the stdin of the process after everything was written, so that it ends by itself.
+    pub(crate) fn ask_to_end(&mut self) {
+        self.resume();
+        self.outbox.close();
+    }
+
+    /// Kills the process, and waits until it is gone.
+    pub(crate) fn end(&mut self) {
+        self.kill();
+        // An error means that it is already gone.
+        let _ = self.child.wait();
+    }
+
+    fn signal(&self, signal: Signal) {
+        let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) else { return };
+        // This only fails if the process is already gone, which the thread that reads its stdout reports.
+        let _ = kill_process(pid, signal);
+    }
+
+    /// Returns the exit status of the process, if it ends before the deadline.
+    pub(crate) fn wait_until(&mut self, deadline: Instant) -> Option<ExitStatus> {
+        loop {
+            if let Ok(Some(status)) = self.child.try_wait() {
+                return Some(status);
+            }
+            if Instant::now() >= deadline {
+                return None;
+            }
+            thread::sleep(POLL);
+        }
+    }
+
+    /// Waits until the complete stderr of the node is in its log.
+    pub(crate) fn wait_for_log(&self, deadline: Instant) {
+        let is_writing = |keeper: &JoinHandle<()>| !keeper.is_finished();
+        while self.log_keeper.as_ref().is_some_and(is_writing) && Instant::now() < deadline {
+            thread::sleep(POLL);
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// Returns the command that starts `program` as a node. The thread that spawns it must exist as long as the node.
+fn node_command(program: &Path, arguments: &[String]) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg(SUBCOMMAND).arg("--").arg(program).args(arguments);
+    Ok(command)
+}
+
+/// Executes the node program in this process. Only returns if that fails.
+pub(crate) fn become_node(command: &[String]) -> io::Error {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
+        return error.into();
+    }
+    match command.split_first() {
+        Some((program, arguments)) => Command::new(program).args(arguments).exec(),
+        None => io::ErrorKind::InvalidInput.into(),
+    }
+}

@@ -1,0 +1,372 @@
+//! The nemesis decides which faults begin and end, and when. The run carries them out.
+//!
+//! Faults can [overlap](Manner::Overlapping), which finds more bugs, or happen [in turn](Manner::InTurn), so that the
+//! cluster can work most of the time. A schedule alternates between the start and the end of a fault. With overlapping
+//! faults, each kind has its own schedule, and kills have two, so that a node may be killed while another one is
+//! already down. With faults in turn, all kinds share one schedule.
+//!
+//! To add a new kind of fault, add a variant to [`FaultKind`] and to [`Fault`] and a line to `Fault::draw`, and
+//! implement its start and end in the run.
+
+pub(crate) mod partition;
+
+use std::time::{Duration, Instant};
+
+use rand::Rng as _;
+use rand::seq::SliceRandom as _;
+use rand_pcg::Pcg64Mcg;
+
+use crate::{cluster::node_names::Names, nemesis::partition::Shape, options::FaultKind};
+
+/// A fault.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// These directed links, `(from, to)`, are cut.
+    Partition { links: Vec<(usize, usize)>, description: String },
+    /// These nodes are paused.
+    Pause { nodes: Vec<usize> },
+    /// These nodes were killed. They are started again at the end of the fault.
+    Kill { nodes: Vec<usize> },
+}
+
+impl Fault {
+    /// Draws a fault. `alive` are the nodes that were not killed. There must be at least one.
+    fn draw(kind: FaultKind, names: &Names, mut alive: Vec<usize>, random: &mut Pcg64Mcg) -> Self {
+        let node_count = names.count();
+        match kind {
+            FaultKind::Partition => {
+                let (links, description) = Shape::draw(node_count, random).cut(names, random);
+                Self::Partition { links, description }
+            }
+            FaultKind::Pause => {
+                let mut nodes: Vec<usize> = (0..node_count).collect();
+                nodes.shuffle(random);
+                // Usually this is a minority. Sometimes there are more nodes, even all of them. Then the cluster cannot
+                // answer anything.
+                let most = if random.random_bool(0.75) { (node_count - 1) / 2 } else { node_count };
+                nodes.truncate(random.random_range(1..=most.max(1)));
+                Self::Pause { nodes }
+            }
+            FaultKind::Kill => {
+                // If one node is killed, the others continue. Without a majority, the cluster stops. If all nodes are
+                // killed, only the data on their disks is left.
+                let count = [1, 1, node_count / 2 + 1, node_count][random.random_range(0..4)];
+                alive.shuffle(random);
+                alive.truncate(count);
+                Self::Kill { nodes: alive }
+            }
+        }
+    }
+
+    /// Returns whether no majority of the nodes is left, so that the cluster has to wait.
+    fn stops_all(&self, node_count: usize) -> bool {
+        match self {
+            Self::Partition { .. } => false,
+            Self::Pause { nodes } | Self::Kill { nodes } => 2 * nodes.len() >= node_count,
+        }
+    }
+
+    /// Returns the kind of the fault.
+    pub(crate) fn kind(&self) -> FaultKind {
+        match self {
+            Self::Partition { .. } => FaultKind::Partition,
+            Self::Pause { .. } => FaultKind::Pause,
+            Self::Kill { .. } => FaultKind::Kill,
+        }
+    }
+
+    /// Describes the fault.
+    pub(crate) fn describe(&self, names: &Names) -> String {
+        match self {
+            Self::Partition { description, .. } => format!("partition: {description}"),
+            Self::Pause { nodes } => format!("pause: {}", names.list(nodes)),
+            Self::Kill { nodes } => format!("kill: {}", names.list(nodes)),
+        }
+    }
+}
+
+/// A step of the nemesis.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    Begin(Fault),
+    End(Fault),
+}
+
+/// How faults follow each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Manner {
+    /// Each kind has its own schedule, independent of the others.
+    Overlapping,
+    /// There is one fault at a time, and all kinds take turns. Faults that stop the whole cluster are short.
+    InTurn,
+}
+
+/// Decides which faults begin and end.
+pub(crate) struct Nemesis {
+    random: Pcg64Mcg,
+    manner: Manner,
+    names: Names,
+    interval: Duration,
+    /// At this time all faults end, and no new one begins.
+    end: Instant,
+    schedules: Vec<Schedule>,
+}
+
+struct Schedule {
+    /// The kinds that take turns. The last one is next.
+    kinds: Vec<FaultKind>,
+    next: Instant,
+    in_force: Option<Fault>,
+}
+
+impl Nemesis {
+    /// Creates a nemesis that causes faults of `kinds` between `start` and `end`.
+    pub(crate) fn new(
+        kinds: &[FaultKind],
+        manner: Manner,
+        names: Names,
+        interval: Duration,
+        (start, end): (Instant, Instant),
+        random: Pcg64Mcg,
+    ) -> Self {
+        let mut kinds = kinds.to_vec();
+        kinds.sort_unstable();
+        kinds.dedup();
+        let mut nemesis = Self { random, manner, names, interval, end, schedules: Vec::new() };
+        let schedules: Vec<Vec<FaultKind>> = match manner {
+            Manner::InTurn if kinds.is_empty() => Vec::new(),
+            Manner::InTurn => {
+                kinds.shuffle(&mut nemesis.random);
+                vec![kinds]
+            }
+            Manner::Overlapping => {
+                let second = kinds.contains(&FaultKind::Kill).then_some(FaultKind::Kill);
+                kinds.into_iter().chain(second).map(|kind| vec![kind]).collect()
+            }
+        };
+        for kinds in schedules {
+            let next = (start + nemesis.pause(None)).min(end);
+            nemesis.schedules.push(Schedule { kinds, next, in_force: None });
+        }
+        nemesis
+    }
+
+    /// Returns the time between a step that concerns this fault and the next step of its schedule. Without a fault,
+    /// returns the time until the next one begins.
+    // Deviation: Maelstrom draws a time from zero to twice the interval. Ours has the same mean, but even a short run
+    // always has a fault.
+    fn pause(&mut self, fault: Option<&Fault>) -> Duration {
+        let is_short = fault.is_some_and(|fault| match self.manner {
+            // With such a short time, a node is killed during its start, or is started again before the others have
+            // noticed that it was gone.
+            Manner::Overlapping => fault.kind() == FaultKind::Kill && self.random.random_bool(0.25),
+            Manner::InTurn => fault.stops_all(self.names.count()),
+        });
+        let intervals = match self.manner {
+            _ if is_short => 0.0..0.2,
+            // Otherwise, a short run would only have one or two faults.
+            Manner::InTurn if fault.is_none() => 0.25..0.75,
+            Manner::InTurn | Manner::Overlapping => 0.5..1.5,
+        };
+        self.interval.mul_f64(self.random.random_range(intervals))
+    }
+
+    /// Returns when the next step is due.
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        self.schedules.iter().map(|schedule| schedule.next).min()
+    }
+
+    /// Returns the next step that is due at `now`.
+    pub(crate) fn step(&mut self, now: Instant) -> Option<Step> {
+        loop {
+            // The steps are taken in the order of their times, even if they are late, because the random numbers depend
+            // on this order.
+            let index = (0..self.schedules.len()).min_by_key(|index| self.schedules[*index].next)?;
+            let due = self.schedules[index].next;
+            if due > now {
+                return None;
+            }
+            let alive = self.alive();
+            let step = if let Some(fault) = self.schedules[index].in_force.take() {
+                Some(Step::End(fault))
+            } else if due >= self.end {
+                self.schedules.remove(index);
+                continue;
+            } else {
+                self.schedules[index].kinds.rotate_right(1);
+                let kind = self.schedules[index].kinds[0];
+                let is_possible = kind != FaultKind::Kill || !alive.is_empty();
+                is_possible.then(|| Step::Begin(Fault::draw(kind, &self.names, alive, &mut self.random)))
+            };
+            let pause = match &step {
+                // This gives nodes that were stopped some time to catch up.
+                Some(Step::End(_)) if self.manner == Manner::InTurn => self.pause(None),
+                Some(Step::Begin(fault) | Step::End(fault)) => self.pause(Some(fault)),
+                None => self.pause(None),
+            };
+            let schedule = &mut self.schedules[index];
+            schedule.next = (due + pause).min(self.end);
+            if let Some(Step::Begin(fault)) = &step {
+                schedule.in_force = Some(fault.clone());
+            }
+            if step.is_some() {
+                return step;
+            }
+        }
+    }
+
+    /// Returns the nodes that were not killed.
+    fn alive(&self) -> Vec<usize> {
+        let is_dead = |node: &usize| {
+            self.schedules.iter().any(
+                |schedule| matches!(&schedule.in_force, Some(Fault::Kill { nodes }) if nodes.contains(node)),
+            )
+        };
+        (0..self.names.count()).filter(|node| !is_dead(node)).collect()
+    }
+
+    /// Ends all faults now, and returns them. No new one begins afterwards.
+    pub(crate) fn end_all(&mut self) -> Vec<Fault> {
+        let schedules = std::mem::take(&mut self.schedules);
+        schedules.into_iter().filter_map(|schedule| schedule.in_force).collect()
+    }
+
+    /// Describes the current faults.
+    pub(crate) fn in_force(&self) -> String {
+        let in_force = self.schedules.iter().filter_map(|schedule| schedule.in_force.as_ref());
+        let faults: Vec<String> = in_force.map(|fault| fault.describe(&self.names)).collect();
+        if faults.is_empty() { "none".to_owned() } else { faults.join(", ") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+
+    fn nemesis(kinds: &[FaultKind], manner: Manner, start: Instant, seed: u64) -> Nemesis {
+        let span = (start, start + Duration::from_secs(60));
+        let random = Pcg64Mcg::seed_from_u64(seed);
+        Nemesis::new(kinds, manner, Names::numbered(5), Duration::from_secs(5), span, random)
+    }
+
+    fn steps(kinds: &[FaultKind], seed: u64) -> Vec<(Duration, Step)> {
+        steps_of(kinds, Manner::Overlapping, seed)
+    }
+
+    fn steps_of(kinds: &[FaultKind], manner: Manner, seed: u64) -> Vec<(Duration, Step)> {
+        let start = Instant::now();
+        let mut nemesis = nemesis(kinds, manner, start, seed);
+        let mut steps = Vec::new();
+        while let Some(due) = nemesis.next_due() {
+            assert!(due <= nemesis.end);
+            steps.extend(nemesis.step(due).map(|step| (due - start, step)));
+        }
+        assert_eq!(nemesis.end_all(), []);
+        steps
+    }
+
+    #[test]
+    fn each_kind_alternates_and_everything_ends() {
+        for seed in 0..20 {
+            let steps = steps(&[FaultKind::Partition, FaultKind::Pause], seed);
+            for kind in [FaultKind::Partition, FaultKind::Pause] {
+                let mut in_force = None;
+                let mut count = 0;
+                for (_, step) in &steps {
+                    match step {
+                        Step::Begin(fault) if fault.kind() == kind => {
+                            assert_eq!(in_force.replace(fault.clone()), None);
+                            count += 1;
+                        }
+                        Step::End(fault) if fault.kind() == kind => {
+                            assert_eq!(in_force.take().as_ref(), Some(fault));
+                        }
+                        Step::Begin(_) | Step::End(_) => {}
+                    }
+                }
+                assert_eq!(in_force, None);
+                assert!(count >= 4, "{count} faults of {kind:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn kills_overlap_but_nobody_is_killed_twice_and_everybody_is_started_again() {
+        let mut is_whole_cluster_hit = false;
+        let mut is_second_kill_seen = false;
+        for seed in 0..20 {
+            let mut dead: Vec<usize> = Vec::new();
+            for (_, step) in steps(&[FaultKind::Kill], seed) {
+                match step {
+                    Step::Begin(Fault::Kill { nodes }) => {
+                        assert!(!nodes.is_empty() && nodes.iter().all(|node| !dead.contains(node)));
+                        is_second_kill_seen |= !dead.is_empty();
+                        is_whole_cluster_hit |= nodes.len() == 5;
+                        dead.extend(nodes);
+                    }
+                    Step::End(Fault::Kill { nodes }) => {
+                        assert!(nodes.iter().all(|node| dead.contains(node)));
+                        dead.retain(|node| !nodes.contains(node));
+                    }
+                    Step::Begin(fault) | Step::End(fault) => panic!("{fault:?} was not asked for"),
+                }
+            }
+            assert_eq!(dead, [0; 0], "seed {seed}");
+        }
+        assert!(is_whole_cluster_hit && is_second_kill_seen);
+    }
+
+    #[test]
+    fn what_is_drawn_does_not_depend_on_how_late_a_step_is_noticed() {
+        let kinds = [FaultKind::Kill, FaultKind::Partition];
+        let at_once = steps(&kinds, 5).into_iter().map(|(_, step)| step).collect::<Vec<_>>();
+        let start = Instant::now();
+        let mut nemesis = nemesis(&kinds, Manner::Overlapping, start, 5);
+        let end = nemesis.end;
+        let late: Vec<Step> = std::iter::from_fn(|| nemesis.step(end)).collect();
+        assert_eq!(late, at_once);
+    }
+
+    #[test]
+    fn faults_in_turn_come_one_at_a_time_and_outages_are_short() {
+        let kinds = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
+        let (mut outages, mut stopped) = (0, Duration::ZERO);
+        for seed in 0..20 {
+            let mut begun = None;
+            let mut seen = Vec::new();
+            for (time, step) in steps_of(&kinds, Manner::InTurn, seed) {
+                match step {
+                    Step::Begin(fault) => {
+                        seen.push(fault.kind());
+                        assert_eq!(begun.replace((time, fault)), None);
+                    }
+                    Step::End(fault) => {
+                        let (since, of) = begun.take().unwrap();
+                        assert_eq!(of, fault);
+                        if fault.stops_all(5) {
+                            outages += 1;
+                            stopped += time - since;
+                        }
+                    }
+                }
+            }
+            assert!(begun.is_none() && seen.len() >= 4);
+            assert!(kinds.iter().all(|kind| seen[..3].contains(kind)), "{seen:?}");
+        }
+        assert!(outages > 10 && stopped < Duration::from_secs(outages), "{outages} in {stopped:?}");
+    }
+
+    #[test]
+    fn the_same_seed_gives_the_same_faults() {
+        let kinds = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
+        assert_eq!(steps(&kinds, 3), steps(&kinds, 3));
+        assert_ne!(steps(&kinds, 3), steps(&kinds, 4));
+    }
+
+    #[test]
+    fn without_faults_the_nemesis_is_never_due() {
+        assert_eq!(steps(&[], 1), []);
+    }
+}

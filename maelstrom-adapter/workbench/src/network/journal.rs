@@ -1,0 +1,200 @@
+//! The journal of all messages. They are counted, shown on stderr if the options say so, and stored for the diagram.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use serde_json::Value;
+
+use crate::{
+    cluster::node_names::Names,
+    network::{Message, Place, wire::Body},
+    options::TestOptions,
+    report::console,
+};
+
+/// The number of messages that are stored from the beginning of the run, and from its end.
+const KEPT: usize = 20_000;
+
+/// A larger body is shortened at once, so that no snapshot stays in memory.
+const LARGE: usize = 1 << 14;
+
+/// The maximum length of a text in a body.
+const TEXT_MAX: usize = 100;
+
+/// The maximum number of elements of a list or an object in a body.
+const ELEMENTS_MAX: usize = 20;
+
+/// The number of messages of each type, without those of the initialization.
+#[derive(Debug, Default)]
+pub(crate) struct MessageCounts {
+    /// This includes messages to and from services.
+    pub(crate) between_nodes: BTreeMap<String, u64>,
+    pub(crate) with_clients: BTreeMap<String, u64>,
+}
+
+/// A message between two participants.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(crate) from: Place,
+    pub(crate) to: Place,
+    pub(crate) sent: Instant,
+    /// When it arrived, if it did.
+    pub(crate) received: Option<Instant>,
+    bytes: Arc<Vec<u8>>,
+    range: Range<usize>,
+}
+
+impl Entry {
+    /// Returns the body, shortened so that it is readable.
+    pub(crate) fn body(&self) -> Body {
+        match serde_json::from_slice(&self.bytes[self.range.clone()]) {
+            Ok(Value::Object(body)) => {
+                body.into_iter().map(|(name, value)| (name, shortened(value))).collect()
+            }
+            // A message between nodes may have any contents.
+            Ok(other) => [("body".to_owned(), shortened(other))].into_iter().collect(),
+            Err(_) => Body::new(),
+        }
+    }
+}
+
+/// The journal of one run.
+pub(crate) struct Journal {
+    names: Names,
+    shows_sent: bool,
+    shows_received: bool,
+    counts: MessageCounts,
+    /// When the run began, after the initialization.
+    start: Instant,
+    /// How many messages there were. They are numbered from 0.
+    count: usize,
+    first: Vec<Entry>,
+    last: VecDeque<Entry>,
+}
+
+impl Journal {
+    pub(crate) fn new(options: &TestOptions) -> Self {
+        Self {
+            names: options.names(),
+            shows_sent: options.log_net_send,
+            shows_received: options.log_net_recv,
+            counts: MessageCounts::default(),
+            start: Instant::now(),
+            count: 0,
+            first: Vec::new(),
+            last: VecDeque::new(),
+        }
+    }
+
+    /// Sets all counts to zero, because the initialization is over.
+    pub(crate) fn begin(&mut self, start: Instant) {
+        self.counts = MessageCounts::default();
+        self.start = start;
+    }
+
+    pub(crate) fn start(&self) -> Instant {
+        self.start
+    }
+
+    pub(crate) fn counts(&self) -> &MessageCounts {
+        &self.counts
+    }
+
+    /// Counts a message of this type.
+    pub(crate) fn count(&mut self, from: Place, to: Place, kind: &str) {
+        let is_of_client = matches!((from, to), (Place::Client(_), _) | (_, Place::Client(_)));
+        let counts =
+            if is_of_client { &mut self.counts.with_clients } else { &mut self.counts.between_nodes };
+        if let Some(count) = counts.get_mut(kind) {
+            *count += 1;
+        } else {
+            counts.insert(kind.to_owned(), 1);
+        }
+    }
+
+    /// Records a message that is sent, with the position of its body. Returns its number.
+    pub(crate) fn sent(
+        &mut self,
+        now: Instant,
+        (from, to): (Place, Place),
+        bytes: &Arc<Vec<u8>>,
+        range: Range<usize>,
+    ) -> usize {
+        let mut entry = Entry { from, to, sent: now, received: None, bytes: Arc::clone(bytes), range };
+        if entry.range.len() > LARGE {
+            let body = Value::Object(entry.body()).to_string().into_bytes();
+            (entry.range, entry.bytes) = (0..body.len(), Arc::new(body));
+        }
+        if self.shows_sent {
+            self.show("sent", &entry);
+        }
+        if self.first.len() < KEPT {
+            self.first.push(entry);
+        } else {
+            if self.last.len() == KEPT {
+                self.last.pop_front();
+            }
+            self.last.push_back(entry);
+        }
+        self.count += 1;
+        self.count - 1
+    }
+
+    /// Records a message from or to a client, which arrives at once.
+    pub(crate) fn beside(&mut self, now: Instant, message: &Message, kind: &str) {
+        self.count(message.from, message.to, kind);
+        let number = self.sent(now, (message.from, message.to), &message.bytes, message.body.clone());
+        self.received(number, now);
+    }
+
+    /// Records that a message has arrived.
+    pub(crate) fn received(&mut self, number: usize, now: Instant) {
+        let forgotten = self.count - self.last.len();
+        let entry = match self.first.get_mut(number) {
+            Some(entry) => Some(entry),
+            None => number.checked_sub(forgotten).and_then(|place| self.last.get_mut(place)),
+        };
+        let Some(entry) = entry else { return };
+        entry.received = Some(now);
+        if self.shows_received {
+            let entry = entry.clone();
+            self.show("received", &entry);
+        }
+    }
+
+    fn show(&self, what: &str, entry: &Entry) {
+        let (from, to) = (entry.from.name(&self.names), entry.to.name(&self.names));
+        let body = String::from_utf8_lossy(&entry.bytes[entry.range.clone()]);
+        console::notice(&format!("{what} {from} → {to} {body}"));
+    }
+
+    /// Returns the stored messages, and how many are missing in the middle.
+    pub(crate) fn entries(&self) -> (impl Iterator<Item = &Entry>, usize) {
+        (self.first.iter().chain(&self.last), self.count - self.first.len() - self.last.len())
+    }
+}
+
+/// Shortens long texts and lists in a value.
+fn shortened(value: Value) -> Value {
+    let cut = |count: usize| Value::from(format!("… {count} more"));
+    match value {
+        Value::String(text) => match text.char_indices().nth(TEXT_MAX) {
+            Some((end, _)) => format!("{}… ({} bytes)", &text[..end], text.len()).into(),
+            None => text.into(),
+        },
+        Value::Array(mut elements) => {
+            let more = elements.len().saturating_sub(ELEMENTS_MAX);
+            elements.truncate(ELEMENTS_MAX);
+            let elements = elements.into_iter().map(shortened);
+            elements.chain((more > 0).then(|| cut(more))).collect()
+        }
+        Value::Object(fields) => {
+            let more = fields.len().saturating_sub(ELEMENTS_MAX);
+            let shown = fields.into_iter().take(ELEMENTS_MAX).map(|(name, value)| (name, shortened(value)));
+            Value::Object(shown.chain((more > 0).then(|| ("…".to_owned(), cut(more)))).collect())
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => value,
+    }
+}

@@ -1,0 +1,267 @@
+//! The command line: the options of `maelstrom test` with the same meanings and defaults, and a few additional ones.
+
+mod limits;
+mod values;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand};
+use isolation::Model;
+
+use crate::{cluster::node_names::Names, nemesis::Manner, workload::KeyOptions};
+pub use values::{Availability, Concurrency, FaultKind, LatencyDistribution, Topology, Workload};
+
+/// Runs node processes with clients and faults, and checks what the clients saw.
+#[derive(Debug, Parser)]
+#[command(name = "workbench", about, long_about = None)]
+pub struct CommandLine {
+    /// The command.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run one or more tests.
+    Test(Box<TestOptions>),
+    /// Replace this process by a node that ends with its parent (used by the workbench itself).
+    #[command(hide = true, name = crate::cluster::process::SUBCOMMAND)]
+    RunNode {
+        /// The node program and its arguments.
+        #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+        command: Vec<String>,
+    },
+}
+
+/// The options of a test.
+#[derive(Debug, Clone, Args)]
+pub struct TestOptions {
+    /// The workload: what clients do, and what is checked.
+    #[arg(short, long, value_name = "NAME", value_enum, default_value_t = Workload::LinKv)]
+    pub workload: Workload,
+    /// The node program [default: build and run this project's own].
+    #[arg(long, value_name = "FILE")]
+    pub bin: Option<PathBuf>,
+    /// The number of nodes, which are called n0, n1 and so on. Overrides --nodes.
+    #[arg(long, value_name = "N")]
+    pub node_count: Option<usize>,
+    /// The names of the nodes, separated by commas.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "n1,n2,n3,n4,n5")]
+    pub nodes: Vec<String>,
+    /// The number of clients, or the number for each node, such as 4n.
+    #[arg(long, value_name = "N|Nn", default_value = "1n")]
+    pub concurrency: Concurrency,
+    /// The number of requests per second, for all clients together.
+    #[arg(long, value_name = "RATE", default_value_t = 5.0)]
+    pub rate: f64,
+    /// The length of the run in seconds. The final requests of the workload come afterwards.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60.0)]
+    pub time_limit: f64,
+    /// The number of tests. They run one after another, each with the next seed.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub test_count: u64,
+    /// The fraction of requests that must succeed: a number from 0 to 1, or total [default: any].
+    #[arg(long, value_name = "EXPECTED")]
+    pub availability: Option<Availability>,
+    /// The topology in the workload broadcast: it defines the neighbours of each node.
+    #[arg(long, value_name = "SPEC", value_enum, default_value_t = Topology::Grid)]
+    pub topology: Topology,
+    /// The consistency models that txn-list-append and txn-rw-register must satisfy, separated by commas.
+    #[arg(long, value_name = "MODELS", value_delimiter = ',', default_value = "strict-serializable")]
+    pub consistency_models: Vec<Model>,
+    /// The number of keys that are in use at the same time, in kafka and transactions.
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub key_count: usize,
+    /// The maximum number of steps in a transaction.
+    #[arg(long, value_name = "N", default_value_t = 4)]
+    pub max_txn_length: usize,
+    /// The maximum number of writes to a key, in kafka and transactions. After that, a new key replaces it.
+    #[arg(long, value_name = "N", default_value_t = 16)]
+    pub max_writes_per_key: u32,
+    /// The mean latency between nodes, in milliseconds. Clients have no latency.
+    #[arg(long, value_name = "MS", default_value_t = 0.0)]
+    pub latency: f64,
+    /// The distribution of latencies.
+    #[arg(long, value_name = "TYPE", value_enum, default_value_t = LatencyDistribution::Constant)]
+    pub latency_dist: LatencyDistribution,
+    /// The faults, separated by commas.
+    #[arg(long, value_name = "FAULTS", value_enum, value_delimiter = ',')]
+    pub nemesis: Vec<FaultKind>,
+    /// The mean time in seconds between two steps of a fault (start, stop, start, …).
+    #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
+    pub nemesis_interval: f64,
+    /// Whether several faults can happen at the same time. This finds more bugs, but stops the cluster for a long time.
+    /// Otherwise, they happen in turn [default: true in runs of a minute or more].
+    #[arg(long, value_name = "BOOL")]
+    pub nemesis_overlap: Option<bool>,
+    /// Show the stderr of the nodes.
+    #[arg(long)]
+    pub log_stderr: bool,
+    /// Show every message when it is sent.
+    #[arg(long)]
+    pub log_net_send: bool,
+    /// Show every message when it arrives.
+    #[arg(long)]
+    pub log_net_recv: bool,
+    /// Give each node a directory for its data, with this option of the node program, such as
+    /// `--data-dir-flag=--data-dir`. Nodes that are killed need one [default, if nodes are killed: the option of this
+    /// project's own node].
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    pub data_dir_flag: Option<String>,
+    /// The seed of operations and faults [default: a random one, which is printed].
+    #[arg(long)]
+    pub seed: Option<u64>,
+    /// The probability that a message between nodes is lost.
+    #[arg(long, value_name = "P", default_value_t = 0.0)]
+    pub loss: f64,
+    /// The probability that a message between nodes arrives twice.
+    #[arg(long, value_name = "P", default_value_t = 0.0)]
+    pub duplicate: f64,
+    /// The time in seconds without faults and requests, before clients send the final requests of the workload.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
+    pub recovery_time: f64,
+    /// Arguments for the node program, after `--`.
+    #[arg(last = true, value_name = "NODE ARGUMENTS")]
+    pub node_arguments: Vec<String>,
+}
+
+/// After the last fault, an operation must succeed within this time, unless the run is too short.
+pub(crate) const RECOVERY: Duration = Duration::from_secs(3);
+
+/// The option of this project's own node for its data directory.
+pub(crate) const DATA_DIRECTORY_FLAG: &str = "--data-dir";
+
+impl TestOptions {
+    /// Returns the names of the nodes.
+    pub(crate) fn names(&self) -> Names {
+        let numbered = |count| (0..count).map(|node| format!("n{node}")).collect();
+        Names::new(self.node_count.map_or_else(|| self.nodes.clone(), numbered))
+    }
+
+    /// Returns the number of clients.
+    #[must_use]
+    pub fn client_count(&self) -> usize {
+        match self.concurrency {
+            Concurrency::Clients(count) => count,
+            Concurrency::PerNode(count) => count.saturating_mul(self.node_count.unwrap_or(self.nodes.len())),
+        }
+    }
+
+    /// Returns how keys are used.
+    pub(crate) fn keys(&self) -> KeyOptions {
+        KeyOptions { count: self.key_count, writes_max: self.max_writes_per_key }
+    }
+
+    /// Returns how faults follow each other.
+    pub(crate) fn manner(&self) -> Manner {
+        let overlap = self.nemesis_overlap.unwrap_or(self.time_limit >= 60.0);
+        if overlap { Manner::Overlapping } else { Manner::InTurn }
+    }
+
+    /// Returns how long a client waits for an answer. After that, the outcome is unknown.
+    #[must_use]
+    pub fn request_timeout(&self) -> Duration {
+        Duration::from_secs_f64((10.0 * self.latency / 1000.0).max(1.0))
+    }
+
+    /// Returns how long clients continue after the last fault, to show that the cluster recovers. This is only used if
+    /// the workload has no final requests.
+    #[must_use]
+    pub fn quiet_time(&self) -> Duration {
+        Duration::from_secs_f64(self.time_limit / 2.0).min(RECOVERY)
+    }
+
+    /// Returns the option that gives nodes a data directory, if they get one. Nodes that are killed need one.
+    #[must_use]
+    pub fn data_directory_flag(&self) -> Option<&str> {
+        let own_if_needed = self.nemesis.contains(&FaultKind::Kill).then_some(DATA_DIRECTORY_FLAG);
+        self.data_dir_flag.as_deref().or(own_if_needed)
+    }
+}
+
+#[cfg(test)]
+impl TestOptions {
+    /// Parses a command line. The error is what the program would print.
+    pub(crate) fn parsed(arguments: &str) -> Result<Self, String> {
+        let words = ["workbench", "test"].into_iter().chain(arguments.split_whitespace());
+        let command_line = CommandLine::try_parse_from(words).map_err(|error| error.to_string())?;
+        let Command::Test(options) = command_line.command else { return Err("not a test".to_owned()) };
+        options.validate().map_err(|error| error.to_string())?;
+        Ok(*options)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(arguments: &str) -> Result<TestOptions, String> {
+        TestOptions::parsed(arguments)
+    }
+
+    #[test]
+    fn the_flags_of_maelstrom_are_understood() {
+        let options = parse(
+            "-w lin-kv --bin /bin/true --node-count 3 --concurrency 4n --rate 100 --time-limit 20 --test-count 2 \
+             --latency 10 --latency-dist exponential --nemesis partition,pause --nemesis-interval 5 \
+             --availability 0.9 --topology tree4 --consistency-models serializable --key-count 3 --max-txn-length 2 \
+             --max-writes-per-key 8 --log-stderr --log-net-send --log-net-recv -- --flag value",
+        )
+        .unwrap();
+        assert_eq!(options.client_count(), 12);
+        assert_eq!(options.names().all(), ["n0", "n1", "n2"]);
+        assert_eq!(options.nemesis, [FaultKind::Partition, FaultKind::Pause]);
+        assert_eq!(options.node_arguments, ["--flag", "value"]);
+    }
+
+    #[test]
+    fn nodes_have_names_as_in_maelstrom() {
+        assert_eq!(parse("").unwrap().names().all(), ["n1", "n2", "n3", "n4", "n5"]);
+        let options = parse("--nodes a,b --concurrency 3n").unwrap();
+        assert_eq!(
+            (options.names().all(), options.client_count()),
+            (&["a".to_owned(), "b".to_owned()][..], 6)
+        );
+    }
+
+    #[test]
+    fn a_slow_network_lengthens_the_request_timeout() {
+        assert_eq!(parse("--latency 20").unwrap().request_timeout(), Duration::from_secs(1));
+        assert_eq!(parse("--latency 500").unwrap().request_timeout(), Duration::from_secs(5));
+    }
+
+    #[test]
+    fn nodes_get_a_directory_if_they_are_killed_or_it_is_asked_for() {
+        let flag = |arguments| parse(arguments).unwrap().data_directory_flag().map(str::to_owned);
+        assert_eq!(flag("--nemesis pause"), None);
+        assert_eq!(flag("--data-dir-flag=--data-dir").as_deref(), Some("--data-dir"));
+        assert_eq!(flag("--nemesis pause,kill").as_deref(), Some("--data-dir"));
+        let foreign = "--bin /bin/true --nemesis kill --data-dir-flag --state -- --more";
+        assert_eq!(flag(foreign).as_deref(), Some("--state"));
+    }
+
+    #[test]
+    fn a_wrong_flag_says_what_to_give() {
+        let mistakes = [
+            ("--concurrency 0", "4n"),
+            ("--concurrency x", "4n"),
+            ("--rate=-1", "--rate"),
+            ("--node-count 1 --nemesis partition", "2 or more"),
+            ("--nodes a,b,a", "different"),
+            ("--nodes c1", "c1"),
+            ("--bin /bin/true --nemesis kill", "--data-dir-flag=--data-dir"),
+            ("--nemesis tornado", "pause"),
+            ("--loss 1.5", "probability"),
+            ("--workload tic-tac-toe", "lin-kv"),
+            ("--availability half", "total"),
+            ("--topology star", "grid"),
+            ("--key-count 0", "--key-count"),
+        ];
+        for (arguments, advice) in mistakes {
+            let message = parse(arguments).unwrap_err();
+            assert!(message.contains(advice), "{arguments}: {message}");
+        }
+    }
+}

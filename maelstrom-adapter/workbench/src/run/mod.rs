@@ -1,0 +1,266 @@
+//! One run, from the first request to the last answer. It routes all messages, and decides when clients and faults act.
+//!
+//! A single thread does all of this. In each turn of its loop, it
+//!
+//! 1. delivers what the network has let through,
+//! 2. ends requests and node starts that have timed out,
+//! 3. carries out the steps of the nemesis,
+//! 4. lets idle clients send requests, at the configured rate,
+//! 5. passes the queued lines to the writer threads, and
+//! 6. waits for output of the nodes, or until one of these steps is due.
+
+pub(crate) mod fault_log;
+mod faults;
+mod phase;
+mod restarts;
+
+use std::time::{Duration, Instant};
+
+use rand::SeedableRng as _;
+use rand_pcg::Pcg64Mcg;
+
+use crate::{
+    clients::{Clients, Matched, Outstanding},
+    cluster::{
+        Cluster,
+        node_names::Names,
+        pipes::{FromNode, NodeLines},
+    },
+    history::Outcome,
+    nemesis::Nemesis,
+    network::{
+        Network, Place,
+        wire::{Destination, INIT_CLIENT, excerpt},
+    },
+    options::{FaultKind, RECOVERY, TestOptions},
+    report::{console::Progress, statistics::Statistics},
+    run::fault_log::{FaultRecord, RestartRecord, nanoseconds},
+    workload::adapter::{Call, Conversation, Ending},
+};
+use phase::Phase;
+
+/// Timers that are due within this time are handled in the same turn of the loop, so that their messages are written
+/// together.
+const TIMER_GRAIN: Duration = Duration::from_micros(100);
+
+/// The results of a run, except for its history.
+#[derive(Default)]
+pub(crate) struct Finished {
+    pub(crate) statistics: Statistics,
+    pub(crate) faults: Vec<FaultRecord>,
+    pub(crate) restarts: Vec<RestartRecord>,
+    /// An error of a node that has ended the run.
+    pub(crate) violation: Option<String>,
+    /// Whether clients have sent requests, so that at least one should have succeeded.
+    pub(crate) is_service_due: bool,
+    /// Whether the nodes had enough time after the last fault, so that another request should have succeeded.
+    pub(crate) is_recovery_due: bool,
+    /// How long clients have sent requests at the configured rate, in nanoseconds.
+    pub(crate) duration: u64,
+}
+
+struct Run<'a> {
+    options: &'a TestOptions,
+    names: Names,
+    cluster: &'a mut Cluster,
+    network: &'a mut Network,
+    nemesis: Nemesis,
+    /// The clients, with the types of their open requests.
+    clients: Clients<String>,
+    conversation: &'a mut dyn Conversation,
+    random: Pcg64Mcg,
+    progress: Progress,
+    start: Instant,
+    phase: Phase,
+    next_request: Instant,
+    finished: Finished,
+}
+
+/// Returns a random number generator for one purpose. Generators for different purposes are independent.
+pub(crate) fn random_stream(seed: u64, purpose: u64) -> Pcg64Mcg {
+    Pcg64Mcg::seed_from_u64(seed.wrapping_mul(31).wrapping_add(purpose))
+}
+
+/// Runs clients and faults with initialized nodes, until the time is over and the outcome of every request is known.
+pub(crate) fn run(
+    options: &TestOptions,
+    seed: u64,
+    cluster: &mut Cluster,
+    network: &mut Network,
+    conversation: &mut dyn Conversation,
+) -> Finished {
+    let names = options.names();
+    let start = Instant::now();
+    network.journal.begin(start);
+    let end = start + Duration::from_secs_f64(options.time_limit);
+    // If there are final requests, the nodes have time to recover before these.
+    let quiet = if conversation.has_last_questions() { Duration::ZERO } else { options.quiet_time() };
+    let (timeout, node_count) = (options.request_timeout(), names.count());
+    let run = Run {
+        options,
+        nemesis: Nemesis::new(
+            &options.nemesis,
+            options.manner(),
+            names.clone(),
+            Duration::from_secs_f64(options.nemesis_interval),
+            (start, end - quiet),
+            random_stream(seed, 2),
+        ),
+        clients: Clients::new(options.client_count(), node_count, timeout, random_stream(seed, 3)),
+        names,
+        cluster,
+        network,
+        random: random_stream(seed, 5),
+        progress: Progress::new(start),
+        start,
+        phase: Phase::Regular { end },
+        next_request: start,
+        finished: Finished {
+            is_service_due: options.rate > 0.0,
+            is_recovery_due: conversation.has_last_questions() || quiet >= RECOVERY,
+            ..Finished::default()
+        },
+        conversation,
+    };
+    run.run()
+}
+
+impl Run<'_> {
+    fn run(mut self) -> Finished {
+        loop {
+            let now = Instant::now();
+            self.deliver(now);
+            self.give_up(now);
+            self.trouble(now);
+            self.send_requests(now);
+            self.cluster.flush();
+            self.progress.show(now, self.finished.statistics.total, || match self.phase {
+                Phase::Regular { .. } => format!("faults: {}", self.nemesis.in_force()),
+                Phase::Recovery { .. } => "clients wait while the nodes recover".to_owned(),
+                Phase::Last { .. } => "clients ask for the last time".to_owned(),
+            });
+            if self.is_over(now) || self.finished.violation.is_some() {
+                return self.finish(now);
+            }
+            self.wait(now);
+        }
+    }
+
+    fn finish(mut self, now: Instant) -> Finished {
+        for fault in self.nemesis.end_all() {
+            // The run is over, so it would be useless to start killed nodes again.
+            if fault.kind() != FaultKind::Kill {
+                self.heal(&fault, now);
+            }
+            self.note_end(&fault, now);
+        }
+        self.progress.finish();
+        let limit = self.start + Duration::from_secs_f64(self.options.time_limit);
+        self.finished.duration = nanoseconds(self.start, now.min(limit));
+        self.finished
+    }
+
+    /// Waits for output of the nodes until something else is due, and routes all lines that have arrived.
+    fn wait(&mut self, now: Instant) {
+        let due = self.next_due(now).max(now + TIMER_GRAIN);
+        for news in self.cluster.news(due) {
+            match news {
+                FromNode::Lines(batch) => self.route(&batch),
+                FromNode::Violation(violation) => self.violation(violation),
+                FromNode::Ended(speaker) => self.ended(speaker),
+            }
+        }
+    }
+
+    /// Returns when the loop has something to do, even if no node writes anything.
+    fn next_due(&self, now: Instant) -> Instant {
+        let dues = [
+            self.next_request_due(now),
+            self.phase.end(now),
+            self.network.next_due(),
+            self.nemesis.next_due(),
+            self.clients.next_timeout(),
+            self.cluster.next_deadline().map(|(deadline, _)| deadline),
+        ];
+        dues.into_iter().flatten().fold(self.progress.next_due(), Instant::min)
+    }
+
+    fn violation(&mut self, violation: String) {
+        self.finished.violation.get_or_insert(violation);
+    }
+
+    fn route(&mut self, batch: &NodeLines) {
+        for line in &batch.lines {
+            let kind = line.kind();
+            match line.destination {
+                Destination::Node(to) => {
+                    self.network.send(batch.arrival, batch.message(line, Place::Node(to)), kind);
+                }
+                Destination::Service(to) => {
+                    self.network.send(batch.arrival, batch.message(line, Place::Service(to)), kind);
+                }
+                Destination::Client { client: INIT_CLIENT, in_reply_to } => {
+                    self.init_answered(in_reply_to, batch.text(&line.body), batch.speaker, batch.arrival);
+                }
+                Destination::Client { client, in_reply_to } => {
+                    self.network.journal.beside(
+                        batch.arrival,
+                        &batch.message(line, Place::Client(client)),
+                        kind,
+                    );
+                    self.reply(client, in_reply_to, batch.text(&line.body), batch);
+                }
+            }
+        }
+    }
+
+    fn reply(&mut self, client: u32, in_reply_to: u64, body: &str, batch: &NodeLines) {
+        match self.clients.answered(client, in_reply_to) {
+            Matched::Answer(outstanding) => {
+                self.complete(&outstanding, batch.arrival, Ending::Reply(body));
+            }
+            Matched::Late => {}
+            Matched::Wrong(problem) => {
+                let name = self.names.of(batch.speaker.node);
+                self.violation(format!("{name} {problem}"));
+            }
+        }
+    }
+
+    /// Records how an operation has ended. If its outcome is unknown, a new client replaces the old one.
+    fn complete(&mut self, outstanding: &Outstanding<String>, now: Instant, ending: Ending<'_>) {
+        let Outstanding { row, client, sent, what: kind } = outstanding;
+        let (node, sent) = (row % self.names.count(), nanoseconds(self.start, *sent));
+        // A node could guess the next request, and answer before it is sent.
+        let end = nanoseconds(self.start, now).max(sent);
+        let call = Call { client: *client, row: *row, node, sent };
+        match self.conversation.end(&call, end, ending) {
+            Ok(outcome) => {
+                if matches!(outcome, Outcome::Unknown(_)) {
+                    self.clients.replace(*row);
+                }
+                self.finished.statistics.count(kind, sent, end, &outcome);
+            }
+            Err(problem) => {
+                let reply = if let Ending::Reply(reply) = ending { excerpt(reply) } else { String::new() };
+                let name = self.names.of(node);
+                self.violation(format!("{name} wrote a malformed reply to {kind} ({problem}): {reply}"));
+            }
+        }
+    }
+
+    fn deliver(&mut self, now: Instant) {
+        while let Some((node, message)) = self.network.due(now) {
+            if self.cluster.send(node, message.line()) {
+                self.network.journal.received(message.number, now);
+            }
+        }
+    }
+
+    fn give_up(&mut self, now: Instant) {
+        self.miss_silent_nodes(now);
+        while let Some(outstanding) = self.clients.timed_out(now) {
+            self.complete(&outstanding, now, Ending::TimedOut);
+        }
+    }
+}

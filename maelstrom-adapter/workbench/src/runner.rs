@@ -1,0 +1,117 @@
+//! Runs one or more tests, from the options to the verdicts.
+
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::path::{Path, PathBuf};
+
+use crate::{
+    checker::verdict,
+    cluster::{Cluster, init, node_binary, process::NodeProgram},
+    error::Error,
+    network::Network,
+    options::{DATA_DIRECTORY_FLAG, TestOptions},
+    report::{
+        self, console, diagram, replay,
+        store::{self, Store},
+        timeline,
+    },
+    run,
+    services::Services,
+    workload,
+};
+
+/// Runs the tests and prints their reports. Returns whether all of them were valid.
+pub(crate) fn run(options: &TestOptions) -> Result<bool, Error> {
+    options.validate()?;
+    let program = NodeProgram {
+        binary: node_binary::binary(options.bin.as_deref(), options.workload)?,
+        arguments: options.node_arguments.clone(),
+        data_directory_flag: options.data_directory_flag().map(str::to_owned),
+        is_stderr_shown: options.log_stderr,
+        names: options.names(),
+    };
+    let first_seed = options.seed.unwrap_or_else(random_seed);
+    let mut verdicts = Vec::new();
+    for seed in (first_seed..).take(usize::try_from(options.test_count).unwrap_or(usize::MAX)) {
+        verdicts.push((seed, test(options, seed, &program)?));
+    }
+    let valid = verdicts.iter().filter(|(_, verdict)| verdict.is_valid).count();
+    if verdicts.len() > 1 {
+        let lines = verdicts.iter().map(|(seed, verdict)| format!("seed {seed}: {}\n", verdict.line));
+        let summary = format!("valid: {valid} of {}\n", verdicts.len());
+        console::print(&format!("\n{}{summary}", lines.collect::<String>()))?;
+    }
+    Ok(valid == verdicts.len())
+}
+
+struct Verdict {
+    is_valid: bool,
+    /// The verdict as text.
+    line: String,
+}
+
+/// Returns an error if the arguments of the nodes contain a directory with data from an earlier run. The workbench
+/// itself uses a new directory for each test.
+fn refuse_used_directory(options: &TestOptions) -> Result<(), Error> {
+    let flag = options.data_dir_flag.as_deref().unwrap_or(DATA_DIRECTORY_FLAG);
+    let mut arguments = options.node_arguments.iter();
+    while let Some(argument) = arguments.next() {
+        let value = match argument.strip_prefix(flag) {
+            Some("") => arguments.next().map(String::as_str),
+            Some(rest) => rest.strip_prefix('='),
+            None => None,
+        };
+        let is_used = |path: &PathBuf| path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        if let Some(path) = value.map(PathBuf::from).filter(is_used) {
+            return Err(Error::UsedDirectory { flag: flag.to_owned(), path });
+        }
+    }
+    Ok(())
+}
+
+/// Runs one test and prints its report.
+fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdict, Error> {
+    refuse_used_directory(options)?;
+    let store = Store::create(Path::new("store"), seed)?;
+    console::notice(&format!("seed {seed}, records in {}", store.directory().display()));
+
+    let names = &program.names;
+    let mut conversation = workload::conversation(options, names, run::random_stream(seed, 4));
+    let mut cluster = Cluster::start(program.clone(), conversation.introduction(), &store)?;
+    let services = Services::new(run::random_stream(seed, 6));
+    let mut network = Network::new(options, names.clone(), services, run::random_stream(seed, 1));
+    if let Err(error) = init::initialize(&mut cluster, &mut network) {
+        // This makes sure that the logs of the nodes are complete.
+        cluster.shut_down();
+        return Err(error);
+    }
+    let finished = run::run(options, seed, &mut cluster, &mut network, &mut *conversation);
+    cluster.shut_down();
+
+    // The records are written before the check, which can take a long time.
+    let journal = &network.journal;
+    store.save("history.jsonl", |out| store::write_history(&finished, &*conversation, names, out))?;
+    store.save("messages.html", |out| diagram::write_diagram(&finished, journal, names, out))?;
+    store.save("messages.json", |out| store::write_messages(journal.counts(), out))?;
+
+    let findings = verdict::judge(&finished, &mut *conversation, names, options.availability);
+    store.save("timeline.html", |out| {
+        timeline::write_timeline(&finished, &*conversation, &findings, names, out)
+    })?;
+    let arguments: Vec<String> = std::env::args().collect();
+    let replay = replay::command(&arguments, seed);
+    let report = report::report(&finished, journal.counts(), &findings, seed, &replay);
+    store.save("report.txt", |out| out.write_all(report.as_bytes()))?;
+    console::print(&report)?;
+    let is_valid = findings.problems.is_empty();
+    if is_valid {
+        store.remove_data()?;
+    }
+    let verdict = report.lines().last().unwrap_or_default();
+    Ok(Verdict { is_valid, line: verdict.trim_start_matches("verdict: ").to_owned() })
+}
+
+/// Returns a random seed. The standard library gets the seeds of its hash tables from the operating system.
+fn random_seed() -> u64 {
+    // A short number is easier to copy, and there are enough of them.
+    RandomState::new().build_hasher().finish() % 1_000_000_000
+}

@@ -1,0 +1,462 @@
+//! The part of a log that is in memory, as shared runs that follow one another.
+
+use std::{
+    collections::VecDeque,
+    mem::{replace, take},
+};
+
+use crate::{
+    entries::Entries,
+    entry::Entry,
+    types::{EntryId, LogIndex, Term},
+};
+
+/// The largest number of entries for which an open run reserves memory in advance.
+const MAX_USUAL_LENGTH: usize = 256;
+
+/// Runs of entries without gaps. The last one may be open, so that a leader can append to it.
+pub(crate) struct Runs {
+    /// The last entry before these runs.
+    base: EntryId,
+    /// The latest closed run. Almost all accesses are to this one. It is empty only if there are no closed runs.
+    newest: Entries,
+    /// The first index of `newest`. If there are no closed runs, this has no meaning.
+    newest_first: LogIndex,
+    /// The last entry of the closed runs, or the base if there are none.
+    closed_last: EntryId,
+    closed_bytes: usize,
+    /// The other closed runs.
+    older: VecDeque<Entries>,
+    open: Vec<Entry>,
+    /// The number of entries for which the next open run reserves memory.
+    usual_length: usize,
+    last: EntryId,
+}
+
+impl Runs {
+    /// Creates an empty list of runs. The first entry will follow `base`.
+    pub(crate) fn after(base: EntryId) -> Self {
+        Self {
+            base,
+            newest: Entries::EMPTY,
+            newest_first: base.index.next(),
+            closed_last: base,
+            closed_bytes: 0,
+            older: VecDeque::new(),
+            open: Vec::new(),
+            usual_length: 1,
+            last: base,
+        }
+    }
+
+    /// The last entry before these runs.
+    pub(crate) fn base(&self) -> EntryId {
+        self.base
+    }
+
+    pub(crate) fn last_id(&self) -> EntryId {
+        self.last
+    }
+
+    /// Whether the entry at `index` is in memory.
+    pub(crate) fn holds(&self, index: LogIndex) -> bool {
+        index > self.base.index && index <= self.last.index
+    }
+
+    /// The term of the entry at `index`, if that is in memory or is the base.
+    pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
+        // Usually the entry is one of these, and no run has to be searched.
+        for known in [self.last, self.closed_last, self.base] {
+            if index == known.index {
+                return Some(known.term);
+            }
+        }
+        if !self.holds(index) {
+            return None;
+        }
+        if index > self.closed_last.index {
+            let offset = usize::try_from(index.0 - self.closed_last.index.next().0).ok()?;
+            return self.open.get(offset).map(|entry| entry.id.term);
+        }
+        self.run_at(index).at(index).map(|entry| entry.id.term)
+    }
+
+    /// Appends one entry to the open run.
+    #[inline(always)]
+    pub(crate) fn push(&mut self, entry: Entry) {
+        debug_assert!(entry.id.index == self.last.index.next(), "{} does not follow {}", entry.id, self.last);
+        debug_assert!(
+            entry.id.term >= self.last.term,
+            "the term goes back from {} to {}",
+            self.last,
+            entry.id
+        );
+        self.last = entry.id;
+        if self.open.capacity() == 0 {
+            self.open.reserve_exact(self.usual_length);
+        }
+        self.open.push(entry);
+    }
+
+    /// Closes the open run, so that it can be shared.
+    #[inline]
+    pub(crate) fn close(&mut self) {
+        if !self.open.is_empty() {
+            self.close_open();
+        }
+    }
+
+    fn close_open(&mut self) {
+        self.usual_length = self.open.len().max(self.usual_length / 2).min(MAX_USUAL_LENGTH);
+        let run = if self.open.capacity() == 1 {
+            // A single entry has to be moved anyway. The vector is kept for the next one.
+            self.open.pop().map_or(Entries::EMPTY, Entries::of_one)
+        } else {
+            Entries::from_contiguous(take(&mut self.open))
+        };
+        let last = self.last;
+        self.push_run(run);
+        debug_assert!(
+            self.closed_last == last,
+            "{last} was closed, and the closed runs end at {}",
+            self.closed_last
+        );
+    }
+
+    fn push_run(&mut self, run: Entries) {
+        debug_assert!(
+            self.open.is_empty(),
+            "a run is added while {} entries wait in the open one",
+            self.open.len()
+        );
+        if let Some(last) = run.last_id() {
+            let first = run.first_index().unwrap_or_default();
+            debug_assert!(
+                first == self.closed_last.index.next(),
+                "run {first} to {last} does not follow {}",
+                self.closed_last
+            );
+            self.newest_first = self.closed_last.index.next();
+            self.closed_last = last;
+            self.last = last;
+            self.closed_bytes += run.bytes();
+            let before = replace(&mut self.newest, run);
+            if !before.is_empty() {
+                self.older.push_back(before);
+            }
+        }
+    }
+
+    /// Removes and returns the latest closed run.
+    fn pop_newest(&mut self) -> Entries {
+        let before = self.older.pop_back().unwrap_or_default();
+        replace(&mut self.newest, before)
+    }
+
+    /// The oldest closed run. It is empty if there are none.
+    fn oldest(&self) -> &Entries {
+        self.older.front().unwrap_or(&self.newest)
+    }
+
+    fn pop_oldest(&mut self) -> Entries {
+        self.older.pop_front().unwrap_or_else(|| take(&mut self.newest))
+    }
+
+    /// Updates the bounds of the latest closed run after some runs were removed.
+    fn note_newest(&mut self) {
+        self.closed_last = self.newest.last_id().unwrap_or(self.base);
+        self.newest_first = self.newest.first_index().unwrap_or(self.base.index.next());
+    }
+
+    /// Replaces everything after `previous` by `entries`.
+    #[inline]
+    pub(crate) fn replace_tail(&mut self, previous: EntryId, entries: Entries) {
+        self.close();
+        if previous != self.last {
+            self.truncate_after(previous);
+        }
+        self.push_run(entries);
+    }
+
+    /// Removes everything after `previous`. If that is before the base, entries that are only in storage are replaced
+    /// too.
+    fn truncate_after(&mut self, previous: EntryId) {
+        while self.newest.last_id().is_some_and(|last| last.index > previous.index) {
+            let run = self.pop_newest();
+            self.closed_bytes -= run.bytes();
+            self.note_newest();
+            self.push_run(run.slice(self.base.index.next(), previous.index));
+        }
+        if previous.index < self.base.index {
+            self.base = previous;
+            self.note_newest();
+        }
+        self.last = previous;
+        debug_assert!(
+            self.closed_last == previous,
+            "cut after {previous}, and the runs end at {}",
+            self.closed_last
+        );
+        self.check_bytes();
+    }
+
+    /// Returns the closed entries in `first..=last` if all of them are in the latest run, which is almost always so.
+    #[inline]
+    pub(crate) fn of_newest(&self, first: LogIndex, last: LogIndex) -> Option<Entries> {
+        if first < self.newest_first || self.newest.is_empty() {
+            return None;
+        }
+        let is_whole = first == self.newest_first && last == self.closed_last.index;
+        Some(if is_whole { self.newest.clone() } else { self.newest.slice(first, last) })
+    }
+
+    /// Returns the position of the older run that has `index`. If it is in the latest run, this is the position after
+    /// all older ones.
+    fn position(&self, index: LogIndex) -> usize {
+        self.older.partition_point(|run| run.last_index().is_some_and(|last| last < index))
+    }
+
+    /// Returns the closed run that has `index`.
+    pub(crate) fn run_at(&self, index: LogIndex) -> &Entries {
+        let run = self.older.get(self.position(index)).unwrap_or(&self.newest);
+        debug_assert!(run.first_index() <= Some(index), "entry {index} is before {run}");
+        debug_assert!(run.last_index() >= Some(index), "entry {index} is after {run}");
+        run
+    }
+
+    /// Returns the closed entries in `first..=last`, in one part for each run.
+    pub(crate) fn between(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = Entries> {
+        let runs = self.older.range(self.position(first)..).chain([&self.newest]);
+        runs.map(move |run| run.slice(first, last)).take_while(|run| !run.is_empty())
+    }
+
+    /// Adds the closed entries from `first` on to `entries`, in one part for each run.
+    pub(crate) fn add_since(&self, first: LogIndex, entries: &mut Vec<Entries>) {
+        match self.of_newest(first, self.closed_last.index) {
+            Some(newest) => entries.push(newest),
+            None => entries.extend(self.between(first, self.closed_last.index)),
+        }
+    }
+
+    /// Returns closed entries from `first` on as one run, of at most `max_bytes` but at least one entry.
+    ///
+    /// Usually these are a part of one run, and nothing is copied. When a follower catches up over many small runs,
+    /// they are copied into one larger run. Only the entries are copied, and not their payloads.
+    pub(crate) fn gather(&self, first: LogIndex, max_bytes: usize) -> Entries {
+        if let Some(newest) = self.of_newest(first, self.closed_last.index) {
+            return newest.prefix_of_bytes(max_bytes);
+        }
+        let run = self.run_at(first).slice(first, self.closed_last.index);
+        if run.bytes() > max_bytes {
+            return run.prefix_of_bytes(max_bytes);
+        }
+        let mut bytes = 0_usize;
+        let gathered: Vec<_> = self
+            .between(first, self.closed_last.index)
+            .flat_map(|run| run.to_vec())
+            .take_while(|entry| {
+                bytes = bytes.saturating_add(entry.size());
+                bytes <= max_bytes || bytes == entry.size()
+            })
+            .collect();
+        Entries::from_contiguous(gathered)
+    }
+
+    /// Removes everything up to `index`, which is in memory or is the base.
+    pub(crate) fn compact(&mut self, index: LogIndex) {
+        self.close();
+        let Some(term) = self.term(index) else { return };
+        while self.oldest().first_index().is_some_and(|first| first <= index) {
+            let run = self.pop_oldest();
+            self.closed_bytes -= run.bytes();
+            let rest = run.slice(index.next(), self.last.index);
+            if !rest.is_empty() {
+                self.closed_bytes += rest.bytes();
+                if self.newest.is_empty() {
+                    self.newest = rest;
+                } else {
+                    self.older.push_front(rest);
+                }
+            }
+        }
+        self.base = EntryId { term, index };
+        self.note_newest();
+        self.check_bytes();
+    }
+
+    /// Removes whole runs up to `index`, oldest first, until at most `max_bytes` are left in memory.
+    #[inline]
+    pub(crate) fn release(&mut self, index: LogIndex, max_bytes: usize) {
+        if self.closed_bytes > max_bytes {
+            self.release_runs(index, max_bytes);
+        }
+    }
+
+    fn release_runs(&mut self, index: LogIndex, max_bytes: usize) {
+        while self.closed_bytes > max_bytes {
+            let Some(last) = self.oldest().last_id().filter(|last| last.index <= index) else { break };
+            debug_assert!(last.index > self.base.index, "run {last} is released after {}", self.base);
+            self.base = last;
+            self.closed_bytes -= self.pop_oldest().bytes();
+        }
+        // There may be many runs, and this is called often, so only the case in which the sum is obvious is checked.
+        debug_assert!(
+            !self.newest.is_empty() || self.closed_bytes == 0,
+            "there are no closed runs, and {} bytes are left",
+            self.closed_bytes
+        );
+    }
+
+    /// Checks that the counted size of the closed runs is the sum of their sizes.
+    fn check_bytes(&self) {
+        debug_assert_eq!(
+            self.closed_bytes,
+            self.older.iter().chain([&self.newest]).map(|run| run.bytes()).sum::<usize>(),
+            "the size of the closed runs was miscounted"
+        );
+    }
+
+    /// Checks that the runs follow one another without gaps, from the base to the last entry.
+    pub(crate) fn check(&self) {
+        let Self { base, newest, newest_first, closed_last, last, .. } = self;
+        assert!(
+            base.index <= closed_last.index,
+            "the runs begin after {base}, and end before that at {closed_last}"
+        );
+        assert!(base.term <= closed_last.term, "the term goes back from {base} to {closed_last}");
+        assert!(closed_last.term <= last.term, "the term goes back from {closed_last} to {last}");
+        let open = last.index.0 - closed_last.index.0;
+        assert!(
+            open == self.open.len() as u64,
+            "{open} entries follow {closed_last}, and {} are open",
+            self.open.len()
+        );
+        assert!(
+            newest.last_id().unwrap_or(*base) == *closed_last,
+            "the latest run {newest} does not end at {closed_last}"
+        );
+        let first = self.oldest().first_index().unwrap_or(base.index.next());
+        assert!(first == base.index.next(), "the first run begins at {first}, and not after {base}");
+        if newest.is_empty() {
+            assert!(
+                self.older.is_empty(),
+                "{} runs are older than the latest, which is empty",
+                self.older.len()
+            );
+        } else {
+            assert!(
+                newest.first_index() == Some(*newest_first),
+                "the latest run {newest} does not begin at {newest_first}"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn run(ids: std::ops::RangeInclusive<u64>, term: u64) -> Entries {
+        let entries: Vec<_> = ids.map(|index| Entry::command(EntryId::new(term, index), "x")).collect();
+        Entries::try_from(entries).unwrap()
+    }
+
+    fn three_runs() -> Runs {
+        let mut runs = Runs::after(EntryId::new(1, 10));
+        runs.replace_tail(EntryId::new(1, 10), run(11..=13, 1));
+        runs.replace_tail(EntryId::new(1, 13), run(14..=14, 2));
+        runs.replace_tail(EntryId::new(2, 14), run(15..=17, 3));
+        runs
+    }
+
+    #[test]
+    fn an_idle_leader_keeps_no_room_for_a_batch() {
+        let mut runs = Runs::after(EntryId::ZERO);
+        for length in [1, 50, 50, 1, 1, 7] {
+            let last = runs.last_id().index.0;
+            for index in (last + 1..).take(length) {
+                runs.push(Entry::command(EntryId::new(1, index), "x"));
+            }
+            runs.close();
+            assert_eq!(runs.newest.len(), length);
+            assert!(runs.open.capacity() <= 1, "{} after {length}", runs.open.capacity());
+        }
+    }
+
+    #[test]
+    fn every_entry_is_found_with_its_term() {
+        let runs = three_runs();
+        let terms: Vec<_> = (9..=18).map(|index| runs.term(LogIndex(index)).map(|term| term.0)).collect();
+        let expected = [None, Some(1), Some(1), Some(1), Some(1), Some(2), Some(3), Some(3), Some(3), None];
+        assert_eq!(terms, expected);
+    }
+
+    #[test]
+    fn gathering_crosses_runs_and_stops_at_the_limit() {
+        let runs = three_runs();
+        let one = Entry::OVERHEAD + 1;
+        assert_eq!(runs.gather(LogIndex(13), 3 * one).to_string(), "[13@1 14@2 15@3]");
+        assert_eq!(runs.gather(LogIndex(12), 0).to_string(), "[12@1]");
+        assert_eq!(runs.gather(LogIndex(11), usize::MAX).len(), 7);
+    }
+
+    #[test]
+    fn a_replaced_tail_leaves_what_precedes_it() {
+        let mut runs = three_runs();
+        runs.replace_tail(EntryId::new(1, 12), run(13..=13, 4));
+        assert_eq!(runs.last_id(), EntryId::new(4, 13));
+        assert_eq!(runs.gather(LogIndex(11), usize::MAX).to_string(), "[11@1 12@1 13@4]");
+        runs.replace_tail(EntryId::new(1, 8), run(9..=9, 5));
+        assert_eq!(runs.base(), EntryId::new(1, 8), "storage's entries 9 and 10 are replaced too");
+        assert_eq!(runs.gather(LogIndex(9), usize::MAX).to_string(), "[9@5]");
+    }
+
+    #[test]
+    fn compaction_cuts_within_a_run() {
+        let mut runs = three_runs();
+        runs.compact(LogIndex(12));
+        assert_eq!(runs.base(), EntryId::new(1, 12));
+        assert_eq!(runs.gather(LogIndex(13), usize::MAX).len(), 5);
+        runs.compact(LogIndex(17));
+        assert_eq!((runs.base(), runs.last_id()), (EntryId::new(3, 17), EntryId::new(3, 17)));
+    }
+
+    #[test]
+    fn h6_what_is_released_is_oldest_first_and_no_more_than_allowed() {
+        let mut runs = three_runs();
+        runs.release(LogIndex(14), 0);
+        assert_eq!(runs.base(), EntryId::new(2, 14), "15 and on are still needed");
+        let mut roomy = three_runs();
+        roomy.release(LogIndex(17), usize::MAX);
+        assert_eq!(roomy.base(), EntryId::new(1, 10));
+    }
+
+    #[test]
+    fn h6_what_is_released_is_freed() {
+        let payload = Arc::new([0_u8; 1_000]);
+        let mut runs = Runs::after(EntryId::ZERO);
+        for index in 1..=10 {
+            runs.push(Entry::command(
+                EntryId::new(1, index),
+                Bytes::from_owner(Shared(Arc::clone(&payload))),
+            ));
+            runs.close();
+        }
+        drop(runs.gather(LogIndex(1), usize::MAX));
+        assert_eq!(Arc::strong_count(&payload), 1 + 10);
+        runs.release(LogIndex(7), 0);
+        assert_eq!(Arc::strong_count(&payload), 1 + 3);
+    }
+
+    struct Shared(Arc<[u8; 1_000]>);
+
+    impl AsRef<[u8]> for Shared {
+        fn as_ref(&self) -> &[u8] {
+            &*self.0
+        }
+    }
+}

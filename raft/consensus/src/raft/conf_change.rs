@@ -1,0 +1,211 @@
+//! Changes of membership: how they are proposed, and how they take effect (§6; thesis §4).
+//!
+//! Deviation: in the paper, a change takes effect when it is appended to the log. Here, as in etcd and raft-rs, it
+//! takes effect when it is **applied**. This is just as safe under two conditions: the log has at most one change that
+//! is not applied yet, and a node that has not applied a committed change does not start an election.
+//!
+//! When the leader has applied a change, the change is not done yet. If the leader dies at that moment, the other nodes
+//! may still use the old membership, and wait for servers that were switched off. So a change counts as done when it is
+//! **settled**: after the leader has applied it, the leader appends one more entry, and that entry is committed by the
+//! new voters. Each append with that entry also says that the change is committed, and a follower writes both to disk
+//! together. So then a majority of the new voters has the new membership on disk. `docs/membership.md` compares this
+//! with other ways.
+
+use bytes::Bytes;
+use slog::{debug, error, info};
+
+use super::{
+    Raft,
+    role::{Leader, Role},
+};
+use crate::{
+    entry::{EntryKind, Proposal},
+    error::ConfChangeError,
+    progress::Progress,
+    quorum::{ChangeError, ConfChange, Membership},
+    types::{EntryId, LogIndex, NodeId},
+};
+
+impl Raft {
+    /// Proposes a change on the leader.
+    pub(crate) fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
+        let Role::Leader(leader) = &self.role else {
+            return Err(ConfChangeError::NotLeader { leader: self.leader() });
+        };
+        let (index, applied) = (self.change_barrier(leader), self.log.applied());
+        if index > applied {
+            return Err(ConfChangeError::InFlight { index, applied });
+        }
+        // A leader that has committed nothing in its term does not know whether an earlier leader's change is
+        // committed. Two different changes of the same membership, each with a majority of its own, would make two
+        // clusters (thesis §4.1).
+        if self.log.committed() < leader.first_of_term {
+            return Err(ConfChangeError::TermNotCommitted);
+        }
+        if let Some(to) = leader.transfer_target() {
+            return Err(ConfChangeError::TransferringLeadership { to });
+        }
+        self.membership.after(change)?;
+        let id = self.append_change(change.clone());
+        // Two changes that are not applied could be decided by majorities that have no node in common.
+        debug_assert!(
+            self.is_changing_membership(),
+            "the change at {id} does not keep others from being proposed"
+        );
+        Ok(id)
+    }
+
+    /// Appends a change together with the membership to which it applies, for nodes that join with empty storage.
+    fn append_change(&mut self, change: ConfChange) -> EntryId {
+        let change = ConfChange { base: Some(Box::new(self.membership.clone())), ..change };
+        self.append_own(EntryKind::ConfChange, change.to_data())
+    }
+
+    /// Handles a change that a follower of another library has forwarded. Followers of this library refuse changes
+    /// instead, because they could not find out what became of them.
+    pub(crate) fn on_forwarded_change(&mut self, from: NodeId, proposal: &Proposal) {
+        let Some(change) = ConfChange::from_data(&proposal.data) else {
+            self.ignore(from, "propose", "it is no change of membership");
+            return;
+        };
+        if let Err(error) = self.propose_conf_change(&change) {
+            debug!(self.logger, "{error} -> refuse a change from {from}");
+        }
+    }
+
+    /// A leader proposes no change before this entry is applied. It is the latest change in the log, or the last entry
+    /// of earlier leaders, whatever that is.
+    fn change_barrier(&self, leader: &Leader) -> LogIndex {
+        self.log.latest_change().max(leader.first_of_term.previous())
+    }
+
+    /// Whether this node is a leader that waits for a change to be applied.
+    pub(crate) fn is_changing_membership(&self) -> bool {
+        self.role.as_leader().is_some_and(|leader| self.change_barrier(leader) > self.log.applied())
+    }
+
+    /// Puts a committed change in force. This is called for each change, in the order of the log.
+    pub(crate) fn apply_conf_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
+        if self.log.is_restoring() {
+            return self.apply_overtaken_change(change);
+        }
+        let membership = self.membership.after_committed(change).inspect_err(|error| {
+            if *error == ChangeError::NotFounded {
+                error!(
+                    self.logger,
+                    "this node does not know the members of its cluster, so it can never lead: a leader of raft-rs has \
+                     added it, and its storage was empty -> start it with the founding members in its storage"
+                );
+            }
+        })?;
+        debug!(self.logger, "a change of membership is committed -> put it in force";
+            "membership" => %membership);
+        self.membership = membership;
+        self.adjust_progress();
+        self.begin_settling();
+        self.on_membership_changed();
+        Ok(self.membership.clone())
+    }
+
+    /// Applies a change that is older than the snapshot that this node has received meanwhile. The membership of the
+    /// snapshot stays in force. But the state machine is still where the change is in the log, and that is where it
+    /// would continue after a crash if the snapshot is not on disk yet. So its membership is tracked separately.
+    fn apply_overtaken_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
+        debug_assert!(
+            self.overtaken.is_some(),
+            "a snapshot waits to be restored, and the earlier membership is lost"
+        );
+        let membership = self.overtaken.as_deref().unwrap_or(&self.membership).after_committed(change)?;
+        debug!(self.logger, "a snapshot has brought a later membership -> keep that"; "membership" => %self.membership);
+        self.overtaken = Some(Box::new(membership.clone()));
+        Ok(membership)
+    }
+
+    /// Creates the progress of new members, and removes that of former ones.
+    fn adjust_progress(&mut self) {
+        let (id, next) = (self.id, self.log.last_index().next());
+        let membership = &self.membership;
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.progress.retain(|node| membership.contains(node));
+        for node in membership.members().filter(|node| *node != id) {
+            if leader.progress.of(node).is_none() {
+                // The new member counts as active at first. Otherwise, CheckQuorum could make the leader step down
+                // before it has reached that member.
+                leader.progress.insert(node, Progress { recent_active: true, ..Progress::new(next) });
+            }
+        }
+        let followers = leader.progress.iter().map(|(node, _)| node);
+        debug_assert!(
+            followers.eq(membership.members().filter(|node| *node != id)),
+            "not every member of {membership} gets appends"
+        );
+    }
+
+    /// The voters have changed, so everything that waits for a quorum has to be checked again.
+    fn on_membership_changed(&mut self) {
+        self.recount_votes();
+        self.advance_commit(self.log.last_index());
+        self.finish_reads();
+        self.check_transfer_target();
+    }
+
+    /// On a leader, appends the entry that will settle the change which has just taken effect.
+    fn begin_settling(&mut self) {
+        if !self.is_leader() {
+            return;
+        }
+        self.settled = self.settled();
+        let by = self.append_own(EntryKind::Noop, Bytes::new()).index;
+        if let Role::Leader(leader) = &mut self.role {
+            leader.settling = Some(by);
+            // A leader's log has at most one change that is not applied, so that is the one which has taken effect.
+            leader.change_in_force = self.log.latest_change();
+        }
+    }
+
+    /// The index up to which all changes of membership are settled. If this node does not lead, this is as of the time
+    /// when it last led.
+    pub(crate) fn settled(&self) -> LogIndex {
+        let Some(leader) = self.role.as_leader().filter(|leader| leader.settling.is_none()) else {
+            return self.settled;
+        };
+        // A change that was handed out has not even begun to settle until the driver puts it in force. This node may
+        // have stepped down by then.
+        let (change, applying) = (self.log.latest_change(), self.log.applying());
+        let is_in_force = change <= leader.change_in_force.max(self.log.applied());
+        self.settled.max(if is_in_force { applying } else { applying.min(change.previous()) })
+    }
+
+    /// The commit index has advanced. Checks whether this settles the latest changes.
+    pub(crate) fn finish_settling(&mut self) {
+        let committed = self.log.committed();
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.settling.take_if(|by| *by <= committed).is_none() {
+            return;
+        }
+        // §6: a leader that is not part of the new configuration steps down once that is committed.
+        if !self.membership.voters.contains(self.id) {
+            info!(self.logger, # "election", "no longer a voter, and the new voters know it -> step down");
+            self.announce_commit();
+            self.become_follower(self.term, None);
+        }
+    }
+
+    /// Makes the leader leave a joint configuration as soon as the change into it is applied. Returns whether that was
+    /// due.
+    ///
+    /// This is checked whenever something is applied or committed. So it does not depend on the leader that has made
+    /// the change: if that fails, the next one does it.
+    pub(crate) fn leave_joint_if_due(&mut self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let is_due = self.membership.auto_leave
+            && self.membership.voters.is_joint()
+            && !self.is_changing_membership()
+            && self.log.committed() >= leader.first_of_term;
+        if is_due {
+            debug!(self.logger, "the joint configuration is in force -> leave it");
+            self.append_change(ConfChange::leave_joint());
+        }
+        is_due
+    }
+}

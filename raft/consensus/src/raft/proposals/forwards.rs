@@ -1,0 +1,326 @@
+//! Proposals that followers forward to the leader. A follower remembers them until it knows their outcome, and the
+//! leader remembers which ones it has accepted, so that it accepts each of them once.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::{
+    entries::Entries,
+    entry::{ForwardId, Proposal},
+    ready::{Forward, ForwardOutcome},
+    types::{NodeId, Tick},
+};
+
+/// The upper half of a sequence number is different each time a node starts. The lower half counts.
+const LIFE_SHIFT: u32 = 32;
+
+/// The proposals that a follower has forwarded, and whose outcome it does not know yet.
+pub(crate) struct PendingForwards {
+    next_sequence: u64,
+    /// `None` until the first proposal. In a program with many groups, most nodes never forward anything.
+    passed_on: Option<Box<PassedOn>>,
+}
+
+#[derive(Default)]
+struct PassedOn {
+    /// Sequence numbers, oldest first, each with the last tick in which this node waits for the outcome.
+    waiting: VecDeque<(u64, Tick)>,
+    unsent: Vec<Proposal>,
+    origin: Option<NodeId>,
+    ended: Vec<Forward>,
+}
+
+impl PendingForwards {
+    /// After so many election timeouts without an answer, the outcome of a proposal is reported as unknown.
+    const PATIENCE: u32 = 2;
+
+    /// `life` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
+    pub(crate) fn of_life(life: u32) -> Self {
+        Self { next_sequence: u64::from(life) << LIFE_SHIFT, passed_on: None }
+    }
+
+    /// Takes a proposal of a client. It is sent to the leader with the next `Ready`.
+    pub(crate) fn begin(
+        &mut self,
+        origin: NodeId,
+        mut proposal: Proposal,
+        now: Tick,
+        election_ticks: u32,
+    ) -> ForwardId {
+        let id = self.next_id(origin);
+        proposal.context = id.to_context();
+        let passed_on = self.passed_on.get_or_insert_default();
+        let end = now + election_ticks.saturating_mul(Self::PATIENCE);
+        // `tick` only looks at the oldest proposals.
+        let before = passed_on.waiting.back().map(|(_, last)| *last);
+        debug_assert!(
+            before <= Some(end),
+            "this node waits until {end:?}, and for earlier proposals until {before:?}"
+        );
+        passed_on.waiting.push_back((id.sequence, end));
+        passed_on.origin = Some(origin);
+        passed_on.unsent.push(proposal);
+        id
+    }
+
+    /// Returns an id that no other proposal of this node has.
+    pub(crate) fn next_id(&mut self, origin: NodeId) -> ForwardId {
+        let sequence = self.next_sequence;
+        self.next_sequence = self.next_sequence.wrapping_add(1);
+        ForwardId { origin, sequence }
+    }
+
+    /// Looks for this node's own proposals among entries that came from the leader.
+    #[inline]
+    pub(crate) fn appended(&mut self, own: NodeId, entries: &Entries) {
+        if let Some(passed_on) = self.passed_on.as_mut().filter(|passed_on| !passed_on.waiting.is_empty()) {
+            passed_on.look_for_own(own, entries);
+        }
+    }
+
+    pub(crate) fn refused(&mut self, sequences: &[u64], is_storage_full: bool) {
+        let Some(passed_on) = &mut self.passed_on else { return };
+        let outcome = if is_storage_full { ForwardOutcome::StorageFull } else { ForwardOutcome::Refused };
+        for sequence in sequences {
+            passed_on.end(*sequence, outcome);
+        }
+    }
+
+    /// There is a new leader. The last one may be dead, and everything that it had accepted comes with the log of the
+    /// new one. So this node waits only until `end`. That gives the last leader, if it is alive, the time to say that
+    /// it has refused a proposal.
+    pub(crate) fn on_new_leader(&mut self, end: Tick) {
+        let Some(passed_on) = &mut self.passed_on else { return };
+        passed_on.waiting.iter_mut().for_each(|(_, last)| *last = end.min(*last));
+    }
+
+    pub(crate) fn tick(&mut self, now: Tick) {
+        let Some(passed_on) = &mut self.passed_on else { return };
+        let is_over = |(_, last): &(u64, Tick)| now > *last;
+        while let Some((sequence, _)) = passed_on.waiting.front().copied().filter(is_over) {
+            passed_on.end(sequence, ForwardOutcome::Unknown);
+        }
+    }
+
+    /// Whether this node waits for the outcome of any forwarded proposal.
+    pub(crate) fn are_awaited(&self) -> bool {
+        self.passed_on.as_ref().is_some_and(|passed_on| !passed_on.waiting.is_empty())
+    }
+
+    #[inline]
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.passed_on.as_ref().is_some_and(|passed_on| !passed_on.unsent.is_empty())
+    }
+
+    pub(crate) fn take_unsent(&mut self) -> Vec<Proposal> {
+        self.passed_on.as_mut().map(|passed_on| std::mem::take(&mut passed_on.unsent)).unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn has_ended(&self) -> bool {
+        self.passed_on.as_ref().is_some_and(|passed_on| !passed_on.ended.is_empty())
+    }
+
+    pub(crate) fn take_ended(&mut self, ended: &mut Vec<Forward>) {
+        if let Some(passed_on) = &mut self.passed_on {
+            ended.append(&mut passed_on.ended);
+        }
+    }
+}
+
+impl PassedOn {
+    fn look_for_own(&mut self, own: NodeId, entries: &Entries) {
+        for entry in entries.iter().filter(|entry| !entry.context().is_none()) {
+            match ForwardId::from_context(entry.context()) {
+                Some(id) if id.origin == own => self.end(id.sequence, ForwardOutcome::Appended(entry.id)),
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    fn end(&mut self, sequence: u64, outcome: ForwardOutcome) {
+        // Usually this is the first one.
+        let position = self.waiting.iter().position(|(waiting, _)| *waiting == sequence);
+        let (Some(position), Some(origin)) = (position, self.origin) else { return };
+        self.waiting.remove(position);
+        self.ended.push(Forward { id: ForwardId { origin, sequence }, outcome });
+    }
+}
+
+/// The forwarded proposals that a leader has accepted in its term.
+#[derive(Default)]
+pub(crate) struct AcceptedForwards {
+    /// One window for each run of a node, because proposals of an earlier run may still arrive.
+    lives: BTreeMap<NodeId, BTreeMap<u64, SequenceWindow>>,
+}
+
+/// What a leader does with a forwarded proposal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Acceptance {
+    /// It has come for the first time: append it.
+    New,
+    /// It may have come before.
+    Seen,
+    /// Its node has started so often in this term that the leader can remember no more runs. The proposal was surely
+    /// not appended before, and never will be.
+    TooManyLives,
+}
+
+impl AcceptedForwards {
+    /// For each node, a leader remembers so many runs in one term. A node that starts once a minute, and forwards
+    /// something each time, reaches this after a week under the same leader. Its proposals are then refused until there
+    /// is another leader. The leader cannot forget an old run instead: a proposal of that run could arrive at any time,
+    /// and would be taken for a new one.
+    const LIVES_MAX: usize = 10_000;
+
+    /// Returns whether `id` is new, and remembers it.
+    pub(crate) fn take(&mut self, id: ForwardId) -> Acceptance {
+        let lives = self.lives.entry(id.origin).or_default();
+        let life = id.sequence >> LIFE_SHIFT;
+        if let Some(window) = lives.get_mut(&life) {
+            return if window.is_new(id.sequence) { Acceptance::New } else { Acceptance::Seen };
+        }
+        if lives.len() >= Self::LIVES_MAX {
+            return Acceptance::TooManyLives;
+        }
+        // The node has most likely started again, and its earlier runs are over. For these, it is enough to remember
+        // the highest number.
+        lives.values_mut().for_each(SequenceWindow::forget_gaps);
+        lives.insert(life, SequenceWindow::at(id.sequence));
+        debug_assert!(lives.len() <= Self::LIVES_MAX, "{} runs of {} are remembered", lives.len(), id.origin);
+        Acceptance::New
+    }
+}
+
+/// Remembers which of the latest sequence numbers were seen.
+///
+/// A number far below the highest one belongs to a message that is so late that its sender has given it up.
+struct SequenceWindow {
+    highest: u64,
+    /// One bit for each number, at `number % SIZE`. If this is `None`, all numbers up to the highest count as seen.
+    seen: Option<Box<[u64; Self::WORDS]>>,
+}
+
+impl SequenceWindow {
+    const WORDS: usize = 64;
+    const SIZE: u64 = 64 * 64;
+
+    fn at(sequence: u64) -> Self {
+        let mut seen = Box::new([0; Self::WORDS]);
+        let (word, bit) = Self::slot(sequence);
+        seen[word] |= bit;
+        Self { highest: sequence, seen: Some(seen) }
+    }
+
+    fn slot(sequence: u64) -> (usize, u64) {
+        let word = usize::from((sequence / 64 % 64).to_le_bytes()[0]);
+        (word, 1 << (sequence % 64))
+    }
+
+    /// From now on, all numbers up to the highest count as seen. That needs no memory.
+    fn forget_gaps(&mut self) {
+        self.seen = None;
+    }
+
+    fn is_new(&mut self, sequence: u64) -> bool {
+        let ahead = sequence.wrapping_sub(self.highest);
+        let is_ahead = ahead != 0 && ahead < u64::MAX / 2;
+        let is_far_below = self.highest.wrapping_sub(sequence) >= Self::SIZE;
+        if !is_ahead && (self.seen.is_none() || is_far_below) {
+            return false;
+        }
+        let seen = self.seen.get_or_insert_with(|| Box::new([u64::MAX; Self::WORDS]));
+        if is_ahead {
+            // The window moves up. The numbers that enter it were not seen yet.
+            for entering in 1..=ahead.min(Self::SIZE) {
+                let (word, bit) = Self::slot(sequence.wrapping_sub(entering - 1));
+                seen[word] &= !bit;
+            }
+            self.highest = sequence;
+        }
+        let (word, bit) = Self::slot(sequence);
+        let is_new = seen[word] & bit == 0;
+        debug_assert!(
+            is_new || !is_ahead,
+            "{sequence} is above all numbers that were seen, and counts as seen"
+        );
+        seen[word] |= bit;
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn of_life(life: u64, count: u64) -> ForwardId {
+        ForwardId { origin: NodeId(3), sequence: (life << LIFE_SHIFT) + count }
+    }
+
+    proptest! {
+        #[test]
+        fn i2_a_proposal_is_new_once(start in any::<u64>(), steps in prop::collection::vec(0_u64..300, 1..200)) {
+            let mut window = SequenceWindow::at(start);
+            let mut seen = HashSet::from([start]);
+            for step in steps {
+                let sequence = start.wrapping_add(step);
+                prop_assert_eq!(window.is_new(sequence), seen.insert(sequence));
+            }
+        }
+
+        #[test]
+        fn i2_a_proposal_is_taken_once_whatever_life_it_is_of(
+            ids in prop::collection::vec((0_u64..4, 0_u64..50), 1..300)
+        ) {
+            let mut accepted = AcceptedForwards::default();
+            let mut taken = HashSet::new();
+            for (life, count) in ids {
+                let id = of_life(life, count);
+                if accepted.take(id) == Acceptance::New {
+                    prop_assert!(taken.insert(id), "{id:?} is taken twice");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_number_from_far_below_is_taken_for_seen() {
+        let mut window = SequenceWindow::at(10_000);
+        assert!(!window.is_new(10_000 - SequenceWindow::SIZE));
+        assert!(window.is_new(10_001 - SequenceWindow::SIZE));
+        assert!(window.is_new(50_000));
+        assert!(!window.is_new(10_001));
+    }
+
+    #[test]
+    fn i2_a_life_that_another_seems_to_have_replaced_goes_on() {
+        let mut accepted = AcceptedForwards::default();
+        accepted.take(of_life(7, 5));
+        accepted.take(of_life(8, 0));
+        assert_eq!(accepted.take(of_life(7, 4)), Acceptance::Seen, "it cannot be told from one that was");
+        assert_eq!(accepted.take(of_life(7, 9)), Acceptance::New);
+        assert_eq!(accepted.take(of_life(7, 8)), Acceptance::New);
+        assert_eq!(accepted.take(of_life(7, 3)), Acceptance::Seen);
+    }
+
+    #[test]
+    fn i2_lives_without_number_take_no_memory_without_bound() {
+        let mut accepted = AcceptedForwards::default();
+        let max = AcceptedForwards::LIVES_MAX as u64;
+        assert!((0..max).all(|life| accepted.take(of_life(life, 0)) == Acceptance::New));
+        let lives = &accepted.lives[&NodeId(3)];
+        assert_eq!(
+            lives.values().filter(|window| window.seen.is_some()).count(),
+            1,
+            "only the latest is large"
+        );
+        assert_eq!(accepted.take(of_life(max, 0)), Acceptance::TooManyLives);
+        assert_eq!(accepted.lives[&NodeId(3)].len(), AcceptedForwards::LIVES_MAX);
+        assert_eq!(accepted.take(of_life(0, 0)), Acceptance::Seen, "and none of them is forgotten");
+        let other = ForwardId { origin: NodeId(2), ..of_life(max, 0) };
+        assert_eq!(accepted.take(other), Acceptance::New, "nobody else pays for it");
+    }
+}

@@ -1,0 +1,184 @@
+//! Tells whether a node is idle, so that its driver may stop ticking it.
+//!
+//! A driver with many groups does not tick those in which nothing happens. For the core this is like a process that is
+//! suspended for a while: nothing changes, and afterwards the node continues. So the core only answers whether a node
+//! is idle. The driver decides when a group may pause, and what ends the pause.
+
+use super::{
+    Raft,
+    role::{Leader, Role},
+};
+use crate::{
+    progress::{EmptyAppend, Progress, ProgressState},
+    types::{LogIndex, NodeId},
+};
+
+impl Raft {
+    /// See [`RawNode::can_quiesce`](crate::RawNode::can_quiesce).
+    pub(crate) fn can_quiesce(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
+        let last = self.log.last_index();
+        let is_log_done = self.log.applied() == last && self.log.durable() == last;
+        // Each of these times out, or is tried again after a while, so it needs ticks.
+        let waits = self.log.has_writes_under_way()
+            || self.log.is_restoring()
+            || self.vote_write.is_some()
+            || self.handed_over.is_some()
+            || self.has_lost_entries()
+            || self.has_outcomes()
+            || self.pending_reads() > 0
+            || self.forwards.are_awaited();
+        let role_is_done = match &self.role {
+            Role::Follower { leader } => leader.is_some(),
+            Role::PreCandidate(_) | Role::Candidate(_) => false,
+            Role::Leader(leader) => self.has_done_its_work(leader, last, is_silent),
+        };
+        let can_quiesce = is_log_done && !waits && role_is_done;
+        let (committed, uncommitted) =
+            (self.log.committed(), self.role.as_leader().map_or(0, |l| l.uncommitted_bytes));
+        debug_assert!(
+            !can_quiesce || committed == last,
+            "a node rests, and {committed} of {last} entries are committed"
+        );
+        debug_assert!(
+            !can_quiesce || uncommitted == 0,
+            "a leader rests, and {uncommitted} bytes are not committed"
+        );
+        can_quiesce
+    }
+
+    /// Whether all followers that answer have the whole log and know that it is committed, and are a quorum together
+    /// with this leader.
+    fn has_done_its_work(&self, leader: &Leader, last: LogIndex, is_silent: impl Fn(NodeId) -> bool) -> bool {
+        let is_changing = leader.settling.is_some() || self.membership.voters.is_joint();
+        let answers = |node| node == self.id || !is_silent(node);
+        !is_changing
+            && leader.transfer.is_none()
+            && self.membership.voters.is_quorum(answers)
+            && leader.progress.iter().all(|(node, progress)| is_silent(node) || is_level(progress, last))
+    }
+}
+
+/// Whether a follower has acknowledged everything up to `last`, knows that it is committed, and no answer is due.
+fn is_level(progress: &Progress, last: LogIndex) -> bool {
+    progress.matched == last
+        && progress.commit_sent == last
+        && progress.inquiry == EmptyAppend::Unneeded
+        && progress.oldest_unanswered().is_none()
+        && matches!(progress.state, ProgressState::Replicate { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use slog::{Discard, Logger, o};
+
+    use crate::{
+        Config, Echo, Envelope, LogIndex, MemStorage, Message, NodeId, RawNode, RoleKind, StorageWriter as _,
+        Term,
+    };
+
+    const NOBODY: fn(NodeId) -> bool = |_| false;
+
+    /// Node 1 in a cluster of three, and what it has sent.
+    struct Bench {
+        node: RawNode,
+        storage: MemStorage,
+        sent: Vec<Envelope>,
+    }
+
+    impl Bench {
+        fn new() -> Self {
+            let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
+            let logger = Logger::root(Discard, o!());
+            let node = RawNode::new(Config::new(NodeId(1), 1), storage.clone(), logger).unwrap();
+            Self { node, storage, sent: Vec::new() }
+        }
+
+        /// Node 1 leads, and nobody has answered its first entry yet.
+        fn leader() -> Self {
+            let mut bench = Self::new();
+            bench.node.campaign().unwrap();
+            bench.run();
+            bench.hear(2, 1, Message::PreVoteResponse { granted: true, committed: None });
+            bench.hear(2, 1, Message::VoteResponse { granted: true, committed: None });
+            assert_eq!(bench.node.role(), RoleKind::Leader);
+            bench
+        }
+
+        fn run(&mut self) {
+            while self.node.has_ready() {
+                let mut ready = self.node.ready().unwrap();
+                self.sent.append(&mut ready.messages);
+                self.storage.write(&ready).unwrap();
+                self.sent.append(&mut ready.messages_after_write);
+                self.node.advance(ready);
+            }
+        }
+
+        fn hear(&mut self, from: u64, term: u64, message: Message) {
+            let envelope = Envelope { from: NodeId(from), to: NodeId(1), term: Term(term), message };
+            self.node.step(envelope).unwrap();
+            self.run();
+        }
+
+        fn accept(&mut self, from: u64, matched: u64) {
+            self.hear(from, 1, Message::AppendAccepted { matched: LogIndex(matched) });
+        }
+    }
+
+    #[test]
+    fn a_leader_is_at_rest_when_every_follower_holds_all_and_knows_it() {
+        let mut bench = Bench::leader();
+        assert!(!bench.node.can_quiesce(NOBODY));
+        bench.accept(2, 1);
+        assert!(!bench.node.can_quiesce(NOBODY), "node 3 has not answered");
+        bench.accept(3, 1);
+        assert!(bench.node.can_quiesce(NOBODY));
+        bench.node.propose("more").unwrap();
+        bench.run();
+        assert!(!bench.node.can_quiesce(NOBODY));
+        bench.accept(3, 2);
+        bench.accept(2, 2);
+        assert!(bench.node.can_quiesce(NOBODY));
+    }
+
+    #[test]
+    fn silent_followers_are_left_out_unless_the_quorum_needs_them() {
+        let mut bench = Bench::leader();
+        bench.accept(2, 1);
+        assert!(bench.node.can_quiesce(|node| node == NodeId(3)));
+        assert!(!bench.node.can_quiesce(|_| true));
+    }
+
+    #[test]
+    fn a_leader_with_a_read_or_a_transfer_under_way_is_not_at_rest() {
+        let mut bench = Bench::leader();
+        bench.accept(2, 1);
+        bench.accept(3, 1);
+        bench.node.read_index().unwrap();
+        bench.run();
+        assert!(!bench.node.can_quiesce(NOBODY));
+        let echo = |envelope: &Envelope| {
+            let Message::Heartbeat { echo, .. } = &envelope.message else { return None };
+            Some(echo.clone())
+        };
+        let echo = bench.sent.iter().rev().find_map(echo);
+        bench.hear(2, 1, Message::HeartbeatResponse { echo: echo.unwrap_or_else(Echo::default) });
+        assert!(bench.node.can_quiesce(NOBODY), "the read has ended");
+        bench.node.transfer_leader(NodeId(2)).unwrap();
+        bench.run();
+        assert!(!bench.node.can_quiesce(NOBODY));
+    }
+
+    #[test]
+    fn a_follower_is_at_rest_when_it_knows_its_leader_and_has_committed_its_whole_log() {
+        let mut bench = Bench::new();
+        assert!(!bench.node.can_quiesce(NOBODY), "nobody leads");
+        let (previous, commit) = (crate::EntryId::ZERO, LogIndex(0));
+        let entries =
+            crate::Entries::try_from(vec![crate::Entry::command(crate::EntryId::new(1, 1), "a")]).unwrap();
+        bench.hear(2, 1, Message::AppendRequest { previous, entries, commit });
+        assert!(!bench.node.can_quiesce(NOBODY), "its entry is not committed");
+        bench.hear(2, 1, Message::CommitNotice { commit: LogIndex(1) });
+        assert!(bench.node.can_quiesce(NOBODY));
+    }
+}

@@ -1,0 +1,279 @@
+//! Linearizable reads without writing to the log (thesis §6.4).
+//!
+//! The leader notes its commit index. Then it confirms with a round of heartbeats that no other leader has replaced it
+//! since. After that, the read may see the state up to the noted index. All reads that begin between two `Ready`s share
+//! one round.
+//!
+//! A follower asks its leader for the index. When it asks, it still follows that leader, so it counts towards the
+//! quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at once. If one more
+//! voter is needed, a thrifty leader lets that voter answer. This takes three steps instead of four: from the reader to
+//! the leader, to the voter, and back to the reader.
+
+pub(crate) mod pending;
+
+use bytes::Bytes;
+
+use super::{Raft, role::Role};
+use crate::{
+    error::ReadError,
+    message::{Echo, Message},
+    ready::{ReadId, ReadOutcome},
+    types::{LogIndex, NodeId, Term},
+};
+use pending::{Asked, Reader, WaitingRead};
+
+impl Raft {
+    /// Starts a linearizable read.
+    pub(crate) fn read_index(&mut self) -> Result<ReadId, ReadError> {
+        let leader = self.leader().ok_or(ReadError::NoLeader)?;
+        self.require_room_for_read()?;
+        let id = self.reads.next_id();
+        if leader == self.id {
+            self.begin_read(Asked { reader: Reader::Here(id), follows: false, since: self.now });
+        } else {
+            self.reads.wait(id, self.now);
+            self.ask_leader(leader, id);
+        }
+        Ok(id)
+    }
+
+    fn require_room_for_read(&self) -> Result<(), ReadError> {
+        let pending = self.pending_reads();
+        if pending < self.config.max_pending_reads { Ok(()) } else { Err(ReadError::Busy { pending }) }
+    }
+
+    /// The number of reads that are under way, including those that a leader handles for its followers.
+    pub(crate) fn pending_reads(&self) -> usize {
+        self.reads.len() + self.role.as_leader().map_or(0, |leader| leader.reads.len())
+    }
+
+    /// Starts a read that a leader answers at once if it has a lease. Otherwise it is an ordinary read.
+    pub(crate) fn read_lease(&mut self) -> Result<ReadId, ReadError> {
+        if !self.config.lease_reads {
+            return Err(ReadError::LeaseReadsOff);
+        }
+        if !self.has_lease() {
+            return self.read_index();
+        }
+        let id = self.reads.next_id();
+        self.reads.end(id, ReadOutcome::At(self.log.committed()));
+        Ok(id)
+    }
+
+    /// Thesis §6.4.1: a leader has a lease if a quorum has answered a heartbeat that was **sent** less than a lease's
+    /// duration ago. Each of these nodes refuses to vote for an election timeout after it has **received** the
+    /// heartbeat.
+    ///
+    /// A leader that has sent a `TimeoutNow` has no lease, because the target may be elected at any moment.
+    fn has_lease(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let lease_ticks = self.config.election_ticks.saturating_mul(3) / 4;
+        let is_fresh = leader.reads.lease_since().is_some_and(|since| self.now < since + lease_ticks);
+        is_fresh && !leader.has_sent_timeout_now && self.log.committed() >= leader.first_of_term
+    }
+
+    /// Time has passed without ticks, for example because the process was suspended.
+    pub(crate) fn expire_lease(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.reads.expire_lease();
+        }
+    }
+
+    /// A follower asks for a read index for one of its clients.
+    pub(crate) fn on_read_index(&mut self, from: NodeId, term: Term, token: Bytes) {
+        let is_ours = term == self.term || term == Term::ZERO;
+        // If the request is ignored, the read times out on the follower after an election timeout.
+        if !self.is_leader() || !is_ours {
+            self.ignore(from, "read_index", "this node does not lead that term");
+        } else if self.require_room_for_read().is_err() {
+            self.ignore(from, "read_index", "too many reads wait already");
+        } else {
+            // Nodes of other libraries ask without a term. So it is not known whether they follow this leader.
+            let follows = term == self.term;
+            self.begin_read(Asked { reader: Reader::At(from, token), follows, since: self.now });
+        }
+    }
+
+    fn begin_read(&mut self, asked: Asked) {
+        let committed = self.log.committed();
+        let Role::Leader(leader) = &mut self.role else { return };
+        if committed < leader.first_of_term {
+            // §8: a leader does not know the true commit index before an entry of its own term is committed.
+            leader.reads.wait_for_first_commit(asked);
+            return;
+        }
+        if let Reader::At(reader, token) = &asked.reader
+            && asked.follows
+            && self.confirm_with_reader(*reader, token, committed)
+        {
+            return;
+        }
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.reads.join_round(asked, committed);
+        self.finish_reads();
+    }
+
+    /// Confirms a read without a round of heartbeats, if this leader and the reader are a quorum, perhaps with one more
+    /// voter. Returns whether this was possible.
+    ///
+    /// The reader followed this leader when the read began. If these two are a quorum, no other leader can have
+    /// committed anything before that.
+    fn confirm_with_reader(&mut self, reader: NodeId, token: &Bytes, index: LogIndex) -> bool {
+        if self.membership.voters.is_quorum(|node| node == self.id || node == reader) {
+            self.answer_reader(reader, token.clone(), index);
+            return true;
+        }
+        let Some(third) = self.third_of_quorum(reader) else { return false };
+        debug_assert!(third != reader, "{reader} is to confirm its own read");
+        self.send(third, Message::ConfirmRead { reader, token: token.clone(), index });
+        self.bring_reader_up(reader, index);
+        true
+    }
+
+    fn answer_reader(&mut self, reader: NodeId, token: Bytes, index: LogIndex) {
+        self.send(reader, Message::ReadIndexResponse { token, index });
+        self.bring_reader_up(reader, index);
+    }
+
+    /// Notes that the reader needs the log up to `index`.
+    fn bring_reader_up(&mut self, reader: NodeId, index: LogIndex) {
+        if let Some(progress) = self.role.progress_mut(reader) {
+            progress.contact.on_read(index);
+        }
+    }
+
+    /// The leader asks this node to answer a read of another node. This node still follows that leader, since otherwise
+    /// the message would be of an older term.
+    pub(crate) fn on_confirm_read(&mut self, from: NodeId, reader: NodeId, token: Bytes, index: LogIndex) {
+        debug_assert!(
+            self.follows(from),
+            "{from} wants a read confirmed, and does not lead term {}",
+            self.term
+        );
+        if reader == self.id {
+            self.ignore(from, "confirm_read", "the reader cannot confirm its own read");
+            return;
+        }
+        self.send(reader, Message::ReadIndexResponse { token, index });
+    }
+
+    /// The first entry of the term is committed, so reads that have waited for it can begin.
+    pub(crate) fn begin_early_reads(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let (first, committed) = (leader.first_of_term, self.log.committed());
+        debug_assert!(committed >= first, "reads begin before {first} is committed, and only {committed} is");
+        if leader.reads.has_early() {
+            for asked in leader.reads.take_early() {
+                self.begin_read(asked);
+            }
+        }
+    }
+
+    /// Called once for each tick. A read that has waited for an election timeout is lost, on followers and on leaders.
+    ///
+    /// A leader needs this limit too. Without CheckQuorum, it does not step down when it is cut off, and its reads
+    /// would wait for ever.
+    pub(crate) fn tick_reads(&mut self) {
+        let (now, patience) = (self.now, self.config.election_ticks);
+        self.reads.tick(now, patience);
+        self.ask_again();
+        let Role::Leader(leader) = &mut self.role else { return };
+        while let Some(asked) = leader.reads.take_overdue(now, patience) {
+            match asked.reader {
+                Reader::Here(id) => self.reads.end(id, ReadOutcome::Lost),
+                // The node that has asked gives the read up by itself.
+                Reader::At(..) => {}
+            }
+        }
+    }
+
+    /// Asks the leader for the index. If the request has no term, the leader does not count the reader towards the
+    /// quorum, and answers itself.
+    fn ask_leader(&mut self, leader: NodeId, id: ReadId) {
+        debug_assert!(leader != self.id, "{leader} asks itself for a read index");
+        let term = if self.now < self.reads.plain_until { Term::ZERO } else { self.term };
+        self.send_in_term(leader, term, Message::ReadIndex { token: id.to_token() });
+    }
+
+    /// Called once for each tick. A thrifty leader may have told another node to answer, and that node may have failed,
+    /// or may not reach this one. Then this node asks again, and for some time it has the leader answer itself.
+    fn ask_again(&mut self) {
+        let Some(leader) = self.leader().filter(|leader| self.config.thrifty && *leader != self.id) else {
+            return;
+        };
+        for id in self.reads.unanswered_for(self.now, self.config.heartbeat_ticks + 1) {
+            self.reads.plain_until = self.now + self.config.election_ticks.saturating_mul(10);
+            self.ask_leader(leader, id);
+        }
+    }
+
+    /// A follower has answered a round of heartbeats.
+    pub(crate) fn on_round_answered(&mut self, from: NodeId, echo: &Echo) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(round) = echo.round().filter(|round| *round <= leader.reads.round()) else { return };
+        if let Some(progress) = leader.progress.of_mut(from) {
+            progress.acknowledged_round = progress.acknowledged_round.max(round);
+        }
+        self.finish_reads();
+    }
+
+    /// Answers all reads whose round of heartbeats a quorum has answered. The nodes of this quorum still followed this
+    /// leader when the round began, so no other leader can have committed anything before that.
+    pub(crate) fn finish_reads(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let (id, round) = (self.id, leader.reads.round());
+        if !leader.reads.awaits_answers() {
+            return;
+        }
+        let progress = &leader.progress;
+        let answered = |node| {
+            if node == id { round } else { progress.of(node).map_or(0, |p| p.acknowledged_round) }
+        };
+        let confirmed = self.membership.voters.agreed(answered);
+        debug_assert!(
+            confirmed <= round,
+            "a quorum has answered round {confirmed}, and the latest is {round}"
+        );
+        leader.reads.confirm_lease(confirmed);
+        while let Some(leader) = self.role.as_leader_mut()
+            && let Some(WaitingRead { index, asked, .. }) = leader.reads.take_confirmed(confirmed)
+        {
+            let committed = self.log.committed();
+            debug_assert!(index <= committed, "a read sees entry {index}, and only {committed} is committed");
+            match asked.reader {
+                Reader::Here(id) => self.reads.end(id, ReadOutcome::At(index)),
+                Reader::At(node, token) => self.answer_reader(node, token, index),
+            }
+        }
+    }
+
+    /// The leader has answered a read: the state machine must have applied `index`.
+    pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
+        // Everything that the leader has committed is committed here too, as far as this log is known to be equal to
+        // the leader's.
+        self.log.commit_to(index.min(self.agreement.shown));
+        if let Some(id) = ReadId::from_token(token) {
+            self.reads.answered(id, index);
+        }
+    }
+}
+
+impl ReadId {
+    fn to_token(self) -> Bytes {
+        Bytes::copy_from_slice(&self.0.to_be_bytes())
+    }
+
+    fn from_token(token: &Bytes) -> Option<Self> {
+        <[u8; 8]>::try_from(&**token).ok().map(|bytes| Self(u64::from_be_bytes(bytes)))
+    }
+}
+
+impl Echo {
+    pub(crate) fn of_round(round: u64) -> Self {
+        Self(if round == 0 { Bytes::new() } else { Bytes::copy_from_slice(&round.to_be_bytes()) })
+    }
+
+    fn round(&self) -> Option<u64> {
+        <[u8; 8]>::try_from(&*self.0).ok().map(u64::from_be_bytes)
+    }
+}

@@ -1,0 +1,301 @@
+//! The reads that are under way on a node.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::{
+    message::Echo,
+    ready::{Read, ReadId, ReadOutcome},
+    types::{LogIndex, NodeId, Tick},
+};
+
+/// The reads that a leader handles, its own and those of followers.
+#[derive(Default)]
+pub(crate) struct LeaderReads {
+    /// The number of the latest round of heartbeats in this term. An answer to a round confirms all reads that began
+    /// before the round was sent, and none that began later.
+    round: u64,
+    /// Whether the latest round has not been sent yet, so that more reads can join it.
+    is_open: bool,
+    /// In the order of their rounds, oldest first.
+    waiting: VecDeque<WaitingRead>,
+    /// Reads that wait until the first entry of the term is committed, oldest first.
+    early: VecDeque<Asked>,
+    /// Rounds that could give the leader a lease, with the ticks in which they were sent, oldest first.
+    lease_rounds: VecDeque<(u64, Tick)>,
+    /// The tick in which the latest round was sent that a quorum has answered.
+    lease_since: Option<Tick>,
+}
+
+/// A read, with the tick in which the leader was asked.
+pub(crate) struct Asked {
+    pub(crate) reader: Reader,
+    /// Whether the reader is another node that followed this leader when the read began.
+    pub(crate) follows: bool,
+    pub(crate) since: Tick,
+}
+
+/// A read that waits for a round of heartbeats to be answered.
+pub(crate) struct WaitingRead {
+    round: u64,
+    pub(crate) index: LogIndex,
+    pub(crate) asked: Asked,
+}
+
+/// Where the read comes from: a client of this node, or another node.
+pub(crate) enum Reader {
+    Here(ReadId),
+    At(NodeId, Bytes),
+}
+
+impl LeaderReads {
+    /// The number of reads that are under way.
+    pub(crate) fn len(&self) -> usize {
+        self.waiting.len() + self.early.len()
+    }
+
+    /// Lets a read wait until the first entry of the term is committed.
+    pub(crate) fn wait_for_first_commit(&mut self, asked: Asked) {
+        debug_assert!(
+            self.waiting.is_empty(),
+            "{} reads wait for a round before the first commit",
+            self.waiting.len()
+        );
+        self.early.push_back(asked);
+    }
+
+    pub(crate) fn has_early(&self) -> bool {
+        !self.early.is_empty()
+    }
+
+    pub(crate) fn take_early(&mut self) -> VecDeque<Asked> {
+        std::mem::take(&mut self.early)
+    }
+
+    pub(crate) fn join_round(&mut self, asked: Asked, index: LogIndex) {
+        if !self.is_open {
+            self.round += 1;
+            self.is_open = true;
+        }
+        if let Some(before) = self.waiting.back() {
+            debug_assert!(before.index <= index, "a read at {index} began after one at {}", before.index);
+        }
+        self.waiting.push_back(WaitingRead { round: self.round, index, asked });
+    }
+
+    /// The latest round.
+    pub(crate) fn round(&self) -> u64 {
+        self.round
+    }
+
+    /// The latest round is being sent, so a read that comes now needs a new one.
+    pub(crate) fn close_round(&mut self) {
+        self.is_open = false;
+    }
+
+    /// Whether answers to heartbeats matter for a read or for the lease.
+    pub(crate) fn awaits_answers(&self) -> bool {
+        !self.waiting.is_empty() || !self.lease_rounds.is_empty()
+    }
+
+    /// When the oldest read began that waits for answers to heartbeats.
+    pub(crate) fn waiting_since(&self) -> Option<Tick> {
+        self.waiting.front().map(|read| read.asked.since)
+    }
+
+    /// Removes and returns the next read that is confirmed if a quorum has answered `round`.
+    pub(crate) fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
+        self.waiting.front().filter(|read| read.round <= round)?;
+        self.waiting.pop_front()
+    }
+
+    /// Removes and returns the next read that has waited for more than `patience` ticks.
+    pub(crate) fn take_overdue(&mut self, now: Tick, patience: u32) -> Option<Asked> {
+        if self.early.front().is_some_and(|asked| now > asked.since + patience) {
+            return self.early.pop_front();
+        }
+        self.waiting.front().filter(|read| now > read.asked.since + patience)?;
+        self.waiting.pop_front().map(|read| read.asked)
+    }
+
+    pub(crate) fn lease_since(&self) -> Option<Tick> {
+        self.lease_since
+    }
+
+    /// Ends the lease. Late answers to earlier heartbeats do not renew it.
+    pub(crate) fn expire_lease(&mut self) {
+        self.lease_since = None;
+        self.lease_rounds.clear();
+    }
+
+    /// With leases, every round of heartbeats has a number, also if no read waits for it.
+    pub(crate) fn begin_lease_round(&mut self, now: Tick) {
+        if !self.is_open {
+            self.round += 1;
+        }
+        if let Some((before, sent)) = self.lease_rounds.back() {
+            debug_assert!(*before <= self.round, "round {} is sent after round {before}", self.round);
+            debug_assert!(*sent <= now, "a round is sent at {now:?}, after one at {sent:?}");
+        }
+        self.lease_rounds.push_back((self.round, now));
+    }
+
+    pub(crate) fn confirm_lease(&mut self, confirmed: u64) {
+        while let Some((_, sent)) =
+            self.lease_rounds.front().copied().filter(|(round, _)| *round <= confirmed)
+        {
+            self.lease_rounds.pop_front();
+            debug_assert!(
+                self.lease_since <= Some(sent),
+                "the lease goes back from {:?} to {sent:?}",
+                self.lease_since
+            );
+            self.lease_since = Some(sent);
+        }
+    }
+
+    /// Checks that the reads are in the order of their rounds, and that no read waits for a later round than the
+    /// latest.
+    pub(crate) fn check(&self, now: Tick) {
+        let Self { waiting, early, round, .. } = self;
+        // Early reads join a round before later reads come.
+        let is_either = waiting.is_empty() || early.is_empty();
+        assert!(
+            is_either,
+            "{} reads wait for a round, and {} for the first commit",
+            waiting.len(),
+            early.len()
+        );
+        assert!(
+            self.lease_since <= Some(now),
+            "the lease began at {:?}, and it is {now:?}",
+            self.lease_since
+        );
+        let (Some(first), Some(last)) = (waiting.front(), waiting.back()) else { return };
+        assert!(first.round <= last.round, "round {} is awaited before round {}", first.round, last.round);
+        assert!(last.round <= *round, "a read waits for round {}, and the latest is {round}", last.round);
+        assert!(first.asked.since <= now, "a read began at {:?}, and it is {now:?}", first.asked.since);
+    }
+
+    pub(crate) fn has_unsent_round(&self) -> bool {
+        // In a cluster of one node, the reads are confirmed already.
+        self.is_open && !self.waiting.is_empty()
+    }
+
+    /// The bytes that the heartbeats of the latest round carry.
+    pub(crate) fn echo(&self) -> Echo {
+        Echo::of_round(self.round)
+    }
+
+    /// The reads of this node's own clients that are under way.
+    pub(crate) fn local_ids(&self) -> impl Iterator<Item = ReadId> {
+        let asked = self.waiting.iter().map(|read| &read.asked).chain(&self.early);
+        asked.filter_map(|asked| match &asked.reader {
+            Reader::Here(id) => Some(*id),
+            Reader::At(..) => None,
+        })
+    }
+}
+
+/// The reads of this node's own clients.
+pub(crate) struct PendingReads {
+    next: u64,
+    /// Until this tick, the leader is asked to answer itself: see `reads.rs`.
+    pub(crate) plain_until: Tick,
+    /// `None` until the first read.
+    own: Option<Box<OwnReads>>,
+}
+
+#[derive(Default)]
+struct OwnReads {
+    /// Reads for which the leader was asked, and when, oldest first.
+    asked: VecDeque<(ReadId, Tick)>,
+    ended: Vec<Read>,
+}
+
+impl PendingReads {
+    /// `next` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
+    pub(crate) fn starting_at(next: u64) -> Self {
+        Self { next, plain_until: Tick::default(), own: None }
+    }
+
+    pub(crate) fn next_id(&mut self) -> ReadId {
+        let id = ReadId(self.next);
+        self.next = self.next.wrapping_add(1);
+        id
+    }
+
+    /// The number of reads for which the leader was asked.
+    pub(crate) fn len(&self) -> usize {
+        self.own.as_ref().map_or(0, |own| own.asked.len())
+    }
+
+    pub(crate) fn wait(&mut self, id: ReadId, now: Tick) {
+        let asked = &mut self.own.get_or_insert_default().asked;
+        if let Some((before, since)) = asked.back() {
+            debug_assert!(*since <= now, "{id:?} begins at {now:?}, and {before:?} began at {since:?}");
+            debug_assert!(*before != id, "two reads have the same id {id:?}");
+        }
+        asked.push_back((id, now));
+    }
+
+    /// The reads that have waited for exactly `interval` ticks, or a multiple of that.
+    pub(crate) fn unanswered_for(&self, now: Tick, interval: u32) -> Vec<ReadId> {
+        let is_due = |since: Tick| now > since && (now.0 - since.0).is_multiple_of(interval.into());
+        self.own
+            .iter()
+            .flat_map(|own| &own.asked)
+            .filter(|(_, since)| is_due(*since))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    pub(crate) fn answered(&mut self, id: ReadId, index: LogIndex) {
+        let Some(own) = &mut self.own else { return };
+        // Usually this is the first one.
+        if let Some(position) = own.asked.iter().position(|(asked, _)| *asked == id) {
+            own.asked.remove(position);
+            own.ended.push(Read { id, outcome: ReadOutcome::At(index) });
+        }
+    }
+
+    pub(crate) fn end(&mut self, id: ReadId, outcome: ReadOutcome) {
+        self.own.get_or_insert_default().ended.push(Read { id, outcome });
+    }
+
+    pub(crate) fn lose(&mut self, ids: impl Iterator<Item = ReadId>) {
+        for id in ids {
+            self.end(id, ReadOutcome::Lost);
+        }
+    }
+
+    /// The leader or the term has changed, so there will be no answer.
+    pub(crate) fn lose_asked(&mut self) {
+        self.lose_asked_if(|_| true);
+    }
+
+    pub(crate) fn tick(&mut self, now: Tick, patience: u32) {
+        self.lose_asked_if(|since| now > since + patience);
+    }
+
+    /// Reports reads as lost, oldest first, as long as `is_lost` is true for the tick in which the leader was asked.
+    fn lose_asked_if(&mut self, is_lost: impl Fn(Tick) -> bool) {
+        let Some(own) = &mut self.own else { return };
+        while let Some((id, _)) = own.asked.front().copied().filter(|(_, since)| is_lost(*since)) {
+            own.asked.pop_front();
+            own.ended.push(Read { id, outcome: ReadOutcome::Lost });
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_ended(&self) -> bool {
+        self.own.as_ref().is_some_and(|own| !own.ended.is_empty())
+    }
+
+    pub(crate) fn take_ended(&mut self, ended: &mut Vec<Read>) {
+        if let Some(own) = &mut self.own {
+            ended.append(&mut own.ended);
+        }
+    }
+}

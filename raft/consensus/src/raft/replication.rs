@@ -1,0 +1,486 @@
+//! Log replication: how a leader makes the logs of its followers equal to its own (§5.3).
+//!
+//! In the order of the conversation: what the leader sends, how a follower answers, and how the leader handles the
+//! answers.
+
+use slog::debug;
+
+use super::{
+    Raft,
+    role::Role,
+    snapshot::{forget_outdated_snapshots, snapshot_for},
+};
+use crate::{
+    config::Config,
+    entries::Entries,
+    error::StepError,
+    log::Log,
+    message::{Echo, Envelope, Message},
+    progress::{EmptyAppend, Inflight, Progress, ProgressState, Rejection, SnapshotStatus},
+    storage::StorageError,
+    types::{EntryId, LogIndex, NodeId, Tick},
+};
+
+impl Raft {
+    /// Advances the clock of a leader by one tick.
+    pub(crate) fn tick_leader(&mut self) {
+        let now = self.now;
+        if now >= self.election_timer + self.config.election_ticks {
+            self.election_timer = now;
+            if self.config.check_quorum {
+                self.check_quorum();
+            }
+        }
+        self.tick_transfer();
+        self.step_down_if_disk_stalls();
+        let (heartbeat_ticks, snapshot_ticks) = (self.config.heartbeat_ticks, self.config.snapshot_ticks);
+        let Some(leader) = self.role.as_leader_mut() else { return };
+        for (_, progress) in leader.progress.iter_mut() {
+            progress.tick_snapshot(now, snapshot_ticks);
+        }
+        forget_outdated_snapshots(leader, &self.log);
+        if now >= leader.heartbeat_sent + heartbeat_ticks {
+            // This belongs to the regular heartbeats only, and not to those for reads. The leader looks for lost
+            // appends with each regular heartbeat. Reads may cause a round of heartbeats in every tick, and would
+            // restart that search each time.
+            leader.heartbeat_sent = now;
+            self.send_regular_heartbeats();
+        }
+    }
+
+    /// §5.2: sends heartbeats, so that no follower starts an election. Each one also says how far the log of its
+    /// receiver is committed.
+    pub(crate) fn send_heartbeats(&mut self, is_receiver: impl Fn(NodeId) -> bool) {
+        let (committed, now) = (self.log.committed(), self.now);
+        let Role::Leader(leader) = &mut self.role else { return };
+        if self.config.lease_reads {
+            leader.reads.begin_lease_round(self.now);
+        }
+        leader.reads.close_round();
+        let echo = leader.reads.echo();
+        let mut heartbeats = Vec::new();
+        for (node, progress) in leader.progress.iter_mut().filter(|(node, _)| is_receiver(*node)) {
+            progress.contact.on_asked(now);
+            // Beyond `matched`, the log of the follower may differ from the leader's, so nothing beyond it may be
+            // called committed.
+            let commit = committed.min(progress.matched);
+            progress.commit_sent = progress.commit_sent.max(commit);
+            heartbeats.push((node, Message::Heartbeat { commit, echo: echo.clone() }));
+        }
+        for (node, heartbeat) in heartbeats {
+            self.send(node, heartbeat);
+        }
+    }
+
+    /// Tells every follower how far its log is committed. A leader does this before it steps down, since it will send
+    /// no more heartbeats.
+    pub(crate) fn announce_commit(&mut self) {
+        let committed = self.log.committed();
+        let Role::Leader(leader) = &mut self.role else { return };
+        let mut notices = Vec::new();
+        for (node, progress) in leader.progress.iter_mut().filter(|(_, p)| p.wants_commit_notice(committed)) {
+            progress.commit_sent = committed.min(progress.matched);
+            notices.push((node, Message::CommitNotice { commit: progress.commit_sent }));
+        }
+        for (node, notice) in notices {
+            self.send(node, notice);
+        }
+    }
+
+    /// Whether [`replicate`](Self::replicate) has anything to send.
+    pub(crate) fn has_unsent(&self) -> bool {
+        let (last, committed) = (self.log.last_index(), self.log.committed());
+        let (is_thrifty, held_back) = (self.config.thrifty, self.held_back());
+        self.role.as_leader().is_some_and(|leader| {
+            let wants_message = |(node, progress): (NodeId, &Progress)| {
+                progress.inquiry == EmptyAppend::Due
+                    || progress.wants_append(last) && !held_back.contains(&node)
+                    || progress.wants_commit_notice(committed)
+                        && (!is_thrifty || progress.waits_for_commit(committed))
+            };
+            leader.reads.has_unsent_round() || leader.progress.iter().any(wants_message)
+        })
+    }
+
+    /// Sends every follower the entries that it lacks, as far as its window has room.
+    ///
+    /// This happens once for each `Ready`. So everything that was proposed and committed since the last one goes into
+    /// one message.
+    pub(crate) fn replicate(&mut self) -> Result<(), StorageError> {
+        if !self.is_leader() {
+            return Ok(());
+        }
+        self.replicate_to_followers()?;
+        if self.config.thrifty {
+            // A follower that was chosen to receive the entries may turn out to need a snapshot. Then another one is
+            // chosen. Each follower is chosen once at most.
+            let mut followers = self.role.as_leader().map_or(0, |leader| leader.progress.iter().count());
+            while followers > 0 && self.has_unsent() {
+                self.replicate_to_followers()?;
+                followers -= 1;
+            }
+        }
+        // Otherwise, the driver would ask for one `Ready` after another.
+        debug_assert!(
+            self.config.thrifty || !self.has_unsent(),
+            "a follower waits for a message that is not sent"
+        );
+        Ok(())
+    }
+
+    fn replicate_to_followers(&mut self) -> Result<(), StorageError> {
+        self.send_read_round();
+        let (is_thrifty, held_back) = (self.config.thrifty, self.held_back());
+        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
+        let (last, committed) = (self.log.last_index(), self.log.committed());
+        let (from, term, now) = (self.id, self.term, self.now);
+        let mut piece = None;
+        for (to, progress) in leader.progress.iter_mut() {
+            if progress.inquiry == EmptyAppend::Due
+                && let Some(message) = inquiry(progress, last, &self.log)?
+            {
+                self.outbox.at_once.push(Envelope { from, to, term, message });
+            }
+            while progress.wants_append(last) && !held_back.contains(&to) {
+                match next_append(progress, &mut piece, &mut self.log, &self.config, now)? {
+                    Some(message) => self.outbox.at_once.push(Envelope { from, to, term, message }),
+                    None => break,
+                }
+                progress.contact.on_asked(now);
+            }
+            if progress.wants_commit_notice(committed)
+                && (!is_thrifty || progress.waits_for_commit(committed))
+            {
+                let commit = committed.min(progress.matched);
+                progress.commit_sent = commit;
+                let message = Message::CommitNotice { commit };
+                self.outbox.at_once.push(Envelope { from, to, term, message });
+            }
+            if is_thrifty {
+                progress.contact.on_told(progress.commit_sent);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles an append: in the leader's log, `entries` follow after `previous`.
+    pub(crate) fn on_append_request(
+        &mut self,
+        leader: NodeId,
+        previous: EntryId,
+        entries: Entries,
+        commit: LogIndex,
+    ) -> Result<(), StepError> {
+        self.check_append(leader, previous, &entries)?;
+        let committed = self.log.committed();
+        if previous.index < committed {
+            if let Some(entry) = entries.at(committed) {
+                self.require_same_committed(leader, entry.id)?;
+            }
+            // Committed entries are the same in all logs, so the leader can go on from the commit index.
+            debug!(self.logger, "{previous} is below the commit {committed} -> accept up to there");
+            self.acknowledge(leader, committed);
+            return Ok(());
+        }
+        if !self.log.contains(previous)? {
+            if previous.index == committed {
+                self.require_same_committed(leader, previous)?;
+            }
+            if previous.index <= self.agreement.claimed {
+                self.on_loss(leader, previous.index);
+            }
+            return Ok(self.reject_append(leader, previous)?);
+        }
+        let last_new = entries.last_id().unwrap_or(previous).index;
+        let common = self.log.last_common(previous, &entries)?;
+        // §5.3: only conflicting entries are removed. A request that comes late, or twice, may end before the end of
+        // this log. That is no reason to remove anything.
+        if common.index < last_new {
+            let new = if common == previous { entries } else { entries.slice(common.index.next(), last_new) };
+            self.forwards.appended(self.id, &new);
+            if self.has_lost_entries() {
+                self.finish_repair(new.last_id().unwrap_or_default().term, &new);
+            }
+            self.log.replace_tail(common, new);
+            self.agreement.cut(common.index);
+        }
+        // Figure 2, AppendEntries 5: commitIndex = min(leaderCommit, index of last new entry).
+        self.log.commit_to(commit.min(last_new));
+        self.acknowledge(leader, last_new);
+        Ok(())
+    }
+
+    /// Acknowledges that this log is equal to the leader's up to `matched`.
+    ///
+    /// §5.3, and thesis §10.2.1: the acknowledgement is sent when the entries are durable. They may not be durable yet
+    /// even if they were in the log before.
+    pub(crate) fn acknowledge(&mut self, leader: NodeId, matched: LogIndex) {
+        let last = self.log.last_index();
+        debug_assert!(matched <= last, "entry {matched} is acknowledged, and the log ends at {last}");
+        debug_assert!(
+            self.follows(leader),
+            "entry {matched} is acknowledged to {leader}, which does not lead"
+        );
+        self.agreement.show(matched);
+        self.send_after_write(leader, Message::AppendAccepted { matched });
+    }
+
+    /// Checks that the leader has the same entry at this node's commit index. `theirs` is the leader's entry.
+    ///
+    /// The entries can differ only if a node has voted for this leader after it had lost entries, and before any leader
+    /// had told it about the loss. This node cannot follow such a leader. It tells the leader about the difference, and
+    /// returns an error.
+    fn require_same_committed(&mut self, leader: NodeId, theirs: EntryId) -> Result<(), StepError> {
+        let committed = self.log.committed();
+        debug_assert!(theirs.index <= committed, "{theirs} is compared, and only {committed} is committed");
+        if self.log.contains(theirs)? {
+            return Ok(());
+        }
+        let ours = EntryId { term: self.log.term(theirs.index)?.unwrap_or_default(), index: theirs.index };
+        // Normally the hint is not beyond the rejected index. If it is, it tells the leader that this entry is
+        // committed here.
+        let rejected = ours.index.previous();
+        self.send(leader, Message::AppendRejected { rejected, hint: ours });
+        Err(StepError::CommittedDiffers { leader, theirs, ours })
+    }
+
+    fn check_append(&self, from: NodeId, previous: EntryId, entries: &Entries) -> Result<(), StepError> {
+        let follows = match (entries.first_id(), entries.last_id()) {
+            (Some(first), Some(last)) => {
+                first.index == previous.index.next() && first.term >= previous.term && last.term <= self.term
+            }
+            (None, _) | (_, None) => previous.term <= self.term,
+        };
+        if follows { Ok(()) } else { Err(StepError::MalformedAppend { from, previous, term: self.term }) }
+    }
+
+    fn reject_append(&mut self, leader: NodeId, previous: EntryId) -> Result<(), StorageError> {
+        // §5.3: the hint lets the leader skip a whole conflicting term in one round trip. The leader's log up to
+        // `previous` has no entries with a later term than `previous`. So if this log has such entries there, they
+        // conflict, and the hint goes back before them.
+        let hint = self.log.last_at_most(previous.index, previous.term)?;
+        // The leader would take a later hint for a committed entry that it does not have.
+        debug_assert!(hint.index <= previous.index, "{previous} is rejected with the later hint {hint}");
+        debug_assert!(
+            hint.term <= previous.term,
+            "{previous} is rejected with the hint {hint} of a later term"
+        );
+        debug!(self.logger, "{previous} is not in the log -> reject"; "hint" => %hint);
+        self.send(leader, Message::AppendRejected { rejected: previous.index, hint });
+        Ok(())
+    }
+
+    pub(crate) fn on_heartbeat(
+        &mut self,
+        leader: NodeId,
+        commit: LogIndex,
+        echo: Echo,
+    ) -> Result<(), StepError> {
+        debug_assert!(
+            self.follows(leader),
+            "{leader} sends heartbeats in term {}, and does not lead it",
+            self.term
+        );
+        let learned = self.on_commit_notice(leader, commit);
+        self.send(leader, Message::HeartbeatResponse { echo });
+        learned
+    }
+
+    /// The leader says that this node's log is equal to its own up to `commit`, and committed.
+    pub(crate) fn on_commit_notice(&mut self, from: NodeId, commit: LogIndex) -> Result<(), StepError> {
+        let last = self.log.last_index();
+        if commit > last {
+            self.on_loss(from, commit);
+            return Err(StepError::CommitBeyondLog { from, commit, last });
+        }
+        if commit > self.agreement.shown.max(self.log.committed()) {
+            self.agreement.claimed = self.agreement.claimed.max(commit);
+            self.ask_for_append(from);
+        }
+        self.log.commit_to(commit.min(self.agreement.shown));
+        Ok(())
+    }
+
+    /// Asks the leader for an append, because it assumes that this log is equal to its own further than any append has
+    /// shown since this node has started.
+    ///
+    /// The logs were equal when this node acknowledged the entries. But if its disk was restored from an older copy
+    /// since then, another entry may be there now, and must not be taken for committed. The rejection here makes the
+    /// leader send an append after the last entry of this log.
+    fn ask_for_append(&mut self, leader: NodeId) {
+        let hint = self.log.last_id();
+        self.send(leader, Message::AppendRejected { rejected: hint.index.next(), hint });
+    }
+
+    pub(crate) fn on_append_accepted(&mut self, from: NodeId, matched: LogIndex) -> Result<(), StepError> {
+        let last = self.log.last_index();
+        if matched > last {
+            return Err(StepError::MatchedBeyondLog { from, matched, last });
+        }
+        let now = self.now;
+        let progress = self.heard_from(from)?;
+        let is_news = progress.on_accepted(matched);
+        let has_snapshot = matches!(progress.state, ProgressState::Snapshot { .. })
+            && progress.matched >= progress.covered();
+        let can_go_on = match &progress.state {
+            ProgressState::Probe { .. } => progress.answers_probe(matched),
+            // The follower may have caught up without the snapshot. If the leader still has the entries after
+            // `matched`, it can go on with appends.
+            ProgressState::Snapshot { .. } => progress.matched.next() >= self.log.first_index()?,
+            ProgressState::Replicate { .. } => false,
+        };
+        if can_go_on {
+            let window = Inflight::new(self.config.max_inflight_messages, self.config.max_inflight_bytes);
+            self.heard_from(from)?.replicate(window);
+        } else if has_snapshot {
+            // The log was compacted further while the snapshot was on its way, so the follower needs a newer snapshot.
+            self.heard_from(from)?.on_snapshot_status(SnapshotStatus::Arrived, now);
+        }
+        if is_news {
+            self.advance_commit(matched);
+            self.advance_transfer();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_append_rejected(
+        &mut self,
+        from: NodeId,
+        rejected: LogIndex,
+        hint: EntryId,
+    ) -> Result<(), StepError> {
+        self.heard_from(from)?;
+        if hint.index > rejected {
+            return Err(StepError::FollowerDiffers { from, theirs: hint });
+        }
+        // The follower has no entry with a later term than `hint.term` up to `hint.index`. So the logs can only be
+        // equal up to the leader's last entry there that has no later term either.
+        //
+        // For example, let the leader's log have the terms 1 1 1 4 4 5 5 6 6 6, and the follower's log the terms 1 1 1
+        // 2 2 2 3 3 3 3 3. The leader asks for entry 10 of term 6. The follower answers with the hint 10 of term 3. The
+        // leader's last entry up to there with a term of at most 3 is entry 3, so it goes on from there, and not from
+        // entry 9.
+        let candidate = self.log.last_at_most(hint.index, hint.term)?;
+        debug_assert!(
+            candidate.index <= hint.index,
+            "the logs are equal up to {hint} at most, and not to {candidate}"
+        );
+        let progress = self.heard_from(from)?;
+        let (rejection, next) = (progress.on_rejected(rejected, candidate.index), progress.next);
+        match rejection {
+            Rejection::Behind => {
+                debug!(self.logger, "{from} lacks entry {rejected} and hints {hint} -> probe from {next}");
+            }
+            Rejection::Acknowledged => self.verify_match(from)?,
+            Rejection::Stale => self.ignore(from, "append_rejected", "it answers an append since superseded"),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, echo: &Echo) -> Result<(), StepError> {
+        self.heard_from(from)?.on_heartbeat_answered();
+        self.on_round_answered(from, echo);
+        // The `TimeoutNow` message may have been lost, so send it again.
+        self.advance_transfer();
+        Ok(())
+    }
+
+    /// Notes that a follower has answered, and returns its progress.
+    pub(crate) fn heard_from(&mut self, from: NodeId) -> Result<&mut Progress, StepError> {
+        let now = self.now;
+        let progress = self.role.progress_mut(from).ok_or(StepError::UnknownPeer { from })?;
+        progress.recent_active = true;
+        progress.contact.on_answered(now);
+        Ok(progress)
+    }
+
+    /// The transport could not deliver a message to `node`. Appends that were sent without waiting for answers are
+    /// probably lost, so the leader goes back to one append at a time.
+    pub(crate) fn report_unreachable(&mut self, node: NodeId) {
+        let Some(progress) = self.role.progress_mut(node) else { return };
+        if matches!(progress.state, ProgressState::Replicate { .. }) {
+            progress.probe_from(progress.matched.next());
+            debug!(self.logger, "{node} is unreachable -> probe");
+        }
+    }
+}
+
+/// Creates a message that asks a follower whether it has the last entry that was sent to it: an append after that
+/// entry, without any entries of its own.
+///
+/// `None` if the leader is about to send entries or a snapshot, because the answer to these tells the same.
+fn inquiry(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<Message>, StorageError> {
+    if progress.wants_append(last) {
+        return Ok(None);
+    }
+    let Some(index) = progress.take_empty_append() else { return Ok(None) };
+    debug_assert!(index <= last, "entry {index} was sent, and the log ends at {last}");
+    let Some(term) = log.term(index)? else {
+        // The entry was compacted in the meantime.
+        progress.probe_from(progress.next);
+        return Ok(None);
+    };
+    let previous = EntryId { term, index };
+    Ok(Some(Message::AppendRequest { previous, entries: Entries::EMPTY, commit: log.committed() }))
+}
+
+/// The part of the log that one append carries.
+struct Piece {
+    previous: EntryId,
+    entries: Entries,
+    /// The index of its last entry, or that of `previous` if it has no entries.
+    last: LogIndex,
+    /// The size of its entries in bytes.
+    bytes: usize,
+}
+
+impl Piece {
+    fn new(previous: EntryId, entries: Entries) -> Self {
+        let first = entries.first_index().unwrap_or(previous.index.next());
+        debug_assert!(
+            first == previous.index.next(),
+            "the append after {previous} begins with entry {first}"
+        );
+        let last = entries.last_index().unwrap_or(previous.index);
+        Self { previous, last, bytes: entries.bytes(), entries }
+    }
+}
+
+/// Returns the next append for a follower, or a snapshot if the log no longer has what it needs. `None` if the follower
+/// has to wait.
+///
+/// `latest` is the part of the log that was sent last. Usually all followers have the same log, so the same part is
+/// sent to each of them.
+fn next_append(
+    progress: &mut Progress,
+    latest: &mut Option<Piece>,
+    log: &mut Log,
+    config: &Config,
+    now: Tick,
+) -> Result<Option<Message>, StorageError> {
+    let index = progress.next.previous();
+    if latest.as_ref().is_none_or(|piece| piece.previous.index != index) {
+        *latest = piece_after(index, log, config.max_message_bytes)?;
+    }
+    let Some(piece) = latest else { return snapshot_for(progress, log, now) };
+    debug_assert!(piece.previous.index == index, "entry {} is sent, and not the next one", piece.previous);
+    progress.on_append_sent(piece.last, piece.bytes);
+    let commit = log.committed();
+    progress.commit_sent = progress.commit_sent.max(commit.min(piece.last));
+    let Piece { previous, entries, .. } = piece;
+    Ok(Some(Message::AppendRequest { previous: *previous, entries: entries.clone(), commit }))
+}
+
+/// Returns the log after `index`, at most `max_bytes` but at least one entry. `None` if these entries are compacted.
+fn piece_after(index: LogIndex, log: &mut Log, max_bytes: usize) -> Result<Option<Piece>, StorageError> {
+    let Some(term) = log.term(index)? else { return Ok(None) };
+    let previous = EntryId { term, index };
+    if index >= log.last_index() {
+        return Ok(Some(Piece::new(previous, Entries::EMPTY)));
+    }
+    match log.entries(index.next(), max_bytes) {
+        Ok(entries) => Ok(Some(Piece::new(previous, entries))),
+        Err(StorageError::Compacted(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

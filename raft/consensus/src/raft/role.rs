@@ -1,0 +1,321 @@
+//! The roles of a node: follower, pre-candidate, candidate and leader, and the transitions between them (Figure 4).
+//!
+//! Each role owns its data, so that nothing is left of it when the role ends. The role, the term and the vote change
+//! only in this file, and nothing is sent here.
+
+use slog::{debug, info};
+
+use super::{
+    Raft, leader_transfer::PendingTransfer, lost_entries::Agreement, proposals::forwards::AcceptedForwards,
+    read_index::pending::LeaderReads,
+};
+use crate::{
+    progress::{Progress, ProgressSet},
+    quorum::{Joint, VoteResult},
+    types::{LogIndex, NodeId, Term, Tick},
+};
+
+// Every call to a node checks its role. `repr(u8)` gives the enum a tag that is read in one instruction. Otherwise the
+// compiler stores the tag in unused values of a field, from which it has to be decoded.
+#[repr(u8)]
+pub(crate) enum Role {
+    Follower { leader: Option<NodeId> },
+    PreCandidate(Ballot),
+    Candidate(Candidate),
+    Leader(Box<Leader>),
+}
+
+/// The role of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RoleKind {
+    /// Receives entries from a leader, or waits for one.
+    Follower,
+    /// Asks the voters whether they would vote for it, before it starts an election.
+    PreCandidate,
+    /// Has started an election, and asks for votes.
+    Candidate,
+    /// Was elected in this term.
+    Leader,
+}
+
+impl RoleKind {
+    /// All roles.
+    pub const ALL: [Self; 4] = [Self::Follower, Self::PreCandidate, Self::Candidate, Self::Leader];
+}
+
+/// The data of a leader.
+pub(crate) struct Leader {
+    pub(crate) progress: ProgressSet,
+    pub(crate) reads: LeaderReads,
+    pub(crate) accepted: AcceptedForwards,
+    /// The transfer of leadership that is under way.
+    pub(crate) transfer: Option<PendingTransfer>,
+    /// Whether this leader has sent a `TimeoutNow` in this term. The message may arrive long after the transfer was
+    /// given up, and then the voters do not wait until a lease has ended. So from then on this leader has no lease.
+    pub(crate) has_sent_timeout_now: bool,
+    /// Until this entry is committed, the latest changes of membership are not settled: see `membership.rs`.
+    pub(crate) settling: Option<LogIndex>,
+    /// The latest change of membership that this leader has put in force. It may not be reported as applied yet.
+    pub(crate) change_in_force: LogIndex,
+    /// The blank entry with which the leader has opened its term. All later entries are of this term too, and all
+    /// earlier ones are not.
+    pub(crate) first_of_term: LogIndex,
+    /// The size of all entries after `uncommitted_after`. They are not committed yet, or not durable on this node.
+    pub(crate) uncommitted_bytes: usize,
+    pub(crate) uncommitted_after: LogIndex,
+    /// When the last regular heartbeats were sent.
+    pub(crate) heartbeat_sent: Tick,
+    /// The last entry of the log when the last regular heartbeats were sent.
+    pub(crate) last_at_heartbeat: LogIndex,
+}
+
+impl Leader {
+    /// The node to which leadership is being transferred.
+    pub(crate) fn transfer_target(&self) -> Option<NodeId> {
+        self.transfer.as_ref().map(|transfer| transfer.to)
+    }
+}
+
+impl Role {
+    pub(crate) const fn kind(&self) -> RoleKind {
+        match self {
+            Self::Follower { .. } => RoleKind::Follower,
+            Self::PreCandidate(_) => RoleKind::PreCandidate,
+            Self::Candidate(_) => RoleKind::Candidate,
+            Self::Leader(_) => RoleKind::Leader,
+        }
+    }
+
+    pub(crate) fn as_leader(&self) -> Option<&Leader> {
+        if let Self::Leader(leader) = self { Some(leader) } else { None }
+    }
+
+    pub(crate) fn as_leader_mut(&mut self) -> Option<&mut Leader> {
+        if let Self::Leader(leader) = self { Some(leader) } else { None }
+    }
+
+    /// On a leader, its progress for this follower.
+    pub(crate) fn progress_mut(&mut self, follower: NodeId) -> Option<&mut Progress> {
+        self.as_leader_mut()?.progress.of_mut(follower)
+    }
+}
+
+/// The data of a candidate.
+pub(crate) struct Candidate {
+    pub(crate) ballot: Ballot,
+    /// The number of the write that makes the candidate's own vote durable. The vote counts only from then on.
+    /// Otherwise, a node that is a quorum by itself could lead a term, crash, forget the term, and lead it again with
+    /// other entries.
+    pub(crate) vote_write: u64,
+}
+
+/// The answers to a candidate, or to a pre-candidate.
+#[derive(Default)]
+pub(crate) struct Ballot {
+    answers: Vec<(NodeId, bool)>,
+}
+
+impl Ballot {
+    /// Records an answer. Only the first answer of a node counts, since the network may deliver it more than once.
+    pub(crate) fn record(&mut self, node: NodeId, granted: bool) {
+        if self.answer(node).is_none() {
+            self.answers.push((node, granted));
+        }
+    }
+
+    fn answer(&self, node: NodeId) -> Option<bool> {
+        self.answers.iter().find(|(voter, _)| *voter == node).map(|(_, granted)| *granted)
+    }
+
+    pub(crate) fn result(&self, voters: &Joint) -> VoteResult {
+        voters.vote_result(|node| self.answer(node))
+    }
+}
+
+impl Raft {
+    /// Becomes a follower in `term`, which is the current term or a newer one. `leader` is its leader, if it is known.
+    ///
+    /// The vote is reset only together with the term (§5.2, "at most one candidate in a given term"). So a leader that
+    /// steps down within its term still has voted for itself.
+    pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
+        assert!(term >= self.term, "the term would go back from {} to {term}", self.term);
+        // Each term has at most one leader (§5.2, Election Safety).
+        let known = self.leader().filter(|_| term == self.term && leader.is_some());
+        debug_assert!(
+            known.is_none() || known == leader,
+            "{known:?} leads term {term}, and so does {leader:?}"
+        );
+        if term > self.term {
+            self.term = term;
+            self.vote = None;
+            self.agreement = Agreement::default();
+        }
+        self.leave_role();
+        self.role = Role::Follower { leader };
+        self.restart_election_timer();
+        self.conclude_transfer();
+        if leader.is_some() {
+            self.forwards.on_new_leader(self.now + self.config.heartbeat_ticks);
+        }
+        match leader {
+            Some(leader) => info!(self.logger, # "election", "{leader} leads term {term} -> follow"),
+            None => debug!(self.logger, "nobody is known to lead term {term} -> follow"),
+        }
+    }
+
+    /// Makes a leader a follower of the same term.
+    pub(crate) fn step_down(&mut self) {
+        if self.is_leader() {
+            self.become_follower(self.term, None);
+        }
+    }
+
+    /// Makes a follower forget its leader.
+    ///
+    /// This is not possible with leases. The leader's lease relies on this node not to vote for others.
+    pub(crate) fn forget_leader(&mut self) {
+        if self.config.lease_reads {
+            return;
+        }
+        if let Role::Follower { leader } = &mut self.role {
+            *leader = None;
+            self.standing_changed = true;
+            self.reads.lose_asked();
+        }
+    }
+
+    /// §5.2: a server votes for at most one candidate in a term.
+    pub(crate) fn vote_for(&mut self, candidate: NodeId) {
+        debug_assert!(candidate != self.id, "{candidate} has asked itself for its vote");
+        let vote = self.vote.unwrap_or(candidate);
+        assert!(
+            vote == candidate,
+            "{vote} has the vote in term {}, and {candidate} would get it too",
+            self.term
+        );
+        debug_assert!(
+            !self.has_lost_entries(),
+            "a node votes for {candidate}, and lacks entries that it had acknowledged"
+        );
+        self.vote = Some(candidate);
+        self.vote_write = Some(self.log.next_write());
+        self.standing_changed = true;
+        self.restart_election_timer();
+    }
+
+    /// Becomes a pre-candidate. The term and the vote stay as they are (thesis §9.6).
+    pub(crate) fn become_pre_candidate(&mut self) {
+        debug_assert!(!self.is_leader(), "the leader of term {} asks for pre-votes", self.term);
+        self.leave_role();
+        self.role = Role::PreCandidate(Ballot::default());
+        self.elections.pre_votes += 1;
+        self.restart_election_timer();
+        debug!(self.logger, "no leader was heard in term {} -> ask for pre-votes", self.term);
+    }
+
+    /// §5.2: a candidate increments its term, votes for itself, and resets its election timer.
+    pub(crate) fn become_candidate(&mut self) {
+        debug_assert!(!self.is_leader(), "the leader of term {} asks for votes", self.term);
+        debug_assert!(self.term < Term::LAST, "term {} is the last one", self.term);
+        self.leave_role();
+        self.term = self.term.next();
+        self.vote = Some(self.id);
+        self.agreement = Agreement::default();
+        let vote_write = self.log.next_write();
+        self.role = Role::Candidate(Candidate { ballot: Ballot::default(), vote_write });
+        self.elections.begun += 1;
+        self.restart_election_timer();
+        debug!(self.logger, "stands for election in term {}", self.term);
+    }
+
+    /// Becomes the leader of the current term, and opens the term with a blank entry (§8).
+    pub(crate) fn become_leader(&mut self) {
+        debug_assert!(matches!(self.role, Role::Candidate(_)), "a {} was elected", self.role.kind());
+        // A node that has not applied a committed change of membership counts the votes of the wrong voters.
+        let (change, applied, committed) =
+            (self.log.latest_change(), self.log.applied(), self.log.committed());
+        debug_assert!(
+            change <= applied || change > committed,
+            "the change at {change} is committed, and only {applied} is applied"
+        );
+        self.leave_role();
+        let last = self.log.last_id();
+        let next = last.index.next();
+        let followers = self.membership.members().filter(|node| *node != self.id);
+        let progress = ProgressSet::new(followers.map(|node| (node, Progress::new(next))));
+        debug_assert!(
+            self.vote == Some(self.id),
+            "the leader of term {} has voted for {:?}",
+            self.term,
+            self.vote
+        );
+        let opening = self.log.open_term(self.term);
+        self.role = Role::Leader(Box::new(Leader {
+            progress,
+            reads: LeaderReads::default(),
+            accepted: AcceptedForwards::default(),
+            transfer: None,
+            has_sent_timeout_now: false,
+            // Every committed change that this node knows of is applied. Otherwise it would not have started the
+            // election.
+            settling: Some(opening.index),
+            change_in_force: LogIndex::ZERO,
+            first_of_term: opening.index,
+            uncommitted_bytes: 0,
+            // The blank entry does not count against the limit for proposals.
+            uncommitted_after: opening.index,
+            heartbeat_sent: self.now,
+            last_at_heartbeat: last.index,
+        }));
+        self.elections.won += 1;
+        self.conclude_transfer();
+        self.forwards.on_new_leader(self.now + self.config.heartbeat_ticks);
+        self.restart_election_timer();
+        info!(self.logger, # "election", "a quorum voted for this node -> lead term {}", self.term; "last" => %last);
+    }
+
+    /// Ends what only the present role could finish, such as the reads of a leader.
+    fn leave_role(&mut self) {
+        self.standing_changed = true;
+        self.settled = self.settled();
+        if let Role::Leader(leader) = &mut self.role {
+            debug_assert!(
+                self.handed_over.is_none(),
+                "a leader still waits for the outcome of an earlier transfer"
+            );
+            self.reads.lose(leader.reads.local_ids());
+            self.handed_over = leader.transfer.take();
+        }
+        self.reads.lose_asked();
+    }
+}
+
+impl std::fmt::Display for RoleKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(match self {
+            Self::Follower => "follower",
+            Self::PreCandidate => "pre-candidate",
+            Self::Candidate => "candidate",
+            Self::Leader => "leader",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quorum::Membership;
+
+    #[test]
+    fn a10_a_vote_that_arrives_twice_counts_once() {
+        let voters = Membership::of_voters((1..=5).map(NodeId)).voters;
+        let mut ballot = Ballot::default();
+        ballot.record(NodeId(1), true);
+        ballot.record(NodeId(2), true);
+        ballot.record(NodeId(2), true);
+        ballot.record(NodeId(2), false);
+        assert_eq!(ballot.result(&voters), VoteResult::Pending);
+        ballot.record(NodeId(3), true);
+        assert_eq!(ballot.result(&voters), VoteResult::Won);
+    }
+}

@@ -1,0 +1,120 @@
+//! Snapshots: how a follower catches up if the leader has compacted the entries that it needs (§7).
+//!
+//! In the order of events: the leader sends its latest snapshot, the follower installs it, and the leader's transport
+//! reports the progress.
+
+use std::sync::Arc;
+
+use slog::debug;
+
+use super::{Raft, role::Leader};
+use crate::{
+    entries::Entries,
+    error::StepError,
+    log::Log,
+    message::Message,
+    progress::{Progress, SnapshotStatus},
+    storage::{Snapshot, StorageError},
+    types::{LogIndex, NodeId, Term, Tick},
+};
+
+/// Returns the snapshot for a follower whose next entry is compacted. `None` if the follower has to wait.
+pub(crate) fn snapshot_for(
+    progress: &mut Progress,
+    log: &Log,
+    now: Tick,
+) -> Result<Option<Message>, StorageError> {
+    // If no snapshot is sent now, the leader tries again when the next heartbeat is answered. It sends none to a
+    // follower that does not answer.
+    progress.probe_from(progress.next);
+    progress.wait();
+    if !progress.recent_active {
+        return Ok(None);
+    }
+    // If the last snapshot did not arrive, send the same one again as long as the log continues after it. The transport
+    // then sends only the missing part.
+    progress.forget_outdated_snapshot(log.first_index()?);
+    let helps = |last: LogIndex| last > progress.matched && last <= log.last_index();
+    match progress.snapshot.take().map_or_else(|| log.snapshot_for_follower().map(Arc::new), Ok) {
+        Ok(snapshot) if helps(snapshot.last.index) => {
+            let message = Message::SnapshotRequest { snapshot: Box::new(Snapshot::clone(&snapshot)) };
+            progress.on_snapshot_sent(snapshot, now);
+            Ok(Some(message))
+        }
+        Ok(_) | Err(StorageError::SnapshotTemporarilyUnavailable) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Releases snapshots that did not arrive and will not be sent again. Each of them may keep a deleted file on the disk.
+pub(crate) fn forget_outdated_snapshots(leader: &mut Leader, log: &Log) {
+    for (_, progress) in leader.progress.iter_mut().filter(|(_, progress)| progress.snapshot.is_some()) {
+        if let Ok(first) = log.first_index() {
+            progress.forget_outdated_snapshot(first);
+        }
+    }
+}
+
+impl Raft {
+    /// Handles a snapshot, which the leader sends because it no longer has the entries that this node needs.
+    pub(crate) fn on_snapshot_request(
+        &mut self,
+        leader: NodeId,
+        snapshot: Box<Snapshot>,
+    ) -> Result<(), StepError> {
+        debug_assert!(
+            self.follows(leader),
+            "{leader} sends a snapshot, and does not lead term {}",
+            self.term
+        );
+        let last = snapshot.last;
+        let exists = last.index == LogIndex::ZERO || last.term > Term::ZERO;
+        if !exists || last.term > self.term || last.index > LogIndex::LAST {
+            return Err(StepError::MalformedSnapshot { from: leader, last, term: self.term });
+        }
+        if snapshot.membership.voters.incoming.nodes().is_empty() {
+            return Err(StepError::SnapshotWithoutVoters { from: leader, last });
+        }
+        let matched = if self.is_stale(&snapshot) {
+            debug!(self.logger, "snapshot {last} holds nothing new -> ignore"; "commit" => %self.log.committed());
+            self.log.committed()
+        } else if self.log.contains(last)? {
+            // Figure 13, 6: the log has the last entry of the snapshot. So it also has all earlier ones, and they are
+            // committed.
+            debug!(self.logger, "the log holds {last} already -> only commit up to there");
+            self.log.commit_to(last.index);
+            last.index
+        } else {
+            debug!(self.logger, "snapshot {last} is ahead of the log -> install it");
+            let overtaken = std::mem::replace(&mut self.membership, snapshot.membership.clone());
+            // If several snapshots wait to be restored, keep the membership from before the first one.
+            self.overtaken.get_or_insert_with(|| Box::new(overtaken));
+            self.log.install(snapshot);
+            self.agreement.cut(last.index);
+            debug_assert!(
+                self.log.last_id() == last,
+                "{last} is installed, and the log ends at {}",
+                self.log.last_id()
+            );
+            if self.has_lost_entries() {
+                self.finish_repair(last.term, &Entries::EMPTY);
+            }
+            last.index
+        };
+        self.acknowledge(leader, matched);
+        Ok(())
+    }
+
+    /// Whether a snapshot contains nothing that is not committed here already.
+    fn is_stale(&self, snapshot: &Snapshot) -> bool {
+        snapshot.last.index <= self.log.committed() || snapshot.last.index == LogIndex::ZERO
+    }
+
+    /// The transport reports the progress of a snapshot for `node`.
+    pub(crate) fn report_snapshot(&mut self, node: NodeId, status: SnapshotStatus) {
+        let now = self.now;
+        if let Some(progress) = self.role.progress_mut(node) {
+            progress.on_snapshot_status(status, now);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The handling of messages: first the terms are compared, then a table says which function handles the message.
+
+use slog::{debug, warn};
+
+use super::{Raft, election::Claim, role::RoleKind};
+use crate::{
+    error::StepError,
+    message::{Echo, Envelope, Message},
+    types::{NodeId, Term},
+};
+
+impl Raft {
+    /// Handles a message from another node. No message, whatever it contains, can bring this node into an invalid
+    /// state.
+    pub(crate) fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
+        let Envelope { from, to, term, message } = envelope;
+        if to != self.id || from == self.id {
+            return Err(StepError::Misdirected { from, to, id: self.id });
+        }
+        if term > Term::LAST {
+            return Err(StepError::BeyondLastTerm { from, term });
+        }
+        // Requests to the leader do not change terms. They are only valid in the term in which they were made.
+        if let Message::Propose { proposals } = message {
+            self.on_propose(from, term, proposals);
+            return Ok(());
+        }
+        if let Message::ReadIndex { token } = message {
+            self.on_read_index(from, term, token);
+            return Ok(());
+        }
+        if term < self.term {
+            self.answer_older_term(from, term, &message);
+            return Ok(());
+        }
+        if term > self.term && !self.adopt_newer_term(from, term, &message) {
+            return Ok(());
+        }
+        if message.shows_leader() {
+            if !self.follows(from) {
+                self.follow_another(from)?;
+            }
+            debug_assert!(
+                self.follows(from),
+                "{from} leads term {term}, and this node follows {:?}",
+                self.leader()
+            );
+            self.election_timer = self.now;
+            self.leader_heard = self.now;
+        }
+        let is_pre_vote = matches!(message, Message::PreVoteRequest { .. } | Message::PreVoteResponse { .. });
+        debug_assert!(
+            term == self.term || is_pre_vote,
+            "a message of term {term} is handled in {}",
+            self.term
+        );
+        self.dispatch(from, term, message)
+    }
+
+    /// §5.1: a node that sees a newer term updates its own and becomes a follower.
+    ///
+    /// Returns whether the message is still to be handled.
+    fn adopt_newer_term(&mut self, from: NodeId, term: Term, message: &Message) -> bool {
+        debug_assert!(term > self.term, "term {term} is not newer than {}", self.term);
+        // Pre-votes carry the term of an election that has not started. No node is in that term yet.
+        if matches!(message, Message::PreVoteRequest { .. } | Message::PreVoteResponse { granted: true, .. })
+        {
+            return true;
+        }
+        if let Some(why) = self.reason_to_keep_term(from, message) {
+            self.ignore(from, message.name(), why);
+            return false;
+        }
+        // Deviation: in the paper, a node adopts any newer term. Then a single message from a node with a damaged disk
+        // could take the cluster to the last valid term, and there could be no more elections. Here, a node that is
+        // really so far behind catches up in several steps.
+        let next = term.min(Term(self.term.0.saturating_add(Term::STEP_MAX)));
+        if next < term {
+            warn!(
+                self.logger,
+                "{from} claims term {term}, far beyond {} -> move on to {next} only; its disk may be damaged, or a stranger poses as \
+                 {from}",
+                self.term
+            );
+            self.become_follower(next, None);
+            return false;
+        }
+        let leader = message.shows_leader().then_some(from);
+        debug!(self.logger, "{from} is in term {term}, after {} -> adopt it", self.term);
+        self.become_follower(term, leader);
+        true
+    }
+
+    /// Returns why this node ignores a message with a newer term, or `None` if it adopts the term.
+    ///
+    /// A sender that is not in this node's membership may be a new voter, or a new leader, because this node may not
+    /// have applied the change yet that has added it (thesis §4.1). So such messages cannot always be ignored. But
+    /// there is no need to trust them as long as this node hears from a leader.
+    fn reason_to_keep_term(&self, from: NodeId, message: &Message) -> Option<&'static str> {
+        if let Message::VoteRequest { transfer, committed, .. } = message {
+            // The current leader may have asked the candidate to start this election.
+            let is_wanted = *transfer && !self.is_known_outsider(from, *committed);
+            return (!is_wanted && self.has_living_leader()).then_some("the leader is alive");
+        }
+        if self.membership.contains(from) {
+            return None;
+        }
+        // An unknown node cannot be answering a request of this node. But if it leads, it may be a new member that was
+        // elected.
+        let is_ignored = !message.shows_leader() || self.has_living_leader();
+        is_ignored.then_some("the sender is no member")
+    }
+
+    /// §5.1: a request with an older term is refused; the sender learns the term from the answer.
+    fn answer_older_term(&mut self, from: NodeId, term: Term, message: &Message) {
+        debug_assert!(term < self.term, "term {term} is not older than {}", self.term);
+        match message {
+            // Deviation: in the paper, the answer is a failed AppendEntries response. That has fields for which there
+            // is no true value here. A heartbeat response is enough, because its envelope carries the newer term. It
+            // also helps a candidate that no leader can reach because it has moved on to a term of its own (thesis
+            // §6.2).
+            Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
+                debug!(self.logger, "{from} leads term {term}, before {} -> tell it", self.term);
+                self.send(from, Message::HeartbeatResponse { echo: Echo::default() });
+            }
+            Message::PreVoteRequest { .. } => {
+                self.send(from, Message::PreVoteResponse { granted: false, committed: None });
+            }
+            Message::VoteRequest { .. } => {
+                self.send_after_write(from, Message::VoteResponse { granted: false, committed: None });
+            }
+            Message::PreVoteResponse { .. }
+            | Message::VoteResponse { .. }
+            | Message::AppendAccepted { .. }
+            | Message::AppendRejected { .. }
+            | Message::VerifyMatch { .. }
+            | Message::EntriesLost { .. }
+            | Message::HeartbeatResponse { .. }
+            | Message::CommitNotice { .. }
+            | Message::ConfirmRead { .. }
+            | Message::Propose { .. }
+            | Message::ProposeRefused { .. }
+            | Message::TransferRequest
+            | Message::TimeoutNow
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexResponse { .. } => {
+                self.ignore(from, message.name(), "it is of an older term");
+            }
+        }
+    }
+
+    /// Calls the function that handles this kind of message in the current role. The message is of the current term,
+    /// unless it is about a pre-vote.
+    fn dispatch(&mut self, from: NodeId, term: Term, message: Message) -> Result<(), StepError> {
+        use RoleKind::{Candidate, Follower, Leader, PreCandidate};
+        let name = message.name();
+        match (message, self.role.kind()) {
+            (
+                Message::PreVoteRequest { last, priority, committed },
+                Follower | PreCandidate | Candidate | Leader,
+            ) => {
+                return self.on_pre_vote_request(from, term, Claim { last, priority, committed });
+            }
+            (
+                Message::VoteRequest { last, priority, committed, transfer },
+                Follower | PreCandidate | Candidate | Leader,
+            ) => return self.on_vote_request(from, Claim { last, priority, committed }, transfer),
+            (Message::PreVoteResponse { granted, committed }, PreCandidate) => {
+                return self.on_pre_vote_response(from, term, granted, committed);
+            }
+            (Message::VoteResponse { granted, committed }, Candidate) => {
+                return self.on_vote_response(from, granted, committed);
+            }
+
+            // `step` has made this node a follower of the sender.
+            (Message::AppendRequest { previous, entries, commit }, Follower) => {
+                return self.on_append_request(from, previous, entries, commit);
+            }
+            (Message::VerifyMatch { matched, losses }, Follower) => return self.on_verify_match(from, matched, losses),
+            (Message::SnapshotRequest { snapshot }, Follower) => return self.on_snapshot_request(from, snapshot),
+            (Message::Heartbeat { commit, echo }, Follower) => return self.on_heartbeat(from, commit, echo),
+            (Message::CommitNotice { commit }, Follower) => return self.on_commit_notice(from, commit),
+            (Message::ConfirmRead { reader, token, index }, Follower) => {
+                self.on_confirm_read(from, reader, token, index);
+            }
+
+            (Message::AppendAccepted { matched }, Leader) => return self.on_append_accepted(from, matched),
+            (Message::AppendRejected { rejected, hint }, Leader) => {
+                return self.on_append_rejected(from, rejected, hint);
+            }
+            (Message::EntriesLost { hint, losses }, Leader) => return self.on_entries_lost(from, hint, losses),
+            (Message::HeartbeatResponse { echo }, Leader) => return self.on_heartbeat_response(from, &echo),
+
+            (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
+                self.forwards.refused(&sequences, is_storage_full);
+            }
+            (Message::ReadIndexResponse { token, index }, Follower) => {
+                self.on_read_index_response(&token, index);
+            }
+            (Message::TransferRequest, Leader) => self.on_transfer_request(from),
+            (Message::TimeoutNow, Follower) => self.on_timeout_now(from),
+
+            // Late answers to requests that this node has made in another role.
+            (Message::PreVoteResponse { .. }, Follower | Candidate | Leader)
+            | (Message::VoteResponse { .. }, Follower | PreCandidate | Leader)
+            | (Message::AppendAccepted { .. }, Follower | PreCandidate | Candidate)
+            | (Message::AppendRejected { .. } | Message::EntriesLost { .. }, Follower | PreCandidate | Candidate)
+            | (Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
+            | (Message::TransferRequest, Follower | PreCandidate | Candidate)
+            | (Message::ProposeRefused { .. }, Leader)
+            | (Message::TimeoutNow | Message::ReadIndexResponse { .. }, PreCandidate | Candidate | Leader)
+            // These were handled or refused by `step` already.
+            | (Message::Propose { .. }, Follower | PreCandidate | Candidate | Leader)
+            | (Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)
+            | (Message::AppendRequest { .. } | Message::VerifyMatch { .. }, PreCandidate | Candidate | Leader)
+            | (Message::SnapshotRequest { .. }, PreCandidate | Candidate | Leader)
+            | (Message::Heartbeat { .. } | Message::CommitNotice { .. }, PreCandidate | Candidate | Leader)
+            | (Message::ConfirmRead { .. }, PreCandidate | Candidate | Leader) => {
+                self.ignore(from, name, "nobody waits for it");
+            }
+        }
+        Ok(())
+    }
+
+    /// §5.2: a node that hears from the leader of the current term follows it.
+    fn follow_another(&mut self, from: NodeId) -> Result<(), StepError> {
+        if let Some(leader) = self.leader() {
+            // Two leaders in one term could create different entries with the same id, so this message must not be
+            // accepted.
+            return Err(StepError::SecondLeader { from, leader, term: self.term });
+        }
+        self.become_follower(self.term, Some(from));
+        Ok(())
+    }
+}

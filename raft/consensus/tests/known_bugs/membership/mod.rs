@@ -1,0 +1,355 @@
+//! Membership changes of a single node.
+
+pub(crate) mod joining;
+pub(crate) mod joint;
+pub(crate) mod settled_changes;
+pub(crate) mod snapshots;
+
+use harness::{Cluster, Node, Pace, add_learner, add_voter, envelope, kind, remove};
+use quorate_consensus::{
+    CampaignError, ChangeError, ConfChange, ConfChangeError, Config, Entries, EntryId, EntryKind, LogIndex,
+    MemStorage, Membership, Message, NodeId, Proposal, ProposeError, RawNode, ReadError, ReadOutcome,
+    RoleKind, StepError, TransferError, Transition,
+};
+
+/// A change of one step.
+fn single(step: quorate_consensus::ChangeStep) -> ConfChange {
+    ConfChange::single(step)
+}
+
+/// In another implementation, a new leader proposed a membership change before it had committed an entry in its own
+/// term. An uncommitted change of the previous leader was still in some logs. The two changes were committed by
+/// majorities that did not overlap.
+#[test]
+fn e1_two_leaders_change_the_same_membership() {
+    let mut cluster = Cluster::with_spares(4, 1);
+    cluster.elect(1);
+    cluster.isolate(1);
+    cluster.change(1, [add_voter(5)]);
+    cluster.lose("append_accepted");
+    cluster.succeed(1, 2);
+    assert_eq!(cluster.try_change(2, &single(remove(1))), Err(ConfChangeError::TermNotCommitted));
+
+    // After it has committed an entry of its own term, no node with n1's change can be elected any more.
+    cluster.heal();
+    cluster.isolate(1);
+    cluster.pass(3);
+    cluster.change(2, [remove(1)]);
+    cluster.settle();
+    cluster.heal();
+    cluster.pass(40);
+    assert_eq!(cluster.leader(), Some(2));
+    assert_eq!((cluster.committed(1), cluster.membership(1)), (1, "voters=[n1 n2 n3 n4]".to_owned()));
+    for id in 2..=4 {
+        assert_eq!(cluster.membership(id), "voters=[n2 n3 n4]");
+    }
+}
+
+/// In another implementation, a node started an election because the leader had asked it to, before it had applied a
+/// committed membership change. A majority of the old members elected it, while a majority of the new members elected
+/// another node in the same term.
+#[test]
+fn e2_committed_changes_that_are_not_applied_bar_a_campaign() {
+    let mut cluster = Cluster::with_spares(3, 2);
+    cluster.elect(1);
+    cluster.hold_writes(3);
+    for node in [4, 5] {
+        cluster.change(1, [add_voter(node)]);
+        cluster.settle();
+        (0..5).for_each(|_| cluster.finish_write(3));
+        cluster.settle();
+    }
+    assert_eq!(cluster.membership(2), "voters=[n1 n2 n3 n4 n5]");
+    assert_eq!((cluster.status(3).applied, cluster.last_on_disk(3)), (LogIndex(1), EntryId::new(1, 5)));
+
+    // In the membership of n3, n1 and n3 are two of three voters. In that of n2, n4 and n5, they are two of five.
+    cluster.crash(1);
+    cluster.restart(1);
+    cluster.partition(&[&[1, 3], &[2, 4, 5]]);
+    [2, 3, 4, 5].into_iter().for_each(|id| cluster.on(id, RawNode::forget_leader));
+    cluster.step(envelope(1, 3, 1, Message::TimeoutNow));
+    (0..5).for_each(|_| cluster.finish_write(3));
+    cluster.settle();
+    assert_eq!((cluster.role(3), cluster.term(3)), (RoleKind::Follower, 1));
+    assert!(matches!(cluster.on(3, RawNode::campaign), Err(CampaignError::UnappliedChange)));
+    cluster.elect(2);
+
+    // After it has applied the changes, it may start an election, but is not elected.
+    cluster.finish_writes(3);
+    assert_eq!(cluster.membership(3), "voters=[n1 n2 n3 n4 n5]");
+    cluster.on(3, RawNode::campaign).unwrap();
+    cluster.finish_writes(3);
+    cluster.settle();
+    assert!(!cluster.leads(3));
+}
+
+/// In another implementation, a leader started a second membership change before it had applied the first one. Changes
+/// take effect only when they are applied, so the majorities before the first change and after the second did not
+/// overlap.
+#[test]
+fn e3_second_change_waits_until_the_first_is_applied() {
+    let mut cluster = Cluster::with_spares(3, 2);
+    cluster.elect(1);
+    cluster.hold_writes(1);
+    cluster.change(1, [add_voter(4)]);
+    let in_flight = Err(ConfChangeError::InFlight { index: LogIndex(2), applied: LogIndex(1) });
+    assert_eq!(cluster.try_change(1, &single(add_voter(5))), in_flight);
+    cluster.settle();
+    cluster.finish_write(1);
+    assert_eq!(cluster.committed(1), 2);
+    assert_eq!(cluster.try_change(1, &single(add_voter(5))), in_flight, "committed is not enough");
+    cluster.finish_writes(1);
+    cluster.change(1, [add_voter(5)]);
+}
+
+/// In another implementation, a learner had been promoted to a voter but did not know it yet. It refused to vote, and
+/// without its vote no leader could be elected.
+#[test]
+fn e4_learner_that_does_not_know_of_its_promotion_votes() {
+    let mut cluster = Cluster::with_learners(2, 1);
+    cluster.elect(1);
+    cluster.isolate(3);
+    cluster.change(1, [add_voter(3)]);
+    cluster.settle();
+    assert_eq!(cluster.membership(2), "voters=[n1 n2 n3]");
+    assert_eq!(cluster.membership(3), "voters=[n1 n2] learners=[n3]");
+    cluster.heal();
+    cluster.crash(1);
+    [2, 3].into_iter().for_each(|id| cluster.on(id, RawNode::forget_leader));
+    cluster.elect(2);
+    assert_eq!(cluster.membership(3), "voters=[n1 n2 n3]");
+}
+
+/// In another implementation, a leader that had removed itself continued to lead, or stopped before the others knew
+/// that the change was committed.
+#[test]
+fn e6_leader_that_removed_itself_tells_the_others_and_steps_down() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    cluster.hold_writes(1);
+    cluster.change(1, [remove(1)]);
+    cluster.deliver(|_| true);
+    let late = cluster.network.take(|m| m.from == NodeId(3)).remove(0);
+    cluster.deliver(|_| true);
+    cluster.finish_write(1);
+    assert_eq!(cluster.take_said(), ["n1@1 → n2 CommitNotice commit=2"]);
+    // The response of n3 arrives while the change is being applied.
+    cluster.node(1).raw().step(late).unwrap();
+    cluster.node(1).finish_apply();
+    cluster.process(1);
+    assert!(cluster.leads(1), "the others do not know yet that it is done");
+    cluster.settle();
+    assert_eq!(cluster.role(1), RoleKind::Follower);
+    cluster.finish_writes(1);
+    cluster.pass(40);
+    assert!(cluster.leader().is_some_and(|leader| leader != 1), "{:?}", cluster.leader());
+    for id in 1..=3 {
+        assert_eq!(cluster.membership(id), "voters=[n2 n3]");
+    }
+}
+
+/// In another implementation, an uncommitted membership change was removed from the log by a new leader. The node
+/// continued to use that membership, or still considered a change to be in progress.
+#[test]
+fn e10_change_that_is_overwritten_leaves_no_trace() {
+    let mut cluster = Cluster::with_spares(3, 2);
+    cluster.elect(1);
+    cluster.change(1, [add_learner(4)]);
+    cluster.settle();
+    cluster.isolate(1);
+    cluster.change(1, [add_voter(5)]);
+    assert_eq!((cluster.changes(1), cluster.membership(1)), (vec![2, 4], before_and_after().0));
+    cluster.succeed(1, 2);
+    cluster.heal();
+    cluster.pass(3);
+    assert_eq!((cluster.changes(1), cluster.membership(1)), (vec![2], before_and_after().0));
+    cluster.crash(1);
+    cluster.restart(1);
+    cluster.pass(1);
+    assert_eq!(cluster.membership(1), before_and_after().0);
+    // It does not prevent an election or another change either.
+    cluster.succeed(2, 1);
+    cluster.change(1, [add_voter(4)]);
+    cluster.settle();
+    assert_eq!(cluster.membership(3), before_and_after().1);
+}
+
+fn before_and_after() -> (String, String) {
+    ("voters=[n1 n2 n3] learners=[n4]".to_owned(), "voters=[n1 n2 n3 n4]".to_owned())
+}
+
+/// In another implementation, commands were proposed in the same batch as a membership change. They were committed by a
+/// majority of the old members even though the change was already in effect.
+#[test]
+fn e11_command_behind_a_change_needs_the_new_quorum() {
+    let mut cluster = Cluster::with_spares(1, 1);
+    cluster.elect(1);
+    cluster.hold_writes(1);
+    cluster.change(1, [add_voter(2)]);
+    cluster.propose(1, "behind it");
+    cluster.finish_write(1);
+    cluster.node(1).finish_apply();
+    cluster.process(1);
+    assert_eq!(cluster.membership(1), "voters=[n1 n2]");
+    cluster.finish_writes(1);
+    assert_eq!((cluster.status(1).durable, cluster.committed(1)), (LogIndex(4), 2), "n2 does not have it");
+    cluster.settle();
+    assert_eq!(cluster.committed(1), 4);
+}
+
+/// In another implementation, a leader in a minority partition changed the membership on its side while the other side
+/// continued with its own leader. Acknowledged writes were lost, or two independent clusters existed.
+#[test]
+fn e12_both_sides_of_a_partition_change_the_membership() {
+    let mut cluster = Cluster::of(5);
+    cluster.elect(1);
+    cluster.isolate(1);
+    cluster.change(1, [remove(4)]);
+    cluster.propose(1, "never acknowledged");
+    cluster.succeed(1, 2);
+    cluster.change(2, [remove(5)]);
+    cluster.settle();
+    cluster.propose(2, "acknowledged");
+    cluster.settle();
+    // n1 can reach only the removed node.
+    cluster.heal();
+    cluster.partition(&[&[1, 5], &[2, 3, 4]]);
+    cluster.pass(40);
+    assert_eq!((cluster.committed(1), cluster.leader()), (1, Some(2)));
+    cluster.heal();
+    cluster.pass(40);
+    for id in 1..=4 {
+        assert_eq!(cluster.membership(id), "voters=[n1 n2 n3 n4]");
+        assert_eq!(cluster.applied(id), ["acknowledged"]);
+    }
+}
+
+/// In another implementation, the leader could not accept a membership change. It appended an empty entry in its place
+/// without reporting an error, and the caller waited forever.
+#[test]
+fn e13_refused_change_is_an_error_and_no_entry() {
+    let mut cluster = Cluster::with_spares(3, 2);
+    cluster.elect(1);
+    cluster.settle();
+    let refusal = |cluster: &mut Cluster, id, change: ConfChange| {
+        let before = cluster.status(id).last_index;
+        let refusal = cluster.try_change(id, &change).unwrap_err();
+        assert_eq!(cluster.status(id).last_index, before, "{refusal}");
+        refusal
+    };
+    let not_leader = ConfChangeError::NotLeader { leader: Some(NodeId(1)) };
+    assert_eq!(refusal(&mut cluster, 2, single(add_voter(4))), not_leader);
+    let not_joint = ConfChangeError::Change(ChangeError::NotJoint);
+    assert_eq!(refusal(&mut cluster, 1, ConfChange::leave_joint()), not_joint);
+    cluster.change(1, [add_voter(4)]);
+    let in_flight = ConfChangeError::InFlight { index: LogIndex(2), applied: LogIndex(1) };
+    assert_eq!(refusal(&mut cluster, 1, single(add_voter(5))), in_flight);
+    cluster.settle();
+    cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
+    let transferring = ConfChangeError::TransferringLeadership { to: NodeId(2) };
+    assert_eq!(refusal(&mut cluster, 1, single(add_voter(5))), transferring);
+}
+
+/// In another implementation, nodes crashed when the last voter was removed, by a proposal or by an entry in the log.
+#[test]
+fn e14_last_voter_is_not_removed() {
+    let mut cluster = Cluster::of(1);
+    cluster.elect(1);
+    for step in [remove(1), add_learner(1)] {
+        let refused = cluster.try_change(1, &single(step));
+        assert_eq!(refused, Err(ConfChangeError::Change(ChangeError::NoVoters)));
+    }
+    // If the leader has not checked the change, it is in the log. Then every node ignores it.
+    let mut cluster = Cluster::of(3);
+    let nobody = ConfChange::of((1..=3).map(remove), Transition::Auto);
+    let proposal = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(nobody.to_data()) };
+    let entries = Entries::try_from(vec![proposal.into_entry(EntryId::new(1, 1))]).unwrap();
+    let append = Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(1) };
+    cluster.step(envelope(2, 1, 1, append));
+    assert_eq!(
+        (cluster.status(1).applied, cluster.membership(1)),
+        (LogIndex(1), "voters=[n1 n2 n3]".to_owned())
+    );
+}
+
+/// In another implementation, the leader crashed when it received a response from a member that it had just removed.
+#[test]
+fn e14_removed_member_still_answers() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    cluster.propose(1, "a");
+    cluster.tick(1, 1);
+    cluster.deliver(|m| m.to == NodeId(3));
+    let late = cluster.network.take(|m| m.from == NodeId(3));
+    assert_eq!(late.len(), 2, "an acknowledgement and the answer to a heartbeat");
+    cluster.change(1, [remove(3)]);
+    cluster.settle();
+    cluster.refused.clear();
+    late.into_iter().for_each(|answer| cluster.step(answer));
+    let refused = &cluster.refused;
+    assert!(
+        matches!(refused[..], [StepError::UnknownPeer { .. }, StepError::UnknownPeer { .. }]),
+        "{refused:?}"
+    );
+    assert!(cluster.leads(1));
+}
+
+/// In another implementation, an entry, a read or an election was waiting for a majority. A membership change made the
+/// required majority smaller, so that enough nodes had already answered. But nobody checked again, and the operation
+/// kept waiting.
+#[test]
+fn e15_smaller_quorum_ends_what_waits() {
+    let mut cluster = Cluster::of(2);
+    cluster.elect(1);
+    cluster.hold_writes(1);
+    cluster.change(1, [remove(2)]);
+    cluster.deliver(|m| m.to == NodeId(2));
+    cluster.propose(1, "waits");
+    cluster.read(1);
+    (0..3).for_each(|_| cluster.finish_write(1));
+    cluster.deliver(|m| kind(m) == "append_accepted");
+    assert_eq!((cluster.status(1).durable, cluster.committed(1)), (LogIndex(3), 2));
+    cluster.node(1).finish_apply();
+    cluster.process(1);
+    assert_eq!((cluster.membership(1), cluster.committed(1)), ("voters=[n1]".to_owned(), 3));
+    let reads: Vec<_> = cluster.node(1).reads.iter().map(|read| read.outcome).collect();
+    assert_eq!(reads, [ReadOutcome::At(LogIndex(1))]);
+}
+
+/// In another implementation, a node that was not part of a cluster yet crashed when it was asked to change the
+/// membership.
+#[test]
+fn e18_operations_on_a_node_without_a_cluster_are_refused() {
+    let mut cluster = Cluster::of(1);
+    let nowhere = MemStorage::with_membership(Membership::default());
+    *cluster.node(1) = Node::new(Config::new(NodeId(1), 1), nowhere, Pace::AtOnce);
+    cluster.tick(1, 50);
+    assert_eq!((cluster.role(1), cluster.term(1), cluster.take_said()), (RoleKind::Follower, 0, vec![]));
+    let add = single(add_voter(1));
+    assert_eq!(cluster.try_change(1, &add), Err(ConfChangeError::NotLeader { leader: None }));
+    assert_eq!(cluster.on(1, |raw| raw.apply_conf_change(&add)), Err(ChangeError::NotFounded));
+    assert!(matches!(cluster.on(1, RawNode::campaign), Err(CampaignError::NotVoter)));
+    assert_eq!(cluster.on(1, |raw| raw.propose("a")), Err(ProposeError::NoLeader));
+    assert_eq!(cluster.on(1, RawNode::read_index), Err(ReadError::NoLeader));
+    let transfer = cluster.on(1, |raw| raw.transfer_leader(NodeId(2)));
+    assert_eq!(transfer, Err(TransferError::NotLeader { leader: None }));
+}
+
+/// In another implementation, a new leader did not notice that its predecessor had left a membership change in the log.
+/// It started another change at the same time.
+#[test]
+fn e20_new_leader_finds_a_change_in_its_log() {
+    let mut cluster = Cluster::with_spares(3, 2);
+    cluster.elect(1);
+    cluster.change(1, [add_voter(4)]);
+    cluster.deliver(|m| m.to == NodeId(2));
+    cluster.lose_in_flight();
+    cluster.lose("append_accepted");
+    cluster.succeed(1, 2);
+    let in_flight = Err(ConfChangeError::InFlight { index: LogIndex(2), applied: LogIndex(1) });
+    assert_eq!(cluster.try_change(2, &single(add_voter(5))), in_flight);
+    cluster.heal();
+    cluster.pass(5);
+    assert_eq!(cluster.membership(2), "voters=[n1 n2 n3 n4]");
+    cluster.change(2, [add_voter(5)]);
+}
