@@ -23,7 +23,7 @@ use slog::Logger;
 use crate::cluster::Cluster;
 
 /// The stored state with which a node continues.
-pub(crate) struct Kept {
+pub(crate) struct DataDir {
     pub(crate) storage: DiskStorage,
     /// How often the node was started on this directory, including this time.
     pub(crate) life: u64,
@@ -39,13 +39,13 @@ pub(crate) fn open(
     cluster: &Cluster,
     options: DiskOptions,
     logger: Logger,
-) -> Result<Kept, DataError> {
+) -> Result<DataDir, DataError> {
     let directory = parent.join(directory_name(cluster.own_name()));
     let founders = Membership::of_voters(cluster.ids());
     // From here on the log is locked. Nothing is written to it before the names were checked.
     let storage = DiskStorage::open_in(files, directory.join("log"), founders, options, logger)?;
-    let life = begin_life(&directory, cluster)?;
-    Ok(Kept { storage, life })
+    let life = next_boot(&directory, cluster)?;
+    Ok(DataDir { storage, life })
 }
 
 /// Converts the name of a node to that of a directory. Different names stay different, and no name leads out of the
@@ -73,7 +73,7 @@ struct Identity {
 }
 
 /// Checks that the directory belongs to this node, or marks a new one. Counts the starts.
-fn begin_life(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
+fn next_boot(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
     let path = directory.join("cluster.json");
     let failed = |source| DataError::Io { path: path.clone(), source };
     let earlier_lives = match fs::read(&path) {
@@ -144,15 +144,15 @@ mod tests {
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).unwrap();
         let names = &["a", "b", "c"];
-        assert_eq!(begin_life(&directory, &cluster("a", names)).unwrap(), 1);
-        assert_eq!(begin_life(&directory, &cluster("a", &["c", "b", "a"])).unwrap(), 2);
+        assert_eq!(next_boot(&directory, &cluster("a", names)).unwrap(), 1);
+        assert_eq!(next_boot(&directory, &cluster("a", &["c", "b", "a"])).unwrap(), 2);
         for other in [cluster("b", names), cluster("a", &["a", "b"]), cluster("a", &["a", "b", "d"])] {
-            let error = begin_life(&directory, &other).unwrap_err();
+            let error = next_boot(&directory, &other).unwrap_err();
             assert!(error.to_string().contains("node a in the cluster a, b, c:"), "{error}");
         }
-        assert_eq!(begin_life(&directory, &cluster("a", names)).unwrap(), 3);
+        assert_eq!(next_boot(&directory, &cluster("a", names)).unwrap(), 3);
         fs::write(directory.join("cluster.json"), "{").unwrap();
-        let error = begin_life(&directory, &cluster("a", names)).unwrap_err();
+        let error = next_boot(&directory, &cluster("a", names)).unwrap_err();
         assert!(matches!(error, DataError::Io { .. }), "{error}");
         fs::remove_dir_all(&directory).unwrap();
     }

@@ -113,9 +113,9 @@ mod tests {
     #[test]
     fn pairs_are_passed_on_in_their_order_with_names() {
         /// A drain that keeps the messages.
-        struct Kept(Arc<Mutex<Vec<String>>>);
+        struct DataDir(Arc<Mutex<Vec<String>>>);
 
-        impl Drain for Kept {
+        impl Drain for DataDir {
             type Ok = ();
             type Err = Never;
 
@@ -130,7 +130,7 @@ mod tests {
         }
 
         let kept = Arc::default();
-        let logger = Logger::root(Kept(Arc::clone(&kept)), o!("seed" => 1));
+        let logger = Logger::root(DataDir(Arc::clone(&kept)), o!("seed" => 1));
         let log = |logger: &Logger| info!(logger, "{} is gone", "n2"; "peer" => "n4", "term" => 2);
         log(&logger.new(o!("node" => "n3")));
         log(&with_names(logger, &names()).new(o!("node" => "n3")));

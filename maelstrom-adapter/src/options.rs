@@ -88,7 +88,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(3);
 
 /// How long a request waits for a leader, and for its outcome. The node sends the error with the next tick, so it
 /// arrives before the client gives up.
-const PATIENCE: Duration = Duration::from_millis(800);
+const TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The maximum size of a command. A line between nodes contains it in base64, and must be shorter than
 /// [`LINE_BYTES_MAX`](maelstrom::raw::LINE_BYTES_MAX).
@@ -126,9 +126,9 @@ impl NodeOptions {
     pub(crate) fn runtime(&self) -> Options {
         Options {
             tick: Duration::from_millis(self.tick_ms),
-            leader_timeout_ticks: self.ticks(PATIENCE),
-            read_timeout_ticks: self.ticks(PATIENCE),
-            unknown_after_ticks: self.ticks(PATIENCE),
+            leader_timeout_ticks: self.ticks(TIMEOUT),
+            read_timeout_ticks: self.ticks(TIMEOUT),
+            unknown_after_ticks: self.ticks(TIMEOUT),
             compact_after_bytes: self.compact_after_bytes,
             keep_entries: self.keep_entries,
             ..Options::default()
@@ -137,7 +137,7 @@ impl NodeOptions {
 
     /// Returns how long the answer of another node may take. This should be longer than a heartbeat and its answer take
     /// on a slow link. It should also leave time for a detour before the receiver campaigns.
-    pub(crate) fn answer_patience(&self) -> Duration {
+    pub(crate) fn answer_timeout(&self) -> Duration {
         Duration::from_millis(self.tick_ms) * (2 * self.heartbeat_ticks + 1)
     }
 

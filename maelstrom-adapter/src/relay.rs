@@ -6,7 +6,7 @@
 //!
 //! Nodes are not told which links are cut, and a link may be cut in one direction only. A node notices it when its
 //! questions are not answered. From then on, it also sends its messages to other nodes, which forward them. To each
-//! message it adds that it does not hear the receiver ([`Way::heard_through`]). So the receiver also answers through
+//! message it adds that it does not hear the receiver ([`Route::heard_through`]). So the receiver also answers through
 //! other nodes, and adds through which node it has received the question. From then on, messages are only sent through
 //! that node. When the link works again, messages arrive directly. Both nodes notice it, and the detours end.
 //!
@@ -27,11 +27,11 @@ const QUESTIONS_MAX: u32 = 20;
 const QUESTIONS_APART: u32 = 10;
 
 /// What a node knows about its links. Nodes are identified by their positions in the cluster.
-pub(crate) struct Detours {
+pub(crate) struct Relay {
     own: usize,
     peers: Vec<Peer>,
     /// How long an answer may take.
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// What is known about the links to and from another node.
@@ -53,7 +53,7 @@ struct Peer {
 
 /// How a message is sent, in addition to the direct way, which is always used.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Way {
+pub(crate) struct Route {
     /// The nodes that should forward it.
     pub(crate) through: Vec<usize>,
     /// What the message says about the way back. `None` means that messages of the receiver arrive directly. Otherwise,
@@ -61,23 +61,23 @@ pub(crate) struct Way {
     pub(crate) heard_through: Option<Vec<usize>>,
 }
 
-impl Detours {
-    /// Creates the state of the node `own` in a cluster of `count` nodes. An answer takes less than `patience`, if it
+impl Relay {
+    /// Creates the state of the node `own` in a cluster of `count` nodes. An answer takes less than `timeout`, if it
     /// arrives at all.
-    pub(crate) fn new(own: usize, count: usize, patience: Duration) -> Self {
-        Self { own, peers: vec![Peer::default(); count], patience }
+    pub(crate) fn new(own: usize, count: usize, timeout: Duration) -> Self {
+        Self { own, peers: vec![Peer::default(); count], timeout }
     }
 
     /// Is called before a message is sent to the node `to`. If `is_question` is true, that node answers at once.
-    pub(crate) fn on_send(&mut self, to: usize, is_question: bool, now: Duration) -> Way {
-        let (count, patience) = (self.peers.len(), self.patience);
+    pub(crate) fn on_send(&mut self, to: usize, is_question: bool, now: Duration) -> Route {
+        let (count, timeout) = (self.peers.len(), self.timeout);
         let others = |node: &usize| *node != to && *node != self.own;
-        let Some(peer) = self.peers.get_mut(to) else { return Way::default() };
+        let Some(peer) = self.peers.get_mut(to) else { return Route::default() };
         if is_question {
             peer.asked.get_or_insert(now);
             peer.questions += 1;
         }
-        let is_silent = peer.asked.is_some_and(|asked| now >= asked + patience);
+        let is_silent = peer.asked.is_some_and(|asked| now >= asked + timeout);
         let is_tried = peer.questions <= QUESTIONS_MAX || peer.questions.is_multiple_of(QUESTIONS_APART);
         let through = match &peer.heard_through {
             _ if is_silent && is_tried => peer.next_candidates(count, others),
@@ -86,21 +86,21 @@ impl Detours {
             Some(nodes) if nodes.is_empty() => peer.next_candidates(count, others),
             Some(nodes) => nodes.clone(),
         };
-        let heard_through = if is_silent { Some(Vec::new()) } else { peer.passed_on_by(patience) };
-        Way { through, heard_through }
+        let heard_through = if is_silent { Some(Vec::new()) } else { peer.relayed_by(timeout) };
+        Route { through, heard_through }
     }
 
     /// Is called when a message of the node `from` has arrived, directly or on a detour. `heard_through` is what it
-    /// says about the way to `from`, as in [`Way`].
+    /// says about the way to `from`, as in [`Route`].
     pub(crate) fn on_receive(
         &mut self,
         from: usize,
-        passed_on_by: Option<usize>,
+        relayed_by: Option<usize>,
         heard_through: Option<Vec<usize>>,
         now: Duration,
     ) {
         let Some(peer) = self.peers.get_mut(from) else { return };
-        match passed_on_by {
+        match relayed_by {
             Some(node) => peer.passed_on = Some((now, node)),
             None => peer.heard = Some(now),
         }
@@ -120,9 +120,9 @@ impl Peer {
     }
 
     /// Returns which nodes forward its messages, if these do not arrive directly.
-    fn passed_on_by(&self, patience: Duration) -> Option<Vec<usize>> {
+    fn relayed_by(&self, timeout: Duration) -> Option<Vec<usize>> {
         let (passed_on, node) = self.passed_on?;
-        let comes_straight = self.heard.is_some_and(|heard| heard + patience > passed_on);
+        let comes_straight = self.heard.is_some_and(|heard| heard + timeout > passed_on);
         (!comes_straight).then(|| vec![node])
     }
 }

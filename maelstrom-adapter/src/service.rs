@@ -15,7 +15,7 @@ use slog::{Logger, info, o, warn};
 
 use crate::{
     cluster::Cluster,
-    data_dir::{self, Kept},
+    data_dir::{self, DataDir},
     log_names::with_names,
     options::NodeOptions,
     state_machine::{Guarded, unless_it_panics},
@@ -60,7 +60,7 @@ impl<S: Replicated> Service<S> {
         };
         let (files, options) = (self.options.file_system(), self.options.disk());
         let kept = data_dir::open(parent, files, &cluster, options, self.logger.clone());
-        let Kept { storage, life } = kept.map_err(|error| crash(&error))?;
+        let DataDir { storage, life } = kept.map_err(|error| crash(&error))?;
         self.start(storage, life, cluster, outbox)
     }
 
@@ -77,7 +77,7 @@ impl<S: Replicated> Service<S> {
         info!(self.logger, "this is {} of {} nodes", cluster.own_name(), names.len(); "seed" => seed, "life" => life);
         let logger = with_names(self.logger.clone(), names);
         let is_first = cluster.ids().next() == Some(id);
-        let links = Links::new(cluster, self.options.answer_patience());
+        let links = Links::new(cluster, self.options.answer_timeout());
         let node = Node::start(
             self.options.config(id, seed, life),
             self.options.runtime(),

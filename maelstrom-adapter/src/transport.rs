@@ -8,7 +8,7 @@
 //! the readers of Maelstrom's diagrams, and no node reads them. There is no `msg_id` and no reply, because Raft repeats
 //! its messages if necessary.
 //!
-//! If a message is sent around a cut link, it has further fields, which are explained in [`detours`](crate::relay).
+//! If a message is sent around a cut link, it has further fields, which are explained in [`relay`](crate::relay).
 //! `for` is the node to which the receiver has to forward it, `from` is the original sender, and `heard_through` lists
 //! the nodes that forward messages of the receiver.
 
@@ -29,7 +29,7 @@ use slog::{Logger, warn};
 
 use crate::{
     cluster::Cluster,
-    relay::{Detours, Way},
+    relay::{Relay, Route},
 };
 
 /// The field that marks a message as one of Raft's.
@@ -41,15 +41,15 @@ const KEPT_BYTES_MAX: usize = 4 << 20;
 /// The links to the other nodes. The sending thread and the receiving thread share them.
 pub(crate) struct Links {
     cluster: Cluster,
-    detours: Mutex<Detours>,
+    relay: Mutex<Relay>,
     begin: Instant,
 }
 
 impl Links {
-    /// Creates the links of this node of `cluster`. The others answer a question within `patience`.
-    pub(crate) fn new(cluster: Cluster, patience: Duration) -> Arc<Self> {
-        let detours = Detours::new(cluster.own_position(), cluster.names().len(), patience);
-        Arc::new(Self { cluster, detours: Mutex::new(detours), begin: Instant::now() })
+    /// Creates the links of this node of `cluster`. The others answer a question within `timeout`.
+    pub(crate) fn new(cluster: Cluster, timeout: Duration) -> Arc<Self> {
+        let relay = Relay::new(cluster.own_position(), cluster.names().len(), timeout);
+        Arc::new(Self { cluster, relay: Mutex::new(relay), begin: Instant::now() })
     }
 
     /// Returns the members of the cluster.
@@ -85,7 +85,7 @@ impl Links {
         }
         if target.is_some() {
             let mut line = Vec::new();
-            let way = Leg { from: Some(from), heard_through, ..Leg::default() };
+            let way = Hop { from: Some(from), heard_through, ..Hop::default() };
             append_line(&mut line, (self.cluster.own_name(), to), &envelope, &text, way);
             return Ok(Arrival::ToPassOn(line));
         }
@@ -93,8 +93,8 @@ impl Links {
         let heard_through =
             heard_through.map(|names| names.iter().filter_map(|name| position(name)).collect());
         if let Some(from) = position(from) {
-            let passed_on_by = origin.as_ref().and_then(|_| position(sender));
-            self.detours.lock().on_receive(from, passed_on_by, heard_through, self.begin.elapsed());
+            let relayed_by = origin.as_ref().and_then(|_| position(sender));
+            self.relay.lock().on_receive(from, relayed_by, heard_through, self.begin.elapsed());
         }
         Ok(Arrival::ForThisNode(envelope))
     }
@@ -106,17 +106,17 @@ impl Links {
             envelope.message,
             Message::Heartbeat { .. } | Message::AppendRequest { .. } | Message::PreVoteRequest { .. }
         );
-        let Way { through, heard_through } =
-            self.detours.lock().on_send(to, is_question, self.begin.elapsed());
+        let Route { through, heard_through } =
+            self.relay.lock().on_send(to, is_question, self.begin.elapsed());
         let (names, own_name) = (self.cluster.names(), self.cluster.own_name());
         let name = |node: usize| names.get(node).map(|name| Cow::Borrowed(name.as_str()));
         let heard_through: Option<Vec<_>> =
             heard_through.map(|nodes| nodes.into_iter().filter_map(name).collect());
         let Some(to) = names.get(to) else { return };
-        let straight = Leg { heard_through: heard_through.clone(), ..Leg::default() };
+        let straight = Hop { heard_through: heard_through.clone(), ..Hop::default() };
         append_line(out, (own_name, to), envelope, text, straight);
         for node in through.into_iter().filter_map(name) {
-            let detour = Leg { target: Some(to), heard_through: heard_through.clone(), ..Leg::default() };
+            let detour = Hop { target: Some(to), heard_through: heard_through.clone(), ..Hop::default() };
             append_line(out, (own_name, &node), envelope, text, detour);
         }
     }
@@ -182,13 +182,13 @@ impl Transport for PeerTransport {
 
 /// What a line says about detours. It is empty if the message and its answers are sent directly.
 #[derive(Default)]
-struct Leg<'a> {
+struct Hop<'a> {
     target: Option<&'a str>,
     from: Option<&'a str>,
     heard_through: Option<Vec<Cow<'a, str>>>,
 }
 
-fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope, text: &str, leg: Leg<'_>) {
+fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope, text: &str, leg: Hop<'_>) {
     #[derive(serde::Serialize)]
     struct Line<'a> {
         src: &'a str,
@@ -204,7 +204,7 @@ fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope
 struct Body<'a> {
     envelope: &'a Envelope,
     text: &'a str,
-    leg: Leg<'a>,
+    leg: Hop<'a>,
 }
 
 impl Serialize for Body<'_> {

@@ -14,7 +14,7 @@ use crate::{
         stdout::Outbox,
     },
     rpc::{Calls, Ticket},
-    scheduler::Schedule,
+    scheduler::Scheduler,
 };
 
 /// How long [`Node::deliver`] waits before it sends a message again. It is enough for an answer over a slow link. Each
@@ -38,7 +38,7 @@ struct Shared {
     neighbours: OnceLock<Vec<String>>,
     outbox: Outbox,
     calls: Arc<Calls>,
-    schedule: Schedule,
+    schedule: Scheduler,
     inbox: OnceLock<Inbox>,
 }
 
@@ -57,7 +57,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns [`ErrorCode::MalformedRequest`] if the names are invalid.
-    pub(crate) fn new(init: Init, outbox: Outbox, calls: Arc<Calls>, schedule: Schedule) -> Result<Self> {
+    pub(crate) fn new(init: Init, outbox: Outbox, calls: Arc<Calls>, schedule: Scheduler) -> Result<Self> {
         let Init { node_id: name, node_ids: names } = init;
         let mut sorted: Vec<&String> = names.iter().collect();
         sorted.sort_unstable();
@@ -199,7 +199,7 @@ impl Node {
         Self { shared: self.shared.clone(), sender: sender.into() }
     }
 
-    pub(crate) fn schedule(&self) -> &Schedule {
+    pub(crate) fn schedule(&self) -> &Scheduler {
         &self.shared.schedule
     }
 

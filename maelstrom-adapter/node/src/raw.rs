@@ -45,7 +45,7 @@ use crate::{
     message::{Envelope, parse},
     node::{Init, Node},
     rpc::Calls,
-    scheduler::Schedule,
+    scheduler::Scheduler,
 };
 
 pub use crate::io::stdout::Outbox;
@@ -112,7 +112,7 @@ pub fn serve(
         early: Vec::new(),
         outbox: outbox.clone(),
         calls: Arc::default(),
-        schedule: Schedule::default(),
+        schedule: Scheduler::default(),
         ended: ended.clone(),
     };
     spawn("stdin", move || reader.run(input))?;
@@ -156,7 +156,7 @@ struct Reader<H> {
     early: Vec<u8>,
     outbox: Outbox,
     calls: Arc<Calls>,
-    schedule: Schedule,
+    schedule: Scheduler,
     ended: Sender<Ending>,
 }
 

@@ -14,7 +14,7 @@ use crate::{
 
 /// How long Maelstrom's clients wait for an answer. After that they are gone, and Maelstrom reports a message to them
 /// as an error. Clients of the workload `lin-kv` only wait for one second, or for ten times the latency of the network.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The address for the answer to a request. It can be stored, and used from any thread.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl ReturnAddress {
 
     /// Returns the same address for a client, which only waits for a limited time.
     pub(crate) fn of_client(self) -> Self {
-        Self { end: Some(Instant::now() + CLIENT_PATIENCE), ..self }
+        Self { end: Some(Instant::now() + CLIENT_TIMEOUT), ..self }
     }
 
     /// Sends the answer: an object with the fields that the request asks for, `()` if there are none, or an error.

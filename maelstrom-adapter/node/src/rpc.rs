@@ -24,14 +24,14 @@ pub(crate) struct Calls {
 #[derive(Debug, Default)]
 struct Table {
     last_id: i64,
-    waiting: HashMap<i64, Asker>,
+    waiting: HashMap<i64, Requester>,
     /// Whether stdin has ended, so that no answer can arrive any more.
     is_closed: bool,
 }
 
 /// What waits for an answer.
 #[derive(Debug)]
-enum Asker {
+enum Requester {
     /// The holder of a ticket.
     Ticket(Sender<Result<String>>),
     /// Only the library, which sends the message again until there is an answer.
@@ -42,7 +42,7 @@ impl Calls {
     /// Assigns a number to a request.
     pub(crate) fn begin<T>(self: &Arc<Self>, to: &str, timeout: Duration) -> (i64, Ticket<T>) {
         let (answer, answers) = mpsc::channel();
-        let msg_id = self.insert(Asker::Ticket(answer));
+        let msg_id = self.insert(Requester::Ticket(answer));
         let end = later(Instant::now(), timeout);
         let ticket = Ticket {
             calls: self.clone(),
@@ -58,10 +58,10 @@ impl Calls {
 
     /// Assigns a number to a message that is sent until there is an answer.
     pub(crate) fn begin_delivery(&self) -> i64 {
-        self.insert(Asker::Delivery)
+        self.insert(Requester::Delivery)
     }
 
-    fn insert(&self, asker: Asker) -> i64 {
+    fn insert(&self, asker: Requester) -> i64 {
         let mut table = lock(&self.table);
         table.last_id += 1;
         let msg_id = table.last_id;
@@ -77,15 +77,15 @@ impl Calls {
         let mut table = lock(&self.table);
         let asker = table.waiting.remove(&msg_id);
         match (asker, answer) {
-            (Some(Asker::Delivery), Err(error)) if may_pass(&error) => {
-                table.waiting.insert(msg_id, Asker::Delivery);
+            (Some(Requester::Delivery), Err(error)) if is_retryable(&error) => {
+                table.waiting.insert(msg_id, Requester::Delivery);
             }
-            (Some(Asker::Delivery), Err(error)) => {
+            (Some(Requester::Delivery), Err(error)) => {
                 eprintln!("maelstrom: a message was refused, and is not sent again: {error}");
             }
             // The ticket may have been dropped.
-            (Some(Asker::Ticket(ticket)), answer) => drop(ticket.send(answer)),
-            (Some(Asker::Delivery), Ok(_)) | (None, _) => {}
+            (Some(Requester::Ticket(ticket)), answer) => drop(ticket.send(answer)),
+            (Some(Requester::Delivery), Ok(_)) | (None, _) => {}
         }
     }
 
@@ -109,7 +109,7 @@ impl Calls {
 impl Table {
     fn give_up(&mut self) {
         for (_, asker) in self.waiting.drain() {
-            if let Asker::Ticket(ticket) = asker {
+            if let Requester::Ticket(ticket) = asker {
                 let text = "the node's input has ended, so no answer can come";
                 // The ticket may have been dropped.
                 let _ = ticket.send(Err(Error::new(ErrorCode::Crash, text)));
@@ -119,7 +119,7 @@ impl Table {
 }
 
 /// Returns whether the same request may succeed later.
-fn may_pass(error: &Error) -> bool {
+fn is_retryable(error: &Error) -> bool {
     !error.is_definite() || error.code() == ErrorCode::TemporarilyUnavailable
 }
 

@@ -87,7 +87,7 @@ where
     A: Serialize + 'static,
     F: Fn(&Node, Q) -> Result<A> + Send + Sync + 'static,
 {
-    let handle = move |task: Task| task.carry_out(&handler);
+    let handle = move |task: Task| task.execute(&handler);
     raw::serve(Typed { handle: Arc::new(handle), workers: Workers::default() }, input, output)
 }
 
@@ -105,7 +105,7 @@ impl Task {
         Self { node: message.node.asked_by(message.sender()), kind, body, address: message.return_address() }
     }
 
-    fn carry_out<Q: DeserializeOwned, A: Serialize>(self, handler: impl Fn(&Node, Q) -> Result<A>) {
+    fn execute<Q: DeserializeOwned, A: Serialize>(self, handler: impl Fn(&Node, Q) -> Result<A>) {
         let answer = parse(&self.kind, &self.body).and_then(|request| {
             // The panic message is on stderr. The client gets an error at once, so that it does not have to wait for
             // its timeout.

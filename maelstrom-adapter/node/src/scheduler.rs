@@ -21,7 +21,7 @@ pub(crate) fn later(from: Instant, wait: Duration) -> Instant {
 /// Jobs with the times at which they are due. They must be short, because they run one after another. Clones share the
 /// same jobs.
 #[derive(Clone, Default)]
-pub(crate) struct Schedule {
+pub(crate) struct Scheduler {
     shared: Arc<Shared>,
 }
 
@@ -41,7 +41,7 @@ struct State {
     is_closed: bool,
 }
 
-impl Schedule {
+impl Scheduler {
     /// Runs `job` at that time, or immediately afterwards.
     pub(crate) fn at(&self, due: Instant, job: impl FnOnce() + Send + 'static) {
         let mut state = lock(&self.shared.state);
@@ -96,7 +96,7 @@ impl Schedule {
     }
 }
 
-impl fmt::Debug for Schedule {
+impl fmt::Debug for Scheduler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Schedule").finish_non_exhaustive()
     }

@@ -95,9 +95,9 @@ impl Workers {
         }
     }
 
-    /// Waits until all jobs are finished, but not longer than `patience`.
-    pub(crate) fn finish(&self, patience: Duration) {
-        let end = Instant::now() + patience;
+    /// Waits until all jobs are finished, but not longer than `timeout`.
+    pub(crate) fn finish(&self, timeout: Duration) {
+        let end = Instant::now() + timeout;
         let mut state = lock(&self.shared.state);
         while state.idle < state.threads || !state.jobs.is_empty() {
             let left = end.saturating_duration_since(Instant::now());

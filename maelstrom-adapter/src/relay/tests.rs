@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_millis(250);
 /// The time between two questions.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -18,7 +18,7 @@ struct Exchange {
 }
 
 struct Cluster {
-    nodes: Vec<Detours>,
+    nodes: Vec<Relay>,
     /// The links that are cut, as (from, to).
     cut: BTreeSet<(usize, usize)>,
     now: Duration,
@@ -26,13 +26,13 @@ struct Cluster {
 
 impl Cluster {
     fn new(count: usize, cut: &[(usize, usize)]) -> Self {
-        let nodes = (0..count).map(|own| Detours::new(own, count, PATIENCE)).collect();
+        let nodes = (0..count).map(|own| Relay::new(own, count, TIMEOUT)).collect();
         Self { nodes, cut: cut.iter().copied().collect(), now: Duration::ZERO }
     }
 
     /// Sends a message, including detours if the sender wants them. Returns how many copies arrive.
     fn send(&mut self, from: usize, to: usize, is_question: bool, messages: &mut usize) -> usize {
-        let Way { through, heard_through } = self.nodes[from].on_send(to, is_question, self.now);
+        let Route { through, heard_through } = self.nodes[from].on_send(to, is_question, self.now);
         let mut arrivals = Vec::new();
         *messages += 1;
         if !self.cut.contains(&(from, to)) {
@@ -48,8 +48,8 @@ impl Cluster {
                 }
             }
         }
-        for passed_on_by in &arrivals {
-            self.nodes[to].on_receive(from, *passed_on_by, heard_through.clone(), self.now);
+        for relayed_by in &arrivals {
+            self.nodes[to].on_receive(from, *relayed_by, heard_through.clone(), self.now);
         }
         arrivals.len()
     }
@@ -105,7 +105,7 @@ fn while_all_links_work_messages_go_straight_and_nothing_is_added() {
     for _ in 0..50 {
         assert!(cluster.lead(2, 1).iter().all(|exchange| exchange.messages == 2));
     }
-    assert_eq!(cluster.nodes[2].on_send(0, true, cluster.now), Way::default());
+    assert_eq!(cluster.nodes[2].on_send(0, true, cluster.now), Route::default());
 }
 
 #[test]

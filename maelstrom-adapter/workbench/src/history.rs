@@ -31,12 +31,12 @@ pub enum Outcome<A> {
     /// It definitely had no effect. The node has answered with an error that has this code.
     Failed(i64),
     /// It may have had an effect, may have one later, or may never have one.
-    Unknown(Doubt),
+    Unknown(UnknownReason),
 }
 
 /// Why the outcome of an operation is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Doubt {
+pub enum UnknownReason {
     /// The node answered with this indefinite error.
     Error(i64),
     /// There was no answer in time.

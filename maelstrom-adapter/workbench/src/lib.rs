@@ -14,7 +14,7 @@
 //! - `wire`: the lines that nodes write.
 //! - `initialize`, `run`: routes messages and controls the time. `run/lives`: nodes that are killed and started again.
 //! - `network`, `partition`, `nemesis`: the faults. `services`: the services that nodes can use.
-//! - [`workload`], `conversation`, `clients`: the requests.
+//! - [`workload`], `adapter`, `clients`: the requests.
 //! - [`history`], `journal`, `record`, `statistics`: what happened. `checker`, `judge`: whether it was correct.
 //! - `console`, `report`, `timeline`, `diagram`, `store`: the output and the files.
 //!

@@ -75,8 +75,8 @@ fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdi
     console::notice(&format!("seed {seed}, records in {}", store.directory().display()));
 
     let names = &program.names;
-    let mut conversation = workload::conversation(options, names, run::random_stream(seed, 4));
-    let mut cluster = Cluster::start(program.clone(), conversation.introduction(), &store)?;
+    let mut adapter = workload::adapter(options, names, run::random_stream(seed, 4));
+    let mut cluster = Cluster::start(program.clone(), adapter.setup_request(), &store)?;
     let services = Services::new(run::random_stream(seed, 6));
     let mut network = Network::new(options, names.clone(), services, run::random_stream(seed, 1));
     if let Err(error) = init::initialize(&mut cluster, &mut network) {
@@ -84,19 +84,18 @@ fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdi
         cluster.shut_down();
         return Err(error);
     }
-    let finished = run::run(options, seed, &mut cluster, &mut network, &mut *conversation);
+    let finished = run::run(options, seed, &mut cluster, &mut network, &mut *adapter);
     cluster.shut_down();
 
     // The records are written before the check, which can take a long time.
     let journal = &network.journal;
-    store.save("history.jsonl", |out| store::write_history(&finished, &*conversation, names, out))?;
+    store.save("history.jsonl", |out| store::write_history(&finished, &*adapter, names, out))?;
     store.save("messages.html", |out| diagram::write_diagram(&finished, journal, names, out))?;
     store.save("messages.json", |out| store::write_messages(journal.counts(), out))?;
 
-    let findings = verdict::judge(&finished, &mut *conversation, names, options.availability);
-    store.save("timeline.html", |out| {
-        timeline::write_timeline(&finished, &*conversation, &findings, names, out)
-    })?;
+    let findings = verdict::judge(&finished, &mut *adapter, names, options.availability);
+    store
+        .save("timeline.html", |out| timeline::write_timeline(&finished, &*adapter, &findings, names, out))?;
     let arguments: Vec<String> = std::env::args().collect();
     let replay = replay::command(&arguments, seed);
     let report = report::report(&finished, journal.counts(), &findings, seed, &replay);

@@ -15,7 +15,7 @@ use crate::{
     recover::next_steps,
     terminal::{
         output::Output,
-        progress::{self, Waiting},
+        progress::{self, Spinner},
         table::bytes,
     },
 };
@@ -23,7 +23,7 @@ use crate::{
 pub(crate) fn back_up(
     admin: &Admin,
     file: &Path,
-    waiting: &Waiting,
+    waiting: &Spinner,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let so_far = Arc::new(Mutex::new(Progress::default()));

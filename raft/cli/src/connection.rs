@@ -42,7 +42,7 @@ impl Connection {
     }
 
     /// Returns an admin connection that waits no longer than `timeout` for a server that does not answer.
-    pub(crate) fn hasty_admin(&self, timeout: Duration) -> Result<Admin, Failure> {
+    pub(crate) fn admin_with_short_timeout(&self, timeout: Duration) -> Result<Admin, Failure> {
         Ok(self.builder()?.timeout(timeout).connect())
     }
 

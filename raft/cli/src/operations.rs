@@ -5,16 +5,17 @@ use quorate::server::Admin;
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    terminal::{confirm::Choice, output::Output, progress::Waiting},
+    terminal::{confirm::Confirmation, output::Output, progress::Spinner},
 };
 
 pub(crate) fn add(
     admin: &Admin,
     address: &str,
-    waiting: &Waiting,
+    waiting: &Spinner,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    waiting.for_end_of(admin.add(address), &format!("adding {address}"), || news_of(admin, address))?;
+    waiting
+        .for_end_of(admin.add(address), &format!("adding {address}"), || describe_progress(admin, address))?;
     let cluster = Cluster(admin.reports()?);
     let id = cluster.find(address).map(|member| format!(" as n{}", member.node)).unwrap_or_default();
     output.line(format_args!("added {address}{id}. {}", cluster.tolerance_with(address)))
@@ -23,8 +24,8 @@ pub(crate) fn add(
 pub(crate) fn remove(
     admin: &Admin,
     server: &str,
-    choice: &Choice,
-    waiting: &Waiting,
+    choice: &Confirmation,
+    waiting: &Spinner,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let cluster = Cluster(admin.reports()?);
@@ -47,8 +48,8 @@ pub(crate) fn replace(
     admin: &Admin,
     old: &str,
     new: &str,
-    choice: &Choice,
-    waiting: &Waiting,
+    choice: &Confirmation,
+    waiting: &Spinner,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let consequences = format!(
@@ -56,7 +57,7 @@ pub(crate) fn replace(
     );
     choice.confirm(&consequences, &format!("Replace {old}?"))?;
     let what = format!("replacing {old} by {new}");
-    waiting.for_end_of(admin.replace(old, new), &what, || news_of(admin, new))?;
+    waiting.for_end_of(admin.replace(old, new), &what, || describe_progress(admin, new))?;
     output.line(format_args!("replaced {old} by {new}. {old} may be switched off"))
 }
 
@@ -65,7 +66,7 @@ pub(crate) fn replace_replica(
     group: &str,
     old: &str,
     new: &str,
-    waiting: &Waiting,
+    waiting: &Spinner,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let what = format!("moving a replica of {group} from {old} to {new}");
@@ -77,7 +78,7 @@ pub(crate) fn transfer(
     admin: &Admin,
     server: &str,
     group: Option<&str>,
-    waiting: &Waiting,
+    waiting: &Spinner,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let what = format!("transferring leadership to {server}");
@@ -90,7 +91,7 @@ pub(crate) fn transfer(
     output.line(format_args!("{server} leads{of}"))
 }
 
-pub(crate) fn spread_leaders(admin: &Admin, waiting: &Waiting, output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn spread_leaders(admin: &Admin, waiting: &Spinner, output: &mut Output) -> Result<(), Failure> {
     waiting.for_end_of(admin.spread_leaders(), "distributing the leaders of the groups", || None)?;
     output.line("all servers lead about the same number of groups")
 }
@@ -107,7 +108,7 @@ pub(crate) fn set_key_budget(
 }
 
 /// Describes what the leader is doing with a new server.
-fn news_of(admin: &Admin, address: &str) -> Option<String> {
+fn describe_progress(admin: &Admin, address: &str) -> Option<String> {
     let cluster = Cluster(admin.reports().ok()?);
     let member = cluster.leader()?.members.iter().find(|member| member.address == address)?;
     let behind = member.behind.map(|behind| format!(", {behind} entries behind")).unwrap_or_default();

@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 use crate::{
     connection::Connection,
-    terminal::{confirm::Choice, progress::Waiting},
+    terminal::{confirm::Confirmation, progress::Spinner},
 };
 
 /// Manages a cluster of Quorate servers
@@ -73,7 +73,7 @@ pub(crate) enum Command {
         #[arg(value_parser = address)]
         address: String,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: Spinner,
         #[command(flatten)]
         connection: Connection,
     },
@@ -82,9 +82,9 @@ pub(crate) enum Command {
         /// The server's address, or its id, such as n3
         server: String,
         #[command(flatten)]
-        choice: Choice,
+        choice: Confirmation,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: Spinner,
         #[command(flatten)]
         connection: Connection,
     },
@@ -98,9 +98,9 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
         #[command(flatten)]
-        choice: Choice,
+        choice: Confirmation,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: Spinner,
         #[command(flatten)]
         connection: Connection,
     },
@@ -112,14 +112,14 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: Spinner,
         #[command(flatten)]
         connection: Connection,
     },
     /// Distribute the leaders of the groups evenly among the servers
     SpreadLeaders {
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: Spinner,
         #[command(flatten)]
         connection: Connection,
     },
@@ -149,7 +149,7 @@ pub(crate) enum Command {
         /// The new file
         file: PathBuf,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: Spinner,
         #[command(flatten)]
         connection: Connection,
     },
@@ -175,7 +175,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "into")]
         json: bool,
         #[command(flatten)]
-        choice: Choice,
+        choice: Confirmation,
     },
     /// Print completions for a shell, for example: quorate completions bash > /etc/bash_completion.d/quorate
     Completions {

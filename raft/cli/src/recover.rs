@@ -9,7 +9,7 @@ use quorate::recovery::{Plan, Survey, survey};
 
 use crate::{
     failure::Failure,
-    terminal::{confirm::Choice, output::Output, progress},
+    terminal::{confirm::Confirmation, output::Output, progress},
 };
 
 const WARNING: &str = "\n\
@@ -20,7 +20,7 @@ pub(crate) fn run(
     survivors: &[PathBuf],
     into: Option<&Path>,
     json: bool,
-    choice: Choice,
+    choice: Confirmation,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let surveys = survivors.iter().map(|survivor| look_at(survivor)).collect::<Result<Vec<_>, _>>()?;

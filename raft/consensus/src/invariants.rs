@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The state of a node before a call, to check that nothing has gone back that must not.
-pub(super) struct Before {
+pub(super) struct StateBeforeCall {
     now: Tick,
     vote: Option<NodeId>,
     committed: LogIndex,
@@ -26,8 +26,8 @@ pub(super) struct Before {
     leadership: Leadership,
 }
 
-impl Before {
-    pub(super) fn note(raft: &Raft) -> Self {
+impl StateBeforeCall {
+    pub(super) fn capture(raft: &Raft) -> Self {
         Self {
             now: raft.now,
             vote: raft.vote,
@@ -44,10 +44,10 @@ impl Before {
     pub(super) fn check(&self, raft: &Raft) {
         self.check_election(raft);
         self.check_positions(raft);
-        // Every change of the term, the vote, the role or the leader sets `standing_changed`. Otherwise, the next
+        // Every change of the term, the vote, the role or the leader sets `state_changed`. Otherwise, the next
         // `Ready` would not contain it.
         let is_same = (self.leadership, self.vote) == (raft.leadership(), raft.vote);
-        assert!(is_same || raft.standing_changed, "nobody noted the change from {:?}", self.leadership);
+        assert!(is_same || raft.state_changed, "nobody noted the change from {:?}", self.leadership);
         check_state(raft);
         match &raft.role {
             Role::Follower { leader } => assert!(*leader != Some(raft.id), "{} follows itself", raft.id),
@@ -125,7 +125,7 @@ pub(super) fn check_state(raft: &Raft) {
     let last = log.last_id();
     assert!(last.term <= term, "the last entry {last} is of a later term than {term}");
     assert!(term <= Term::LAST, "term {term} is beyond the last valid one");
-    let shown = raft.agreement.shown;
+    let shown = raft.matched_prefix.shown;
     assert!(shown <= last.index, "the leader has the same log up to {shown}, and this one ends at {last}");
     assert!(raft.settled <= log.applying(), "the change at {} is settled, and not in force", raft.settled);
     let is_restoring = log.is_restoring();
@@ -158,7 +158,7 @@ pub(super) fn check_state(raft: &Raft) {
     assert!(is_follower || !log.is_installing(), "the log of a {role} is being replaced by a snapshot");
     let leader = raft.leader();
     assert!(
-        raft.handed_over.is_none() || leader.is_none(),
+        raft.awaited_transfer.is_none() || leader.is_none(),
         "the outcome of a transfer is open, and {leader:?} leads"
     );
     let (asked, follows) = (raft.reads.len(), leader.is_some_and(|leader| leader != raft.id));

@@ -10,7 +10,7 @@ use super::{
     entries::Entries,
     entry::{Entry, Proposal},
     error::{CampaignError, ConfChangeError, NewError, ProposeError, ReadError, StepError, TransferError},
-    invariants::{Before, check_ready, check_state},
+    invariants::{StateBeforeCall, check_ready, check_state},
     message::Envelope,
     progress::SnapshotStatus,
     quorum::{ChangeError, ConfChange, Membership},
@@ -120,14 +120,14 @@ use super::{
 pub struct RawNode {
     /// Set by every call that may have produced work for the next `Ready`. This makes [`has_ready`](Self::has_ready)
     /// cheap when nothing has happened.
-    has_news: bool,
+    may_have_ready: bool,
     spare: SpareReady,
     /// As the last Ready said.
     hard_state: HardState,
     pub(super) raft: Raft,
     /// As the last Ready said.
     leadership: Leadership,
-    pub(super) witnesses: Tracers,
+    pub(super) tracers: Tracers,
 }
 
 impl RawNode {
@@ -147,21 +147,21 @@ impl RawNode {
             check_state(&raft);
         }
         let (hard_state, leadership) = (raft.hard_state(), raft.leadership());
-        let (spare, witnesses) = (SpareReady::default(), Tracers::default());
-        Ok(Self { has_news: true, spare, hard_state, raft, leadership, witnesses })
+        let (spare, tracers) = (SpareReady::default(), Tracers::default());
+        Ok(Self { may_have_ready: true, spare, hard_state, raft, leadership, tracers })
     }
 
     /// Makes a call that may produce work for the next `Ready`.
     fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
-        self.has_news = true;
+        self.may_have_ready = true;
         let result = self.checked(call);
-        self.tell(&Call::Other);
+        self.notify_tracers(&Call::Other);
         result
     }
 
     fn checked<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
         if cfg!(debug_assertions) {
-            let before = Before::note(&self.raft);
+            let before = StateBeforeCall::capture(&self.raft);
             let result = call(&mut self.raft);
             before.check(&self.raft);
             result
@@ -176,11 +176,11 @@ impl RawNode {
     /// [`StepError`] if no correct node could have sent the message, or if storage has failed. Stop the node if it was
     /// storage. After any other error the node can go on.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
-        self.has_news = true;
-        let copy = self.copy_for_witness(&envelope);
+        self.may_have_ready = true;
+        let copy = self.copy_for_tracers(&envelope);
         let result = self.checked(|raft| raft.step(envelope));
         if let Some(envelope) = copy {
-            self.tell(&Call::Step { envelope: &envelope, is_sound: result.is_ok() });
+            self.notify_tracers(&Call::Step { envelope: &envelope, is_sound: result.is_ok() });
         }
         result
     }
@@ -247,9 +247,9 @@ impl RawNode {
     /// [`ChangeError`] if the change makes no sense in the current membership, which then stays as it is. All nodes
     /// come to the same result.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
-        self.has_news = true;
+        self.may_have_ready = true;
         let result = self.checked(|raft| raft.apply_conf_change(change));
-        self.tell(&Call::Change(change));
+        self.notify_tracers(&Call::Change(change));
         result
     }
 
@@ -336,24 +336,24 @@ impl RawNode {
     /// Whether [`ready`](Self::ready) would return any work.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        debug_assert!(self.has_news || !self.has_work(), "what gave it something to do did not say so");
-        self.has_news && self.has_work()
+        debug_assert!(self.may_have_ready || !self.has_work(), "what gave it something to do did not say so");
+        self.may_have_ready && self.has_work()
     }
 
     fn has_work(&self) -> bool {
         let raft = &self.raft;
-        !raft.outbox.at_once.is_empty()
+        !raft.outbox.immediate.is_empty()
             || !raft.outbox.after_write.is_empty()
             || raft.log.has_unwritten()
             || raft.log.has_applicable()
             || raft.has_outcomes()
             || raft.forwards.has_unsent()
             || raft.log.committed() != self.hard_state.commit
-            || raft.standing_changed && self.has_other_standing()
+            || raft.state_changed && self.has_state_changed()
             || raft.has_unsent()
     }
 
-    fn has_other_standing(&self) -> bool {
+    fn has_state_changed(&self) -> bool {
         self.raft.hard_state() != self.hard_state || self.raft.leadership() != self.leadership
     }
 
@@ -377,10 +377,10 @@ impl RawNode {
         let mut ready = spare.0.take().unwrap_or_default();
         self.checked(|raft| -> Result<(), StorageError> {
             let is_leader = raft.is_leader();
-            if is_leader && raft.outbox.at_once.is_empty() {
+            if is_leader && raft.outbox.immediate.is_empty() {
                 // Collect the messages that are created below in the memory of the Ready, so that they need not be
                 // moved there.
-                swap(&mut raft.outbox.at_once, &mut ready.messages);
+                swap(&mut raft.outbox.immediate, &mut ready.messages);
             }
             raft.send_forwards();
             // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
@@ -389,8 +389,8 @@ impl RawNode {
             let write = raft.log.take_unwritten(&mut ready.entries);
             ready.number = write.number;
             ready.snapshot = write.snapshot;
-            if is_leader || !raft.outbox.at_once.is_empty() {
-                swap(&mut raft.outbox.at_once, &mut ready.messages);
+            if is_leader || !raft.outbox.immediate.is_empty() {
+                swap(&mut raft.outbox.immediate, &mut ready.messages);
             }
             raft.outbox.after_write.move_to(&mut ready.messages_after_write);
             if raft.has_outcomes() {
@@ -401,11 +401,11 @@ impl RawNode {
         self.add_changes(&mut ready);
         // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`. If any are left,
         // another Ready follows.
-        self.has_news = self.raft.log.has_applicable();
+        self.may_have_ready = self.raft.log.has_applicable();
         if cfg!(debug_assertions) {
             check_ready(&self.raft, &ready);
         }
-        self.tell(&Call::Ready(&ready));
+        self.notify_tracers(&Call::Ready(&ready));
         Ok(ready)
     }
 
@@ -413,7 +413,7 @@ impl RawNode {
     /// write must be synced.
     fn add_changes(&mut self, ready: &mut Ready) {
         let mut votes_changed = false;
-        if take(&mut self.raft.standing_changed) {
+        if take(&mut self.raft.state_changed) {
             let leadership = self.raft.leadership();
             ready.leadership = (leadership != self.leadership).then_some(leadership);
             self.leadership = leadership;
@@ -435,7 +435,7 @@ impl RawNode {
             ready.hard_state = Some(self.hard_state);
         }
         debug_assert!(
-            !self.has_other_standing(),
+            !self.has_state_changed(),
             "a change is missing in the Ready: {:?}",
             self.raft.leadership()
         );
@@ -466,15 +466,15 @@ impl RawNode {
     /// Numbers may be left out. A late report does no harm, because entries that were overwritten in the meantime do
     /// not count as durable.
     pub fn on_written(&mut self, number: u64) {
-        self.has_news |= self.checked(|raft| raft.on_written(number));
-        self.tell(&Call::Written(number));
+        self.may_have_ready |= self.checked(|raft| raft.on_written(number));
+        self.notify_tracers(&Call::Written(number));
     }
 
     /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot up to
     /// there.
     pub fn on_applied(&mut self, index: LogIndex) {
-        self.has_news |= self.checked(|raft| raft.on_applied(index));
-        self.tell(&Call::Applied(index));
+        self.may_have_ready |= self.checked(|raft| raft.on_applied(index));
+        self.notify_tracers(&Call::Applied(index));
     }
 
     /// Whether the node needs [`on_applied`](Self::on_applied) soon, to hand out more entries or to go on with a change

@@ -7,14 +7,14 @@ use std::{collections::VecDeque, fmt};
 /// A program may have thousands of nodes. When a node has its turn, none of its data are in the processor's caches, and
 /// every separate allocation costs another access to main memory.
 #[derive(Clone)]
-pub(crate) struct Queue<T> {
+pub(crate) struct SmallQueue<T> {
     /// `None` only if `rest` is empty too.
     first: Option<T>,
     #[expect(clippy::box_collection, reason = "most queues never have one, and then it takes one word")]
     rest: Option<Box<VecDeque<T>>>,
 }
 
-impl<T> Queue<T> {
+impl<T> SmallQueue<T> {
     pub(crate) const EMPTY: Self = Self { first: None, rest: None };
 
     #[inline]
@@ -82,21 +82,21 @@ impl<T> Queue<T> {
     }
 }
 
-impl<T> Default for Queue<T> {
+impl<T> Default for SmallQueue<T> {
     fn default() -> Self {
         Self::EMPTY
     }
 }
 
-impl<T: PartialEq> PartialEq for Queue<T> {
+impl<T: PartialEq> PartialEq for SmallQueue<T> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }
 }
 
-impl<T: Eq> Eq for Queue<T> {}
+impl<T: Eq> Eq for SmallQueue<T> {}
 
-impl<T: fmt::Debug> fmt::Debug for Queue<T> {
+impl<T: fmt::Debug> fmt::Debug for SmallQueue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
     }
@@ -111,7 +111,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_does_what_any_queue_does(steps in prop::collection::vec(prop::option::weighted(0.6, any::<u8>()), 0..60)) {
-            let (mut queue, mut plain) = (Queue::EMPTY, VecDeque::new());
+            let (mut queue, mut plain) = (SmallQueue::EMPTY, VecDeque::new());
             for step in steps {
                 match step {
                     Some(item) => {
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn one_item_needs_no_memory_of_its_own() {
-        let mut queue = Queue::EMPTY;
+        let mut queue = SmallQueue::EMPTY;
         for item in 0..100 {
             queue.push_back(item);
             assert_eq!(queue.pop_front(), Some(item));

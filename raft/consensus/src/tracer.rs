@@ -50,20 +50,20 @@ impl RawNode {
         not(debug_assertions),
         expect(clippy::unused_self, reason = "release builds have no witnesses")
     )]
-    pub fn add_tracer(&mut self, witness: Box<dyn Tracer>) {
+    pub fn add_tracer(&mut self, tracer: Box<dyn Tracer>) {
         #[cfg(debug_assertions)]
         {
-            self.witnesses.all.push(witness);
+            self.tracers.all.push(tracer);
         }
         #[cfg(not(debug_assertions))]
-        drop(witness);
+        drop(tracer);
     }
 
     /// Returns a copy of the message for the witnesses, if there are any.
     #[inline]
-    pub(super) fn copy_for_witness(&self, envelope: &Envelope) -> Option<Envelope> {
+    pub(super) fn copy_for_tracers(&self, envelope: &Envelope) -> Option<Envelope> {
         #[cfg(debug_assertions)]
-        let is_witnessed = !self.witnesses.all.is_empty();
+        let is_witnessed = !self.tracers.all.is_empty();
         #[cfg(not(debug_assertions))]
         let is_witnessed = false;
         is_witnessed.then(|| envelope.clone())
@@ -71,13 +71,13 @@ impl RawNode {
 
     /// Passes a call that has just ended to the witnesses.
     #[inline]
-    pub(super) fn tell(&mut self, call: &Call<'_>) {
+    pub(super) fn notify_tracers(&mut self, call: &Call<'_>) {
         #[cfg(debug_assertions)]
-        if !self.witnesses.all.is_empty() {
-            let mut witnesses = std::mem::take(&mut self.witnesses.all);
+        if !self.tracers.all.is_empty() {
+            let mut tracers = std::mem::take(&mut self.tracers.all);
             let last = self.raft.log.last_id();
-            witnesses.iter_mut().for_each(|witness| witness.after(call, self, last));
-            self.witnesses.all = witnesses;
+            tracers.iter_mut().for_each(|tracer| tracer.after(call, self, last));
+            self.tracers.all = tracers;
         }
         #[cfg(not(debug_assertions))]
         let _ = call;

@@ -13,15 +13,15 @@ use rand_pcg::Pcg64;
 
 use crate::{
     history::{Action, Record},
-    placement::Places,
+    placement::Placement,
     registers::Command,
 };
 
 /// One of the clients.
 pub struct Worker {
     number: u64,
-    places: Places,
-    chance: Pcg64,
+    placement: Placement,
+    random: Pcg64,
     written: u64,
     acknowledged: u64,
 }
@@ -45,9 +45,9 @@ impl Worker {
     /// No call takes longer than `timeout`.
     #[must_use]
     pub fn new(number: u64, servers: &[String], groups: u64, seed: u64, timeout: Duration) -> Self {
-        let places = Places::of(servers, groups, timeout);
-        let chance = Pcg64::seed_from_u64(seed.wrapping_mul(31).wrapping_add(number));
-        Self { number, places, chance, written: 0, acknowledged: 0 }
+        let placement = Placement::of(servers, groups, timeout);
+        let random = Pcg64::seed_from_u64(seed.wrapping_mul(31).wrapping_add(number));
+        Self { number, placement, random, written: 0, acknowledged: 0 }
     }
 
     /// Returns how many of its writes were acknowledged.
@@ -69,12 +69,12 @@ impl Worker {
     ) -> Result<Record, Finding> {
         let mut record = Record::new();
         while !stop.load(Ordering::Relaxed) {
-            let register = registers[self.chance.random_range(0..registers.len())];
+            let register = registers[self.random.random_range(0..registers.len())];
             let call = now();
             let client = usize::try_from(self.number).unwrap_or_default();
-            let operation = if self.chance.random_ratio(1, 4) {
+            let operation = if self.random.random_ratio(1, 4) {
                 // A read without an answer is left out of the history.
-                let seen = no_effect(self.places.look(register))?;
+                let seen = no_effect(self.placement.look(register))?;
                 seen.map(|seen| Operation::answered(client, call, now(), Action::Read(seen)))
             } else {
                 self.written += 1;
@@ -98,8 +98,8 @@ impl Worker {
     /// Returns the number that was replaced, or an error if the outcome is unknown. Returns `None` if the write
     /// certainly has not taken effect.
     fn write(&mut self, register: u64, value: u64) -> Result<Option<Result<u64, CallError>>, Finding> {
-        let (client, command) = (self.places.client(register), Command::Swap { register, value });
-        if !self.chance.random_ratio(1, 16) {
+        let (client, command) = (self.placement.client(register), Command::Swap { register, value });
+        if !self.random.random_ratio(1, 16) {
             return outcome(client.call(command));
         }
         // The write is sent twice with the same key. The second call must change nothing.

@@ -12,7 +12,7 @@ const ANSWER: Duration = Duration::from_secs(5);
 
 /// Why the servers have not reached the same state.
 #[derive(Debug)]
-pub(crate) enum Unsettled {
+pub(crate) enum NotConverged {
     /// Two servers have applied the same number of commands, but their states differ.
     Differ { one: u64, other: u64, commands: u64 },
     /// There was not enough time. This has the number of the group, or 0 for the servers' own state, and the last
@@ -22,12 +22,12 @@ pub(crate) enum Unsettled {
 
 /// Waits until all members vote, and have applied the same commands in the same order. This is checked for their own
 /// state, and then for that of each group.
-pub(crate) fn settle(servers: &mut Servers, groups: u64, patience: Duration) -> Result<(), Unsettled> {
-    let deadline = Instant::now() + patience;
+pub(crate) fn settle(servers: &mut Servers, groups: u64, timeout: Duration) -> Result<(), NotConverged> {
+    let deadline = Instant::now() + timeout;
     (0..=groups).try_for_each(|group| settle_group(servers, group, deadline))
 }
 
-fn settle_group(servers: &mut Servers, group: u64, deadline: Instant) -> Result<(), Unsettled> {
+fn settle_group(servers: &mut Servers, group: u64, deadline: Instant) -> Result<(), NotConverged> {
     let request = format!("state {group}");
     loop {
         let members = servers.members().to_vec();
@@ -39,14 +39,14 @@ fn settle_group(servers: &mut Servers, group: u64, deadline: Instant) -> Result<
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(Unsettled::Apart(group, answers));
+            return Err(NotConverged::Apart(group, answers));
         }
         thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// Returns whether all servers have applied the same commands, and know that all of them vote.
-fn agree(answers: &[(u64, String)]) -> Result<bool, Unsettled> {
+fn agree(answers: &[(u64, String)]) -> Result<bool, NotConverged> {
     let voters = answers.len().to_string();
     let mut first: Option<(u64, Digest)> = None;
     let mut are_equal = true;
@@ -56,14 +56,14 @@ fn agree(answers: &[(u64, String)]) -> Result<bool, Unsettled> {
         let Some((digest, votes)) = digest else { return Ok(false) };
         let (one, other) = *first.get_or_insert((*id, digest));
         if digest.commands == other.commands && digest != other {
-            return Err(Unsettled::Differ { one, other: *id, commands: digest.commands });
+            return Err(NotConverged::Differ { one, other: *id, commands: digest.commands });
         }
         are_equal &= digest == other && votes == voters;
     }
     Ok(are_equal)
 }
 
-impl fmt::Display for Unsettled {
+impl fmt::Display for NotConverged {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Differ { one, other, commands } => {
@@ -95,6 +95,6 @@ mod tests {
         assert!(!agree(&answers(["7 11 2", "nothing"])).unwrap());
         assert!(!agree(&answers(["7 11 2", "7 11 0"])).unwrap());
         let apart = agree(&answers(["7 11 3", "6 12 3", "7 13 3"]));
-        assert!(matches!(apart, Err(Unsettled::Differ { one: 1, other: 3, commands: 7 })));
+        assert!(matches!(apart, Err(NotConverged::Differ { one: 1, other: 3, commands: 7 })));
     }
 }

@@ -26,7 +26,7 @@ use rand_pcg::Pcg64;
 use crate::{
     client::Worker,
     history::{Action, Record, Register, follows},
-    run::{Error, PATIENCE, Test},
+    run::{Error, TIMEOUT, Test},
 };
 
 /// How long a client waits for an answer. Most of the requests that are open when the servers are destroyed are never
@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a new cluster is started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum RecoveryMethod {
     Restore,
     Recover,
 }
@@ -51,36 +51,40 @@ struct End {
 
 /// The values of all registers from earlier rounds.
 #[derive(Default)]
-pub(crate) struct WorstDays(BTreeMap<u64, u64>);
+pub(crate) struct DisasterRounds(BTreeMap<u64, u64>);
 
-impl WorstDays {
+impl DisasterRounds {
     pub(crate) fn round(&mut self, test: &mut Test<'_>) -> Result<(), Error> {
         let (round, rounds) = (test.report.rounds, test.options.rounds);
-        let mut chance =
+        let mut random =
             Pcg64::seed_from_u64(test.seed.wrapping_mul(1_000_003).wrapping_add(u64::from(round)));
         let mut members = test.servers.members().to_vec();
-        members.shuffle(&mut chance);
+        members.shuffle(&mut random);
         let (lost, survivors) = members.split_at(members.len() / 2 + 1);
-        let way = if survivors.is_empty() || chance.random() { Way::Restore } else { Way::Recover };
+        let way = if survivors.is_empty() || random.random() {
+            RecoveryMethod::Restore
+        } else {
+            RecoveryMethod::Recover
+        };
         let file = test.directory.path().join("cluster.backup");
 
         let registers = test.registers(test.options.groups);
-        let end = destroy(test, &registers, lost, survivors, &file, &mut chance);
+        let end = destroy(test, &registers, lost, survivors, &file, &mut random);
         if !test.report.violations.is_empty() {
             return Ok(());
         }
-        let next = test.newcomer;
+        let next = test.joiner;
         let begun = match way {
-            Way::Restore => restore(test, &file, next).map_err(|error| error.to_string()),
-            Way::Recover => recover(test, survivors, next).map_err(|error| error.to_string()),
+            RecoveryMethod::Restore => restore(test, &file, next).map_err(|error| error.to_string()),
+            RecoveryMethod::Recover => recover(test, survivors, next).map_err(|error| error.to_string()),
         };
         (test.say)(&format!("round {round} of {rounds}: lose {lost:?} of {members:?}, {way:?}"));
         if let Err(error) = begun {
             test.report.violations.push(format!("no new cluster can begin ({way:?}): {error}"));
             return Ok(());
         }
-        test.newcomer += test.options.nodes;
-        test.servers.begin_anew((next..test.newcomer).collect())?;
+        test.joiner += test.options.nodes;
+        test.servers.reset((next..test.joiner).collect())?;
         test.settle();
         if test.report.violations.is_empty() {
             match test.read() {
@@ -92,7 +96,13 @@ impl WorstDays {
     }
 
     /// Compares the data of the new cluster, which `read` returns, with what it must have. Returns the violations.
-    fn check(&mut self, way: Way, registers: &[u64], end: &End, read: impl Fn(u64) -> u64) -> Vec<String> {
+    fn check(
+        &mut self,
+        way: RecoveryMethod,
+        registers: &[u64],
+        end: &End,
+        read: impl Fn(u64) -> u64,
+    ) -> Vec<String> {
         let mut violations = Vec::new();
         for (register, value) in &self.0 {
             let found = read(*register);
@@ -107,8 +117,8 @@ impl WorstDays {
             let found = read(*register);
             let checked = check::<Register>(&operations, &0).map_err(|error| format!("it was {error}"));
             let checked = checked.and_then(|()| match way {
-                Way::Restore => was_in_backup(found, &operations, end.backup),
-                Way::Recover => {
+                RecoveryMethod::Restore => was_in_backup(found, &operations, end.backup),
+                RecoveryMethod::Recover => {
                     let held =
                         |applied: &BTreeMap<u64, u64>| applied.get(register).copied().unwrap_or_default();
                     follows(found, end.survivors.values().map(held), &operations)
@@ -128,7 +138,7 @@ fn destroy(
     lost: &[u64],
     survivors: &[u64],
     file: &Path,
-    chance: &mut Pcg64,
+    random: &mut Pcg64,
 ) -> End {
     let (addresses, options) = (test.servers.member_addresses(), test.options);
     let seed = test.seed.wrapping_add(u64::from(test.report.rounds));
@@ -137,12 +147,12 @@ fn destroy(
     let worker = |number| Worker::new(number, &addresses, options.groups, seed, TIMEOUT);
     let mut workers: Vec<_> = (first..first + options.clients).map(worker).collect();
     let start = Instant::now();
-    let mut pause = |range| thread::sleep(Duration::from_millis(chance.random_range(range)));
+    let mut pause = |range| thread::sleep(Duration::from_millis(random.random_range(range)));
     let ((backup, applied), records) = test.while_clients_work(&mut workers, registers, start, |test| {
         pause(100..500);
         let asked = lost[0];
         let begin = start.elapsed();
-        let answer = test.servers.ask(asked, &format!("backup {}", file.display()), PATIENCE);
+        let answer = test.servers.ask(asked, &format!("backup {}", file.display()), TIMEOUT);
         let backup = (begin, start.elapsed());
         if answer.as_deref() != Some("done") {
             test.report.violations.push(format!("n{asked} has taken no backup: {answer:?}"));
@@ -161,7 +171,7 @@ fn destroy(
 fn applied_by(test: &mut Test<'_>, id: u64) -> BTreeMap<u64, u64> {
     let mut applied = BTreeMap::new();
     for group in 0..=test.options.groups {
-        let values = test.servers.ask(id, &format!("values {group}"), PATIENCE).unwrap_or_default();
+        let values = test.servers.ask(id, &format!("values {group}"), TIMEOUT).unwrap_or_default();
         let pair = |pair: &str| {
             let (register, value) = pair.split_once('=')?;
             Some((register.parse::<u64>().ok()?, value.parse::<u64>().ok()?))
@@ -179,7 +189,7 @@ fn restore(test: &mut Test<'_>, file: &Path, next: u64) -> Result<(), backup::Ba
 fn recover(test: &mut Test<'_>, survivors: &[u64], next: u64) -> Result<(), recovery::RecoveryError> {
     test.report.recoveries += 1;
     let surveys = survivors.iter().map(|id| recovery::survey(test.servers.data(*id)));
-    recovery::Plan::of(surveys.collect::<Result<_, _>>()?)?.carry_out(test.servers.data(next), |_, _| {})
+    recovery::Plan::of(surveys.collect::<Result<_, _>>()?)?.execute(test.servers.data(next), |_, _| {})
 }
 
 /// Checks whether a register can have the value `found` after a restore. Writes that were acknowledged before the

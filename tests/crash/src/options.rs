@@ -29,7 +29,7 @@ pub struct CommandLine {
     /// In each round, take a backup, destroy a majority of the servers, and create a new cluster from the backup or
     /// from the remaining data.
     #[arg(long, conflicts_with = "broken")]
-    pub worst_day: bool,
+    pub disaster_recovery: bool,
     /// Run the servers with a known fault, to check that the test finds it.
     #[arg(long, value_name = "FAULT", value_enum)]
     pub broken: Option<Fault>,
@@ -67,8 +67,8 @@ impl CommandLine {
             "--rounds {rounds} --nodes {nodes} --groups {groups} --clients {clients} --tick-ms {tick_ms}"
         );
         let broken = self.broken.map(|fault| format!(" --broken {}", fault.name())).unwrap_or_default();
-        let worst_day = if self.worst_day { " --worst-day" } else { "" };
-        format!("cargo crash-test {flags} --seed {seed}{worst_day}{broken} --verbose")
+        let disaster_recovery = if self.disaster_recovery { " --disaster-recovery" } else { "" };
+        format!("cargo crash-test {flags} --seed {seed}{disaster_recovery}{broken} --verbose")
     }
 }
 

@@ -12,9 +12,9 @@ pub(crate) fn name_of(group: u64) -> String {
 }
 
 /// Clients for all places. Neighbouring registers are in different places.
-pub(crate) struct Places(Vec<Client<Registers>>);
+pub(crate) struct Placement(Vec<Client<Registers>>);
 
-impl Places {
+impl Placement {
     /// Creates clients for a cluster of these servers, with this number of groups.
     pub(crate) fn of(servers: &[String], groups: u64, timeout: Duration) -> Self {
         let first = Client::of(servers).timeout(timeout).connect();

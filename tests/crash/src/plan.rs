@@ -18,12 +18,12 @@ pub struct Step {
     /// How long to wait before it.
     pub after: Duration,
     /// The fault.
-    pub deed: Deed,
+    pub action: Action,
 }
 
 /// A fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Deed {
+pub enum Action {
     /// These servers are killed.
     Kill(Vec<u64>),
     /// They are started.
@@ -49,24 +49,24 @@ pub enum Operation {
 
 impl Plan {
     /// Draws the plan for `round` with these members, and the operation of the operator. There should be `nodes`
-    /// members. `newcomer` is the id of the next new server.
+    /// members. `joiner` is the id of the next new server.
     #[must_use]
     pub fn draw(
         seed: u64,
         round: u32,
         members: &[u64],
         nodes: u64,
-        newcomer: u64,
+        joiner: u64,
     ) -> (Self, Option<Operation>) {
         let mut draft = Draft {
-            chance: Pcg64::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(u64::from(round))),
+            random: Pcg64::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(u64::from(round))),
             up: members.to_vec(),
             down: Vec::new(),
             plan: Self::default(),
         };
-        let operation = draft.change_members(members, nodes, newcomer);
-        for _ in 0..draft.chance.random_range(1..=2) {
-            if draft.chance.random_ratio(1, 4) { draft.standstill() } else { draft.crashes() }
+        let operation = draft.change_members(members, nodes, joiner);
+        for _ in 0..draft.random.random_range(1..=2) {
+            if draft.random.random_ratio(1, 4) { draft.pause_step() } else { draft.crashes() }
         }
         (draft.plan, operation)
     }
@@ -74,10 +74,10 @@ impl Plan {
     /// Returns how many kills the plan has.
     #[must_use]
     pub fn kills(&self) -> usize {
-        let kills = |step: &Step| match &step.deed {
-            Deed::Kill(servers) => servers.len(),
-            Deed::Empty(_) => 1,
-            Deed::Start(_) | Deed::Pause(_) | Deed::Resume(_) | Deed::Add(_) => 0,
+        let kills = |step: &Step| match &step.action {
+            Action::Kill(servers) => servers.len(),
+            Action::Empty(_) => 1,
+            Action::Start(_) | Action::Pause(_) | Action::Resume(_) | Action::Add(_) => 0,
         };
         self.steps.iter().map(kills).sum()
     }
@@ -85,7 +85,7 @@ impl Plan {
 
 /// A plan that is being drawn.
 struct Draft {
-    chance: Pcg64,
+    random: Pcg64,
     up: Vec<u64>,
     down: Vec<u64>,
     plan: Plan,
@@ -93,17 +93,17 @@ struct Draft {
 
 impl Draft {
     /// Draws a change of at most one server, because the data of the others must be sufficient to continue.
-    fn change_members(&mut self, members: &[u64], nodes: u64, newcomer: u64) -> Option<Operation> {
-        let any = members[self.chance.random_range(0..members.len())];
+    fn change_members(&mut self, members: &[u64], nodes: u64, joiner: u64) -> Option<Operation> {
+        let any = members[self.random.random_range(0..members.len())];
         if members.len() as u64 > nodes {
             return Some(Operation::Remove(any));
         }
-        match self.chance.random_range(0..8) {
+        match self.random.random_range(0..8) {
             // Two out of three servers must still have all data.
-            0 | 1 if members.len() >= 3 => self.step(0..300, Deed::Empty(any)),
+            0 | 1 if members.len() >= 3 => self.step(0..300, Action::Empty(any)),
             2 | 3 => {
-                self.step(0..300, Deed::Add(newcomer));
-                self.up.push(newcomer);
+                self.step(0..300, Action::Add(joiner));
+                self.up.push(joiner);
             }
             4 => return Some(Operation::Transfer(any)),
             _ => {}
@@ -115,11 +115,11 @@ impl Draft {
     /// their start, and starts all of them.
     fn crashes(&mut self) {
         self.kill(50..350);
-        if self.chance.random_bool(0.3) && !self.up.is_empty() {
+        if self.random.random_bool(0.3) && !self.up.is_empty() {
             self.kill(0..50);
         }
         self.start(0..200);
-        if self.chance.random_bool(0.4) {
+        if self.random.random_bool(0.4) {
             // A process needs some milliseconds to open its log and to listen.
             self.kill(0..60);
             self.start(0..100);
@@ -127,41 +127,41 @@ impl Draft {
     }
 
     /// Pauses servers, for a longer or a shorter time than an election takes.
-    fn standstill(&mut self) {
+    fn pause_step(&mut self) {
         let paused = self.choose();
-        self.step(50..350, Deed::Pause(paused.clone()));
-        self.step(50..800, Deed::Resume(paused.clone()));
+        self.step(50..350, Action::Pause(paused.clone()));
+        self.step(50..800, Action::Resume(paused.clone()));
         self.up.extend(paused);
     }
 
     /// Chooses one of the running servers, a majority, or all of them.
     fn choose(&mut self) -> Vec<u64> {
-        let count = match self.chance.random_range(0..3) {
+        let count = match self.random.random_range(0..3) {
             0 => 1,
             1 => self.up.len() / 2 + 1,
             _ => self.up.len(),
         };
-        self.up.shuffle(&mut self.chance);
+        self.up.shuffle(&mut self.random);
         self.up.split_off(self.up.len() - count)
     }
 
     fn kill(&mut self, after_ms: Range<u64>) {
         let killed = self.choose();
         self.down.extend_from_slice(&killed);
-        self.step(after_ms, Deed::Kill(killed));
+        self.step(after_ms, Action::Kill(killed));
     }
 
     /// Starts all servers that are down, in random order.
     fn start(&mut self, after_ms: Range<u64>) {
-        self.down.shuffle(&mut self.chance);
+        self.down.shuffle(&mut self.random);
         let started = std::mem::take(&mut self.down);
         self.up.extend_from_slice(&started);
-        self.step(after_ms, Deed::Start(started));
+        self.step(after_ms, Action::Start(started));
     }
 
-    fn step(&mut self, after_ms: Range<u64>, deed: Deed) {
-        let after = Duration::from_millis(self.chance.random_range(after_ms));
-        self.plan.steps.push(Step { after, deed });
+    fn step(&mut self, after_ms: Range<u64>, action: Action) {
+        let after = Duration::from_millis(self.random.random_range(after_ms));
+        self.plan.steps.push(Step { after, action });
     }
 }
 
@@ -174,13 +174,13 @@ impl fmt::Display for Plan {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (verb, servers) = match &self.deed {
-            Deed::Kill(servers) => ("kill", &servers[..]),
-            Deed::Start(servers) => ("start", &servers[..]),
-            Deed::Pause(servers) => ("pause", &servers[..]),
-            Deed::Resume(servers) => ("resume", &servers[..]),
-            Deed::Empty(server) => ("empty", std::slice::from_ref(server)),
-            Deed::Add(server) => ("add", std::slice::from_ref(server)),
+        let (verb, servers) = match &self.action {
+            Action::Kill(servers) => ("kill", &servers[..]),
+            Action::Start(servers) => ("start", &servers[..]),
+            Action::Pause(servers) => ("pause", &servers[..]),
+            Action::Resume(servers) => ("resume", &servers[..]),
+            Action::Empty(server) => ("empty", std::slice::from_ref(server)),
+            Action::Add(server) => ("add", std::slice::from_ref(server)),
         };
         write!(f, "+{} ms {verb}", self.after.as_millis())?;
         servers.iter().try_for_each(|id| write!(f, " n{id}"))
@@ -219,15 +219,15 @@ mod tests {
             let mut up: BTreeSet<u64> = (1..=nodes).collect();
             let mut count = nodes;
             for step in draw(seed, 1, nodes).0.steps {
-                match step.deed {
-                    Deed::Kill(servers) | Deed::Pause(servers) => {
+                match step.action {
+                    Action::Kill(servers) | Action::Pause(servers) => {
                         assert!(servers.iter().all(|id| up.remove(id)) && !servers.is_empty());
                     }
-                    Deed::Start(servers) | Deed::Resume(servers) => {
+                    Action::Start(servers) | Action::Resume(servers) => {
                         assert!(servers.iter().all(|id| up.insert(*id)));
                     }
-                    Deed::Empty(server) => assert!(up.contains(&server) && nodes >= 3),
-                    Deed::Add(server) => {
+                    Action::Empty(server) => assert!(up.contains(&server) && nodes >= 3),
+                    Action::Add(server) => {
                         assert!(up.insert(server));
                         count += 1;
                     }
@@ -245,9 +245,11 @@ mod tests {
             assert!(steps.contains(verb), "{verb}");
         }
         assert!(plans.iter().any(|(_, operation)| matches!(operation, Some(Operation::Transfer(_)))));
-        let sizes = plans.iter().flat_map(|(plan, _)| &plan.steps).filter_map(|step| match &step.deed {
-            Deed::Kill(servers) => Some(servers.len()),
-            Deed::Start(_) | Deed::Pause(_) | Deed::Resume(_) | Deed::Empty(_) | Deed::Add(_) => None,
+        let sizes = plans.iter().flat_map(|(plan, _)| &plan.steps).filter_map(|step| match &step.action {
+            Action::Kill(servers) => Some(servers.len()),
+            Action::Start(_) | Action::Pause(_) | Action::Resume(_) | Action::Empty(_) | Action::Add(_) => {
+                None
+            }
         });
         assert!(sizes.collect::<BTreeSet<_>>().is_superset(&BTreeSet::from([1, 2, 3])));
         let (_, operation) = Plan::draw(1, 1, &[1, 2, 3, 4], 3, 5);

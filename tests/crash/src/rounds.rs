@@ -8,7 +8,7 @@ use std::{
 use crate::{
     client::Worker,
     history::Histories,
-    plan::{Deed, Operation, Plan},
+    plan::{Action, Operation, Plan},
     run::{Error, Test},
     server::GONE,
     servers::ServersError,
@@ -30,7 +30,7 @@ impl Rounds {
     pub(crate) fn new(test: &Test<'_>) -> Self {
         let (addresses, options) = (test.servers.member_addresses(), test.options);
         // Servers are down for some seconds at most, so almost every call gets an answer.
-        let timeout = test.patience() / 2;
+        let timeout = test.timeout() / 2;
         let worker = |number| Worker::new(number, &addresses, options.groups, test.seed, timeout);
         Self { workers: (1..=options.clients).map(worker).collect(), histories: Histories::default() }
     }
@@ -38,7 +38,7 @@ impl Rounds {
     pub(crate) fn round(&mut self, test: &mut Test<'_>) -> Result<(), Error> {
         let (round, rounds) = (test.report.rounds, test.options.rounds);
         let (plan, operation) =
-            Plan::draw(test.seed, round, test.servers.members(), test.options.nodes, test.newcomer);
+            Plan::draw(test.seed, round, test.servers.members(), test.options.nodes, test.joiner);
         let before = test.report.acknowledged;
         let registers = test.registers(test.options.groups / BUSY_PART);
         let start = self.histories.start();
@@ -67,7 +67,7 @@ impl Rounds {
 fn play(test: &mut Test<'_>, plan: &Plan, operation: Option<Operation>) -> Result<(), ServersError> {
     for step in &plan.steps {
         thread::sleep(step.after);
-        carry_out(test, &step.deed)?;
+        execute(test, &step.action)?;
     }
     if let Some(operation) = operation {
         operate(test, operation);
@@ -76,20 +76,20 @@ fn play(test: &mut Test<'_>, plan: &Plan, operation: Option<Operation>) -> Resul
     Ok(())
 }
 
-fn carry_out(test: &mut Test<'_>, deed: &Deed) -> Result<(), ServersError> {
-    match deed {
-        Deed::Kill(servers) => test.kill(servers),
-        Deed::Start(servers) => servers.iter().try_for_each(|id| test.servers.start(*id))?,
-        Deed::Pause(servers) => servers.iter().for_each(|id| test.servers.pause(*id)),
-        Deed::Resume(servers) => servers.iter().for_each(|id| test.servers.resume(*id)),
-        Deed::Empty(id) => {
+fn execute(test: &mut Test<'_>, action: &Action) -> Result<(), ServersError> {
+    match action {
+        Action::Kill(servers) => test.kill(servers),
+        Action::Start(servers) => servers.iter().try_for_each(|id| test.servers.start(*id))?,
+        Action::Pause(servers) => servers.iter().for_each(|id| test.servers.pause(*id)),
+        Action::Resume(servers) => servers.iter().for_each(|id| test.servers.resume(*id)),
+        Action::Empty(id) => {
             test.report.operations += 1;
             test.servers.empty(*id)?;
             test.servers.start(*id)?;
         }
-        Deed::Add(id) => {
+        Action::Add(id) => {
             test.report.operations += 1;
-            test.newcomer += 1;
+            test.joiner += 1;
             test.servers.add(*id)?;
         }
     }
@@ -105,17 +105,17 @@ fn operate(test: &mut Test<'_>, operation: Operation) {
     };
     let request = format!("{verb} {}", test.servers.address(id));
     let others: Vec<_> = test.servers.members().iter().copied().filter(|member| *member != id).collect();
-    let (begin, patience) = (Instant::now(), test.patience());
+    let (begin, timeout) = (Instant::now(), test.timeout());
     let mut last = String::new();
     // An attempt without a successful answer may still have removed the server. In that case, the next attempt does
     // not find it.
     let mut was_tried = false;
     for asked in others.iter().cycle() {
-        if begin.elapsed() > patience {
+        if begin.elapsed() > timeout {
             test.report.violations.push(format!("{operation} was not done: {last}"));
             return;
         }
-        last = test.servers.ask(*asked, &request, patience).unwrap_or_else(|| "no answer".to_owned());
+        last = test.servers.ask(*asked, &request, timeout).unwrap_or_else(|| "no answer".to_owned());
         if last == "done" || (last == GONE && was_tried) {
             break;
         }

@@ -14,20 +14,20 @@ use tempfile::TempDir;
 use crate::{
     client::Worker,
     convergence::settle,
-    disaster_recovery::WorstDays,
+    disaster_recovery::DisasterRounds,
     history::Record,
     options::{CommandLine, Fault},
-    placement::Places,
+    placement::Placement,
     report::Report,
     rounds::Rounds,
     servers::{Servers, ServersError},
 };
 
 /// How long anything may take when all servers are running, on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for servers with a planted fault. Without their data they may never answer, and a test that waits for them
 /// need not take a minute.
-const PATIENCE_IF_BROKEN: Duration = Duration::from_secs(8);
+const TIMEOUT_IF_BROKEN: Duration = Duration::from_secs(8);
 
 /// The minimum number of registers that clients use in each round.
 const REGISTERS: u64 = 3;
@@ -71,10 +71,10 @@ pub fn run(
     if options.broken == Some(Fault::OldCopy) {
         servers.restore_old_copies();
     }
-    let (newcomer, report) = (options.nodes + 1, Report::default());
-    let test = Test { options, seed, say: &mut say, directory, servers, newcomer, report };
-    if options.worst_day {
-        let mut days = WorstDays::default();
+    let (joiner, report) = (options.nodes + 1, Report::default());
+    let test = Test { options, seed, say: &mut say, directory, servers, joiner, report };
+    if options.disaster_recovery {
+        let mut days = DisasterRounds::default();
         test.run(|test| days.round(test))
     } else {
         let mut rounds = Rounds::new(&test);
@@ -82,7 +82,7 @@ pub fn run(
     }
 }
 
-/// A running test: everything that the two kinds of rounds, [`Rounds`] and [`WorstDays`], have in common.
+/// A running test: everything that the two kinds of rounds, [`Rounds`] and [`DisasterRounds`], have in common.
 pub(crate) struct Test<'a> {
     pub(crate) options: &'a CommandLine,
     pub(crate) seed: u64,
@@ -90,14 +90,14 @@ pub(crate) struct Test<'a> {
     pub(crate) directory: TempDir,
     pub(crate) servers: Servers,
     /// The id of the next new server.
-    pub(crate) newcomer: u64,
+    pub(crate) joiner: u64,
     pub(crate) report: Report,
 }
 
 impl Test<'_> {
     /// Returns how long anything may take when all servers are running.
-    pub(crate) fn patience(&self) -> Duration {
-        if self.options.broken.is_some() { PATIENCE_IF_BROKEN } else { PATIENCE }
+    pub(crate) fn timeout(&self) -> Duration {
+        if self.options.broken.is_some() { TIMEOUT_IF_BROKEN } else { TIMEOUT }
     }
 
     /// Starts the servers, and calls `round` until all rounds are done, or one of them has found a violation.
@@ -163,8 +163,8 @@ impl Test<'_> {
 
     /// Waits until the servers have reached the same state. All of them are running.
     pub(crate) fn settle(&mut self) {
-        let patience = self.patience();
-        let unsettled = settle(&mut self.servers, self.options.groups, patience).err();
+        let timeout = self.timeout();
+        let unsettled = settle(&mut self.servers, self.options.groups, timeout).err();
         self.report.violations.extend(unsettled.map(|unsettled| unsettled.to_string()));
         let ended = self.servers.ended();
         self.report.violations.extend(ended.into_iter().map(|(id, status)| ended_by_itself(id, status)));
@@ -172,8 +172,10 @@ impl Test<'_> {
 
     /// Reads all registers.
     pub(crate) fn read(&self) -> Result<impl Fn(u64) -> u64 + use<>, String> {
-        let places = Places::of(&self.servers.member_addresses(), self.options.groups, self.patience());
-        places.read().map_err(|error| format!("all servers run, and the registers cannot be read: {error}"))
+        let placement = Placement::of(&self.servers.member_addresses(), self.options.groups, self.timeout());
+        placement
+            .read()
+            .map_err(|error| format!("all servers run, and the registers cannot be read: {error}"))
     }
 }
 

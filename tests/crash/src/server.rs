@@ -25,7 +25,7 @@ use quorate::{
 use crate::{placement::name_of, registers::Registers};
 
 /// How long a change of the membership may take. After that, the crash test asks again.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The answer of a server that should remove another one, if that is not a member of the cluster.
 pub(crate) const GONE: &str = "gone";
@@ -174,7 +174,7 @@ fn voters(core: Status) -> usize {
 }
 
 fn removal(server: &Server<Registers>, address: &str) -> String {
-    let removed = server.remove(address).wait(PATIENCE);
+    let removed = server.remove(address).wait(TIMEOUT);
     // Before a server refuses to remove another one, it gets the current list of addresses.
     let is_gone = || server.addresses().iter().all(|(_, listed)| listed != address);
     match removed {
@@ -185,7 +185,7 @@ fn removal(server: &Server<Registers>, address: &str) -> String {
 }
 
 fn outcome(operation: &mut Operation) -> String {
-    operation.wait(PATIENCE).map_or_else(|error| error.to_string(), |()| "done".to_owned())
+    operation.wait(TIMEOUT).map_or_else(|error| error.to_string(), |()| "done".to_owned())
 }
 
 /// Returns the lines of the standard input. At its end the process exits, so that it does not keep running after the

@@ -141,7 +141,7 @@ impl Servers {
         let output = File::options().create(true).append(true).open(&log).map_err(failed(id, &log))?;
         let mut command = Command::new(&self.program);
         command.arg("serve").arg("--data").arg(self.data(id)).args(["--listen", self.address(id)]);
-        command.args(self.way_in(id)).args(&self.flags);
+        command.args(self.join_address(id)).args(&self.flags);
         // When this process ends in any way, the pipe is closed, and the server ends too.
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(output).spawn();
         let mut child = child.map_err(failed(id, &self.program))?;
@@ -156,7 +156,7 @@ impl Servers {
     }
 
     /// Returns the arguments with which a new server joins the cluster. A server that has data ignores them.
-    fn way_in(&self, id: u64) -> Vec<String> {
+    fn join_address(&self, id: u64) -> Vec<String> {
         if self.founders.contains(&id) {
             return vec!["--cluster".to_owned(), self.founding.clone()];
         }
@@ -179,7 +179,7 @@ impl Servers {
     ///
     /// # Errors
     /// Returns a [`ServersError`].
-    pub fn begin_anew(&mut self, members: Vec<u64>) -> Result<(), ServersError> {
+    pub fn reset(&mut self, members: Vec<u64>) -> Result<(), ServersError> {
         for id in std::mem::take(&mut self.members) {
             self.empty(id)?;
             // Otherwise, many rounds would fill the disk.
@@ -249,12 +249,12 @@ impl Servers {
     }
 
     /// Sends a request to server `id`, and waits for the answer. Returns `None` if there is none in time.
-    pub fn ask(&mut self, id: u64, request: &str, patience: Duration) -> Option<String> {
+    pub fn ask(&mut self, id: u64, request: &str, timeout: Duration) -> Option<String> {
         let process = self.running.get_mut(&id)?;
         // These are late answers to earlier requests.
         process.answers.try_iter().for_each(drop);
         writeln!(process.input.as_mut()?, "{request}").ok()?;
-        process.answers.recv_timeout(patience).ok()
+        process.answers.recv_timeout(timeout).ok()
     }
 
     /// Returns the servers that have ended without being killed, with their exit status.

@@ -33,8 +33,8 @@ fn two_rounds_lose_nothing_in_any_group() {
 
 /// The round destroys the cluster, and a new one continues with a backup or with the data of the survivors.
 #[test]
-fn a_worst_day_loses_nothing_that_can_be_saved() {
-    loses_nothing("--rounds 1 --groups 2 --worst-day");
+fn disaster_recovery_loses_nothing_that_can_be_saved() {
+    loses_nothing("--rounds 1 --groups 2 --disaster-recovery");
 }
 
 fn loses_nothing(flags: &str) {

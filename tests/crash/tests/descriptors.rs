@@ -28,7 +28,7 @@ const HELD: usize = 100;
 /// How many clients write at the same time.
 const WRITERS: usize = 10;
 /// How long something may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The purpose of a connection, as in `docs/wire-format.md`.
 const MESSAGES: u8 = 1;
@@ -113,7 +113,7 @@ fn a_cluster_lives_though_false_peers_and_idle_clients_take_all_descriptors() {
     let mut servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();
     (1..=3).for_each(|id| servers.start(id).unwrap());
     let addresses = servers.member_addresses();
-    let client = Client::<Registers>::of(&addresses).timeout(PATIENCE).connect();
+    let client = Client::<Registers>::of(&addresses).timeout(TIMEOUT).connect();
     write(&client, 0).unwrap();
 
     let stop = AtomicBool::new(false);

@@ -10,7 +10,7 @@ use super::{
     messages::Known,
     start::{config, disk},
 };
-use harness::{Node, Pace};
+use harness::{IoMode, Node};
 
 /// How many unanswered messages are kept.
 const SENT_MAX: usize = 32;
@@ -26,12 +26,12 @@ const TURNS_MAX: usize = 1000;
 pub fn step(data: &[u8], is_told: bool) {
     let mut choices = Choices::of(data);
     let config = config(&mut choices);
-    let pace = if choices.coin() { Pace::OnRequest } else { Pace::AtOnce };
+    let io_mode = if choices.coin() { IoMode::OnRequest } else { IoMode::AtOnce };
     let disk = disk(&mut choices);
     if is_told {
-        eprintln!("{config:#?}, {pace:?}, {:?}, {}", disk.initial_state(), entries_of(&disk));
+        eprintln!("{config:#?}, {io_mode:?}, {:?}, {}", disk.initial_state(), entries_of(&disk));
     }
-    let mut world = World::around(Node::new(config, disk, pace));
+    let mut world = World::around(Node::new(config, disk, io_mode));
     while !choices.are_over() {
         let call = Call::next(&mut choices, &world.known(), &mut world.sent);
         if is_told {

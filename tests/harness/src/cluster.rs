@@ -5,7 +5,7 @@ use quorate_consensus::{
     RawNode, ReadId, RoleKind, Status, StepError, Storage, Term,
 };
 
-use crate::{Network, Node, Pace, command, kind, log_of};
+use crate::{IoMode, Network, Node, command, kind, log_of};
 
 /// A cluster of nodes with ids from 1. Nothing happens unless the test calls for it.
 pub struct Cluster {
@@ -71,7 +71,7 @@ impl Cluster {
             fill(&disk, position);
             let mut config = Config::new(NodeId(id), id);
             change(&mut config);
-            Node::new(config, disk, Pace::AtOnce)
+            Node::new(config, disk, IoMode::AtOnce)
         };
         let nodes = (1..=count).enumerate().map(node).collect();
         Self { nodes, network: Network::default(), lost_kinds: Vec::new(), refused: Vec::new() }
@@ -255,7 +255,7 @@ impl Cluster {
     }
 
     /// Removes all messages from the network, and returns them as text, with one line for each.
-    pub fn take_said(&mut self) -> Vec<String> {
+    pub fn take_sent(&mut self) -> Vec<String> {
         self.network.take(|_| true).iter().map(ToString::to_string).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use quorate_consensus::{HardState, LogIndex, NodeId, Storage, Term};
 
-use crate::{Cluster, Pace};
+use crate::{Cluster, IoMode};
 
 impl Cluster {
     /// Cuts all links of the node, in both directions.
@@ -38,7 +38,7 @@ impl Cluster {
 
     /// Lets an election timeout pass on these nodes, and loses the messages that they send. Afterwards they follow no
     /// leader any more.
-    pub fn outwait_leader(&mut self, ids: &[u64]) {
+    pub fn expire_leader_timeout(&mut self, ids: &[u64]) {
         ids.iter().for_each(|id| self.tick(*id, 10));
         self.lose_in_flight();
     }
@@ -69,7 +69,7 @@ impl Cluster {
 
     /// Makes the writes and applies of this node wait for [`finish_writes`](Self::finish_writes) from now on.
     pub fn hold_writes(&mut self, id: u64) {
-        self.node(id).set_pace(Pace::OnRequest);
+        self.node(id).set_io_mode(IoMode::OnRequest);
     }
 
     /// Removes the node's disk, and restarts it with an empty one.

@@ -1,7 +1,7 @@
 //! The common test harness: nodes whose disks, state machines and network are controlled by the test.
 //!
 //! A [`Node`] is a `RawNode` with a disk and a state machine. It handles `Ready`s in the order that `Ready` documents:
-//! at once, or one step at a time when the test says so ([`Pace`]), so that a crash can happen during writes. A
+//! at once, or one step at a time when the test says so ([`IoMode`]), so that a crash can happen during writes. A
 //! [`Cluster`] has several nodes, with a network that only does what the test wants.
 //!
 //! There are no random numbers and no clocks.
@@ -25,7 +25,7 @@ pub use cluster::Cluster;
 pub use machine::Machine;
 pub use membership::{add_learner, add_voter, remove};
 pub use network::Network;
-pub use node::{ChangeTiming, Node, Pace};
+pub use node::{ChangeTiming, IoMode, Node};
 
 use bytes::Bytes;
 use quorate_consensus::{Entries, Entry, EntryId, Envelope, Message, NodeId, Term};

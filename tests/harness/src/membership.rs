@@ -5,7 +5,7 @@ use quorate_consensus::{
     NodeId, RawNode, Storage, Transition,
 };
 
-use crate::{Cluster, Node, Pace};
+use crate::{Cluster, IoMode, Node};
 
 /// Returns the step that makes a node a voter.
 #[must_use]
@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Replaces a node by one that has empty storage, and does not even know the founding members.
     pub fn start_empty(&mut self, id: u64) {
-        *self.node(id) = Node::new(Config::new(NodeId(id), id), MemStorage::new(), Pace::AtOnce);
+        *self.node(id) = Node::new(Config::new(NodeId(id), id), MemStorage::new(), IoMode::AtOnce);
     }
 
     /// Proposes a change at a node. The messages are on the network afterwards.

@@ -12,7 +12,7 @@ use crate::Machine;
 
 /// When a node finishes its writes and applies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Pace {
+pub enum IoMode {
     /// It completes each `Ready`, and then calls `advance`.
     AtOnce,
     /// The writes are pipelined. The test finishes them with [`Node::finish_write`] and [`Node::finish_apply`].
@@ -32,13 +32,13 @@ pub enum ChangeTiming {
     /// When the state machine applies the entry.
     OnApply,
     /// As soon as a `Ready` hands the entry out, as the runtime does.
-    OnHandOut,
+    OnReady,
 }
 
 /// One node. Its disk survives crashes, and unfinished writes do not.
 pub struct Node {
     config: Config,
-    pace: Pace,
+    io_mode: IoMode,
     raw: Option<RawNode>,
     disk: MemStorage,
     /// The hard state of the last write that had to be durable. A crash may lose everything after it.
@@ -76,14 +76,14 @@ impl Node {
     /// # Panics
     /// Panics if the core refuses it.
     #[must_use]
-    pub fn new(config: Config, disk: MemStorage, pace: Pace) -> Self {
+    pub fn new(config: Config, disk: MemStorage, io_mode: IoMode) -> Self {
         let founding = disk.initial_state().expect("memory can be read").membership;
         let mut node = Self {
             membership: founding.clone(),
             founding,
             synced: disk.hard_state(),
             config,
-            pace,
+            io_mode,
             raw: None,
             disk,
             lives: 0,
@@ -162,9 +162,9 @@ impl Node {
     ///
     /// # Panics
     /// Panics if there are unfinished jobs.
-    pub fn set_pace(&mut self, pace: Pace) {
+    pub fn set_io_mode(&mut self, io_mode: IoMode) {
         assert!(!self.is_busy(), "the pace changes between Readys");
-        self.pace = pace;
+        self.io_mode = io_mode;
     }
 
     /// Sets when the node puts changes of membership in force while it is pipelined.
@@ -213,8 +213,8 @@ impl Node {
         self.reads.append(&mut ready.reads);
         self.forwards.append(&mut ready.forwards);
         self.transfers.append(&mut ready.transfers);
-        match self.pace {
-            Pace::AtOnce => {
+        match self.io_mode {
+            IoMode::AtOnce => {
                 sent.append(&mut ready.messages_after_write);
                 self.write(&ready);
                 self.applies.extend(ready.snapshot.clone().map(Apply::Restore));
@@ -223,8 +223,8 @@ impl Node {
                 self.written = ready.number;
                 self.raw().advance(ready);
             }
-            Pace::OnRequest => {
-                if self.change_timing == ChangeTiming::OnHandOut {
+            IoMode::OnRequest => {
+                if self.change_timing == ChangeTiming::OnReady {
                     ready.committed.iter().flatten().for_each(|entry| self.change_early(entry));
                 }
                 self.applies.extend(ready.committed.drain(..).map(Apply::Entries));

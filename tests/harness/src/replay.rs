@@ -8,7 +8,7 @@ use std::{
 };
 
 thread_local! {
-    /// The message and the location of the last panic in this thread, while [`or_tell`] is running.
+    /// The message and the location of the last panic in this thread, while [`or_print_replay`] is running.
     static HEARD: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
@@ -29,7 +29,7 @@ pub fn number_from_environment(name: &str) -> Option<u64> {
 ///
 /// # Panics
 /// Panics if `play` panics.
-pub fn or_tell<T>(command: impl FnOnce() -> String, play: impl FnOnce() -> T) -> T {
+pub fn or_print_replay<T>(command: impl FnOnce() -> String, play: impl FnOnce() -> T) -> T {
     if env::var_os("QUORATE_SEED").is_some() {
         return play();
     }
@@ -43,7 +43,7 @@ pub fn or_tell<T>(command: impl FnOnce() -> String, play: impl FnOnce() -> T) ->
     })
 }
 
-/// Stores the messages of panics instead of printing them, in threads where [`or_tell`] is running.
+/// Stores the messages of panics instead of printing them, in threads where [`or_print_replay`] is running.
 fn listen() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

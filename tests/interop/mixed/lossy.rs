@@ -40,9 +40,9 @@ fn delayed_messages() {
 }
 
 /// Clients propose and read at all nodes with such a network. After the faults have ended, all nodes must agree.
-fn under<Weather: FnMut(&mut Pcg64Mcg, &mut Vec<Packet>)>(weather: impl Fn() -> Weather) {
+fn under<NetworkConditions: FnMut(&mut Pcg64Mcg, &mut Vec<Packet>)>(conditions: impl Fn() -> NetworkConditions) {
     for (mixture, leader) in each_leader(3).chain(each_leader(5).step_by(7)) {
-        let mut weather = weather();
+        let mut conditions = conditions();
         let mut random = Pcg64Mcg::seed_from_u64(leader);
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);
@@ -52,7 +52,7 @@ fn under<Weather: FnMut(&mut Pcg64Mcg, &mut Vec<Packet>)>(weather: impl Fn() -> 
             cluster.read(id);
             cluster.ids().for_each(|id| cluster.tick(id));
             let mut packets: Vec<_> = cluster.network.in_flight.drain(..).collect();
-            weather(&mut random, &mut packets);
+            conditions(&mut random, &mut packets);
             packets.iter().for_each(|packet| cluster.deliver(packet));
         }
         cluster.pass(60);

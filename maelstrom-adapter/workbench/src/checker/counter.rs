@@ -4,7 +4,7 @@
 //! some additions. But no answer can be less than the sum of all subtractions up to then, or more than the sum of all
 //! additions.
 
-use super::describe::{TOLD, count, line};
+use super::describe::{SHOWN, count, line};
 use crate::{
     cluster::node_names::Names,
     history::{Findings, Operation, Outcome, Problem},
@@ -98,7 +98,7 @@ fn problem(
     history: &History,
     names: &Names,
 ) -> Option<Problem> {
-    let told = reads.iter().take(TOLD);
+    let told = reads.iter().take(SHOWN);
     let lines = told.map(|(place, value)| line(&history[*place], names, &format!("read {value}")));
     let summary = format!("{} {when}", count(reads.len(), name)).trim_end().to_owned();
     let explanation = format!("{reason}\n{}", lines.collect::<String>());

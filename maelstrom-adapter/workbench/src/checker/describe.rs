@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The maximum number of operations in an explanation. More of them would show nothing new.
-pub(super) const TOLD: usize = 4;
+pub(super) const SHOWN: usize = 4;
 
 /// Returns a line with an operation: the client, the node, the time, and `what`.
 pub(super) fn line<Q, A>(operation: &Operation<Q, A>, names: &Names, what: &str) -> String {

@@ -1,6 +1,6 @@
 //! Checks `echo`: each node must answer with the value that it was sent.
 
-use super::describe::{TOLD, count, line};
+use super::describe::{SHOWN, count, line};
 use crate::{
     cluster::node_names::Names,
     history::{Findings, Operation, Problem},
@@ -16,7 +16,7 @@ pub(crate) fn check(history: &[Operation<Request, Reply>], names: &Names) -> Fin
         let Some(Reply::EchoOk { echo: received }) = operation.answer() else { continue };
         if received != sent {
             wrong.push(place);
-            if wrong.len() <= TOLD {
+            if wrong.len() <= SHOWN {
                 explanation += &line(operation, names, &format!("sent {sent:?} and got {received}"));
             }
         }

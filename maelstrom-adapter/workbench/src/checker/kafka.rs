@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::describe::{TOLD, count, latencies, line};
+use super::describe::{SHOWN, count, latencies, line};
 use crate::{
     cluster::node_names::Names,
     history::{Findings, Operation, Outcome, Problem},
@@ -241,9 +241,9 @@ fn polls<'a>(history: &'a History, logs: &BTreeMap<&str, Log>) -> Vec<Case<'a>> 
 
 fn problem(kind: Kind, cases: &[Case<'_>], history: &History, names: &Names) -> Problem {
     let mut explanation = String::new();
-    for Case { log, offset, reason, places, .. } in cases.iter().take(TOLD) {
+    for Case { log, offset, reason, places, .. } in cases.iter().take(SHOWN) {
         explanation += &format!("\nin log {log}, {reason}\n");
-        for place in places.iter().take(TOLD) {
+        for place in places.iter().take(SHOWN) {
             explanation += &line(&history[*place], names, &describe(&history[*place], log, *offset));
         }
     }

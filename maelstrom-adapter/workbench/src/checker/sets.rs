@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::describe::{TOLD, count, latencies, line, list};
+use super::describe::{SHOWN, count, latencies, line, list};
 use crate::{
     cluster::node_names::Names,
     history::{Findings, Operation, Problem},
@@ -140,7 +140,7 @@ fn wrong_reads(elements: &BTreeMap<u32, Element>, history: &History, names: &Nam
             continue;
         };
         places.push(place);
-        if places.len() <= TOLD {
+        if places.len() <= SHOWN {
             let what = if is_added(wrong) { "twice" } else { "which nobody has added" };
             lines += &line(operation, names, &format!("read, and saw {wrong} {what}"));
         }

@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::node_names::Names,
-    history::{Doubt, Findings, Operation, Outcome},
+    history::{Findings, Operation, Outcome, UnknownReason},
 };
 
 /// A second. Operation number *n* happens in second *n*.
@@ -37,7 +37,7 @@ pub(super) fn failed<Q, A>(number: u32, request: Q) -> Operation<Q, A> {
 }
 
 pub(super) fn unknown<Q, A>(number: u32, request: Q) -> Operation<Q, A> {
-    operation(number, request, Outcome::Unknown(Doubt::TimedOut))
+    operation(number, request, Outcome::Unknown(UnknownReason::TimedOut))
 }
 
 /// Returns the same operation at the end of the run.

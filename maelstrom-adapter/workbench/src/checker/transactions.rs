@@ -10,7 +10,7 @@ use crate::history::{Findings, Operation, Outcome, Problem};
 use crate::workload::transaction::{Held, Reply, Request, Step};
 
 /// The value of a key, in the form that [`isolation`] needs.
-pub(crate) trait Judged: Held + Clone {
+pub(crate) trait Checked: Held + Clone {
     /// The result of a read.
     type Seen;
 
@@ -21,7 +21,7 @@ pub(crate) trait Judged: Held + Clone {
     fn judge(history: &[Transaction<u32, u32, Self::Seen>]) -> Result<Report, NotUnique>;
 }
 
-impl Judged for Vec<u32> {
+impl Checked for Vec<u32> {
     type Seen = Self;
 
     fn seen(value: Option<Self>) -> Self {
@@ -33,7 +33,7 @@ impl Judged for Vec<u32> {
     }
 }
 
-impl Judged for u32 {
+impl Checked for u32 {
     type Seen = Option<Self>;
 
     fn seen(value: Option<Self>) -> Option<Self> {
@@ -46,7 +46,7 @@ impl Judged for u32 {
 }
 
 /// Reports the anomalies that the models forbid as problems, and all others as remarks.
-pub(crate) fn check<V: Judged>(history: &[Operation<Request<V>, Reply<V>>], models: &[Model]) -> Findings {
+pub(crate) fn check<V: Checked>(history: &[Operation<Request<V>, Reply<V>>], models: &[Model]) -> Findings {
     let transactions: Vec<_> = history.iter().map(transaction).collect();
     let report = match V::judge(&transactions) {
         Ok(report) => report,
@@ -75,7 +75,7 @@ pub(crate) fn check<V: Judged>(history: &[Operation<Request<V>, Reply<V>>], mode
     findings
 }
 
-fn transaction<V: Judged>(operation: &Operation<Request<V>, Reply<V>>) -> Transaction<u32, u32, V::Seen> {
+fn transaction<V: Checked>(operation: &Operation<Request<V>, Reply<V>>) -> Transaction<u32, u32, V::Seen> {
     let client = usize::try_from(operation.client).unwrap_or(usize::MAX);
     let call = Duration::from_nanos(operation.call);
     let (Request::Txn { txn }, outcome) = (&operation.request, &operation.outcome);
@@ -89,7 +89,7 @@ fn transaction<V: Judged>(operation: &Operation<Request<V>, Reply<V>>) -> Transa
     }
 }
 
-fn step<V: Judged>(step: Step<V>) -> isolation::Step<u32, u32, V::Seen> {
+fn step<V: Checked>(step: Step<V>) -> isolation::Step<u32, u32, V::Seen> {
     match step {
         Step::Read { key, value } => isolation::Step::Read(key, V::seen(value)),
         Step::Write { key, value } => isolation::Step::Write(key, value),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::describe::{TOLD, count, line};
+use super::describe::{SHOWN, count, line};
 use crate::{
     cluster::node_names::Names,
     history::{Findings, Operation, Problem},
@@ -21,7 +21,7 @@ pub(crate) fn check<Q>(history: &[Operation<Q, Reply>], names: &Names) -> Findin
     duplicates.sort_by_key(|(_, places)| places[0]);
     let Some((id, first)) = duplicates.first() else { return Findings::default() };
     let given = |place: &usize| line(&history[*place], names, &format!("got {id}"));
-    let lines: String = first.iter().take(TOLD).map(given).collect();
+    let lines: String = first.iter().take(SHOWN).map(given).collect();
     let problem = Problem {
         summary: count(duplicates.len(), "duplicate id"),
         explanation: format!("several clients hold the same id\n{lines}"),

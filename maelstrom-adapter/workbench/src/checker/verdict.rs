@@ -6,13 +6,13 @@ use crate::{
     options::Availability,
     report::statistics::ratio,
     run::Finished,
-    workload::adapter::Conversation,
+    workload::adapter::WorkloadAdapter,
 };
 
 /// Checks a run. It is valid if there are no problems.
 pub(crate) fn judge(
     finished: &Finished,
-    conversation: &mut dyn Conversation,
+    adapter: &mut dyn WorkloadAdapter,
     names: &Names,
     availability: Option<Availability>,
 ) -> Findings {
@@ -22,8 +22,11 @@ pub(crate) fn judge(
         let problem = Problem { summary, explanation, operations: Vec::new() };
         return Findings { problems: vec![problem], remarks: Vec::new() };
     }
-    let mut findings = conversation.judge(names);
-    let demands = [silence(finished), availability.and_then(|expected| too_little(finished, expected))];
+    let mut findings = adapter.judge(names);
+    let demands = [
+        check_responsiveness(finished),
+        availability.and_then(|expected| check_availability(finished, expected)),
+    ];
     let problems = demands.into_iter().flatten();
     findings.problems.extend(problems.map(|summary| Problem { summary, ..Problem::default() }));
     findings
@@ -31,7 +34,7 @@ pub(crate) fn judge(
 
 /// Checks that there were successful operations, and also some after the last fault. A system that never answers is not
 /// correct.
-fn silence(finished: &Finished) -> Option<String> {
+fn check_responsiveness(finished: &Finished) -> Option<String> {
     let statistics = &finished.statistics;
     if statistics.last_success.is_none() && finished.is_service_due {
         Some("no operation succeeded".to_owned())
@@ -42,7 +45,7 @@ fn silence(finished: &Finished) -> Option<String> {
     }
 }
 
-fn too_little(finished: &Finished, expected: Availability) -> Option<String> {
+fn check_availability(finished: &Finished, expected: Availability) -> Option<String> {
     let total = finished.statistics.total;
     let is_enough = match expected {
         Availability::Total => total.ok == total.all(),
@@ -67,8 +70,8 @@ mod tests {
     use super::*;
 
     fn problem(finished: &Finished, availability: Option<Availability>) -> Option<String> {
-        let mut conversation = Typed::new(LinKv::new(1, 1, Pcg64Mcg::seed_from_u64(1)), 1);
-        let findings = judge(finished, &mut conversation, &Names::numbered(1), availability);
+        let mut adapter = Typed::new(LinKv::new(1, 1, Pcg64Mcg::seed_from_u64(1)), 1);
+        let findings = judge(finished, &mut adapter, &Names::numbered(1), availability);
         findings.problems.into_iter().next().map(|problem| problem.summary)
     }
 

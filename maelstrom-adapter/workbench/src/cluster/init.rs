@@ -68,12 +68,12 @@ fn accept(batch: &NodeLines, cluster: &mut Cluster, network: &mut Network) -> Re
 }
 
 fn ended_early(cluster: &mut Cluster, node: usize) -> Error {
-    let status = cluster.burial(node);
-    Error::EndedEarly { node: cluster.name(node).to_owned(), status, stderr: cluster.last_words(node) }
+    let status = cluster.reap(node);
+    Error::EndedEarly { node: cluster.name(node).to_owned(), status, stderr: cluster.stderr_tail(node) }
 }
 
 /// Returns the error for a node that did not answer `init` in time.
 pub(crate) fn no_init(cluster: &Cluster, node: usize) -> Error {
     let seconds = INIT_TIMEOUT.as_secs();
-    Error::NoInit { node: cluster.name(node).to_owned(), seconds, stderr: cluster.last_words(node) }
+    Error::NoInit { node: cluster.name(node).to_owned(), seconds, stderr: cluster.stderr_tail(node) }
 }

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::{
     cluster::{
-        pipes::{FromNode, Inbox, Speaker},
+        pipes::{FromNode, Inbox, Origin},
         process::{NodeProgram, Process},
     },
     error::Error,
@@ -30,13 +30,13 @@ use crate::{
 pub(crate) const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long nodes have to end by themselves after their stdin was closed.
-const FAREWELL: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All nodes.
 pub(crate) struct Cluster {
     program: NodeProgram,
     /// The message that nodes get after `init`, each time that they are started.
-    introduction: Option<Body>,
+    setup_request: Option<Body>,
     nodes: Vec<Node>,
     inbox: Arc<Inbox>,
 }
@@ -78,15 +78,15 @@ struct Acknowledgement {
 }
 
 impl Cluster {
-    /// Starts all nodes, and sends them `init` and then the `introduction`. They end with the calling thread.
+    /// Starts all nodes, and sends them `init` and then the `setup_request`. They end with the calling thread.
     pub(crate) fn start(
         program: NodeProgram,
-        introduction: Option<Body>,
+        setup_request: Option<Body>,
         store: &Store,
     ) -> Result<Self, Error> {
         let count = program.names.count();
         let nodes = Vec::with_capacity(count);
-        let mut cluster = Self { program, introduction, nodes, inbox: Arc::default() };
+        let mut cluster = Self { program, setup_request, nodes, inbox: Arc::default() };
         for node in 0..count {
             let name = cluster.name(node).to_owned();
             let log_path = store.logs().join(format!("{name}.log"));
@@ -95,12 +95,12 @@ impl Cluster {
                 let failed = |source| Error::Store { path: data_directory.clone(), source };
                 fs::create_dir_all(&data_directory).map_err(failed)?;
             }
-            let speaker = Speaker { node, life: 1 };
+            let speaker = Origin { node, life: 1 };
             let process =
                 start_process(&cluster.program, &data_directory, speaker, &log_path, &cluster.inbox)?;
             cluster.nodes.push(Node { log_path, data_directory, life: 1, state: State::Killed, process });
         }
-        (0..count).for_each(|node| cluster.tell_who_it_is(node));
+        (0..count).for_each(|node| cluster.send_init(node));
         Ok(cluster)
     }
 
@@ -147,14 +147,14 @@ impl Cluster {
     /// # Errors
     /// The same as for [`start`](Self::start).
     pub(crate) fn restart(&mut self, node: usize) -> Result<(), Error> {
-        let speaker = Speaker { node, life: self.nodes[node].life + 1 };
+        let speaker = Origin { node, life: self.nodes[node].life + 1 };
         let killed = &mut self.nodes[node];
         // The process has to be gone before its files can be used again.
         killed.process.end();
         let (data_directory, log_path) = (&killed.data_directory, &killed.log_path);
         killed.process = start_process(&self.program, data_directory, speaker, log_path, &self.inbox)?;
         killed.life = speaker.life;
-        self.tell_who_it_is(node);
+        self.send_init(node);
         Ok(())
     }
 
@@ -163,7 +163,7 @@ impl Cluster {
         self.program.names.of(node)
     }
 
-    fn tell_who_it_is(&mut self, node: usize) {
+    fn send_init(&mut self, node: usize) {
         let body = init_body(node, &self.program.names);
         self.tell(node, Awaited::Init, body);
     }
@@ -184,8 +184,8 @@ impl Cluster {
     pub(crate) fn confirmed(&mut self, node: usize, in_reply_to: u64, body: &str) -> Result<bool, String> {
         let State::Starting { awaited, .. } = self.nodes[node].state else { return Ok(false) };
         let name = self.name(node);
-        let introduction = self.introduction.as_ref();
-        let asked = match (awaited, introduction.and_then(|body| body.get("type")).and_then(Value::as_str)) {
+        let setup_request = self.setup_request.as_ref();
+        let asked = match (awaited, setup_request.and_then(|body| body.get("type")).and_then(Value::as_str)) {
             (Awaited::Introduction, Some(kind)) => kind,
             (Awaited::Init | Awaited::Introduction, _) => "init",
         };
@@ -204,8 +204,8 @@ impl Cluster {
                 return Err(format!("{name} wrote a malformed reply to {asked} ({problem}): {body}"));
             }
         }
-        match introduction.filter(|_| awaited == Awaited::Init).cloned() {
-            Some(introduction) => self.tell(node, Awaited::Introduction, introduction),
+        match setup_request.filter(|_| awaited == Awaited::Init).cloned() {
+            Some(setup_request) => self.tell(node, Awaited::Introduction, setup_request),
             None => self.nodes[node].state = State::Up,
         }
         Ok(self.nodes[node].state == State::Up)
@@ -233,7 +233,7 @@ impl Cluster {
     }
 
     /// Describes how a node has ended that has closed its stdout.
-    pub(crate) fn burial(&mut self, node: usize) -> String {
+    pub(crate) fn reap(&mut self, node: usize) -> String {
         let deadline = Instant::now() + Duration::from_millis(500);
         let process = &mut self.nodes[node].process;
         let status = process.wait_until(deadline);
@@ -245,7 +245,7 @@ impl Cluster {
     }
 
     /// Returns the last lines that a node wrote to stderr.
-    pub(crate) fn last_words(&self, node: usize) -> String {
+    pub(crate) fn stderr_tail(&self, node: usize) -> String {
         const LINES: usize = 20;
         let bytes = fs::read(&self.nodes[node].log_path).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
@@ -259,7 +259,7 @@ impl Cluster {
     /// Closes the stdin of all nodes, so that they end, and kills those that do not.
     pub(crate) fn shut_down(&mut self) {
         self.nodes.iter_mut().for_each(|node| node.process.ask_to_end());
-        let deadline = Instant::now() + FAREWELL;
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         for node in &mut self.nodes {
             if node.process.wait_until(deadline).is_none() {
                 node.process.end();
@@ -278,7 +278,7 @@ fn message_id(life: u64, awaited: Awaited) -> u64 {
 fn start_process(
     program: &NodeProgram,
     data_directory: &Path,
-    speaker: Speaker,
+    speaker: Origin,
     log_path: &Path,
     inbox: &Arc<Inbox>,
 ) -> Result<Process, Error> {

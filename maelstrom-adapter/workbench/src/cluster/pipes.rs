@@ -27,12 +27,12 @@ pub(crate) enum FromNode {
     /// The node has written something invalid. Nothing more is read from it.
     Violation(String),
     /// The node has closed its stdout.
-    Ended(Speaker),
+    Ended(Origin),
 }
 
 /// The process that has written something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Speaker {
+pub(crate) struct Origin {
     pub(crate) node: usize,
     /// Counts how often the node was started. Output of an earlier process may still arrive.
     pub(crate) life: u64,
@@ -62,7 +62,7 @@ impl Inbox {
 
 /// Lines of one node that arrived together.
 pub(crate) struct NodeLines {
-    pub(crate) speaker: Speaker,
+    pub(crate) speaker: Origin,
     pub(crate) arrival: Instant,
     pub(crate) bytes: Arc<Vec<u8>>,
     pub(crate) lines: Vec<Line>,
@@ -84,7 +84,7 @@ impl NodeLines {
 }
 
 /// Reads the stdout of a node until it ends.
-pub(crate) fn read_stdout(mut stdout: ChildStdout, speaker: Speaker, names: &Names, inbox: &Inbox) {
+pub(crate) fn read_stdout(mut stdout: ChildStdout, speaker: Origin, names: &Names, inbox: &Inbox) {
     let mut chunk = vec![0; 1 << 16];
     let mut unfinished: Vec<u8> = Vec::new();
     loop {

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::{
     node_names::Names,
-    pipes::{self, Inbox, Outbox, Speaker},
+    pipes::{self, Inbox, Origin, Outbox},
 };
 
 /// The hidden subcommand that executes a node program.
@@ -62,7 +62,7 @@ impl Process {
     pub(crate) fn start(
         program: &NodeProgram,
         data_directory: &Path,
-        speaker: Speaker,
+        speaker: Origin,
         log: File,
         inbox: &Arc<Inbox>,
     ) -> io::Result<Self> {

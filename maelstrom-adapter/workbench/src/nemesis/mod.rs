@@ -1,6 +1,6 @@
 //! The nemesis decides which faults begin and end, and when. The run carries them out.
 //!
-//! Faults can [overlap](Manner::Overlapping), which finds more bugs, or happen [in turn](Manner::InTurn), so that the
+//! Faults can [overlap](StopMode::Overlapping), which finds more bugs, or happen [in turn](StopMode::InTurn), so that the
 //! cluster can work most of the time. A schedule alternates between the start and the end of a fault. With overlapping
 //! faults, each kind has its own schedule, and kills have two, so that a node may be killed while another one is
 //! already down. With faults in turn, all kinds share one schedule.
@@ -94,7 +94,7 @@ pub(crate) enum Step {
 
 /// How faults follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Manner {
+pub(crate) enum StopMode {
     /// Each kind has its own schedule, independent of the others.
     Overlapping,
     /// There is one fault at a time, and all kinds take turns. Faults that stop the whole cluster are short.
@@ -104,7 +104,7 @@ pub(crate) enum Manner {
 /// Decides which faults begin and end.
 pub(crate) struct Nemesis {
     random: Pcg64Mcg,
-    manner: Manner,
+    stop_mode: StopMode,
     names: Names,
     interval: Duration,
     /// At this time all faults end, and no new one begins.
@@ -116,14 +116,14 @@ struct Schedule {
     /// The kinds that take turns. The last one is next.
     kinds: Vec<FaultKind>,
     next: Instant,
-    in_force: Option<Fault>,
+    active_faults: Option<Fault>,
 }
 
 impl Nemesis {
     /// Creates a nemesis that causes faults of `kinds` between `start` and `end`.
     pub(crate) fn new(
         kinds: &[FaultKind],
-        manner: Manner,
+        stop_mode: StopMode,
         names: Names,
         interval: Duration,
         (start, end): (Instant, Instant),
@@ -132,21 +132,21 @@ impl Nemesis {
         let mut kinds = kinds.to_vec();
         kinds.sort_unstable();
         kinds.dedup();
-        let mut nemesis = Self { random, manner, names, interval, end, schedules: Vec::new() };
-        let schedules: Vec<Vec<FaultKind>> = match manner {
-            Manner::InTurn if kinds.is_empty() => Vec::new(),
-            Manner::InTurn => {
+        let mut nemesis = Self { random, stop_mode, names, interval, end, schedules: Vec::new() };
+        let schedules: Vec<Vec<FaultKind>> = match stop_mode {
+            StopMode::InTurn if kinds.is_empty() => Vec::new(),
+            StopMode::InTurn => {
                 kinds.shuffle(&mut nemesis.random);
                 vec![kinds]
             }
-            Manner::Overlapping => {
+            StopMode::Overlapping => {
                 let second = kinds.contains(&FaultKind::Kill).then_some(FaultKind::Kill);
                 kinds.into_iter().chain(second).map(|kind| vec![kind]).collect()
             }
         };
         for kinds in schedules {
             let next = (start + nemesis.pause(None)).min(end);
-            nemesis.schedules.push(Schedule { kinds, next, in_force: None });
+            nemesis.schedules.push(Schedule { kinds, next, active_faults: None });
         }
         nemesis
     }
@@ -156,17 +156,17 @@ impl Nemesis {
     // Deviation: Maelstrom draws a time from zero to twice the interval. Ours has the same mean, but even a short run
     // always has a fault.
     fn pause(&mut self, fault: Option<&Fault>) -> Duration {
-        let is_short = fault.is_some_and(|fault| match self.manner {
+        let is_short = fault.is_some_and(|fault| match self.stop_mode {
             // With such a short time, a node is killed during its start, or is started again before the others have
             // noticed that it was gone.
-            Manner::Overlapping => fault.kind() == FaultKind::Kill && self.random.random_bool(0.25),
-            Manner::InTurn => fault.stops_all(self.names.count()),
+            StopMode::Overlapping => fault.kind() == FaultKind::Kill && self.random.random_bool(0.25),
+            StopMode::InTurn => fault.stops_all(self.names.count()),
         });
-        let intervals = match self.manner {
+        let intervals = match self.stop_mode {
             _ if is_short => 0.0..0.2,
             // Otherwise, a short run would only have one or two faults.
-            Manner::InTurn if fault.is_none() => 0.25..0.75,
-            Manner::InTurn | Manner::Overlapping => 0.5..1.5,
+            StopMode::InTurn if fault.is_none() => 0.25..0.75,
+            StopMode::InTurn | StopMode::Overlapping => 0.5..1.5,
         };
         self.interval.mul_f64(self.random.random_range(intervals))
     }
@@ -187,7 +187,7 @@ impl Nemesis {
                 return None;
             }
             let alive = self.alive();
-            let step = if let Some(fault) = self.schedules[index].in_force.take() {
+            let step = if let Some(fault) = self.schedules[index].active_faults.take() {
                 Some(Step::End(fault))
             } else if due >= self.end {
                 self.schedules.remove(index);
@@ -200,14 +200,14 @@ impl Nemesis {
             };
             let pause = match &step {
                 // This gives nodes that were stopped some time to catch up.
-                Some(Step::End(_)) if self.manner == Manner::InTurn => self.pause(None),
+                Some(Step::End(_)) if self.stop_mode == StopMode::InTurn => self.pause(None),
                 Some(Step::Begin(fault) | Step::End(fault)) => self.pause(Some(fault)),
                 None => self.pause(None),
             };
             let schedule = &mut self.schedules[index];
             schedule.next = (due + pause).min(self.end);
             if let Some(Step::Begin(fault)) = &step {
-                schedule.in_force = Some(fault.clone());
+                schedule.active_faults = Some(fault.clone());
             }
             if step.is_some() {
                 return step;
@@ -219,7 +219,7 @@ impl Nemesis {
     fn alive(&self) -> Vec<usize> {
         let is_dead = |node: &usize| {
             self.schedules.iter().any(
-                |schedule| matches!(&schedule.in_force, Some(Fault::Kill { nodes }) if nodes.contains(node)),
+                |schedule| matches!(&schedule.active_faults, Some(Fault::Kill { nodes }) if nodes.contains(node)),
             )
         };
         (0..self.names.count()).filter(|node| !is_dead(node)).collect()
@@ -228,13 +228,13 @@ impl Nemesis {
     /// Ends all faults now, and returns them. No new one begins afterwards.
     pub(crate) fn end_all(&mut self) -> Vec<Fault> {
         let schedules = std::mem::take(&mut self.schedules);
-        schedules.into_iter().filter_map(|schedule| schedule.in_force).collect()
+        schedules.into_iter().filter_map(|schedule| schedule.active_faults).collect()
     }
 
     /// Describes the current faults.
-    pub(crate) fn in_force(&self) -> String {
-        let in_force = self.schedules.iter().filter_map(|schedule| schedule.in_force.as_ref());
-        let faults: Vec<String> = in_force.map(|fault| fault.describe(&self.names)).collect();
+    pub(crate) fn active_faults(&self) -> String {
+        let active_faults = self.schedules.iter().filter_map(|schedule| schedule.active_faults.as_ref());
+        let faults: Vec<String> = active_faults.map(|fault| fault.describe(&self.names)).collect();
         if faults.is_empty() { "none".to_owned() } else { faults.join(", ") }
     }
 }
@@ -245,19 +245,19 @@ mod tests {
 
     use super::*;
 
-    fn nemesis(kinds: &[FaultKind], manner: Manner, start: Instant, seed: u64) -> Nemesis {
+    fn nemesis(kinds: &[FaultKind], stop_mode: StopMode, start: Instant, seed: u64) -> Nemesis {
         let span = (start, start + Duration::from_secs(60));
         let random = Pcg64Mcg::seed_from_u64(seed);
-        Nemesis::new(kinds, manner, Names::numbered(5), Duration::from_secs(5), span, random)
+        Nemesis::new(kinds, stop_mode, Names::numbered(5), Duration::from_secs(5), span, random)
     }
 
     fn steps(kinds: &[FaultKind], seed: u64) -> Vec<(Duration, Step)> {
-        steps_of(kinds, Manner::Overlapping, seed)
+        steps_of(kinds, StopMode::Overlapping, seed)
     }
 
-    fn steps_of(kinds: &[FaultKind], manner: Manner, seed: u64) -> Vec<(Duration, Step)> {
+    fn steps_of(kinds: &[FaultKind], stop_mode: StopMode, seed: u64) -> Vec<(Duration, Step)> {
         let start = Instant::now();
-        let mut nemesis = nemesis(kinds, manner, start, seed);
+        let mut nemesis = nemesis(kinds, stop_mode, start, seed);
         let mut steps = Vec::new();
         while let Some(due) = nemesis.next_due() {
             assert!(due <= nemesis.end);
@@ -272,21 +272,21 @@ mod tests {
         for seed in 0..20 {
             let steps = steps(&[FaultKind::Partition, FaultKind::Pause], seed);
             for kind in [FaultKind::Partition, FaultKind::Pause] {
-                let mut in_force = None;
+                let mut active_faults = None;
                 let mut count = 0;
                 for (_, step) in &steps {
                     match step {
                         Step::Begin(fault) if fault.kind() == kind => {
-                            assert_eq!(in_force.replace(fault.clone()), None);
+                            assert_eq!(active_faults.replace(fault.clone()), None);
                             count += 1;
                         }
                         Step::End(fault) if fault.kind() == kind => {
-                            assert_eq!(in_force.take().as_ref(), Some(fault));
+                            assert_eq!(active_faults.take().as_ref(), Some(fault));
                         }
                         Step::Begin(_) | Step::End(_) => {}
                     }
                 }
-                assert_eq!(in_force, None);
+                assert_eq!(active_faults, None);
                 assert!(count >= 4, "{count} faults of {kind:?}");
             }
         }
@@ -323,7 +323,7 @@ mod tests {
         let kinds = [FaultKind::Kill, FaultKind::Partition];
         let at_once = steps(&kinds, 5).into_iter().map(|(_, step)| step).collect::<Vec<_>>();
         let start = Instant::now();
-        let mut nemesis = nemesis(&kinds, Manner::Overlapping, start, 5);
+        let mut nemesis = nemesis(&kinds, StopMode::Overlapping, start, 5);
         let end = nemesis.end;
         let late: Vec<Step> = std::iter::from_fn(|| nemesis.step(end)).collect();
         assert_eq!(late, at_once);
@@ -336,7 +336,7 @@ mod tests {
         for seed in 0..20 {
             let mut begun = None;
             let mut seen = Vec::new();
-            for (time, step) in steps_of(&kinds, Manner::InTurn, seed) {
+            for (time, step) in steps_of(&kinds, StopMode::InTurn, seed) {
                 match step {
                     Step::Begin(fault) => {
                         seen.push(fault.kind());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use isolation::Model;
 
-use crate::{cluster::node_names::Names, nemesis::Manner, workload::KeyOptions};
+use crate::{cluster::node_names::Names, nemesis::StopMode, workload::KeyOptions};
 pub use values::{Availability, Concurrency, FaultKind, LatencyDistribution, Topology, Workload};
 
 /// Runs node processes with clients and faults, and checks what the clients saw.
@@ -155,9 +155,9 @@ impl TestOptions {
     }
 
     /// Returns how faults follow each other.
-    pub(crate) fn manner(&self) -> Manner {
+    pub(crate) fn stop_mode(&self) -> StopMode {
         let overlap = self.nemesis_overlap.unwrap_or(self.time_limit >= 60.0);
-        if overlap { Manner::Overlapping } else { Manner::InTurn }
+        if overlap { StopMode::Overlapping } else { StopMode::InTurn }
     }
 
     /// Returns how long a client waits for an answer. After that, the outcome is unknown.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use crate::history::{Doubt, Outcome};
+use crate::history::{Outcome, UnknownReason};
 
 /// How many operations have succeeded, have failed, or have an unknown outcome.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Statistics {
         }
         self.total.add(outcome);
         self.served += u64::from(outcome.is_served());
-        self.interrupted += u64::from(*outcome == Outcome::Unknown(Doubt::NodeKilled));
+        self.interrupted += u64::from(*outcome == Outcome::Unknown(UnknownReason::NodeKilled));
         if *outcome == Outcome::Ok(()) {
             self.last_success = self.last_success.max(Some(end));
             // An answer that arrived before the end of the fault may be handled after it.

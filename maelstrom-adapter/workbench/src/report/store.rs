@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use crate::{
     cluster::node_names::Names,
     error::Error,
-    history::{Doubt, Operation, Outcome},
+    history::{Operation, Outcome, UnknownReason},
     network::{journal::MessageCounts, wire::Body},
     run::Finished,
-    workload::adapter::Conversation,
+    workload::adapter::WorkloadAdapter,
 };
 
 /// The directory of one run.
@@ -94,12 +94,12 @@ impl Store {
 /// Writes all calls, outcomes and faults, ordered by time, with one JSON object in each line.
 pub(crate) fn write_history(
     finished: &Finished,
-    conversation: &dyn Conversation,
+    adapter: &dyn WorkloadAdapter,
     names: &Names,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
-    for (place, operation) in conversation.outlines().iter().enumerate() {
+    for (place, operation) in adapter.outlines().iter().enumerate() {
         events.extend([(operation.call, false, place), (operation.end, true, place)]);
     }
     events.sort_unstable();
@@ -127,7 +127,7 @@ pub(crate) fn write_history(
         while let Some((_, line)) = faults.next_if(|(at, _)| *at <= time) {
             writeln!(out, "{line}")?;
         }
-        writeln!(out, "{}", event(conversation.operation(place), is_end))?;
+        writeln!(out, "{}", event(adapter.operation(place), is_end))?;
     }
     faults.try_for_each(|(_, line)| writeln!(out, "{line}"))
 }
@@ -149,9 +149,9 @@ fn event(operation: Operation<Body, Body>, is_end: bool) -> Value {
         }
         Outcome::Unknown(doubt) => {
             let reason = match doubt {
-                Doubt::Error(code) => code.into(),
-                Doubt::TimedOut => "timeout".into(),
-                Doubt::NodeKilled => "killed".into(),
+                UnknownReason::Error(code) => code.into(),
+                UnknownReason::TimedOut => "timeout".into(),
+                UnknownReason::NodeKilled => "killed".into(),
             };
             fields.insert("error".to_owned(), reason);
             "info"
@@ -212,18 +212,18 @@ mod tests {
 
     #[test]
     fn the_history_is_json_in_the_order_of_time() {
-        let mut conversation = Typed::new(GSet::new(Pcg64Mcg::seed_from_u64(1)), 2);
+        let mut adapter = Typed::new(GSet::new(Pcg64Mcg::seed_from_u64(1)), 2);
         let add = loop {
-            let asked = conversation.ask(0);
+            let asked = adapter.ask(0);
             if asked["type"] == "add" {
                 break asked;
             }
         };
-        conversation.ask_last(1);
+        adapter.final_request(1);
         let call = |row, sent| Call { client: 3, row, node: 0, sent };
         let reply = r#"{"type":"read_ok","in_reply_to":1,"value":[5,6]}"#;
-        conversation.end(&call(1, 20), 30, Ending::Reply(reply)).unwrap();
-        conversation.end(&call(0, 10), 40, Ending::TimedOut).unwrap();
+        adapter.end(&call(1, 20), 30, Ending::Reply(reply)).unwrap();
+        adapter.end(&call(0, 10), 40, Ending::TimedOut).unwrap();
         let finished = Finished {
             faults: vec![FaultRecord {
                 kind: FaultKind::Pause,
@@ -235,7 +235,7 @@ mod tests {
             ..Finished::default()
         };
         let mut text = Vec::new();
-        write_history(&finished, &conversation, &Names::numbered(2), &mut text).unwrap();
+        write_history(&finished, &adapter, &Names::numbered(2), &mut text).unwrap();
         let lines = String::from_utf8(text).unwrap();
         let lines: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let client = |time: u64, kind: &str| json!({"time": time, "process": "c3", "type": kind});

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 
 use crate::{
     cluster::node_names::Names,
-    history::{Doubt, Findings, Operation, Outcome},
+    history::{Findings, Operation, Outcome, UnknownReason},
     network::wire::Body,
     run::{
         Finished,
         fault_log::{FaultRecord, RestartRecord},
     },
-    workload::adapter::Conversation,
+    workload::adapter::WorkloadAdapter,
 };
 
 const TEMPLATE: &str = include_str!("timeline.html");
@@ -33,7 +33,7 @@ const WORDS_MAX: usize = 300;
 /// Writes the page.
 pub(crate) fn write_timeline(
     finished: &Finished,
-    conversation: &dyn Conversation,
+    adapter: &dyn WorkloadAdapter,
     findings: &Findings,
     names: &Names,
     out: &mut dyn Write,
@@ -44,7 +44,7 @@ pub(crate) fn write_timeline(
     out.write_all(head.as_bytes())?;
     let problem = findings.problems.first().filter(|problem| !problem.operations.is_empty());
     let suspects: BTreeSet<usize> = problem.iter().flat_map(|problem| &problem.operations).copied().collect();
-    let outlines = conversation.outlines();
+    let outlines = adapter.outlines();
     let shown = chosen(&outlines, &suspects);
     write!(
         out,
@@ -58,7 +58,7 @@ pub(crate) fn write_timeline(
     )?;
     for (count, place) in shown.into_iter().enumerate() {
         let separator = if count == 0 { "" } else { "," };
-        let bar = bar(&conversation.operation(place), suspects.contains(&place));
+        let bar = bar(&adapter.operation(place), suspects.contains(&place));
         write!(out, "{separator}{}", as_script(&bar))?;
     }
     out.write_all(b"]}")?;
@@ -120,9 +120,9 @@ fn description(operation: &Operation<Body, Body>) -> String {
         Outcome::Ok(answer) if answer.len() > 1 => words(answer),
         Outcome::Ok(_) => "ok".to_owned(),
         Outcome::Failed(code) => format!("failed, error {code}"),
-        Outcome::Unknown(Doubt::Error(code)) => format!("unknown, error {code}"),
-        Outcome::Unknown(Doubt::TimedOut) => "unknown, no answer in time".to_owned(),
-        Outcome::Unknown(Doubt::NodeKilled) => "unknown, its node was killed".to_owned(),
+        Outcome::Unknown(UnknownReason::Error(code)) => format!("unknown, error {code}"),
+        Outcome::Unknown(UnknownReason::TimedOut) => "unknown, no answer in time".to_owned(),
+        Outcome::Unknown(UnknownReason::NodeKilled) => "unknown, its node was killed".to_owned(),
     };
     format!("{} → {answer}", asked.trim_end())
 }
@@ -168,14 +168,14 @@ mod tests {
             restarts: vec![RestartRecord { node: 2, start: 4_000_000, up: Some(6_000_000) }],
             ..Finished::default()
         };
-        let mut conversation = Typed::new(LinKv::new(1, 1, Pcg64Mcg::seed_from_u64(1)), 1);
-        conversation.ask(0);
+        let mut adapter = Typed::new(LinKv::new(1, 1, Pcg64Mcg::seed_from_u64(1)), 1);
+        adapter.ask(0);
         let call = Call { client: 1, row: 0, node: 0, sent: 1_000_000 };
         let reply = r#"{"type":"read_ok","in_reply_to":1,"value":"</script>"}"#;
-        conversation.end(&call, 6_000_000, Ending::Reply(reply)).unwrap();
+        adapter.end(&call, 6_000_000, Ending::Reply(reply)).unwrap();
         let mut page = Vec::new();
         let names = Names::numbered(3);
-        write_timeline(&finished, &conversation, &Findings::default(), &names, &mut page).unwrap();
+        write_timeline(&finished, &adapter, &Findings::default(), &names, &mut page).unwrap();
         let page = String::from_utf8(page).unwrap();
         let start = page.find("{\"total\"").unwrap();
         let end = start + page[start..].find("]}").unwrap() + 2;
@@ -200,7 +200,7 @@ mod tests {
             outcome,
         };
         let mut operations: Vec<_> = (0..500_000).map(|call| operation(call, Outcome::Ok(()))).collect();
-        operations.push(operation(7, Outcome::Unknown(Doubt::TimedOut)));
+        operations.push(operation(7, Outcome::Unknown(UnknownReason::TimedOut)));
         let shown = chosen(&operations, &BTreeSet::new());
         assert!((100_000..=OPERATIONS_MAX + 1).contains(&shown.len()));
         assert!(shown.contains(&500_000));

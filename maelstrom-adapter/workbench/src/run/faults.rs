@@ -10,22 +10,22 @@ use crate::{
 
 impl Run<'_> {
     /// Carries out the steps of the nemesis that are due.
-    pub(super) fn trouble(&mut self, now: Instant) {
+    pub(super) fn run_nemesis(&mut self, now: Instant) {
         while let Some(step) = self.nemesis.step(now) {
             match step {
                 Step::Begin(fault) => {
-                    self.harm(&fault, now);
-                    self.note_begin(&fault, now);
+                    self.inject_fault(&fault, now);
+                    self.record_fault_start(&fault, now);
                 }
                 Step::End(fault) => {
                     self.heal(&fault, now);
-                    self.note_end(&fault, now);
+                    self.record_fault_end(&fault, now);
                 }
             }
         }
     }
 
-    fn harm(&mut self, fault: &Fault, now: Instant) {
+    fn inject_fault(&mut self, fault: &Fault, now: Instant) {
         match fault {
             Fault::Partition { links, .. } => self.network.cut(links.clone()),
             Fault::Pause { nodes } => nodes.iter().for_each(|node| self.cluster.pause(*node)),
@@ -41,13 +41,13 @@ impl Run<'_> {
         }
     }
 
-    fn note_begin(&mut self, fault: &Fault, now: Instant) {
+    fn record_fault_start(&mut self, fault: &Fault, now: Instant) {
         let description = fault.describe(&self.names);
         let (kind, start) = (fault.kind(), nanoseconds(self.start, now));
         self.finished.faults.push(FaultRecord { kind, description, start, end: u64::MAX });
     }
 
-    pub(super) fn note_end(&mut self, fault: &Fault, now: Instant) {
+    pub(super) fn record_fault_end(&mut self, fault: &Fault, now: Instant) {
         let (description, at) = (fault.describe(&self.names), nanoseconds(self.start, now));
         let is_it = |record: &&mut FaultRecord| record.end == u64::MAX && record.description == description;
         if let Some(record) = self.finished.faults.iter_mut().find(is_it) {

@@ -35,7 +35,7 @@ use crate::{
     options::{FaultKind, RECOVERY, TestOptions},
     report::{console::Progress, statistics::Statistics},
     run::fault_log::{FaultRecord, RestartRecord, nanoseconds},
-    workload::adapter::{Call, Conversation, Ending},
+    workload::adapter::{Call, Ending, WorkloadAdapter},
 };
 use phase::Phase;
 
@@ -67,7 +67,7 @@ struct Run<'a> {
     nemesis: Nemesis,
     /// The clients, with the types of their open requests.
     clients: Clients<String>,
-    conversation: &'a mut dyn Conversation,
+    adapter: &'a mut dyn WorkloadAdapter,
     random: Pcg64Mcg,
     progress: Progress,
     start: Instant,
@@ -87,20 +87,20 @@ pub(crate) fn run(
     seed: u64,
     cluster: &mut Cluster,
     network: &mut Network,
-    conversation: &mut dyn Conversation,
+    adapter: &mut dyn WorkloadAdapter,
 ) -> Finished {
     let names = options.names();
     let start = Instant::now();
     network.journal.begin(start);
     let end = start + Duration::from_secs_f64(options.time_limit);
     // If there are final requests, the nodes have time to recover before these.
-    let quiet = if conversation.has_last_questions() { Duration::ZERO } else { options.quiet_time() };
+    let quiet = if adapter.has_final_reads() { Duration::ZERO } else { options.quiet_time() };
     let (timeout, node_count) = (options.request_timeout(), names.count());
     let run = Run {
         options,
         nemesis: Nemesis::new(
             &options.nemesis,
-            options.manner(),
+            options.stop_mode(),
             names.clone(),
             Duration::from_secs_f64(options.nemesis_interval),
             (start, end - quiet),
@@ -117,10 +117,10 @@ pub(crate) fn run(
         next_request: start,
         finished: Finished {
             is_service_due: options.rate > 0.0,
-            is_recovery_due: conversation.has_last_questions() || quiet >= RECOVERY,
+            is_recovery_due: adapter.has_final_reads() || quiet >= RECOVERY,
             ..Finished::default()
         },
-        conversation,
+        adapter,
     };
     run.run()
 }
@@ -130,12 +130,12 @@ impl Run<'_> {
         loop {
             let now = Instant::now();
             self.deliver(now);
-            self.give_up(now);
-            self.trouble(now);
+            self.time_out(now);
+            self.run_nemesis(now);
             self.send_requests(now);
             self.cluster.flush();
             self.progress.show(now, self.finished.statistics.total, || match self.phase {
-                Phase::Regular { .. } => format!("faults: {}", self.nemesis.in_force()),
+                Phase::Regular { .. } => format!("faults: {}", self.nemesis.active_faults()),
                 Phase::Recovery { .. } => "clients wait while the nodes recover".to_owned(),
                 Phase::Last { .. } => "clients ask for the last time".to_owned(),
             });
@@ -152,7 +152,7 @@ impl Run<'_> {
             if fault.kind() != FaultKind::Kill {
                 self.heal(&fault, now);
             }
-            self.note_end(&fault, now);
+            self.record_fault_end(&fault, now);
         }
         self.progress.finish();
         let limit = self.start + Duration::from_secs_f64(self.options.time_limit);
@@ -234,7 +234,7 @@ impl Run<'_> {
         // A node could guess the next request, and answer before it is sent.
         let end = nanoseconds(self.start, now).max(sent);
         let call = Call { client: *client, row: *row, node, sent };
-        match self.conversation.end(&call, end, ending) {
+        match self.adapter.end(&call, end, ending) {
             Ok(outcome) => {
                 if matches!(outcome, Outcome::Unknown(_)) {
                     self.clients.replace(*row);
@@ -257,7 +257,7 @@ impl Run<'_> {
         }
     }
 
-    fn give_up(&mut self, now: Instant) {
+    fn time_out(&mut self, now: Instant) {
         self.miss_silent_nodes(now);
         while let Some(outstanding) = self.clients.timed_out(now) {
             self.complete(&outstanding, now, Ending::TimedOut);

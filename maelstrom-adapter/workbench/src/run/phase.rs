@@ -59,7 +59,7 @@ impl Run<'_> {
             // Clients that have no more final requests do not count as idle.
             Phase::Last { .. } => !is_in_time || !self.clients.any_idle(),
             Phase::Regular { .. } | Phase::Recovery { .. } if is_in_time => false,
-            Phase::Regular { .. } if self.conversation.has_last_questions() => {
+            Phase::Regular { .. } if self.adapter.has_final_reads() => {
                 self.phase =
                     Phase::Recovery { end: now + Duration::from_secs_f64(self.options.recovery_time) };
                 // The next phase may be over at once.
@@ -95,8 +95,8 @@ impl Run<'_> {
         while rate > 0.0 && self.next_request <= now {
             let Some(row) = self.clients.draw_idle() else { break };
             let asked = match self.phase {
-                Phase::Last { .. } => self.conversation.ask_last(row),
-                Phase::Regular { .. } | Phase::Recovery { .. } => Some(self.conversation.ask(row)),
+                Phase::Last { .. } => self.adapter.final_request(row),
+                Phase::Regular { .. } | Phase::Recovery { .. } => Some(self.adapter.ask(row)),
             };
             // If a client has no more final requests, it does not become idle again.
             if let Some(body) = asked {

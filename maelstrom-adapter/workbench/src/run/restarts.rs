@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::Run;
 use crate::{
-    cluster::{init::no_init, pipes::Speaker},
+    cluster::{init::no_init, pipes::Origin},
     run::fault_log::{RestartRecord, nanoseconds},
     workload::adapter::Ending,
 };
@@ -30,8 +30,8 @@ impl Run<'_> {
     }
 
     /// Handles a node's answer to `init` or to the introduction.
-    pub(super) fn init_answered(&mut self, in_reply_to: u64, body: &str, speaker: Speaker, arrival: Instant) {
-        let Speaker { node, life } = speaker;
+    pub(super) fn init_answered(&mut self, in_reply_to: u64, body: &str, speaker: Origin, arrival: Instant) {
+        let Origin { node, life } = speaker;
         if !self.cluster.lives(node, life) {
             // The node was killed after it had written this.
             return;
@@ -46,18 +46,18 @@ impl Run<'_> {
             }
             Ok(false) => {}
             Err(problem) => {
-                let words = self.cluster.last_words(node);
+                let words = self.cluster.stderr_tail(node);
                 self.violation(format!("{problem}\nthe end of its stderr:\n{words}"));
             }
         }
     }
 
     /// Handles a node that has closed its stdout. If it was killed, this is expected.
-    pub(super) fn ended(&mut self, speaker: Speaker) {
+    pub(super) fn ended(&mut self, speaker: Origin) {
         let node = speaker.node;
         if self.cluster.lives(node, speaker.life) {
-            let status = self.cluster.burial(node);
-            let words = self.cluster.last_words(node);
+            let status = self.cluster.reap(node);
+            let words = self.cluster.stderr_tail(node);
             let name = self.names.of(node);
             let when = if speaker.life > 1 { " after a restart" } else { "" };
             self.violation(format!(

@@ -6,24 +6,24 @@ use serde_json::Value;
 
 use crate::{
     cluster::node_names::Names,
-    history::{Doubt, Findings, Operation, Outcome, is_definite},
+    history::{Findings, Operation, Outcome, UnknownReason, is_definite},
     network::wire::{Answer, Body, parse_answer},
     workload::Workload,
 };
 
 /// The requests of a run and their results. The run uses every workload through this interface.
-pub(crate) trait Conversation {
+pub(crate) trait WorkloadAdapter {
     /// Returns a message that a node gets after `init`, when it starts.
-    fn introduction(&self) -> Option<Body>;
+    fn setup_request(&self) -> Option<Body>;
 
     /// Returns the next request of the client in this row.
     fn ask(&mut self, row: usize) -> Body;
 
     /// Returns whether clients have final requests for the time after the last fault.
-    fn has_last_questions(&self) -> bool;
+    fn has_final_reads(&self) -> bool;
 
     /// Returns the next final request of the client in this row, or `None` if it has no more.
-    fn ask_last(&mut self, row: usize) -> Option<Body>;
+    fn final_request(&mut self, row: usize) -> Option<Body>;
 
     /// Records how the last request of a client has ended.
     ///
@@ -84,8 +84,8 @@ impl<W: Workload> Typed<W> {
     fn outcome(&self, request: &W::Request, ending: Ending<'_>) -> Result<Outcome<W::Reply>, String> {
         let reply = match ending {
             Ending::Reply(reply) => reply,
-            Ending::TimedOut => return Ok(Outcome::Unknown(Doubt::TimedOut)),
-            Ending::NodeKilled => return Ok(Outcome::Unknown(Doubt::NodeKilled)),
+            Ending::TimedOut => return Ok(Outcome::Unknown(UnknownReason::TimedOut)),
+            Ending::NodeKilled => return Ok(Outcome::Unknown(UnknownReason::NodeKilled)),
         };
         let asked = body(request);
         let kind = asked.get("type").and_then(Value::as_str).unwrap_or_default();
@@ -95,14 +95,14 @@ impl<W: Workload> Typed<W> {
                 Ok(Outcome::Ok(reply))
             }
             Answer::Error { code, .. } if is_definite(code) => Ok(Outcome::Failed(code)),
-            Answer::Error { code, .. } => Ok(Outcome::Unknown(Doubt::Error(code))),
+            Answer::Error { code, .. } => Ok(Outcome::Unknown(UnknownReason::Error(code))),
         }
     }
 }
 
-impl<W: Workload> Conversation for Typed<W> {
-    fn introduction(&self) -> Option<Body> {
-        self.workload.introduction()
+impl<W: Workload> WorkloadAdapter for Typed<W> {
+    fn setup_request(&self) -> Option<Body> {
+        self.workload.setup_request()
     }
 
     fn ask(&mut self, row: usize) -> Body {
@@ -112,11 +112,11 @@ impl<W: Workload> Conversation for Typed<W> {
         asked
     }
 
-    fn has_last_questions(&self) -> bool {
-        W::HAS_LAST_QUESTIONS
+    fn has_final_reads(&self) -> bool {
+        W::HAS_FINAL_READS
     }
 
-    fn ask_last(&mut self, row: usize) -> Option<Body> {
+    fn final_request(&mut self, row: usize) -> Option<Body> {
         let answers = *self.rows[row].last_answers.get_or_insert_default();
         let request = self.workload.last(row, answers)?;
         let asked = body(&request);

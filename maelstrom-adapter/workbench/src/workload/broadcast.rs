@@ -57,9 +57,9 @@ impl super::Workload for Broadcast {
     type Request = Request;
     type Reply = Reply;
 
-    const HAS_LAST_QUESTIONS: bool = true;
+    const HAS_FINAL_READS: bool = true;
 
-    fn introduction(&self) -> Option<Body> {
+    fn setup_request(&self) -> Option<Body> {
         let fields = [("type", "topology".into()), ("topology", Value::Object(self.topology.clone()))];
         Some(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }

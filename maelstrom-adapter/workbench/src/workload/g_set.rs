@@ -53,7 +53,7 @@ impl super::Workload for GSet {
     type Request = Request;
     type Reply = Reply;
 
-    const HAS_LAST_QUESTIONS: bool = true;
+    const HAS_FINAL_READS: bool = true;
 
     fn next(&mut self, _row: usize) -> Request {
         if self.random.random_bool(0.5) {

@@ -128,7 +128,7 @@ impl super::Workload for Kafka {
     type Request = Request;
     type Reply = Reply;
 
-    const HAS_LAST_QUESTIONS: bool = true;
+    const HAS_FINAL_READS: bool = true;
 
     fn next(&mut self, row: usize) -> Request {
         let reader = &mut self.readers[row];

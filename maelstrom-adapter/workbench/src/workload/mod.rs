@@ -24,7 +24,7 @@ use crate::{
     history::{Findings, Operation},
     network::wire::Body,
     options::{self, TestOptions},
-    workload::adapter::{Conversation, Typed},
+    workload::adapter::{Typed, WorkloadAdapter},
 };
 pub(crate) use keys::KeyOptions;
 
@@ -38,10 +38,10 @@ pub(crate) trait Workload {
     type Reply: Serialize + DeserializeOwned;
 
     /// Whether clients have final requests, after the last fault: see [`last`](Self::last).
-    const HAS_LAST_QUESTIONS: bool = false;
+    const HAS_FINAL_READS: bool = false;
 
     /// Returns a message that every node gets after `init`, when it starts.
-    fn introduction(&self) -> Option<Body> {
+    fn setup_request(&self) -> Option<Body> {
         None
     }
 
@@ -72,7 +72,7 @@ pub(crate) trait Workload {
 }
 
 /// Creates the workload of the options.
-pub(crate) fn conversation(options: &TestOptions, names: &Names, random: Pcg64Mcg) -> Box<dyn Conversation> {
+pub(crate) fn adapter(options: &TestOptions, names: &Names, random: Pcg64Mcg) -> Box<dyn WorkloadAdapter> {
     let clients = options.client_count();
     match options.workload {
         options::Workload::Echo => Box::new(Typed::new(echo::Echo::new(random), clients)),

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::keys::Keys;
 use crate::{
-    checker::{self, transactions::Judged},
+    checker::{self, transactions::Checked},
     cluster::node_names::Names,
     history::{Findings, Operation},
     options::TestOptions,
@@ -127,7 +127,7 @@ impl<V> Transactions<V> {
     }
 }
 
-impl<V: Judged> super::Workload for Transactions<V> {
+impl<V: Checked> super::Workload for Transactions<V> {
     type Request = Request<V>;
     type Reply = Reply<V>;
 

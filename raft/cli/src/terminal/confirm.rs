@@ -8,13 +8,13 @@ use crate::failure::Failure;
 
 /// Whether to ask before something that cannot be undone.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Choice {
+pub(crate) struct Confirmation {
     /// Do not ask for confirmation. For scripts
     #[arg(long, short)]
     yes: bool,
 }
 
-impl Choice {
+impl Confirmation {
     /// Asks the user for confirmation, and fails if it is refused. `consequences` describes in sentences what will
     /// change.
     pub(crate) fn confirm(self, consequences: &str, question: &str) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use crate::{failure::Failure, options::duration};
 
 /// The options for waiting until an operation is done.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct Spinner {
     /// How long to wait for the end. After that, the cluster continues the operation without this command [default:
     /// until it is done]
     #[arg(long, value_name = "TIME", value_parser = duration)]
@@ -20,7 +20,7 @@ pub(crate) struct Waiting {
 /// How often the progress is updated.
 const ROUND: Duration = Duration::from_millis(500);
 
-impl Waiting {
+impl Spinner {
     /// Waits for the end of an operation. Meanwhile, a terminal shows that it is still running, together with the text
     /// that `news` returns.
     pub(crate) fn for_end_of(

@@ -39,10 +39,10 @@ pub(crate) fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     // If a server does not answer, the table must not wait long for it.
-    let admin = connection.hasty_admin(every.max(Duration::from_secs(1)))?;
+    let admin = connection.admin_with_short_timeout(every.max(Duration::from_secs(1)))?;
     // An error such as a wrong secret ends the command before a table is shown.
     admin.reports()?;
-    let answers = ask_again_and_again(admin, every);
+    let answers = poll(admin, every);
     let count = count.map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX));
     if io::stdout().is_terminal() {
         return watch(&answers, count);
@@ -54,7 +54,7 @@ pub(crate) fn run(
 }
 
 /// Asks all servers regularly from a separate thread, until the receiver is dropped.
-fn ask_again_and_again(admin: Admin, every: Duration) -> Receiver<Answers> {
+fn poll(admin: Admin, every: Duration) -> Receiver<Answers> {
     let (sender, receiver) = sync_channel(0);
     thread::spawn(move || {
         loop {

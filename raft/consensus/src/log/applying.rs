@@ -41,7 +41,7 @@ impl Log {
                 debug_assert_eq!(run.first_index(), Some(first), "the next entry to apply is {first}");
                 debug_assert_eq!(run.last_index(), Some(last), "everything up to {last} may be applied");
                 entries.push(run);
-                self.note_applying(last, bytes);
+                self.record_applying(last, bytes);
                 Ok(())
             }
             _ => self.take_applicable_runs(last, max_bytes, entries),
@@ -86,12 +86,12 @@ impl Log {
             self.applying > before,
             "there are entries to apply after {before}, and none was handed out"
         );
-        self.note_applying(self.applying, bytes);
+        self.record_applying(self.applying, bytes);
         Ok(())
     }
 
     /// Notes that entries up to `last`, of `bytes` in all, were handed out to be applied.
-    fn note_applying(&mut self, last: LogIndex, bytes: usize) {
+    fn record_applying(&mut self, last: LogIndex, bytes: usize) {
         debug_assert!(
             self.batches.back().is_none_or(|(before, _)| *before < last),
             "the batch up to {last} does not follow the one before it"

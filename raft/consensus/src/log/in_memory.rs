@@ -15,7 +15,7 @@ use crate::{
 const MAX_USUAL_LENGTH: usize = 256;
 
 /// Runs of entries without gaps. The last one may be open, so that a leader can append to it.
-pub(crate) struct Runs {
+pub(crate) struct InMemoryLog {
     /// The last entry before these runs.
     base: EntryId,
     /// The latest closed run. Almost all accesses are to this one. It is empty only if there are no closed runs.
@@ -33,7 +33,7 @@ pub(crate) struct Runs {
     last: EntryId,
 }
 
-impl Runs {
+impl InMemoryLog {
     /// Creates an empty list of runs. The first entry will follow `base`.
     pub(crate) fn after(base: EntryId) -> Self {
         Self {
@@ -163,7 +163,7 @@ impl Runs {
     }
 
     /// Updates the bounds of the latest closed run after some runs were removed.
-    fn note_newest(&mut self) {
+    fn record_newest(&mut self) {
         self.closed_last = self.newest.last_id().unwrap_or(self.base);
         self.newest_first = self.newest.first_index().unwrap_or(self.base.index.next());
     }
@@ -184,12 +184,12 @@ impl Runs {
         while self.newest.last_id().is_some_and(|last| last.index > previous.index) {
             let run = self.pop_newest();
             self.closed_bytes -= run.bytes();
-            self.note_newest();
+            self.record_newest();
             self.push_run(run.slice(self.base.index.next(), previous.index));
         }
         if previous.index < self.base.index {
             self.base = previous;
-            self.note_newest();
+            self.record_newest();
         }
         self.last = previous;
         debug_assert!(
@@ -280,7 +280,7 @@ impl Runs {
             }
         }
         self.base = EntryId { term, index };
-        self.note_newest();
+        self.record_newest();
         self.check_bytes();
     }
 
@@ -365,8 +365,8 @@ mod tests {
         Entries::try_from(entries).unwrap()
     }
 
-    fn three_runs() -> Runs {
-        let mut runs = Runs::after(EntryId::new(1, 10));
+    fn three_runs() -> InMemoryLog {
+        let mut runs = InMemoryLog::after(EntryId::new(1, 10));
         runs.replace_tail(EntryId::new(1, 10), run(11..=13, 1));
         runs.replace_tail(EntryId::new(1, 13), run(14..=14, 2));
         runs.replace_tail(EntryId::new(2, 14), run(15..=17, 3));
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn an_idle_leader_keeps_no_room_for_a_batch() {
-        let mut runs = Runs::after(EntryId::ZERO);
+        let mut runs = InMemoryLog::after(EntryId::ZERO);
         for length in [1, 50, 50, 1, 1, 7] {
             let last = runs.last_id().index.0;
             for index in (last + 1..).take(length) {
@@ -438,7 +438,7 @@ mod tests {
     #[test]
     fn h6_what_is_released_is_freed() {
         let payload = Arc::new([0_u8; 1_000]);
-        let mut runs = Runs::after(EntryId::ZERO);
+        let mut runs = InMemoryLog::after(EntryId::ZERO);
         for index in 1..=10 {
             runs.push(Entry::command(
                 EntryId::new(1, index),

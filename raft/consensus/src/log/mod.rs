@@ -17,17 +17,17 @@ mod applying;
 pub(crate) mod in_memory;
 mod unstable;
 
-use unstable::Writes;
+use unstable::Unstable;
 
 use super::{
     config::Config,
     entries::Entries,
     entry::{Entry, EntryKind, Proposal},
-    small_queue::Queue,
+    small_queue::SmallQueue,
     storage::{Snapshot, Storage, StorageError},
     types::{EntryId, LogIndex, Term, Tick},
 };
-use in_memory::Runs;
+use in_memory::InMemoryLog;
 
 /// How much of the log is searched at a time. This way, a long log that waits to be applied is never in memory as a
 /// whole.
@@ -36,15 +36,15 @@ const CHUNK_BYTES: usize = 1 << 20;
 // The fields are in memory in this order, as those of `Raft`, with those first that every commit touches.
 #[repr(C)]
 pub(super) struct Log {
-    runs: Runs,
-    writes: Writes,
+    runs: InMemoryLog,
+    writes: Unstable,
     latest_change: LogIndex,
     committed: LogIndex,
     /// The last entry that a `Ready` has handed out to be applied.
     applying: LogIndex,
     applied: LogIndex,
     /// The batches that were handed out and are not applied yet, oldest first: the last entry and the size of each.
-    batches: Queue<(LogIndex, usize)>,
+    batches: SmallQueue<(LogIndex, usize)>,
     /// The size of all these batches.
     applying_bytes: usize,
     max_applying_bytes: usize,
@@ -81,8 +81,8 @@ impl Log {
         let latest_change = latest_stored_change(&*storage, applied, last.index)?;
         Ok(Self {
             storage,
-            runs: Runs::after(last),
-            writes: Writes::after(last.index),
+            runs: InMemoryLog::after(last),
+            writes: Unstable::after(last.index),
             snapshot: None,
             installing: None,
             restoring: None,
@@ -90,7 +90,7 @@ impl Log {
             committed,
             applying: applied,
             applied,
-            batches: Queue::EMPTY,
+            batches: SmallQueue::EMPTY,
             applying_bytes: 0,
             max_applying_bytes: config.max_applying_bytes,
             max_bytes_in_memory: config.max_log_bytes_in_memory,
@@ -280,7 +280,7 @@ impl Log {
         let last = snapshot.last;
         let committed = self.committed;
         assert!(last.index > committed, "the snapshot of {last} is not beyond the commit index {committed}");
-        self.runs = Runs::after(last);
+        self.runs = InMemoryLog::after(last);
         self.writes.install(last.index);
         self.latest_change = self.latest_change.min(last.index);
         self.committed = last.index;
@@ -352,8 +352,8 @@ impl Log {
         Write { number, snapshot }
     }
 
-    pub(super) fn has_writes_under_way(&self) -> bool {
-        self.writes.are_under_way()
+    pub(super) fn has_writes_in_progress(&self) -> bool {
+        self.writes.are_in_progress()
     }
 
     /// Called once for each tick. Returns since when the oldest write has been under way, if there is one.

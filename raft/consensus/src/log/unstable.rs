@@ -1,7 +1,7 @@
 //! Tracks which entries are being written, and how far the log is durable.
 
 use crate::{
-    small_queue::Queue,
+    small_queue::SmallQueue,
     types::{LogIndex, Tick},
 };
 
@@ -10,12 +10,12 @@ use crate::{
 /// Writes are numbered, and finish in that order. They are reported by their numbers, and not by the entries that they
 /// contain. Suppose that the end of the log is overwritten, and then overwritten again with the first entries. It has
 /// the same entry ids as at first, but the disk may be two writes behind.
-pub(super) struct Writes {
+pub(super) struct Unstable {
     next_number: u64,
     /// The last entry that was handed out to be written.
     handed_out: LogIndex,
     /// The writes that are under way and change the log, oldest first.
-    pending: Queue<PendingWrite>,
+    pending: SmallQueue<PendingWrite>,
     /// The log is durable up to this index.
     durable: LogIndex,
     /// The oldest write at the last tick: its number, and the tick in which it was first the oldest.
@@ -28,13 +28,13 @@ struct PendingWrite {
     last: LogIndex,
 }
 
-impl Writes {
+impl Unstable {
     /// Creates this for a log that is durable up to `last`.
     pub(super) fn after(last: LogIndex) -> Self {
         Self {
             next_number: 1,
             handed_out: last,
-            pending: Queue::EMPTY,
+            pending: SmallQueue::EMPTY,
             durable: last,
             oldest: (0, Tick::default()),
         }
@@ -54,7 +54,7 @@ impl Writes {
         self.durable
     }
 
-    pub(super) fn are_under_way(&self) -> bool {
+    pub(super) fn are_in_progress(&self) -> bool {
         !self.pending.is_empty()
     }
 
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn c4_an_overwritten_tail_counts_only_when_its_last_write_is_done() {
-        let mut writes = Writes::after(LogIndex(5));
+        let mut writes = Unstable::after(LogIndex(5));
         let first = writes.begin(LogIndex(8));
         // Another leader replaces 7 and 8; then the first one's entries come back.
         writes.truncate(LogIndex(7));
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn c7_a_late_report_takes_nothing_back() {
-        let mut writes = Writes::after(LogIndex(0));
+        let mut writes = Unstable::after(LogIndex(0));
         let first = writes.begin(LogIndex(1));
         let second = writes.begin(LogIndex(2));
         writes.finish(second);
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn c8_of_two_snapshots_under_way_the_first_makes_nothing_durable() {
-        let mut writes = Writes::after(LogIndex(3));
+        let mut writes = Unstable::after(LogIndex(3));
         writes.install(LogIndex(10));
         let first = writes.begin(LogIndex(10));
         writes.install(LogIndex(20));

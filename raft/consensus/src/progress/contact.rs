@@ -1,7 +1,7 @@
 //! What a [thrifty](crate::Config::thrifty) leader remembers about a follower, to decide what it must send at once.
 
 use crate::{
-    small_queue::Queue,
+    small_queue::SmallQueue,
     types::{LogIndex, Tick},
 };
 
@@ -15,7 +15,7 @@ pub(crate) struct Contact {
     heard: Tick,
     /// The last entry of each batch of commands that the follower has forwarded, until it knows that they are
     /// committed. Oldest first.
-    passed_on: Queue<LogIndex>,
+    forwarded: SmallQueue<LogIndex>,
     /// The entries up to here are sent as fast as the window allows. Either clients of the follower wait for them to
     /// read, or they were in the log when a regular heartbeat was due.
     due_up_to: LogIndex,
@@ -36,10 +36,10 @@ impl Contact {
     }
 
     /// Commands that the follower has forwarded were appended, up to `last`.
-    pub(crate) fn on_passed_on(&mut self, last: LogIndex) {
-        let before = self.passed_on.back().copied().unwrap_or_default();
+    pub(crate) fn on_forwarded(&mut self, last: LogIndex) {
+        let before = self.forwarded.back().copied().unwrap_or_default();
         debug_assert!(last > before, "commands were appended up to {last}, and earlier ones up to {before}");
-        self.passed_on.push_back(last);
+        self.forwarded.push_back(last);
     }
 
     /// Clients of the follower wait to read until it has the entry at `index`.
@@ -56,10 +56,10 @@ impl Contact {
     }
 
     /// The follower was sent what fits into its window, and knows that everything up to `commit` is committed.
-    pub(crate) fn on_told(&mut self, commit: LogIndex) {
+    pub(crate) fn on_commit_sent(&mut self, commit: LogIndex) {
         self.is_due = false;
-        while self.passed_on.front().is_some_and(|last| *last <= commit) {
-            self.passed_on.pop_front();
+        while self.forwarded.front().is_some_and(|last| *last <= commit) {
+            self.forwarded.pop_front();
         }
     }
 
@@ -69,17 +69,17 @@ impl Contact {
     }
 
     /// Whether the follower has answered within the last `ticks`.
-    pub(crate) fn is_in_touch(&self, now: Tick, ticks: u32) -> bool {
+    pub(crate) fn is_responsive(&self, now: Tick, ticks: u32) -> bool {
         now <= self.heard + ticks
     }
 
     /// Whether the follower needs entries at once. `next` is the first one that it lacks.
     pub(crate) fn waits_for_entry(&self, next: LogIndex) -> bool {
-        self.is_due || self.due_up_to >= next || self.passed_on.back().is_some_and(|last| *last >= next)
+        self.is_due || self.due_up_to >= next || self.forwarded.back().is_some_and(|last| *last >= next)
     }
 
     /// Whether the follower must learn at once that everything up to `commit` is committed.
     pub(crate) fn waits_for_commit(&self, commit: LogIndex) -> bool {
-        self.is_due || self.passed_on.front().is_some_and(|last| *last <= commit)
+        self.is_due || self.forwarded.front().is_some_and(|last| *last <= commit)
     }
 }

@@ -1,12 +1,12 @@
 //! The window of appends that were sent to one follower and are not acknowledged yet.
 
-use crate::{small_queue::Queue, types::LogIndex};
+use crate::{small_queue::SmallQueue, types::LogIndex};
 
 /// The appends that were sent and are not acknowledged yet. Their number and their size are limited.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inflight {
     /// The last index and the size of each append, oldest first.
-    appends: Queue<(LogIndex, usize)>,
+    appends: SmallQueue<(LogIndex, usize)>,
     bytes: usize,
     max_appends: usize,
     max_bytes: usize,
@@ -15,7 +15,7 @@ pub struct Inflight {
 impl Inflight {
     /// Creates an empty window. It always has room for one append, however large that is.
     pub(crate) fn new(max_appends: usize, max_bytes: usize) -> Self {
-        Self { appends: Queue::EMPTY, bytes: 0, max_appends, max_bytes }
+        Self { appends: SmallQueue::EMPTY, bytes: 0, max_appends, max_bytes }
     }
 
     /// Whether the leader has to wait for an acknowledgement before it sends more.

@@ -6,7 +6,7 @@ mod tracker;
 
 pub(crate) use contact::Contact;
 pub use inflight::Inflight;
-pub(super) use tracker::ProgressSet;
+pub(super) use tracker::ProgressTracker;
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub struct Progress {
     /// The highest commit index that the follower was told.
     pub(crate) commit_sent: LogIndex,
     /// Whether the leader has to find out what became of an append that is not answered.
-    pub(crate) inquiry: EmptyAppend,
+    pub(crate) empty_append: EmptyAppend,
     /// Whether the follower has answered since the last check for a quorum.
     pub recent_active: bool,
     /// The latest round of heartbeats that the follower has answered, for reads (thesis §6.4).
@@ -103,7 +103,7 @@ impl Progress {
             state: ProgressState::Probe { sent: None },
             snapshot: None,
             commit_sent: LogIndex::ZERO,
-            inquiry: EmptyAppend::Unneeded,
+            empty_append: EmptyAppend::Unneeded,
             recent_active: false,
             acknowledged_round: 0,
             losses: 0,
@@ -140,7 +140,7 @@ impl Progress {
     pub(crate) fn on_append_sent(&mut self, last: LogIndex, bytes: usize) {
         debug_assert!(self.may_append(), "an append up to {last} is sent, and has to wait: {:?}", self.state);
         // The answer to this append tells what the leader wanted to find out.
-        self.inquiry = EmptyAppend::Unneeded;
+        self.empty_append = EmptyAppend::Unneeded;
         match &mut self.state {
             ProgressState::Probe { sent } => *sent = Some(last),
             ProgressState::Replicate { inflight } => {
@@ -183,7 +183,7 @@ impl Progress {
         if !is_answer {
             // The rejection is probably late. If it is not, the answer to an inquiry will show that.
             if matches!(self.state, ProgressState::Replicate { .. }) {
-                self.inquiry = EmptyAppend::Due;
+                self.empty_append = EmptyAppend::Due;
             }
             return Rejection::Stale;
         }
@@ -229,10 +229,10 @@ impl Progress {
     /// A regular heartbeat is due. Notes which append is not answered at this moment.
     pub(crate) fn on_heartbeat_due(&mut self) {
         // There may be several ticks before the next `Ready`.
-        if self.inquiry == EmptyAppend::Due {
+        if self.empty_append == EmptyAppend::Due {
             return;
         }
-        self.inquiry =
+        self.empty_append =
             self.oldest_unanswered().map_or(EmptyAppend::Unneeded, EmptyAppend::IfHeartbeatReturns);
     }
 
@@ -242,18 +242,18 @@ impl Progress {
     /// The leader asks once for each regular heartbeat, and not for each answer. With many reads there are many more
     /// heartbeats, and a follower that is still writing answers all of them.
     pub(crate) fn on_heartbeat_answered(&mut self) {
-        if let EmptyAppend::IfHeartbeatReturns(append) = self.inquiry {
+        if let EmptyAppend::IfHeartbeatReturns(append) = self.empty_append {
             let is_overdue = self.oldest_unanswered() == Some(append);
-            self.inquiry = if is_overdue { EmptyAppend::Due } else { EmptyAppend::Unneeded };
+            self.empty_append = if is_overdue { EmptyAppend::Due } else { EmptyAppend::Unneeded };
         }
     }
 
     /// Returns the last entry that was sent, if the leader has to ask now whether the follower has it.
     pub(crate) fn take_empty_append(&mut self) -> Option<LogIndex> {
-        if self.inquiry != EmptyAppend::Due {
+        if self.empty_append != EmptyAppend::Due {
             return None;
         }
-        self.inquiry = EmptyAppend::Unneeded;
+        self.empty_append = EmptyAppend::Unneeded;
         match &mut self.state {
             // The probe had no entries, so another probe asks the same.
             ProgressState::Probe { sent } if sent.is_none_or(|last| last < self.next) => {
@@ -269,7 +269,7 @@ impl Progress {
     /// Sends one append at a time from `next` on, until the follower accepts one.
     pub(crate) fn probe_from(&mut self, next: LogIndex) {
         self.next = next;
-        self.inquiry = EmptyAppend::Unneeded;
+        self.empty_append = EmptyAppend::Unneeded;
         self.commit_sent = self.commit_sent.min(self.matched);
         self.state = ProgressState::Probe { sent: None };
     }
@@ -376,9 +376,9 @@ impl Progress {
                     "a snapshot is under way, and the leader cannot send it again"
                 );
                 assert!(
-                    self.inquiry == EmptyAppend::Unneeded,
+                    self.empty_append == EmptyAppend::Unneeded,
                     "{:?}, and no append is sent during a snapshot",
-                    self.inquiry
+                    self.empty_append
                 );
             }
         }

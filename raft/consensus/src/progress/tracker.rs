@@ -5,11 +5,11 @@ use crate::types::NodeId;
 
 /// The progress of each follower, in a sorted vector. There are few followers, and the leader iterates over them often.
 #[derive(Clone, Default)]
-pub(crate) struct ProgressSet {
+pub(crate) struct ProgressTracker {
     followers: Vec<(NodeId, Progress)>,
 }
 
-impl ProgressSet {
+impl ProgressTracker {
     pub(crate) fn new(followers: impl Iterator<Item = (NodeId, Progress)>) -> Self {
         let mut followers: Vec<_> = followers.collect();
         followers.sort_unstable_by_key(|(node, _)| *node);

@@ -226,7 +226,8 @@ impl Membership {
             return Err(ChangeError::NoVoters);
         }
         debug_assert!(
-            next.voters.is_joint() || differing(&self.voters.incoming, &next.voters.incoming) <= 1,
+            next.voters.is_joint()
+                || symmetric_difference_len(&self.voters.incoming, &next.voters.incoming) <= 1,
             "majorities of [{self}] and [{next}] need not have a node in common"
         );
         Ok(next)
@@ -270,7 +271,7 @@ impl Membership {
 }
 
 /// The number of nodes that are in only one of the two sets.
-fn differing(one: &Voters, other: &Voters) -> usize {
+fn symmetric_difference_len(one: &Voters, other: &Voters) -> usize {
     let only_in =
         |one: &Voters, other: &Voters| one.nodes().iter().filter(|node| !other.contains(**node)).count();
     only_in(one, other) + only_in(other, one)

@@ -71,7 +71,7 @@ impl Raft {
     pub(crate) fn on_written(&mut self, number: u64) -> bool {
         // A write that changes neither the log nor the vote has no consequences.
         let is_awaited =
-            self.log.has_writes_under_way() || self.awaits_own_vote() || self.vote_write.is_some();
+            self.log.has_writes_in_progress() || self.awaits_own_vote() || self.vote_write.is_some();
         is_awaited && self.on_awaited_write(number)
     }
 

@@ -159,7 +159,7 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role {
             leader.settling = Some(by);
             // A leader's log has at most one change that is not applied, so that is the one which has taken effect.
-            leader.change_in_force = self.log.latest_change();
+            leader.applied_change = self.log.latest_change();
         }
     }
 
@@ -172,7 +172,7 @@ impl Raft {
         // A change that was handed out has not even begun to settle until the driver puts it in force. This node may
         // have stepped down by then.
         let (change, applying) = (self.log.latest_change(), self.log.applying());
-        let is_in_force = change <= leader.change_in_force.max(self.log.applied());
+        let is_in_force = change <= leader.applied_change.max(self.log.applied());
         self.settled.max(if is_in_force { applying } else { applying.min(change.previous()) })
     }
 

@@ -15,7 +15,7 @@ use crate::{
 
 /// What a candidate tells its voters about itself.
 #[derive(Clone, Copy)]
-pub(crate) struct Claim {
+pub(crate) struct Candidacy {
     pub(crate) last: EntryId,
     pub(crate) priority: i64,
     pub(crate) committed: Option<EntryId>,
@@ -54,7 +54,7 @@ impl Raft {
     }
 
     /// Thesis §3.10: starts an election because the leader has asked for it. No pre-votes are needed then.
-    pub(crate) fn stand_at_leaders_request(&mut self) -> Result<(), CampaignError> {
+    pub(crate) fn campaign_for_transfer(&mut self) -> Result<(), CampaignError> {
         self.require_electable()?;
         if self.is_storage_full {
             return Err(CampaignError::StorageFull);
@@ -90,13 +90,13 @@ impl Raft {
 
     fn ask_for_pre_votes(&mut self) {
         self.become_pre_candidate();
-        // `goes_first` compares these two, to find out whether the requests are of this tick.
+        // `has_precedence` compares these two, to find out whether the requests are of this tick.
         debug_assert!(
             self.now == self.election_timer,
             "the timer began at {:?}, not now",
             self.election_timer
         );
-        let Claim { last, priority, committed } = self.claim();
+        let Candidacy { last, priority, committed } = self.candidacy();
         // The request carries the term of the election that this node would start.
         let term = self.term.next();
         for voter in self.other_voters() {
@@ -107,7 +107,7 @@ impl Raft {
 
     fn ask_for_votes(&mut self, transfer: bool) {
         self.become_candidate();
-        let Claim { last, priority, committed } = self.claim();
+        let Candidacy { last, priority, committed } = self.candidacy();
         // The leader has chosen this node as its successor, so its priority must not matter.
         let priority = if transfer { i64::MAX } else { priority };
         debug_assert!(self.vote == Some(self.id), "asks for votes, and has voted for {:?}", self.vote);
@@ -135,11 +135,11 @@ impl Raft {
         is_durable
     }
 
-    fn claim(&self) -> Claim {
+    fn candidacy(&self) -> Candidacy {
         let (last, committed) = (self.log.last_id(), self.last_committed());
         let index = committed.unwrap_or_default().index;
         debug_assert!(index <= last.index, "entry {index} is committed, and the log ends at {last}");
-        Claim { last, priority: self.priority(), committed }
+        Candidacy { last, priority: self.priority(), committed }
     }
 
     /// A leader with a full disk could accept no proposals, so every other node is preferred. But it can lead if there
@@ -151,10 +151,10 @@ impl Raft {
     /// §5.4.1: the candidate's log must be at least as up to date as the voter's. If the two are equally up to date,
     /// the voter refuses a candidate of lower priority than its own. A node that has no vote, as far as it knows, does
     /// not do that, because it will never be a candidate itself.
-    fn accepts(&self, claim: Claim) -> bool {
+    fn accepts(&self, candidacy: Candidacy) -> bool {
         let own = self.log.last_id();
-        let is_preferred = claim.priority >= self.priority() || !self.membership.voters.contains(self.id);
-        claim.last > own || (claim.last == own && is_preferred)
+        let is_preferred = candidacy.priority >= self.priority() || !self.membership.voters.contains(self.id);
+        candidacy.last > own || (candidacy.last == own && is_preferred)
     }
 
     /// Whether this node has asked for pre-votes in the same tick as `candidate`, and has precedence because its id is
@@ -165,10 +165,10 @@ impl Raft {
     ///
     /// The precedence ends with the tick. Otherwise, a node whose own requests are lost could keep others from being
     /// elected.
-    fn goes_first(&self, candidate: NodeId, claim: Claim) -> bool {
+    fn has_precedence(&self, candidate: NodeId, candidacy: Candidacy) -> bool {
         let asks_now = matches!(self.role, Role::PreCandidate(_)) && self.now == self.election_timer;
-        let is_level = claim.last == self.log.last_id() && claim.priority == self.priority();
-        asks_now && is_level && self.id > candidate
+        let is_caught_up = candidacy.last == self.log.last_id() && candidacy.priority == self.priority();
+        asks_now && is_caught_up && self.id > candidate
     }
 
     /// Whether a candidate is certainly not a member: it is not in this node's membership, and it does not know of a
@@ -176,7 +176,7 @@ impl Raft {
     ///
     /// A voter that was added recently knows that the entry which has added it is committed, and this node has not
     /// applied that entry yet. A node that was removed, or never was a member, knows no such entry.
-    pub(crate) fn is_known_outsider(&self, candidate: NodeId, committed: Option<EntryId>) -> bool {
+    pub(crate) fn is_known_non_member(&self, candidate: NodeId, committed: Option<EntryId>) -> bool {
         let is_founded = !self.membership.voters.incoming.nodes().is_empty();
         let knows_more = committed.is_some_and(|committed| committed.index > self.log.applied());
         is_founded && !knows_more && !self.membership.contains(candidate)
@@ -189,7 +189,7 @@ impl Raft {
     /// Whether this node has heard from its leader within an election timeout, or is a leader that a quorum answers.
     /// Then the cluster needs no other leader (thesis §4.2.3). So a node that has only lost its own connection gets no
     /// votes.
-    pub(crate) fn has_living_leader(&self) -> bool {
+    pub(crate) fn has_active_leader(&self) -> bool {
         let follows = self.config.check_quorum
             && self.leader().is_some()
             && self.now < self.election_timer + self.config.election_ticks;
@@ -207,14 +207,14 @@ impl Raft {
         &mut self,
         candidate: NodeId,
         term: Term,
-        claim: Claim,
+        candidacy: Candidacy,
     ) -> Result<(), StepError> {
         let vote_is_free = term > self.term || self.vote == Some(candidate);
-        let candidate_is_current = self.accepts(claim);
+        let candidate_is_current = self.accepts(candidacy);
         let may_vote = !self.has_lost_entries()
-            && !self.has_living_leader()
-            && !self.goes_first(candidate, claim)
-            && !self.is_known_outsider(candidate, claim.committed);
+            && !self.has_active_leader()
+            && !self.has_precedence(candidate, candidacy)
+            && !self.is_known_non_member(candidate, candidacy.committed);
         if vote_is_free && candidate_is_current && may_vote {
             debug!(self.logger, "{candidate} could win term {term} -> grant pre-vote");
             // The answer carries the term of the request. Otherwise the candidate would take it for a late answer.
@@ -222,10 +222,10 @@ impl Raft {
         } else {
             // A refusal carries this node's own term, so that a candidate that is behind catches up and can win the
             // next election.
-            self.explain_refusal(candidate, claim);
+            self.explain_refusal(candidate, candidacy);
             let committed = self.last_committed();
             self.send(candidate, Message::PreVoteResponse { granted: false, committed });
-            self.learn_commit(candidate, claim.committed)?;
+            self.learn_commit(candidate, candidacy.committed)?;
         }
         Ok(())
     }
@@ -234,7 +234,7 @@ impl Raft {
     pub(crate) fn on_vote_request(
         &mut self,
         candidate: NodeId,
-        claim: Claim,
+        candidacy: Candidacy,
         transfer: bool,
     ) -> Result<(), StepError> {
         // §5.2: each server votes for at most one candidate in a term, first come, first served.
@@ -243,31 +243,31 @@ impl Raft {
             None => self.leader().is_none(),
         };
         // §5.4.1: the voter denies its vote if its own log is more up to date.
-        let candidate_is_current = self.accepts(claim);
+        let candidate_is_current = self.accepts(candidacy);
         // If the leader itself has asked the candidate to start the election, it has no lease any more.
         let is_at_liberty = transfer || !self.is_bound_by_lease();
 
         let may_vote = is_at_liberty
             && !self.has_lost_entries()
             && !self.log.is_installing()
-            && !self.is_known_outsider(candidate, claim.committed);
+            && !self.is_known_non_member(candidate, candidacy.committed);
         let granted = vote_is_free && candidate_is_current && may_vote;
         if granted {
             debug!(self.logger, "{candidate} asks first in term {} -> grant vote", self.term);
             // §5.4.1: otherwise, the new leader might lack committed entries.
             let own = self.log.last_id();
             debug_assert!(
-                claim.last >= own,
+                candidacy.last >= own,
                 "{candidate}'s log ends at {}, and this one at {own}",
-                claim.last
+                candidacy.last
             );
             self.vote_for(candidate);
         } else {
-            self.explain_refusal(candidate, claim);
+            self.explain_refusal(candidate, candidacy);
         }
         let committed = if granted { None } else { self.last_committed() };
         self.send_after_write(candidate, Message::VoteResponse { granted, committed });
-        if granted { Ok(()) } else { self.learn_commit(candidate, claim.committed) }
+        if granted { Ok(()) } else { self.learn_commit(candidate, candidacy.committed) }
     }
 
     /// The last committed entry. Candidates tell it to their voters, and voters tell it when they refuse.
@@ -316,25 +316,25 @@ impl Raft {
         }
     }
 
-    fn explain_refusal(&self, candidate: NodeId, claim: Claim) {
-        let Claim { last, priority, .. } = claim;
+    fn explain_refusal(&self, candidate: NodeId, candidacy: Candidacy) {
+        let Candidacy { last, priority, .. } = candidacy;
         let own = self.log.last_id();
         if self.has_lost_entries() {
             debug!(
                 self.logger,
                 "its own log ends at {own}, and lacks what it had acknowledged -> refuse {candidate}"
             );
-        } else if self.is_known_outsider(candidate, claim.committed) {
+        } else if self.is_known_non_member(candidate, candidacy.committed) {
             debug!(self.logger, "{candidate} is no member -> refuse");
         } else if last < own {
             debug!(self.logger, "{candidate}'s log {last} is behind {own} -> refuse");
-        } else if !self.accepts(claim) {
+        } else if !self.accepts(candidacy) {
             debug!(self.logger, "{candidate}'s priority {priority} is below {} -> refuse", self.priority());
         } else if let Some(leader) = self.leader() {
             debug!(self.logger, "{leader} leads -> refuse {candidate}");
         } else if self.is_bound_by_lease() {
             debug!(self.logger, "a leader may have a lease -> refuse {candidate}");
-        } else if self.goes_first(candidate, claim) {
+        } else if self.has_precedence(candidate, candidacy) {
             debug!(self.logger, "asks for pre-votes itself, with a greater id -> refuse {candidate}");
         } else if let Some(voted_for) = self.vote {
             debug!(self.logger, "has voted for {voted_for} -> refuse {candidate}");
@@ -400,19 +400,19 @@ impl Raft {
         match &self.role {
             Role::PreCandidate(ballot) => match ballot.result(&self.membership.voters) {
                 VoteResult::Won => self.ask_for_votes(false),
-                VoteResult::Lost => self.give_up(),
+                VoteResult::Lost => self.on_election_lost(),
                 VoteResult::Pending => {}
             },
             Role::Candidate(candidate) => match candidate.ballot.result(&self.membership.voters) {
                 VoteResult::Won => self.become_leader(),
-                VoteResult::Lost => self.give_up(),
+                VoteResult::Lost => self.on_election_lost(),
                 VoteResult::Pending => {}
             },
             Role::Follower { .. } | Role::Leader(_) => {}
         }
     }
 
-    fn give_up(&mut self) {
+    fn on_election_lost(&mut self) {
         let role = self.role.kind();
         debug_assert!(!self.is_leader(), "a {role} gives up an election that it has won");
         debug!(self.logger, "so many refuse that no quorum can be had -> give up");

@@ -95,7 +95,7 @@ impl Raft {
 
     /// The leader tells this node to start an election now.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
-        match self.stand_at_leaders_request() {
+        match self.campaign_for_transfer() {
             Ok(()) => info!(self.logger, # "election", "{from} hands leadership over -> stand for election"),
             Err(error) => debug!(self.logger, "{error} -> do not take leadership from {from}"),
         }
@@ -130,21 +130,21 @@ impl Raft {
 
     /// After this node has stepped down for a transfer, there is a leader again. Reports whether it is the target.
     pub(crate) fn conclude_transfer(&mut self) {
-        let (Some(handed_over), Some(leader)) = (&self.handed_over, self.leader()) else { return };
-        let to = handed_over.to;
+        let (Some(awaited_transfer), Some(leader)) = (&self.awaited_transfer, self.leader()) else { return };
+        let to = awaited_transfer.to;
         debug_assert!(to != self.id, "{to} has transferred leadership to itself");
         let outcome = if leader == to { TransferOutcome::Done } else { TransferOutcome::OtherLeader(leader) };
-        self.handed_over = None;
+        self.awaited_transfer = None;
         self.transfers.push(Transfer { to, outcome });
     }
 
     /// Gives up waiting for the outcome of a transfer if there is still no leader after a while.
-    pub(crate) fn tick_handed_over(&mut self) {
-        let Some(PendingTransfer { to, since, .. }) = self.handed_over else { return };
+    pub(crate) fn tick_awaited_transfer(&mut self) {
+        let Some(PendingTransfer { to, since, .. }) = self.awaited_transfer else { return };
         debug_assert!(!self.is_leader(), "the leader waits to hear whether {to} leads");
         debug_assert!(since <= self.now, "the transfer to {to} began at {since:?}, and it is {:?}", self.now);
         if self.now > since + self.config.election_ticks.saturating_mul(2) {
-            self.handed_over = None;
+            self.awaited_transfer = None;
             self.transfers.push(Transfer { to, outcome: TransferOutcome::TimedOut });
         }
     }

@@ -31,22 +31,22 @@ use crate::{
 
 /// How far this node's log is known to be equal to that of its leader.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Agreement {
+pub(crate) struct MatchedPrefix {
     /// Up to here, appends have shown that the logs are equal, since this node has started.
     pub(crate) shown: LogIndex,
     /// Up to here, the leader has called this log committed, so it assumes that the logs are equal.
     pub(crate) claimed: LogIndex,
 }
 
-impl Agreement {
+impl MatchedPrefix {
     /// An append, or a snapshot, shows that the logs are equal up to `index`.
-    pub(crate) fn show(&mut self, index: LogIndex) {
+    pub(crate) fn extend_to(&mut self, index: LogIndex) {
         self.shown = self.shown.max(index);
     }
 
     /// The leader has replaced everything after `index`. It had shown that the logs are equal beyond that only if it is
     /// faulty.
-    pub(crate) fn cut(&mut self, index: LogIndex) {
+    pub(crate) fn truncate_to(&mut self, index: LogIndex) {
         self.shown = self.shown.min(index);
     }
 }
@@ -146,7 +146,7 @@ impl Raft {
             self.lost_entries = Some(Box::new(LostEntries::since(self.term)));
             // This node may also have lost its vote. In this term, only the leader can have got it.
             self.vote = self.vote.or(Some(leader));
-            self.standing_changed = true;
+            self.state_changed = true;
         }
         self.ask_for_marker();
     }
@@ -184,7 +184,7 @@ impl Raft {
         if last_term > *since || contexts.any(is_marker) {
             info!(self.logger, # "resolved", "the log holds again what this node had acknowledged -> vote again");
             self.lost_entries = None;
-            self.standing_changed = true;
+            self.state_changed = true;
         }
     }
 }

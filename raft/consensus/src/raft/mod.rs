@@ -25,13 +25,13 @@ use super::{
     message::{Envelope, Message},
     quorum::Membership,
     ready::{Leadership, Transfer},
-    small_queue::Queue,
+    small_queue::SmallQueue,
     status::Elections,
     storage::{HardState, Storage},
     types::{LogIndex, NodeId, Term, Tick},
 };
 use leader_transfer::PendingTransfer;
-use lost_entries::{Agreement, LostEntries};
+use lost_entries::{LostEntries, MatchedPrefix};
 use proposals::forwards::PendingForwards;
 use read_index::pending::PendingReads;
 use role::Role;
@@ -46,7 +46,7 @@ pub(super) struct Raft {
     pub(super) term: Term,
     pub(super) role: Role,
     /// Whether the term, the vote, the role or the leader may have changed since the last Ready.
-    pub(super) standing_changed: bool,
+    pub(super) state_changed: bool,
     /// Whether storage is full: see [`RawNode::set_storage_full`].
     ///
     /// [`RawNode::set_storage_full`]: super::RawNode::set_storage_full
@@ -60,7 +60,7 @@ pub(super) struct Raft {
     pub(super) election_timer: Tick,
     /// When this node last heard from a leader. The lease of that leader may depend on it.
     pub(super) leader_heard: Tick,
-    pub(super) agreement: Agreement,
+    pub(super) matched_prefix: MatchedPrefix,
     /// Set while the log lacks entries that this node had acknowledged.
     pub(super) lost_entries: Option<Box<LostEntries>>,
     /// The number of the write that makes the latest vote for another node durable, until that write is done.
@@ -82,7 +82,7 @@ pub(super) struct Raft {
     /// Up to this index, changes of membership were settled when this node last led: see `membership.rs`.
     pub(super) settled: LogIndex,
     /// The transfer that was under way when this node stepped down. Its outcome is known when there is a leader again.
-    pub(super) handed_over: Option<PendingTransfer>,
+    pub(super) awaited_transfer: Option<PendingTransfer>,
     pub(super) logger: Logger,
     pub(super) random: Pcg64Mcg,
     /// How many messages were ignored because they came too late.
@@ -93,9 +93,9 @@ pub(super) struct Raft {
 /// Messages for the next `Ready`.
 #[derive(Default)]
 pub(super) struct Outbox {
-    pub(super) at_once: Vec<Envelope>,
+    pub(super) immediate: Vec<Envelope>,
     /// These wait until the write of that `Ready` is durable. On a follower, this usually is one acknowledgement.
-    pub(super) after_write: Queue<Envelope>,
+    pub(super) after_write: SmallQueue<Envelope>,
 }
 
 impl Raft {
@@ -122,12 +122,12 @@ impl Raft {
             log,
             membership: initial.membership,
             settled: LogIndex::ZERO,
-            agreement: Agreement::default(),
+            matched_prefix: MatchedPrefix::default(),
             lost_entries: initial.hard_state.has_lost_entries.then(|| Box::new(LostEntries::since(term))),
             overtaken: None,
             is_storage_full: false,
             role: Role::Follower { leader: None },
-            standing_changed: false,
+            state_changed: false,
             now: Tick::default(),
             election_timer: Tick::default(),
             election_timeout: config.election_ticks,
@@ -135,9 +135,9 @@ impl Raft {
             // This node may have answered a heartbeat right before it restarted, and a leader's lease may depend on
             // that answer. So it behaves as if it had just heard that leader.
             leader_heard: Tick::default(),
-            forwards: PendingForwards::of_life(random.random()),
+            forwards: PendingForwards::of_boot(random.random()),
             reads: PendingReads::starting_at(random.random()),
-            handed_over: None,
+            awaited_transfer: None,
             transfers: Vec::new(),
             outbox: Outbox::default(),
             config,
@@ -198,7 +198,7 @@ impl Raft {
 
     /// The same for a message with another term than the current one, which only pre-votes have.
     pub(super) fn send_in_term(&mut self, to: NodeId, term: Term, message: Message) {
-        self.outbox.at_once.push(Envelope { from: self.id, to, term, message });
+        self.outbox.immediate.push(Envelope { from: self.id, to, term, message });
     }
 
     /// Sends a message that promises that something is durable. It leaves when the next write is.
@@ -218,7 +218,7 @@ impl Raft {
         self.now = self.now + 1;
         self.forwards.tick(self.now);
         self.tick_reads();
-        self.tick_handed_over();
+        self.tick_awaited_transfer();
         if self.has_lost_entries() {
             self.tick_repair();
         }

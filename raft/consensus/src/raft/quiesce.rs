@@ -19,10 +19,10 @@ impl Raft {
         let last = self.log.last_index();
         let is_log_done = self.log.applied() == last && self.log.durable() == last;
         // Each of these times out, or is tried again after a while, so it needs ticks.
-        let waits = self.log.has_writes_under_way()
+        let waits = self.log.has_writes_in_progress()
             || self.log.is_restoring()
             || self.vote_write.is_some()
-            || self.handed_over.is_some()
+            || self.awaited_transfer.is_some()
             || self.has_lost_entries()
             || self.has_outcomes()
             || self.pending_reads() > 0
@@ -30,7 +30,7 @@ impl Raft {
         let role_is_done = match &self.role {
             Role::Follower { leader } => leader.is_some(),
             Role::PreCandidate(_) | Role::Candidate(_) => false,
-            Role::Leader(leader) => self.has_done_its_work(leader, last, is_silent),
+            Role::Leader(leader) => self.is_fully_replicated(leader, last, is_silent),
         };
         let can_quiesce = is_log_done && !waits && role_is_done;
         let (committed, uncommitted) =
@@ -48,21 +48,26 @@ impl Raft {
 
     /// Whether all followers that answer have the whole log and know that it is committed, and are a quorum together
     /// with this leader.
-    fn has_done_its_work(&self, leader: &Leader, last: LogIndex, is_silent: impl Fn(NodeId) -> bool) -> bool {
+    fn is_fully_replicated(
+        &self,
+        leader: &Leader,
+        last: LogIndex,
+        is_silent: impl Fn(NodeId) -> bool,
+    ) -> bool {
         let is_changing = leader.settling.is_some() || self.membership.voters.is_joint();
         let answers = |node| node == self.id || !is_silent(node);
         !is_changing
             && leader.transfer.is_none()
             && self.membership.voters.is_quorum(answers)
-            && leader.progress.iter().all(|(node, progress)| is_silent(node) || is_level(progress, last))
+            && leader.progress.iter().all(|(node, progress)| is_silent(node) || is_caught_up(progress, last))
     }
 }
 
 /// Whether a follower has acknowledged everything up to `last`, knows that it is committed, and no answer is due.
-fn is_level(progress: &Progress, last: LogIndex) -> bool {
+fn is_caught_up(progress: &Progress, last: LogIndex) -> bool {
     progress.matched == last
         && progress.commit_sent == last
-        && progress.inquiry == EmptyAppend::Unneeded
+        && progress.empty_append == EmptyAppend::Unneeded
         && progress.oldest_unanswered().is_none()
         && matches!(progress.state, ProgressState::Replicate { .. })
 }

@@ -93,7 +93,7 @@ impl Raft {
         let (is_thrifty, held_back) = (self.config.thrifty, self.held_back());
         self.role.as_leader().is_some_and(|leader| {
             let wants_message = |(node, progress): (NodeId, &Progress)| {
-                progress.inquiry == EmptyAppend::Due
+                progress.empty_append == EmptyAppend::Due
                     || progress.wants_append(last) && !held_back.contains(&node)
                     || progress.wants_commit_notice(committed)
                         && (!is_thrifty || progress.waits_for_commit(committed))
@@ -136,14 +136,14 @@ impl Raft {
         let (from, term, now) = (self.id, self.term, self.now);
         let mut piece = None;
         for (to, progress) in leader.progress.iter_mut() {
-            if progress.inquiry == EmptyAppend::Due
-                && let Some(message) = inquiry(progress, last, &self.log)?
+            if progress.empty_append == EmptyAppend::Due
+                && let Some(message) = empty_append(progress, last, &self.log)?
             {
-                self.outbox.at_once.push(Envelope { from, to, term, message });
+                self.outbox.immediate.push(Envelope { from, to, term, message });
             }
             while progress.wants_append(last) && !held_back.contains(&to) {
                 match next_append(progress, &mut piece, &mut self.log, &self.config, now)? {
-                    Some(message) => self.outbox.at_once.push(Envelope { from, to, term, message }),
+                    Some(message) => self.outbox.immediate.push(Envelope { from, to, term, message }),
                     None => break,
                 }
                 progress.contact.on_asked(now);
@@ -154,10 +154,10 @@ impl Raft {
                 let commit = committed.min(progress.matched);
                 progress.commit_sent = commit;
                 let message = Message::CommitNotice { commit };
-                self.outbox.at_once.push(Envelope { from, to, term, message });
+                self.outbox.immediate.push(Envelope { from, to, term, message });
             }
             if is_thrifty {
-                progress.contact.on_told(progress.commit_sent);
+                progress.contact.on_commit_sent(progress.commit_sent);
             }
         }
         Ok(())
@@ -186,7 +186,7 @@ impl Raft {
             if previous.index == committed {
                 self.require_same_committed(leader, previous)?;
             }
-            if previous.index <= self.agreement.claimed {
+            if previous.index <= self.matched_prefix.claimed {
                 self.on_loss(leader, previous.index);
             }
             return Ok(self.reject_append(leader, previous)?);
@@ -202,7 +202,7 @@ impl Raft {
                 self.finish_repair(new.last_id().unwrap_or_default().term, &new);
             }
             self.log.replace_tail(common, new);
-            self.agreement.cut(common.index);
+            self.matched_prefix.truncate_to(common.index);
         }
         // Figure 2, AppendEntries 5: commitIndex = min(leaderCommit, index of last new entry).
         self.log.commit_to(commit.min(last_new));
@@ -221,7 +221,7 @@ impl Raft {
             self.follows(leader),
             "entry {matched} is acknowledged to {leader}, which does not lead"
         );
-        self.agreement.show(matched);
+        self.matched_prefix.extend_to(matched);
         self.send_after_write(leader, Message::AppendAccepted { matched });
     }
 
@@ -293,11 +293,11 @@ impl Raft {
             self.on_loss(from, commit);
             return Err(StepError::CommitBeyondLog { from, commit, last });
         }
-        if commit > self.agreement.shown.max(self.log.committed()) {
-            self.agreement.claimed = self.agreement.claimed.max(commit);
+        if commit > self.matched_prefix.shown.max(self.log.committed()) {
+            self.matched_prefix.claimed = self.matched_prefix.claimed.max(commit);
             self.ask_for_append(from);
         }
-        self.log.commit_to(commit.min(self.agreement.shown));
+        self.log.commit_to(commit.min(self.matched_prefix.shown));
         Ok(())
     }
 
@@ -409,7 +409,7 @@ impl Raft {
 /// entry, without any entries of its own.
 ///
 /// `None` if the leader is about to send entries or a snapshot, because the answer to these tells the same.
-fn inquiry(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<Message>, StorageError> {
+fn empty_append(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<Message>, StorageError> {
     if progress.wants_append(last) {
         return Ok(None);
     }
@@ -425,7 +425,7 @@ fn inquiry(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<
 }
 
 /// The part of the log that one append carries.
-struct Piece {
+struct AppendBatch {
     previous: EntryId,
     entries: Entries,
     /// The index of its last entry, or that of `previous` if it has no entries.
@@ -434,7 +434,7 @@ struct Piece {
     bytes: usize,
 }
 
-impl Piece {
+impl AppendBatch {
     fn new(previous: EntryId, entries: Entries) -> Self {
         let first = entries.first_index().unwrap_or(previous.index.next());
         debug_assert!(
@@ -453,33 +453,37 @@ impl Piece {
 /// sent to each of them.
 fn next_append(
     progress: &mut Progress,
-    latest: &mut Option<Piece>,
+    latest: &mut Option<AppendBatch>,
     log: &mut Log,
     config: &Config,
     now: Tick,
 ) -> Result<Option<Message>, StorageError> {
     let index = progress.next.previous();
     if latest.as_ref().is_none_or(|piece| piece.previous.index != index) {
-        *latest = piece_after(index, log, config.max_message_bytes)?;
+        *latest = batch_after(index, log, config.max_message_bytes)?;
     }
     let Some(piece) = latest else { return snapshot_for(progress, log, now) };
     debug_assert!(piece.previous.index == index, "entry {} is sent, and not the next one", piece.previous);
     progress.on_append_sent(piece.last, piece.bytes);
     let commit = log.committed();
     progress.commit_sent = progress.commit_sent.max(commit.min(piece.last));
-    let Piece { previous, entries, .. } = piece;
+    let AppendBatch { previous, entries, .. } = piece;
     Ok(Some(Message::AppendRequest { previous: *previous, entries: entries.clone(), commit }))
 }
 
 /// Returns the log after `index`, at most `max_bytes` but at least one entry. `None` if these entries are compacted.
-fn piece_after(index: LogIndex, log: &mut Log, max_bytes: usize) -> Result<Option<Piece>, StorageError> {
+fn batch_after(
+    index: LogIndex,
+    log: &mut Log,
+    max_bytes: usize,
+) -> Result<Option<AppendBatch>, StorageError> {
     let Some(term) = log.term(index)? else { return Ok(None) };
     let previous = EntryId { term, index };
     if index >= log.last_index() {
-        return Ok(Some(Piece::new(previous, Entries::EMPTY)));
+        return Ok(Some(AppendBatch::new(previous, Entries::EMPTY)));
     }
     match log.entries(index.next(), max_bytes) {
-        Ok(entries) => Ok(Some(Piece::new(previous, entries))),
+        Ok(entries) => Ok(Some(AppendBatch::new(previous, entries))),
         Err(StorageError::Compacted(_)) => Ok(None),
         Err(error) => Err(error),
     }

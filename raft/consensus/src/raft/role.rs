@@ -6,11 +6,11 @@
 use slog::{debug, info};
 
 use super::{
-    Raft, leader_transfer::PendingTransfer, lost_entries::Agreement, proposals::forwards::AcceptedForwards,
-    read_index::pending::LeaderReads,
+    Raft, leader_transfer::PendingTransfer, lost_entries::MatchedPrefix,
+    proposals::forwards::AcceptedForwards, read_index::pending::LeaderReads,
 };
 use crate::{
-    progress::{Progress, ProgressSet},
+    progress::{Progress, ProgressTracker},
     quorum::{Joint, VoteResult},
     types::{LogIndex, NodeId, Term, Tick},
 };
@@ -45,7 +45,7 @@ impl RoleKind {
 
 /// The data of a leader.
 pub(crate) struct Leader {
-    pub(crate) progress: ProgressSet,
+    pub(crate) progress: ProgressTracker,
     pub(crate) reads: LeaderReads,
     pub(crate) accepted: AcceptedForwards,
     /// The transfer of leadership that is under way.
@@ -56,7 +56,7 @@ pub(crate) struct Leader {
     /// Until this entry is committed, the latest changes of membership are not settled: see `membership.rs`.
     pub(crate) settling: Option<LogIndex>,
     /// The latest change of membership that this leader has put in force. It may not be reported as applied yet.
-    pub(crate) change_in_force: LogIndex,
+    pub(crate) applied_change: LogIndex,
     /// The blank entry with which the leader has opened its term. All later entries are of this term too, and all
     /// earlier ones are not.
     pub(crate) first_of_term: LogIndex,
@@ -148,7 +148,7 @@ impl Raft {
         if term > self.term {
             self.term = term;
             self.vote = None;
-            self.agreement = Agreement::default();
+            self.matched_prefix = MatchedPrefix::default();
         }
         self.leave_role();
         self.role = Role::Follower { leader };
@@ -179,7 +179,7 @@ impl Raft {
         }
         if let Role::Follower { leader } = &mut self.role {
             *leader = None;
-            self.standing_changed = true;
+            self.state_changed = true;
             self.reads.lose_asked();
         }
     }
@@ -199,7 +199,7 @@ impl Raft {
         );
         self.vote = Some(candidate);
         self.vote_write = Some(self.log.next_write());
-        self.standing_changed = true;
+        self.state_changed = true;
         self.restart_election_timer();
     }
 
@@ -220,7 +220,7 @@ impl Raft {
         self.leave_role();
         self.term = self.term.next();
         self.vote = Some(self.id);
-        self.agreement = Agreement::default();
+        self.matched_prefix = MatchedPrefix::default();
         let vote_write = self.log.next_write();
         self.role = Role::Candidate(Candidate { ballot: Ballot::default(), vote_write });
         self.elections.begun += 1;
@@ -242,7 +242,7 @@ impl Raft {
         let last = self.log.last_id();
         let next = last.index.next();
         let followers = self.membership.members().filter(|node| *node != self.id);
-        let progress = ProgressSet::new(followers.map(|node| (node, Progress::new(next))));
+        let progress = ProgressTracker::new(followers.map(|node| (node, Progress::new(next))));
         debug_assert!(
             self.vote == Some(self.id),
             "the leader of term {} has voted for {:?}",
@@ -259,7 +259,7 @@ impl Raft {
             // Every committed change that this node knows of is applied. Otherwise it would not have started the
             // election.
             settling: Some(opening.index),
-            change_in_force: LogIndex::ZERO,
+            applied_change: LogIndex::ZERO,
             first_of_term: opening.index,
             uncommitted_bytes: 0,
             // The blank entry does not count against the limit for proposals.
@@ -276,15 +276,15 @@ impl Raft {
 
     /// Ends what only the present role could finish, such as the reads of a leader.
     fn leave_role(&mut self) {
-        self.standing_changed = true;
+        self.state_changed = true;
         self.settled = self.settled();
         if let Role::Leader(leader) = &mut self.role {
             debug_assert!(
-                self.handed_over.is_none(),
+                self.awaited_transfer.is_none(),
                 "a leader still waits for the outcome of an earlier transfer"
             );
             self.reads.lose(leader.reads.local_ids());
-            self.handed_over = leader.transfer.take();
+            self.awaited_transfer = leader.transfer.take();
         }
         self.reads.lose_asked();
     }

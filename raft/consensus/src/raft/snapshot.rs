@@ -90,7 +90,7 @@ impl Raft {
             // If several snapshots wait to be restored, keep the membership from before the first one.
             self.overtaken.get_or_insert_with(|| Box::new(overtaken));
             self.log.install(snapshot);
-            self.agreement.cut(last.index);
+            self.matched_prefix.truncate_to(last.index);
             debug_assert!(
                 self.log.last_id() == last,
                 "{last} is installed, and the log ends at {}",

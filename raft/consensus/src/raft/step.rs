@@ -2,7 +2,7 @@
 
 use slog::{debug, warn};
 
-use super::{Raft, election::Claim, role::RoleKind};
+use super::{Raft, election::Candidacy, role::RoleKind};
 use crate::{
     error::StepError,
     message::{Echo, Envelope, Message},
@@ -38,7 +38,7 @@ impl Raft {
         }
         if message.shows_leader() {
             if !self.follows(from) {
-                self.follow_another(from)?;
+                self.follow_leader(from)?;
             }
             debug_assert!(
                 self.follows(from),
@@ -99,15 +99,15 @@ impl Raft {
     fn reason_to_keep_term(&self, from: NodeId, message: &Message) -> Option<&'static str> {
         if let Message::VoteRequest { transfer, committed, .. } = message {
             // The current leader may have asked the candidate to start this election.
-            let is_wanted = *transfer && !self.is_known_outsider(from, *committed);
-            return (!is_wanted && self.has_living_leader()).then_some("the leader is alive");
+            let is_wanted = *transfer && !self.is_known_non_member(from, *committed);
+            return (!is_wanted && self.has_active_leader()).then_some("the leader is alive");
         }
         if self.membership.contains(from) {
             return None;
         }
         // An unknown node cannot be answering a request of this node. But if it leads, it may be a new member that was
         // elected.
-        let is_ignored = !message.shows_leader() || self.has_living_leader();
+        let is_ignored = !message.shows_leader() || self.has_active_leader();
         is_ignored.then_some("the sender is no member")
     }
 
@@ -159,12 +159,12 @@ impl Raft {
                 Message::PreVoteRequest { last, priority, committed },
                 Follower | PreCandidate | Candidate | Leader,
             ) => {
-                return self.on_pre_vote_request(from, term, Claim { last, priority, committed });
+                return self.on_pre_vote_request(from, term, Candidacy { last, priority, committed });
             }
             (
                 Message::VoteRequest { last, priority, committed, transfer },
                 Follower | PreCandidate | Candidate | Leader,
-            ) => return self.on_vote_request(from, Claim { last, priority, committed }, transfer),
+            ) => return self.on_vote_request(from, Candidacy { last, priority, committed }, transfer),
             (Message::PreVoteResponse { granted, committed }, PreCandidate) => {
                 return self.on_pre_vote_response(from, term, granted, committed);
             }
@@ -223,7 +223,7 @@ impl Raft {
     }
 
     /// §5.2: a node that hears from the leader of the current term follows it.
-    fn follow_another(&mut self, from: NodeId) -> Result<(), StepError> {
+    fn follow_leader(&mut self, from: NodeId) -> Result<(), StepError> {
         if let Some(leader) = self.leader() {
             // Two leaders in one term could create different entries with the same id, so this message must not be
             // accepted.

@@ -33,7 +33,7 @@ impl Raft {
         let (last, progress_of) = (self.log.last_index(), |node| leader.progress.of(node));
         let can_wait = |(node, progress): &(NodeId, &Progress)| {
             let is_awaited = progress.contact.waits_for_entry(progress.next)
-                || progress.inquiry == EmptyAppend::Due
+                || progress.empty_append == EmptyAppend::Due
                 || leader.transfer_target() == Some(*node);
             progress.next <= last && is_replicating(progress) && !is_awaited
         };
@@ -79,14 +79,17 @@ impl Raft {
         let may_skip = heartbeat_ticks.saturating_mul(3) < election_ticks && !lease_reads && !is_held_up;
         let mut receivers = Vec::new();
         for (node, progress) in leader.progress.iter_mut() {
-            let inquiry = progress.inquiry;
+            let empty_append = progress.empty_append;
             progress.on_heartbeat_due();
             // If an append was not answered since the last heartbeat, another heartbeat helps to find out whether it
             // was lost.
-            let is_overdue = inquiry == progress.inquiry && inquiry != EmptyAppend::Unneeded;
+            let is_overdue = empty_append == progress.empty_append && empty_append != EmptyAppend::Unneeded;
             // A follower may answer many heartbeats, and lack an entry all the time.
             let is_up_to_date = progress.next > before;
-            if may_skip && !is_overdue && is_up_to_date && progress.contact.is_in_touch(now, heartbeat_ticks)
+            if may_skip
+                && !is_overdue
+                && is_up_to_date
+                && progress.contact.is_responsive(now, heartbeat_ticks)
             {
                 continue;
             }
@@ -133,7 +136,7 @@ impl Raft {
     }
 
     /// Returns a voter that is a quorum together with this leader and `reader`, and that will probably answer at once.
-    pub(crate) fn third_of_quorum(&self, reader: NodeId) -> Option<NodeId> {
+    pub(crate) fn voter_to_complete_quorum(&self, reader: NodeId) -> Option<NodeId> {
         let leader = self.role.as_leader().filter(|_| self.config.thrifty)?;
         let voters = &self.membership.voters;
         let is_third = |(third, progress): &(NodeId, &Progress)| {

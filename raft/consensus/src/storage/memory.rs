@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{HardState, InitialState, Snapshot, SnapshotData, Storage, StorageError, StorageWriter};
 use crate::{
     entries::Entries,
-    log::in_memory::Runs,
+    log::in_memory::InMemoryLog,
     quorum::Membership,
     ready::Ready,
     types::{EntryId, LogIndex, NodeId, Term},
@@ -17,14 +17,14 @@ use crate::{
 /// an empty one has forgotten its votes, and must not use its old id.
 #[derive(Clone)]
 pub struct MemStorage {
-    held: Arc<Mutex<Held>>,
+    inner: Arc<Mutex<Inner>>,
 }
 
 // The fields are in memory in this order, with those first that every write touches.
 #[repr(C)]
-struct Held {
+struct Inner {
     hard_state: HardState,
-    log: Runs,
+    log: InMemoryLog,
     membership: Membership,
     /// The snapshot contains everything up to the base of `log`, and possibly more.
     snapshot: Option<Snapshot>,
@@ -52,15 +52,15 @@ impl MemStorage {
     /// Creates the storage for a node of a new cluster. All nodes must be given the same membership.
     #[must_use]
     pub fn with_membership(membership: Membership) -> Self {
-        let log = Runs::after(EntryId::ZERO);
-        let held = Held { hard_state: HardState::default(), membership, snapshot: None, log };
-        Self { held: Arc::new(Mutex::new(held)) }
+        let log = InMemoryLog::after(EntryId::ZERO);
+        let inner = Inner { hard_state: HardState::default(), membership, snapshot: None, log };
+        Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
     /// Locks the data. If another thread has panicked while it held the lock, that does not matter, because no change
     /// is ever left half done.
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends entries. They replace everything from the index of the first one on.
@@ -69,24 +69,24 @@ impl MemStorage {
     /// [`StorageError::Unavailable`] if they would leave a gap, [`StorageError::Compacted`] if they would
     /// replace what the snapshot holds, [`StorageError::Io`] if terms would go down.
     pub fn append(&self, entries: &Entries) -> Result<(), StorageError> {
-        self.held().append(entries)
+        self.inner().append(entries)
     }
 
     /// Sets the hard state.
     pub fn set_hard_state(&self, hard_state: HardState) {
-        self.held().hard_state = hard_state;
+        self.inner().hard_state = hard_state;
     }
 
     /// Sets the membership as of the last entry that the state machine will remember after a restart:
     /// [`Config::applied`](crate::Config::applied), or what the snapshot holds.
     pub fn set_membership(&self, membership: Membership) {
-        self.held().membership = membership;
+        self.inner().membership = membership;
     }
 
     /// The hard state as last written.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
-        self.held().hard_state
+        self.inner().hard_state
     }
 
     /// Creates a snapshot from `data`, which is the state as of the entry at `index`. The log does not change.
@@ -98,11 +98,11 @@ impl MemStorage {
         index: LogIndex,
         data: impl Into<SnapshotData>,
     ) -> Result<Snapshot, StorageError> {
-        let mut held = self.held();
-        let last = EntryId { term: held.term(index)?, index };
-        let snapshot = Snapshot { last, membership: held.membership.clone(), data: data.into() };
-        held.snapshot = Some(snapshot.clone());
-        held.check();
+        let mut inner = self.inner();
+        let last = EntryId { term: inner.term(index)?, index };
+        let snapshot = Snapshot { last, membership: inner.membership.clone(), data: data.into() };
+        inner.snapshot = Some(snapshot.clone());
+        inner.check();
         Ok(snapshot)
     }
 
@@ -111,17 +111,17 @@ impl MemStorage {
     /// # Errors
     /// [`StorageError::Unavailable`] if it does not.
     pub fn compact_to(&self, index: LogIndex) -> Result<(), StorageError> {
-        let mut held = self.held();
-        if held.snapshot.as_ref().is_none_or(|snapshot| snapshot.last.index < index) {
+        let mut inner = self.inner();
+        if inner.snapshot.as_ref().is_none_or(|snapshot| snapshot.last.index < index) {
             return Err(StorageError::Unavailable(index));
         }
-        held.log.compact(index);
-        held.check();
+        inner.log.compact(index);
+        inner.check();
         Ok(())
     }
 }
 
-impl Held {
+impl Inner {
     fn append(&mut self, entries: &Entries) -> Result<(), StorageError> {
         let Some(first) = entries.first_id() else { return Ok(()) };
         let mut previous = self.log.last_id();
@@ -149,7 +149,7 @@ impl Held {
     }
 
     fn install(&mut self, snapshot: &Snapshot) {
-        self.log = Runs::after(snapshot.last);
+        self.log = InMemoryLog::after(snapshot.last);
         self.membership = snapshot.membership.clone();
         self.snapshot = Some(snapshot.clone());
         self.check();
@@ -170,16 +170,16 @@ fn terms_go_down(previous: EntryId, first: EntryId) -> StorageError {
 
 impl Storage for MemStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let held = self.held();
-        Ok(InitialState { hard_state: held.hard_state, membership: held.membership.clone() })
+        let inner = self.inner();
+        Ok(InitialState { hard_state: inner.hard_state, membership: inner.membership.clone() })
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
-        let held = self.held();
-        if held.log.holds(first) {
-            return Ok(held.log.gather(first, max_bytes).slice(first, last));
+        let inner = self.inner();
+        if inner.log.holds(first) {
+            return Ok(inner.log.gather(first, max_bytes).slice(first, last));
         }
-        match held.term(first) {
+        match inner.term(first) {
             // The base has a term, but its entry is in the snapshot.
             Ok(_) | Err(StorageError::Compacted(_)) => Err(StorageError::Compacted(first)),
             Err(error) => Err(error),
@@ -187,19 +187,19 @@ impl Storage for MemStorage {
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.held().term(index)
+        self.inner().term(index)
     }
 
     fn first_index(&self) -> Result<LogIndex, StorageError> {
-        Ok(self.held().log.base().index.next())
+        Ok(self.inner().log.base().index.next())
     }
 
     fn last_index(&self) -> Result<LogIndex, StorageError> {
-        Ok(self.held().log.last_id().index)
+        Ok(self.inner().log.last_id().index)
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        self.held().snapshot.clone().ok_or(StorageError::SnapshotTemporarilyUnavailable)
+        self.inner().snapshot.clone().ok_or(StorageError::SnapshotTemporarilyUnavailable)
     }
 }
 
@@ -211,15 +211,15 @@ impl StorageWriter for MemStorage {
     }
 
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
-        let mut held = self.held();
+        let mut inner = self.inner();
         if let Some(snapshot) = &ready.snapshot {
-            held.install(snapshot);
+            inner.install(snapshot);
         }
         for run in &ready.entries {
-            held.append(run)?;
+            inner.append(run)?;
         }
         if let Some(hard_state) = ready.hard_state {
-            held.hard_state = hard_state;
+            inner.hard_state = hard_state;
         }
         Ok(())
     }
@@ -234,19 +234,19 @@ impl StorageWriter for MemStorage {
     }
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
-        let mut held = self.held();
+        let mut inner = self.inner();
         let index = LogIndex(snapshot.last.index.0.saturating_sub(keep));
         // A state machine that starts again begins with the snapshot.
-        held.membership = snapshot.membership.clone();
-        held.snapshot = Some(snapshot);
-        if index > held.log.base().index {
-            held.log.compact(index);
+        inner.membership = snapshot.membership.clone();
+        inner.snapshot = Some(snapshot);
+        if index > inner.log.base().index {
+            inner.log.compact(index);
         }
-        held.check();
+        inner.check();
         Ok(())
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        Ok(self.held().snapshot.clone())
+        Ok(self.inner().snapshot.clone())
     }
 }

@@ -18,7 +18,7 @@ pub struct SnapshotData(Contents);
 #[derive(Clone)]
 enum Contents {
     InMemory(Bytes),
-    Elsewhere(Arc<dyn SnapshotSource>),
+    External(Arc<dyn SnapshotSource>),
 }
 
 /// A source for the contents of a snapshot.
@@ -39,7 +39,7 @@ pub trait SnapshotSource: Send + Sync + 'static {
 impl SnapshotData {
     /// Creates the contents of a snapshot from a source that is not in memory.
     pub fn from_source(source: impl SnapshotSource) -> Self {
-        Self(Contents::Elsewhere(Arc::new(source)))
+        Self(Contents::External(Arc::new(source)))
     }
 
     /// The size of the contents in bytes.
@@ -47,7 +47,7 @@ impl SnapshotData {
     pub fn size(&self) -> u64 {
         match &self.0 {
             Contents::InMemory(bytes) => bytes.len() as u64,
-            Contents::Elsewhere(source) => source.size(),
+            Contents::External(source) => source.size(),
         }
     }
 
@@ -58,7 +58,7 @@ impl SnapshotData {
     pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         match &self.0 {
             Contents::InMemory(bytes) => Ok(Box::new(bytes.clone().reader())),
-            Contents::Elsewhere(source) => source.open(),
+            Contents::External(source) => source.open(),
         }
     }
 
@@ -69,7 +69,7 @@ impl SnapshotData {
     pub fn to_bytes(&self) -> io::Result<Bytes> {
         match &self.0 {
             Contents::InMemory(bytes) => Ok(bytes.clone()),
-            Contents::Elsewhere(source) => {
+            Contents::External(source) => {
                 let mut bytes = Vec::new();
                 source.open()?.read_to_end(&mut bytes)?;
                 Ok(bytes.into())
@@ -96,9 +96,9 @@ impl PartialEq for SnapshotData {
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (Contents::InMemory(one), Contents::InMemory(other)) => one == other,
-            (Contents::Elsewhere(one), Contents::Elsewhere(other)) => Arc::ptr_eq(one, other),
-            (Contents::InMemory(_), Contents::Elsewhere(_))
-            | (Contents::Elsewhere(_), Contents::InMemory(_)) => false,
+            (Contents::External(one), Contents::External(other)) => Arc::ptr_eq(one, other),
+            (Contents::InMemory(_), Contents::External(_))
+            | (Contents::External(_), Contents::InMemory(_)) => false,
         }
     }
 }
@@ -109,7 +109,7 @@ impl fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Contents::InMemory(bytes) => bytes.fmt(f),
-            Contents::Elsewhere(source) => write!(f, "{} bytes elsewhere", source.size()),
+            Contents::External(source) => write!(f, "{} bytes elsewhere", source.size()),
         }
     }
 }

@@ -156,11 +156,11 @@ fn loss_that_nobody_was_told_of_is_named_by_both_sides() {
 fn c17_wiped_node_refuses_the_vote_too() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.wipe(2));
     cluster.heal();
-    cluster.take_said();
+    cluster.take_sent();
     let asked =
         Message::VoteRequest { last: EntryId::new(1, 1), priority: 0, committed: None, transfer: true };
     cluster.step(envelope(3, 2, 2, asked));
-    assert_eq!(cluster.take_said(), ["n2@2 → n3 VoteResponse granted=false"]);
+    assert_eq!(cluster.take_sent(), ["n2@2 → n3 VoteResponse granted=false"]);
 }
 
 /// An earlier version of this library had this bug: a follower accepted entries from any node that claimed to be the

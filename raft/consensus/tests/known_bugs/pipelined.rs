@@ -106,9 +106,9 @@ fn c3_acknowledgement_waits_for_the_write() {
     cluster.step(append(2, 1, EntryId::ZERO, entries.clone()));
     cluster.step(append(2, 1, EntryId::ZERO, entries));
     cluster.step(append(2, 1, EntryId::new(1, 2), Entries::EMPTY));
-    assert_eq!(cluster.take_said(), [] as [&str; 0]);
+    assert_eq!(cluster.take_sent(), [] as [&str; 0]);
     cluster.finish_write(1);
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 AppendAccepted matched=2"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
 }
 
 /// In another implementation, a new leader replaced entries, and then another one restored the original entries, while
@@ -123,12 +123,12 @@ fn c4_same_entries_come_back_while_they_are_written() {
     cluster.step(append(2, 3, EntryId::new(1, 1), run_after(1, &[1, 1])));
     cluster.finish_write(1);
     assert_eq!(cluster.status(1).durable, LogIndex(1), "2@1 is on disk, but the disk will lose it once more");
-    assert!(!cluster.take_said().iter().any(|line| line.starts_with("n1@3")));
+    assert!(!cluster.take_sent().iter().any(|line| line.starts_with("n1@3")));
     cluster.finish_write(1);
     assert_eq!(cluster.status(1).durable, LogIndex(1));
     cluster.finish_write(1);
     assert_eq!(cluster.status(1).durable, LogIndex(3));
-    assert_eq!(cluster.take_said().last().unwrap(), "n1@3 → n2 AppendAccepted matched=3");
+    assert_eq!(cluster.take_sent().last().unwrap(), "n1@3 → n2 AppendAccepted matched=3");
 }
 
 /// The first write finishes when its entries were already replaced in memory, but the new ones are not being written

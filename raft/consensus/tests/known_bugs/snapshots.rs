@@ -275,9 +275,9 @@ fn d14_refused_snapshot_leaves_nothing_behind() {
     let mut cluster = Cluster::of(3);
     cluster.step(snapshot(2, 1, 1, EntryId::new(9, 5)));
     assert!(matches!(cluster.refused[..], [StepError::MalformedSnapshot { .. }]));
-    assert_eq!((cluster.take_said(), cluster.status(1).last_index), (vec![], LogIndex::ZERO));
+    assert_eq!((cluster.take_sent(), cluster.status(1).last_index), (vec![], LogIndex::ZERO));
     cluster.step(snapshot(2, 1, 1, EntryId::new(1, 4)));
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 AppendAccepted matched=4"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
 }
 
 /// In another implementation, a node voted, started an election, or created its own snapshot while it was replacing its
@@ -296,7 +296,7 @@ fn d15_nobody_is_elected_while_installing() {
         Message::VoteRequest { last: EntryId::new(1, 9), priority: 0, committed: None, transfer: false },
     ));
     cluster.finish_writes(1);
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert_eq!(
         said,
         ["n1@1 → n2 AppendAccepted matched=5", "n1@2 → n3 VoteResponse granted=false committed=5@1"]
@@ -343,7 +343,7 @@ fn d18_no_snapshot_over_a_broken_link() {
     cluster.pass(30);
     cluster.node(1).compact(0);
     cluster.on(1, |raw| raw.report_unreachable(NodeId(3)));
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert!(!said.iter().any(|line| line.contains("SnapshotRequest")), "{said:?}");
 }
 
@@ -374,7 +374,7 @@ fn d19_snapshot_of_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.step(snapshot(2, 1, 1, EntryId::ZERO));
     assert_eq!(cluster.status(1).last_index, LogIndex::ZERO);
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 AppendAccepted matched=0"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=0"]);
 }
 
 /// In another implementation, a candidate ignored a snapshot from the leader of its own term. The leader had already
@@ -388,5 +388,5 @@ fn j5_candidate_takes_the_snapshot_of_the_winner() {
     cluster.step(snapshot(2, 3, 1, EntryId::new(1, 5)));
     assert_eq!((cluster.role(3), cluster.status(3).leader), (RoleKind::Follower, Some(NodeId(2))));
     assert_eq!(cluster.status(3).applied, LogIndex(5));
-    assert_eq!(cluster.take_said(), ["n3@1 → n2 AppendAccepted matched=5"]);
+    assert_eq!(cluster.take_sent(), ["n3@1 → n2 AppendAccepted matched=5"]);
 }

@@ -10,7 +10,7 @@ use crate::messages::{ELECTION, heartbeat, no_pre_vote, vote};
 fn each_election_begins_a_term() {
     let mut cluster = Cluster::of(3);
     for term in 1..=3 {
-        cluster.outwait_leader(&[1, 2, 3]);
+        cluster.expire_leader_timeout(&[1, 2, 3]);
         let id = term % 3 + 1;
         cluster.elect(id);
         assert_eq!(cluster.term(id), term);
@@ -48,7 +48,7 @@ fn outdated_leader_follows() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
-    cluster.outwait_leader(&[2, 3]);
+    cluster.expire_leader_timeout(&[2, 3]);
     cluster.elect(2);
     assert!(cluster.leads(1) && cluster.leads(2), "of different terms");
     cluster.heal();

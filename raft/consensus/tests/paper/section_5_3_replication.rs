@@ -58,7 +58,7 @@ fn entry_bears_the_term_of_its_leader() {
     cluster.elect(1);
     cluster.propose(1, "a");
     cluster.settle();
-    cluster.outwait_leader(&[1, 2, 3]);
+    cluster.expire_leader_timeout(&[1, 2, 3]);
     cluster.elect(2);
     cluster.propose(2, "b");
     cluster.settle();
@@ -95,7 +95,7 @@ fn heartbeat_tells_only_of_what_the_follower_holds() {
     cluster.lose_in_flight();
     cluster.tick(1, 1);
     let expected = ["n1@1 → n2 Heartbeat commit=2", "n1@1 → n3 Heartbeat commit=1"];
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert!(expected.iter().all(|line| said.iter().any(|other| other == line)), "{said:?}");
 }
 
@@ -192,8 +192,8 @@ fn one_round_to_a_majority_commits() {
 fn append_from_below_the_commit_is_accepted_up_to_there() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[], &[]]);
     cluster.step(append(1, 1, EntryId::new(1, 2), Entries::EMPTY, 2));
-    cluster.take_said();
+    cluster.take_sent();
     cluster.step(append(1, 1, EntryId::new(1, 1), run_after(1, &[1, 1]), 2));
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 AppendAccepted matched=2"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
     assert_eq!(cluster.terms(1), [1, 1]);
 }

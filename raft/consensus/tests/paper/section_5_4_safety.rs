@@ -21,12 +21,12 @@ fn vote_is_refused_to_a_log_that_is_behind() {
         let mut cluster = Cluster::with_logs(&[log, &[], &[]]);
         cluster.step(envelope(2, 1, 3, vote_request(last)));
         assert_eq!(
-            cluster.take_said(),
+            cluster.take_sent(),
             [format!("n1@3 → n2 VoteResponse granted={granted}")],
             "{log:?} {last}"
         );
         cluster.step(envelope(2, 1, 4, Message::PreVoteRequest { last, priority: 0, committed: None }));
-        let said = cluster.take_said();
+        let said = cluster.take_sent();
         assert!(said[0].ends_with(&format!("PreVoteResponse granted={granted}")), "{said:?}");
     }
 }
@@ -91,11 +91,11 @@ fn voter_in_both_majorities_refuses_whoever_lacks_the_entry() {
         cluster.deliver(|m| m.to.0 == 1);
         assert_eq!(cluster.committed(1), 2);
         cluster.crash(1);
-        cluster.outwait_leader(&[2, 3, 4, 5]);
+        cluster.expire_leader_timeout(&[2, 3, 4, 5]);
         cluster.on(candidate, RawNode::campaign).unwrap();
         cluster.settle();
         assert!(!cluster.leads(candidate), "held by 1 and {holders:?}");
-        cluster.outwait_leader(&[2, 3, 4, 5]);
+        cluster.expire_leader_timeout(&[2, 3, 4, 5]);
         cluster.elect(holder);
         assert_eq!(cluster.applied(candidate), ["a"]);
     }
@@ -112,5 +112,5 @@ fn voter_that_has_voted_in_a_newer_term_accepts_no_older_append() {
     cluster.deliver(|m| kind(m) == "vote_request" && m.to.0 == 3);
     cluster.deliver(|m| kind(m) == "append_request" && m.to.0 == 3);
     assert_eq!((cluster.term(3), cluster.terms(3)), (2, vec![1]));
-    assert!(cluster.take_said().iter().all(|line| !line.contains("matched=2")));
+    assert!(cluster.take_sent().iter().all(|line| !line.contains("matched=2")));
 }

@@ -41,7 +41,7 @@ fn append_is_idempotent() {
     for _ in 0..3 {
         cluster.step(append(1, 1, EntryId::ZERO, run_after(0, &[1, 1]), 0));
         assert_eq!(cluster.terms(1), [1, 1]);
-        assert_eq!(cluster.take_said(), ["n1@1 → n2 AppendAccepted matched=2"]);
+        assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
     }
 }
 
@@ -51,7 +51,7 @@ fn request_for_a_vote_is_idempotent_over_a_crash() {
     let mut cluster = Cluster::of(3);
     for _ in 0..2 {
         cluster.step(envelope(2, 1, 1, vote_request(EntryId::ZERO)));
-        assert_eq!(cluster.take_said(), ["n1@1 → n2 VoteResponse granted=true"]);
+        assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteResponse granted=true"]);
         cluster.crash(1);
         cluster.restart(1);
     }

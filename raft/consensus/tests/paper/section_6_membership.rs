@@ -70,7 +70,7 @@ fn joint_entries_go_to_both_configurations() {
 fn joint_leader_may_be_of_either_configuration() {
     for id in [2, 4] {
         let mut cluster = joint();
-        cluster.outwait_leader(&[1, 2, 3, 4, 5]);
+        cluster.expire_leader_timeout(&[1, 2, 3, 4, 5]);
         cluster.elect(id);
     }
 }
@@ -96,7 +96,7 @@ fn joint_election_needs_both_majorities() {
     for (with, elected) in cases {
         let mut cluster = joint();
         cluster.on(1, RawNode::step_down);
-        cluster.outwait_leader(&[1, 2, 3, 4, 5]);
+        cluster.expire_leader_timeout(&[1, 2, 3, 4, 5]);
         (2..=5).filter(|id| !with.contains(id)).for_each(|id| cluster.isolate(id));
         cluster.on(1, RawNode::campaign).unwrap();
         cluster.settle();

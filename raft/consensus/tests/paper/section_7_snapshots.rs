@@ -131,7 +131,7 @@ fn new_member_gets_a_snapshot() {
     cluster.compact(1);
     cluster.crash(1);
     cluster.restart(1);
-    cluster.outwait_leader(&[1, 2, 3]);
+    cluster.expire_leader_timeout(&[1, 2, 3]);
     cluster.elect(1);
     cluster.change_by(1, ChangeStep::AddLearner(NodeId(4)));
     cluster.pass(5);
@@ -160,7 +160,7 @@ fn snapshot_of_an_older_term_is_refused() {
     let mut cluster = Cluster::with_logs(&[&[9], &[], &[]]);
     cluster.step(snapshot(EntryId::new(3, 9)));
     assert_eq!((cluster.terms(1), cluster.term(1)), (vec![9], 9));
-    assert!(cluster.take_said().iter().all(|line| !line.contains("Accepted")));
+    assert!(cluster.take_sent().iter().all(|line| !line.contains("Accepted")));
 }
 
 /// InstallSnapshot 2 to 4, chunks. Deviation: a snapshot is a single message, and is acknowledged when it is durable.
@@ -169,10 +169,10 @@ fn snapshot_is_acknowledged_when_it_is_durable() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(snapshot(EntryId::new(3, 9)));
-    assert_eq!((cluster.take_said().len(), cluster.last_on_disk(1)), (0, EntryId::ZERO));
+    assert_eq!((cluster.take_sent().len(), cluster.last_on_disk(1)), (0, EntryId::ZERO));
     cluster.finish_write(1);
     assert_eq!(cluster.last_on_disk(1), EntryId::new(3, 9));
-    assert_eq!(cluster.take_said(), ["n1@5 → n2 AppendAccepted matched=9"]);
+    assert_eq!(cluster.take_sent(), ["n1@5 → n2 AppendAccepted matched=9"]);
 }
 
 /// InstallSnapshot 5: a snapshot that is older than the server's state has no effect.

@@ -109,7 +109,10 @@ impl World {
         let proposed = self.clients.propose(&mut self.nodes[at], padding, count);
         if let Err(ProposeError::TransferringLeadership { to }) = proposed {
             let id = self.nodes[at].id();
-            assert!(self.handovers.may_be_under_way(id, to), "{id} hands over to {to} without being asked");
+            assert!(
+                self.leader_transfers.may_be_under_way(id, to),
+                "{id} hands over to {to} without being asked"
+            );
             self.counts.count("proposals held back by a transfer");
         }
         proposed.ok()

@@ -37,9 +37,9 @@ impl Clocks {
     pub(crate) fn next(&mut self, random: &mut Pcg64Mcg, runs: &[bool]) -> Option<(usize, bool)> {
         let total: u32 = self.paces.iter().sum();
         let mut dice = random.random_range(0..total);
-        let chosen = self.paces.iter().position(|pace| {
-            let is_here = dice < *pace;
-            dice = dice.saturating_sub(*pace);
+        let chosen = self.paces.iter().position(|io_mode| {
+            let is_here = dice < *io_mode;
+            dice = dice.saturating_sub(*io_mode);
             is_here
         })?;
         if !runs[chosen] {

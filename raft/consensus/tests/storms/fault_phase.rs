@@ -10,7 +10,7 @@ use crate::{
 
 impl World {
     /// Something happens somewhere.
-    pub(crate) fn storm(&mut self) {
+    pub(crate) fn fault_step(&mut self) {
         let at = self.any_node();
         let Profile { changes, transfers, nudges, pauses, lease_reads, .. } = self.profile;
         let dice = self.random.random_range(0..1000 + changes + transfers + nudges + pauses + lease_reads);
@@ -73,9 +73,9 @@ impl World {
             return if self.chance(50) { self.disk_writes() } else { self.state_machine_applies() };
         }
         let chosen =
-            if self.chance(self.weather.reordering) { self.random.random_range(0..count) } else { 0 };
+            if self.chance(self.conditions.reordering) { self.random.random_range(0..count) } else { 0 };
         let Some(message) = self.network.in_flight.remove(chosen) else { return };
-        if self.fails(self.weather.loss) {
+        if self.fails(self.conditions.loss) {
             self.counts.count("messages lost");
             return;
         }
@@ -84,7 +84,7 @@ impl World {
             self.network.in_flight.push_back(message);
             return;
         }
-        if self.fails(self.weather.doubling) {
+        if self.fails(self.conditions.doubling) {
             self.counts.count("messages doubled");
             self.network.in_flight.push_back(message.clone());
         }
@@ -98,7 +98,7 @@ impl World {
         if in_place_of_another {
             self.counts.count("clocks held back by the bound");
         }
-        self.handovers.on_tick(self.nodes[at].id());
+        self.leader_transfers.on_tick(self.nodes[at].id());
         self.call(at, "tick", RawNode::tick);
     }
 
@@ -155,7 +155,7 @@ impl World {
 
     /// Decides whether to report a finished write or apply to the core now. If not, other calls may come first.
     fn reports_now(&mut self) -> bool {
-        let is_late = self.chance(self.weather.late_reports);
+        let is_late = self.chance(self.conditions.late_reports);
         if is_late {
             self.counts.count("reports delayed");
         }
@@ -165,7 +165,7 @@ impl World {
     /// Where disks are quick, one that has something to do; else any.
     fn perhaps_busy_node(&mut self) -> usize {
         let busy: Vec<_> = (0..self.nodes.len()).filter(|at| self.nodes[*at].is_busy()).collect();
-        let is_quick = self.chance(self.weather.quick_disks) && !busy.is_empty();
+        let is_quick = self.chance(self.conditions.quick_disks) && !busy.is_empty();
         if is_quick { busy[self.dice(busy.len())] } else { self.any_node() }
     }
 
@@ -190,7 +190,7 @@ impl World {
     fn crash_or_restart(&mut self, at: usize) {
         if !self.nodes[at].is_up() {
             self.restart(at);
-        } else if self.fails(self.weather.crashes) {
+        } else if self.fails(self.conditions.crashes) {
             self.crash(at);
             // Often somebody sees to it that it is back at once.
             if self.chance(40) {
@@ -211,7 +211,7 @@ impl World {
         self.standstill[at] = 0;
         self.clients.forget(id);
         self.reads.forget(id);
-        self.handovers.forget(id);
+        self.leader_transfers.forget(id);
     }
 
     /// A process starts again; its state machine may have kept what it had applied, or not.
@@ -252,7 +252,7 @@ impl World {
     }
 
     fn link_changes(&mut self, at: usize) {
-        if !self.fails(self.weather.cuts) {
+        if !self.fails(self.conditions.cuts) {
             // Seldom, or no partition would last for an election.
             if self.chance(25) {
                 self.note("heal");

@@ -9,14 +9,14 @@ use crate::{counts::Counts, world::World};
 
 /// All transfers that were begun and have not ended.
 #[derive(Default)]
-pub(crate) struct Handovers {
+pub(crate) struct LeaderTransfers {
     /// To whom, and for how many ticks of the leader's clock.
     begun: BTreeMap<NodeId, Vec<(NodeId, u32)>>,
     /// Who has ever asked its leader for it. Whether such a transfer was begun, only the leader knows.
     asked: BTreeSet<NodeId>,
 }
 
-impl Handovers {
+impl LeaderTransfers {
     /// Whether leadership may be on its way from `from` to `to`.
     pub(crate) fn may_be_under_way(&self, from: NodeId, to: NodeId) -> bool {
         self.asked.contains(&to)
@@ -88,18 +88,18 @@ impl World {
         match self.nodes[at].raw().transfer_leader(to) {
             Ok(()) if before.role == RoleKind::Leader && to == before.id => {
                 assert!(
-                    !self.handovers.begun.is_empty() || !self.handovers.asked.is_empty(),
+                    !self.leader_transfers.begun.is_empty() || !self.leader_transfers.asked.is_empty(),
                     "nothing to call off"
                 );
             }
             Ok(()) if before.role == RoleKind::Leader => {
                 self.counts.count("transfers begun");
-                self.handovers.begun.entry(before.id).or_default().push((to, 0));
+                self.leader_transfers.begun.entry(before.id).or_default().push((to, 0));
             }
             Ok(()) => {
                 assert!(to == before.id && before.leader.is_some(), "nobody to ask: {before:#?}");
                 self.counts.count("transfers asked for by a follower");
-                self.handovers.asked.insert(to);
+                self.leader_transfers.asked.insert(to);
             }
             Err(error) => {
                 let leads = before.role == RoleKind::Leader;
@@ -107,7 +107,7 @@ impl World {
                     TransferError::NotLeader { leader } => !leads && leader == before.leader,
                     TransferError::AlreadyLeader => leads && to == before.id,
                     TransferError::NotVoter { to } => leads && !before.membership.voters.contains(to),
-                    TransferError::InProgress { to } => self.handovers.may_be_under_way(before.id, to),
+                    TransferError::InProgress { to } => self.leader_transfers.may_be_under_way(before.id, to),
                 };
                 assert!(is_true, "{} refuses a transfer for no reason: {error}", before.id);
                 self.counts.count("transfers refused");

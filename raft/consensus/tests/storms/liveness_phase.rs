@@ -50,7 +50,7 @@ impl World {
         // Each accepted id has ended, or ends when its time is up.
         self.wait_for("every read, forward and transfer to end", |world| {
             let nobody_waits = world.clients.nobody_waits() && world.reads.nobody_waits();
-            (nobody_waits && world.handovers.all_ended()).then_some(())
+            (nobody_waits && world.leader_transfers.all_ended()).then_some(())
         });
         self.oracle.check_end(self.members());
         self.expect_silence();

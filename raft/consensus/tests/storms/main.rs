@@ -46,7 +46,7 @@ const BATCH: usize = 64;
 /// Plays one seed; the world as it is afterwards.
 fn play(seed: u64) -> World {
     let mut world = World::from_seed(seed);
-    (0..STEPS).for_each(|_| world.storm());
+    (0..STEPS).for_each(|_| world.fault_step());
     world.calm_down();
     world
 }
@@ -63,7 +63,7 @@ fn play_batch(seeds: &[u64]) -> Counts {
     let play_part = |seeds: &[u64]| {
         let mut counts = Counts::default();
         for seed in seeds {
-            counts.add(&replay::or_tell(|| command(*seed), || play(*seed)).counts);
+            counts.add(&replay::or_print_replay(|| command(*seed), || play(*seed)).counts);
         }
         counts
     };

@@ -53,7 +53,7 @@ impl World {
                 (status.hard_state.commit < status.last_index, "changes refused: term not committed")
             }
             ConfChangeError::TransferringLeadership { to } => {
-                (self.handovers.may_be_under_way(status.id, *to), "changes refused: transferring")
+                (self.leader_transfers.may_be_under_way(status.id, *to), "changes refused: transferring")
             }
             ConfChangeError::Change(reason) => {
                 (status.membership.after(change).as_ref() == Err(reason), "changes refused: no sense")

@@ -7,7 +7,7 @@ use quorate_consensus::{
     ChangeStep, ConfChange, Entry, EntryKind, LogIndex, Membership, NodeId, Ready, Status, Transition,
 };
 
-use crate::{counts::Counts, profile::Founding, world::position_of};
+use crate::{counts::Counts, profile::Bootstrap, world::position_of};
 
 /// Every membership that was ever committed.
 pub(crate) struct Memberships {
@@ -34,7 +34,7 @@ pub(crate) fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool)
 }
 
 impl Memberships {
-    pub(crate) fn of(founding: &Founding) -> Self {
+    pub(crate) fn of(founding: &Bootstrap) -> Self {
         Self {
             sequence: vec![(LogIndex::ZERO, founding.membership.clone())],
             settled: 0,

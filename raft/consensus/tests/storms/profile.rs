@@ -67,7 +67,7 @@ const PROFILES: [Profile; 5] = [
 ];
 
 /// How rough this seed is, in percent.
-pub(crate) struct Weather {
+pub(crate) struct NetworkConditions {
     pub(crate) loss: u32,
     pub(crate) doubling: u32,
     pub(crate) reordering: u32,
@@ -77,7 +77,7 @@ pub(crate) struct Weather {
     pub(crate) late_reports: u32,
 }
 
-impl Weather {
+impl NetworkConditions {
     pub(crate) fn draw(random: &mut Pcg64Mcg) -> Self {
         // From hardly a breeze: only where leaders stay for a while, the next thing can happen to them.
         let force = random.random_range(1..=4);
@@ -94,7 +94,7 @@ impl Weather {
 }
 
 /// The nodes that there are: members first, then those that may become some.
-pub(crate) struct Founding {
+pub(crate) struct Bootstrap {
     pub(crate) membership: Membership,
     /// These know the founding membership, and are no part of it.
     pub(crate) spares: Vec<NodeId>,
@@ -112,7 +112,7 @@ impl Profile {
     }
 
     /// Who is there at first.
-    pub(crate) fn found(&self, random: &mut Pcg64Mcg) -> Founding {
+    pub(crate) fn found(&self, random: &mut Pcg64Mcg) -> Bootstrap {
         /// Voters and learners.
         const SIZES: [(u64, u64); 10] =
             [(1, 0), (1, 1), (2, 0), (3, 0), (3, 0), (3, 1), (4, 0), (5, 0), (5, 1), (7, 0)];
@@ -123,7 +123,7 @@ impl Profile {
         let count = random.random_range(room.min(1)..=room.min(3));
         let known = random.random_range(0..=count);
         let after = |ids: u64| NodeId(voters + learners + ids);
-        Founding {
+        Bootstrap {
             membership,
             spares: (1..=known).map(after).collect(),
             unfounded: (known + 1..=count).map(after).collect(),

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use harness::{ChangeTiming, Network, Node, Pace};
+use harness::{ChangeTiming, IoMode, Network, Node};
 use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId, StepError};
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;
@@ -11,10 +11,10 @@ use crate::{
     clients::Clients,
     clocks::Clocks,
     counts::Counts,
-    leader_transfers::Handovers,
+    leader_transfers::LeaderTransfers,
     memberships::Memberships,
     oracle::Oracle,
-    profile::{Profile, Weather},
+    profile::{NetworkConditions, Profile},
     reads::Reads,
 };
 
@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct World {
     pub(crate) random: Pcg64Mcg,
     pub(crate) profile: Profile,
-    pub(crate) weather: Weather,
+    pub(crate) conditions: NetworkConditions,
     pub(crate) is_lull: bool,
     /// Of all nodes.
     election_ticks: u32,
@@ -34,7 +34,7 @@ pub(crate) struct World {
     pub(crate) oracle: Oracle,
     pub(crate) clients: Clients,
     pub(crate) reads: Reads,
-    pub(crate) handovers: Handovers,
+    pub(crate) leader_transfers: LeaderTransfers,
     pub(crate) counts: Counts,
     trace: u64,
     is_traced: bool,
@@ -65,21 +65,21 @@ impl World {
                     profile.differ(&mut config, &mut random);
                 }
                 let is_at_once = random.random_bool(f64::from(are_at_once) / 2.0);
-                let pace = if is_at_once { Pace::AtOnce } else { Pace::OnRequest };
-                let mut node = Node::new(config, MemStorage::with_membership(membership), pace);
+                let io_mode = if is_at_once { IoMode::AtOnce } else { IoMode::OnRequest };
+                let mut node = Node::new(config, MemStorage::with_membership(membership), io_mode);
                 if random.random_bool(0.5) {
-                    node.set_change_timing(ChangeTiming::OnHandOut);
+                    node.set_change_timing(ChangeTiming::OnReady);
                 }
                 node
             })
             .collect();
         let bound = profile.has_leases.then_some(shared.election_ticks);
-        let weather = Weather::draw(&mut random);
+        let conditions = NetworkConditions::draw(&mut random);
         Self {
             clocks: Clocks::draw(&mut random, nodes.len(), bound),
             random,
             profile,
-            weather,
+            conditions,
             is_lull: true,
             election_ticks: shared.election_ticks,
             standstill: vec![0; nodes.len()],
@@ -88,7 +88,7 @@ impl World {
             network: Network::default(),
             clients: Clients::default(),
             reads: Reads::default(),
-            handovers: Handovers::default(),
+            leader_transfers: LeaderTransfers::default(),
             counts: Counts::default(),
             trace: seed,
             is_traced: std::env::var_os("QUORATE_TRACE").is_some(),
@@ -156,17 +156,17 @@ impl World {
             self.oracle.check_node(&self.nodes[at], &mut self.counts);
         }
         let id = self.nodes[at].id();
-        let Self { oracle, clients, reads, handovers, counts, .. } = self;
+        let Self { oracle, clients, reads, leader_transfers, counts, .. } = self;
         let sent = self.nodes[at].take_ready(|ready| {
             oracle.on_ready(id, ready, counts);
             clients.on_ready(id, ready, counts);
             reads.on_ready(id, ready, counts);
-            handovers.on_ready(id, ready, counts);
+            leader_transfers.on_ready(id, ready, counts);
         });
         self.oracle.check_durability(&self.nodes);
         let Some(sent) = sent else {
             if self.nodes[at].leads() {
-                self.handovers.check_at_rest(&self.nodes[at], self.election_ticks);
+                self.leader_transfers.check_at_rest(&self.nodes[at], self.election_ticks);
             }
             return false;
         };

@@ -8,7 +8,7 @@ use quorate_simulator::disk::Fault;
 
 use crate::{
     node::DIRECTORY,
-    server::{Deed, Server, deeds},
+    server::{GroupAction, Server, deeds},
     sweep::{after_power_failed, at_each, is_replay, seeds},
 };
 
@@ -20,11 +20,11 @@ fn server(seed: u64) -> Server {
     Server::new(seed, GROUPS)
 }
 
-fn deeds_of(seed: u64) -> Vec<Deed> {
+fn deeds_of(seed: u64) -> Vec<GroupAction> {
     deeds(seed, server(seed).latest(), DEEDS)
 }
 
-fn operations(seed: u64, deeds: &[Deed]) -> u64 {
+fn operations(seed: u64, deeds: &[GroupAction]) -> u64 {
     let mut server = server(seed);
     server.run(deeds).expect("nothing fails");
     server.close();

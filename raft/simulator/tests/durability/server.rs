@@ -16,7 +16,7 @@ use crate::{
 
 /// An action on a server's log.
 #[derive(Debug)]
-pub(crate) enum Deed {
+pub(crate) enum GroupAction {
     /// An action on the group with this number.
     Group(usize, Box<Action>),
     /// The group's replica is removed, and another one is created.
@@ -74,15 +74,15 @@ const fn replica(lives: u64) -> NodeId {
 
 /// Returns a sequence of actions that leaves nothing unsynced. Half of them concern the first group, so the others need
 /// old parts of the log.
-pub(crate) fn deeds(seed: u64, states: Vec<State>, count: usize) -> Vec<Deed> {
+pub(crate) fn deeds(seed: u64, states: Vec<State>, count: usize) -> Vec<GroupAction> {
     let mut random = Pcg64Mcg::seed_from_u64(seed);
     let mut seeds = (seed << 8..).step_by(1);
     let mut workload = |state| Workload::from(seeds.next().unwrap(), state);
     let mut workloads: Vec<_> = states.into_iter().map(&mut workload).collect();
     let mut deeds = Vec::new();
-    let sync = |deeds: &mut Vec<Deed>, workload: &mut Workload, group| {
+    let sync = |deeds: &mut Vec<GroupAction>, workload: &mut Workload, group| {
         while workload.is_staged() {
-            deeds.push(Deed::Group(group, Box::new(workload.step())));
+            deeds.push(GroupAction::Group(group, Box::new(workload.step())));
         }
     };
     while deeds.len() < count {
@@ -92,15 +92,15 @@ pub(crate) fn deeds(seed: u64, states: Vec<State>, count: usize) -> Vec<Deed> {
                 for (group, workload) in workloads.iter_mut().enumerate() {
                     sync(&mut deeds, workload, group);
                 }
-                deeds.push(if matches!(end, Action::Kill) { Deed::Kill } else { Deed::Reopen });
+                deeds.push(if matches!(end, Action::Kill) { GroupAction::Kill } else { GroupAction::Reopen });
             }
             Action::Sync if group > 0 && random.random_ratio(1, 12) => {
-                deeds.push(Deed::Group(group, Box::new(Action::Sync)));
-                deeds.push(Deed::Replace(group));
+                deeds.push(GroupAction::Group(group, Box::new(Action::Sync)));
+                deeds.push(GroupAction::Replace(group));
                 workloads[group] = workload(State::new());
             }
             action @ (Action::Stage(_) | Action::Sync | Action::Compact(..)) => {
-                deeds.push(Deed::Group(group, Box::new(action)));
+                deeds.push(GroupAction::Group(group, Box::new(action)));
             }
         }
     }
@@ -156,13 +156,13 @@ impl Server {
     }
 
     /// Does all actions, and checks the contents at the end. Stops at the first failure.
-    pub(crate) fn run(&mut self, deeds: &[Deed]) -> Result<(), Failure> {
+    pub(crate) fn run(&mut self, deeds: &[GroupAction]) -> Result<(), Failure> {
         self.open()?;
-        for deed in deeds {
+        for group_action in deeds {
             if std::env::var_os("QUORATE_TRACE").is_some() {
-                println!("{} {deed:?}", self.files.statistics().operations());
+                println!("{} {group_action:?}", self.files.statistics().operations());
             }
-            self.act(deed)?;
+            self.act(group_action)?;
         }
         for (group, storage) in self.groups.iter_mut().zip(&self.storages) {
             group.model.observe(State::read(storage)?);
@@ -170,9 +170,9 @@ impl Server {
         Ok(())
     }
 
-    fn act(&mut self, deed: &Deed) -> Result<(), Failure> {
-        match deed {
-            Deed::Group(group, action) => {
+    fn act(&mut self, group_action: &GroupAction) -> Result<(), Failure> {
+        match group_action {
+            GroupAction::Group(group, action) => {
                 let (model, storage) = (&mut self.groups[*group].model, &mut self.storages[*group]);
                 match &**action {
                     Action::Stage(write) => {
@@ -191,13 +191,13 @@ impl Server {
                     }
                 }
             }
-            Deed::Replace(group) => self.replace(*group)?,
-            Deed::Reopen => {
+            GroupAction::Replace(group) => self.replace(*group)?,
+            GroupAction::Reopen => {
                 self.close();
                 self.open()?;
             }
-            Deed::Kill if self.files.is_down() => return Err(Failure::Down),
-            Deed::Kill => {
+            GroupAction::Kill if self.files.is_down() => return Err(Failure::Down),
+            GroupAction::Kill => {
                 self.kill();
                 self.open()?;
             }

@@ -58,7 +58,7 @@ pub(crate) fn at_each(test: &str, seed: u64, operations: u64, mut check: impl Fn
             let variables = format!("QUORATE_SEED={seed} QUORATE_OPERATION={operation}");
             format!("{variables} cargo test -p quorate-simulator --test durability {test}")
         };
-        replay::or_tell(command, || check(operation));
+        replay::or_print_replay(command, || check(operation));
     }
 }
 

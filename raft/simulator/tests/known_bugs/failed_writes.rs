@@ -25,7 +25,7 @@ fn vote_fails(operation: Operation, seed: u64) {
     node.files.fail_next(operation, Fault::Broken);
     node.hear(2, 5, vote_request());
     assert!(matches!(node.work(), Err(StopReason::Storage(_))));
-    assert_eq!(node.take_said(), [] as [&str; 0], "{operation:?}");
+    assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
 
     node.cut_power(Unsynced::Random);
     node.start_anew();
@@ -34,7 +34,7 @@ fn vote_fails(operation: Operation, seed: u64) {
         node.hear(candidate, 5, vote_request());
         node.work().unwrap();
     }
-    let said = node.take_said();
+    let said = node.take_sent();
     let granted = said.iter().filter(|line| line.ends_with("granted=true")).count();
     assert_eq!((said.len(), granted), (2, 1), "{operation:?}, seed {seed}: {said:?}");
 }
@@ -84,13 +84,13 @@ fn j12_sync_that_succeeds_after_a_failure_proves_nothing() {
         // The next sync would report success.
         node.hear(2, 1, append(EntryId::new(1, 3), run_after(3, &[1]), 0));
         assert!(matches!(node.work(), Err(StopReason::Storage(_))));
-        assert_eq!(node.take_said(), [] as [&str; 0], "seed {seed}");
+        assert_eq!(node.take_sent(), [] as [&str; 0], "seed {seed}");
 
         node.cut_power(Unsynced::Lost);
         node.start_anew();
         node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 4]), 0));
         node.work().unwrap();
-        assert_eq!(node.take_said(), ["n1@1 → n2 AppendAccepted matched=4"]);
+        assert_eq!(node.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
         node.cut_power(Unsynced::Lost);
         node.start_anew();
         assert_eq!(node.driver().status().core.last_index, LogIndex(4), "seed {seed}");

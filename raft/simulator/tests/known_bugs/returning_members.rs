@@ -166,14 +166,14 @@ fn j22_members_are_not_those_of_the_first_start() {
     for founders in [&[1, 2, 3][..], &[1]] {
         node.cut_power(Unsynced::Lost);
         node.start(founders, &Texts::default()).unwrap();
-        node.take_said();
+        node.take_sent();
         for _ in 0..10 * ELECTION {
             node.driver().on_tick();
             node.work().unwrap();
             assert_ne!(node.driver().status().core.role, RoleKind::Leader);
         }
         assert_eq!(node.driver().status().core.membership.to_string(), "voters=[n1 n4 n5]");
-        let said = node.take_said();
+        let said = node.take_sent();
         let asked = |who: &str| said.iter().filter(|line| line.contains(who)).count();
         assert!(asked("→ n4 PreVoteRequest") > 3 && asked("→ n5 PreVoteRequest") > 3, "{said:?}");
         assert_eq!(asked("→ n2") + asked("→ n3"), 0, "{said:?}");

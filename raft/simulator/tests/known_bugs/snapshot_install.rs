@@ -25,7 +25,7 @@ fn j15_power_fails_between_storing_and_restoring() {
     node.work().unwrap();
     node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
     node.write().unwrap();
-    assert_eq!(node.take_said().last().unwrap(), "n1@1 → n2 AppendAccepted matched=10");
+    assert_eq!(node.take_sent().last().unwrap(), "n1@1 → n2 AppendAccepted matched=10");
     assert_eq!(texts.lines(), ["1@1", "2@1", "3@1"], "it was not restored yet");
 
     node.cut_power(Unsynced::Lost);
@@ -70,13 +70,13 @@ fn j16_disk_fails_to_store_the_snapshot() {
         node.files.fail_next(operation, Fault::Broken);
         node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
         assert!(matches!(node.work(), Err(StopReason::Storage(_))), "{operation:?}");
-        assert_eq!(node.take_said(), [] as [&str; 0], "{operation:?}");
+        assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
         node.cut_power(Unsynced::Lost);
         // The disk may have all of it in spite of the failure. In either case, the leader sends it again.
         let texts = node.start_anew();
         node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
         node.work().unwrap();
-        assert_eq!(node.take_said(), ["n1@1 → n2 AppendAccepted matched=10"]);
+        assert_eq!(node.take_sent(), ["n1@1 → n2 AppendAccepted matched=10"]);
         assert_eq!(texts.lines(), ["all", "of", "it"]);
     }
 }
@@ -91,13 +91,13 @@ fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
     node.hear(3, 2, snapshot(2, 10, &["of term 2"]));
     node.hear(3, 2, append(EntryId::new(2, 10), run_after(10, &[2]), 0));
     node.work().unwrap();
-    assert_eq!(node.take_said().last().unwrap(), "n1@2 → n3 AppendAccepted matched=11");
+    assert_eq!(node.take_sent().last().unwrap(), "n1@2 → n3 AppendAccepted matched=11");
     // The old entry does not come back after a restart either.
     node.cut_power(Unsynced::Lost);
     let texts = node.start_anew();
     node.hear(3, 2, append(EntryId::new(2, 10), run_after(10, &[2, 2]), 12));
     node.work().unwrap();
-    assert_eq!(node.take_said().last().unwrap(), "n1@2 → n3 AppendAccepted matched=12");
+    assert_eq!(node.take_sent().last().unwrap(), "n1@2 → n3 AppendAccepted matched=12");
     assert_eq!(texts.lines(), ["of term 2", "11@2", "12@2"]);
 }
 

@@ -184,7 +184,7 @@ impl WholeNode {
     }
 
     /// Returns what it has sent since the last call, with one line for each message.
-    pub(crate) fn take_said(&mut self) -> Vec<String> {
+    pub(crate) fn take_sent(&mut self) -> Vec<String> {
         self.sent.drain(..).map(|message| message.to_string()).collect()
     }
 }

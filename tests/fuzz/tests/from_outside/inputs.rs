@@ -33,18 +33,18 @@ impl Inputs {
         if let Some(seed) = number_from_environment("QUORATE_SEED") {
             return play(&self.made_from(seed), true);
         }
-        let or_tell = |data: &[u8], input: &str| {
+        let or_print_replay = |data: &[u8], input: &str| {
             let command = || format!("{input} cargo test -p fuzz --test from_outside {test}");
-            replay::or_tell(command, || play(data, false));
+            replay::or_print_replay(command, || play(data, false));
         };
         for (path, data) in &self.kept {
             let path = path.strip_prefix(repository()).unwrap();
-            or_tell(data, &format!("QUORATE_INPUT={}", path.display()));
+            or_print_replay(data, &format!("QUORATE_INPUT={}", path.display()));
         }
         let count = number_from_environment("QUORATE_CASES").unwrap_or(8_000);
         eprintln!("{} that the fuzzer has kept, and seeds 1..={count}", self.kept.len());
         for seed in 1..=count {
-            or_tell(&self.made_from(seed), &format!("QUORATE_SEED={seed}"));
+            or_print_replay(&self.made_from(seed), &format!("QUORATE_SEED={seed}"));
         }
     }
 

@@ -11,13 +11,13 @@ use rand_pcg::Pcg64Mcg;
 pub(crate) struct Storm {
     pub(crate) cluster: Cluster,
     pub(crate) random: Pcg64Mcg,
-    weather: Weather,
+    conditions: NetworkConditions,
     proposed: u32,
     is_traced: bool,
 }
 
 /// The probabilities of faults, in percent.
-struct Weather {
+struct NetworkConditions {
     loss: u32,
     doubling: u32,
     reordering: u32,
@@ -56,7 +56,7 @@ impl Storm {
             }
         });
         cluster.haste = random.random_range(50..=100);
-        let weather = Weather {
+        let conditions = NetworkConditions {
             loss: random.random_range(0..15),
             doubling: random.random_range(0..10),
             reordering: random.random_range(0..100),
@@ -65,7 +65,7 @@ impl Storm {
             changes: random.random_range(0..100),
         };
         let is_traced = std::env::var_os("QUORATE_TRACE").is_some();
-        Self { cluster, random, weather, proposed: 0, is_traced }
+        Self { cluster, random, conditions, proposed: 0, is_traced }
     }
 
     pub(crate) fn note(&self, what: impl Debug) {
@@ -106,12 +106,12 @@ impl Storm {
             return;
         }
         let chosen =
-            if self.chance(self.weather.reordering) { self.random.random_range(0..count) } else { 0 };
+            if self.chance(self.conditions.reordering) { self.random.random_range(0..count) } else { 0 };
         let packet = self.cluster.network.in_flight.remove(chosen).unwrap();
-        if self.chance(self.weather.loss) {
+        if self.chance(self.conditions.loss) {
             return self.cluster.lose(&packet);
         }
-        if self.chance(self.weather.doubling) {
+        if self.chance(self.conditions.doubling) {
             self.cluster.network.in_flight.push_back(packet.clone());
         }
         if self.is_traced {
@@ -136,7 +136,7 @@ impl Storm {
     }
 
     fn membership_changes(&mut self, id: u64) {
-        if !self.chance(self.weather.changes) {
+        if !self.chance(self.conditions.changes) {
             return;
         }
         let mut step = || {
@@ -167,14 +167,14 @@ impl Storm {
         if !self.cluster.is_up(id) {
             self.note((id, "restarts"));
             self.cluster.restart(id);
-        } else if self.chance(self.weather.crashes) {
+        } else if self.chance(self.conditions.crashes) {
             self.note((id, "crashes"));
             self.cluster.crash(id);
         }
     }
 
     fn link_changes(&mut self, id: u64) {
-        if !self.chance(self.weather.cuts) {
+        if !self.chance(self.conditions.cuts) {
             // This is rare, because otherwise no partition would last long enough for an election.
             if self.chance(25) {
                 self.note("heal");

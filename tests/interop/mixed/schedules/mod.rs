@@ -41,7 +41,7 @@ fn random_schedules_end_in_agreement() {
     let (mut commands, mut changes, mut reads) = (0, 0, 0);
     for seed in first..first + count {
         let command = || format!("QUORATE_SEED={seed} cargo interop random_schedules");
-        let outcome = replay::or_tell(command, || play(seed));
+        let outcome = replay::or_print_replay(command, || play(seed));
         let mentions = |word: &str| outcome.history.iter().filter(|line| line.contains(word)).count();
         commands += mentions(" command ");
         changes += mentions(" change ");

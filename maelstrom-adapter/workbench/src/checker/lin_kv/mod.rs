@@ -111,7 +111,7 @@ mod tests {
     use serde_json::json;
 
     use crate::checker::testing::names;
-    use crate::history::Doubt;
+    use crate::history::UnknownReason;
 
     use super::*;
 
@@ -139,7 +139,7 @@ mod tests {
             let read = operation(READ, 3, Outcome::Ok(Reply::ReadOk { value: json!(1) }));
             check(&[operation(WRITE, 1, outcome), read], &names()).problems.len()
         };
-        assert_eq!(problems(Outcome::Unknown(Doubt::TimedOut)), 0);
+        assert_eq!(problems(Outcome::Unknown(UnknownReason::TimedOut)), 0);
         assert_eq!(problems(Outcome::Failed(11)), 1);
     }
 }

@@ -11,17 +11,17 @@ use crate::{
 };
 
 /// The upper half of a sequence number is different each time a node starts. The lower half counts.
-const LIFE_SHIFT: u32 = 32;
+const BOOT_SHIFT: u32 = 32;
 
 /// The proposals that a follower has forwarded, and whose outcome it does not know yet.
 pub(crate) struct PendingForwards {
     next_sequence: u64,
     /// `None` until the first proposal. In a program with many groups, most nodes never forward anything.
-    passed_on: Option<Box<PassedOn>>,
+    forwarded: Option<Box<SentForwards>>,
 }
 
 #[derive(Default)]
-struct PassedOn {
+struct SentForwards {
     /// Sequence numbers, oldest first, each with the last tick in which this node waits for the outcome.
     waiting: VecDeque<(u64, Tick)>,
     unsent: Vec<Proposal>,
@@ -31,11 +31,11 @@ struct PassedOn {
 
 impl PendingForwards {
     /// After so many election timeouts without an answer, the outcome of a proposal is reported as unknown.
-    const PATIENCE: u32 = 2;
+    const TIMEOUT: u32 = 2;
 
-    /// `life` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
-    pub(crate) fn of_life(life: u32) -> Self {
-        Self { next_sequence: u64::from(life) << LIFE_SHIFT, passed_on: None }
+    /// `boot` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
+    pub(crate) fn of_boot(boot: u32) -> Self {
+        Self { next_sequence: u64::from(boot) << BOOT_SHIFT, forwarded: None }
     }
 
     /// Takes a proposal of a client. It is sent to the leader with the next `Ready`.
@@ -48,17 +48,17 @@ impl PendingForwards {
     ) -> ForwardId {
         let id = self.next_id(origin);
         proposal.context = id.to_context();
-        let passed_on = self.passed_on.get_or_insert_default();
-        let end = now + election_ticks.saturating_mul(Self::PATIENCE);
+        let forwarded = self.forwarded.get_or_insert_default();
+        let end = now + election_ticks.saturating_mul(Self::TIMEOUT);
         // `tick` only looks at the oldest proposals.
-        let before = passed_on.waiting.back().map(|(_, last)| *last);
+        let before = forwarded.waiting.back().map(|(_, last)| *last);
         debug_assert!(
             before <= Some(end),
             "this node waits until {end:?}, and for earlier proposals until {before:?}"
         );
-        passed_on.waiting.push_back((id.sequence, end));
-        passed_on.origin = Some(origin);
-        passed_on.unsent.push(proposal);
+        forwarded.waiting.push_back((id.sequence, end));
+        forwarded.origin = Some(origin);
+        forwarded.unsent.push(proposal);
         id
     }
 
@@ -72,16 +72,16 @@ impl PendingForwards {
     /// Looks for this node's own proposals among entries that came from the leader.
     #[inline]
     pub(crate) fn appended(&mut self, own: NodeId, entries: &Entries) {
-        if let Some(passed_on) = self.passed_on.as_mut().filter(|passed_on| !passed_on.waiting.is_empty()) {
-            passed_on.look_for_own(own, entries);
+        if let Some(forwarded) = self.forwarded.as_mut().filter(|forwarded| !forwarded.waiting.is_empty()) {
+            forwarded.match_own_entries(own, entries);
         }
     }
 
     pub(crate) fn refused(&mut self, sequences: &[u64], is_storage_full: bool) {
-        let Some(passed_on) = &mut self.passed_on else { return };
+        let Some(forwarded) = &mut self.forwarded else { return };
         let outcome = if is_storage_full { ForwardOutcome::StorageFull } else { ForwardOutcome::Refused };
         for sequence in sequences {
-            passed_on.end(*sequence, outcome);
+            forwarded.end(*sequence, outcome);
         }
     }
 
@@ -89,46 +89,46 @@ impl PendingForwards {
     /// new one. So this node waits only until `end`. That gives the last leader, if it is alive, the time to say that
     /// it has refused a proposal.
     pub(crate) fn on_new_leader(&mut self, end: Tick) {
-        let Some(passed_on) = &mut self.passed_on else { return };
-        passed_on.waiting.iter_mut().for_each(|(_, last)| *last = end.min(*last));
+        let Some(forwarded) = &mut self.forwarded else { return };
+        forwarded.waiting.iter_mut().for_each(|(_, last)| *last = end.min(*last));
     }
 
     pub(crate) fn tick(&mut self, now: Tick) {
-        let Some(passed_on) = &mut self.passed_on else { return };
+        let Some(forwarded) = &mut self.forwarded else { return };
         let is_over = |(_, last): &(u64, Tick)| now > *last;
-        while let Some((sequence, _)) = passed_on.waiting.front().copied().filter(is_over) {
-            passed_on.end(sequence, ForwardOutcome::Unknown);
+        while let Some((sequence, _)) = forwarded.waiting.front().copied().filter(is_over) {
+            forwarded.end(sequence, ForwardOutcome::Unknown);
         }
     }
 
     /// Whether this node waits for the outcome of any forwarded proposal.
     pub(crate) fn are_awaited(&self) -> bool {
-        self.passed_on.as_ref().is_some_and(|passed_on| !passed_on.waiting.is_empty())
+        self.forwarded.as_ref().is_some_and(|forwarded| !forwarded.waiting.is_empty())
     }
 
     #[inline]
     pub(crate) fn has_unsent(&self) -> bool {
-        self.passed_on.as_ref().is_some_and(|passed_on| !passed_on.unsent.is_empty())
+        self.forwarded.as_ref().is_some_and(|forwarded| !forwarded.unsent.is_empty())
     }
 
     pub(crate) fn take_unsent(&mut self) -> Vec<Proposal> {
-        self.passed_on.as_mut().map(|passed_on| std::mem::take(&mut passed_on.unsent)).unwrap_or_default()
+        self.forwarded.as_mut().map(|forwarded| std::mem::take(&mut forwarded.unsent)).unwrap_or_default()
     }
 
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
-        self.passed_on.as_ref().is_some_and(|passed_on| !passed_on.ended.is_empty())
+        self.forwarded.as_ref().is_some_and(|forwarded| !forwarded.ended.is_empty())
     }
 
     pub(crate) fn take_ended(&mut self, ended: &mut Vec<Forward>) {
-        if let Some(passed_on) = &mut self.passed_on {
-            ended.append(&mut passed_on.ended);
+        if let Some(forwarded) = &mut self.forwarded {
+            ended.append(&mut forwarded.ended);
         }
     }
 }
 
-impl PassedOn {
-    fn look_for_own(&mut self, own: NodeId, entries: &Entries) {
+impl SentForwards {
+    fn match_own_entries(&mut self, own: NodeId, entries: &Entries) {
         for entry in entries.iter().filter(|entry| !entry.context().is_none()) {
             match ForwardId::from_context(entry.context()) {
                 Some(id) if id.origin == own => self.end(id.sequence, ForwardOutcome::Appended(entry.id)),
@@ -150,7 +150,7 @@ impl PassedOn {
 #[derive(Default)]
 pub(crate) struct AcceptedForwards {
     /// One window for each run of a node, because proposals of an earlier run may still arrive.
-    lives: BTreeMap<NodeId, BTreeMap<u64, SequenceWindow>>,
+    boots: BTreeMap<NodeId, BTreeMap<u64, SequenceWindow>>,
 }
 
 /// What a leader does with a forwarded proposal.
@@ -162,7 +162,7 @@ pub(crate) enum Acceptance {
     Seen,
     /// Its node has started so often in this term that the leader can remember no more runs. The proposal was surely
     /// not appended before, and never will be.
-    TooManyLives,
+    TooManyBoots,
 }
 
 impl AcceptedForwards {
@@ -170,23 +170,23 @@ impl AcceptedForwards {
     /// something each time, reaches this after a week under the same leader. Its proposals are then refused until there
     /// is another leader. The leader cannot forget an old run instead: a proposal of that run could arrive at any time,
     /// and would be taken for a new one.
-    const LIVES_MAX: usize = 10_000;
+    const BOOTS_MAX: usize = 10_000;
 
     /// Returns whether `id` is new, and remembers it.
     pub(crate) fn take(&mut self, id: ForwardId) -> Acceptance {
-        let lives = self.lives.entry(id.origin).or_default();
-        let life = id.sequence >> LIFE_SHIFT;
-        if let Some(window) = lives.get_mut(&life) {
+        let boots = self.boots.entry(id.origin).or_default();
+        let boot = id.sequence >> BOOT_SHIFT;
+        if let Some(window) = boots.get_mut(&boot) {
             return if window.is_new(id.sequence) { Acceptance::New } else { Acceptance::Seen };
         }
-        if lives.len() >= Self::LIVES_MAX {
-            return Acceptance::TooManyLives;
+        if boots.len() >= Self::BOOTS_MAX {
+            return Acceptance::TooManyBoots;
         }
         // The node has most likely started again, and its earlier runs are over. For these, it is enough to remember
         // the highest number.
-        lives.values_mut().for_each(SequenceWindow::forget_gaps);
-        lives.insert(life, SequenceWindow::at(id.sequence));
-        debug_assert!(lives.len() <= Self::LIVES_MAX, "{} runs of {} are remembered", lives.len(), id.origin);
+        boots.values_mut().for_each(SequenceWindow::forget_gaps);
+        boots.insert(boot, SequenceWindow::at(id.sequence));
+        debug_assert!(boots.len() <= Self::BOOTS_MAX, "{} runs of {} are remembered", boots.len(), id.origin);
         Acceptance::New
     }
 }
@@ -256,8 +256,8 @@ mod tests {
 
     use super::*;
 
-    fn of_life(life: u64, count: u64) -> ForwardId {
-        ForwardId { origin: NodeId(3), sequence: (life << LIFE_SHIFT) + count }
+    fn of_boot(boot: u64, count: u64) -> ForwardId {
+        ForwardId { origin: NodeId(3), sequence: (boot << BOOT_SHIFT) + count }
     }
 
     proptest! {
@@ -277,8 +277,8 @@ mod tests {
         ) {
             let mut accepted = AcceptedForwards::default();
             let mut taken = HashSet::new();
-            for (life, count) in ids {
-                let id = of_life(life, count);
+            for (boot, count) in ids {
+                let id = of_boot(boot, count);
                 if accepted.take(id) == Acceptance::New {
                     prop_assert!(taken.insert(id), "{id:?} is taken twice");
                 }
@@ -298,29 +298,29 @@ mod tests {
     #[test]
     fn i2_a_life_that_another_seems_to_have_replaced_goes_on() {
         let mut accepted = AcceptedForwards::default();
-        accepted.take(of_life(7, 5));
-        accepted.take(of_life(8, 0));
-        assert_eq!(accepted.take(of_life(7, 4)), Acceptance::Seen, "it cannot be told from one that was");
-        assert_eq!(accepted.take(of_life(7, 9)), Acceptance::New);
-        assert_eq!(accepted.take(of_life(7, 8)), Acceptance::New);
-        assert_eq!(accepted.take(of_life(7, 3)), Acceptance::Seen);
+        accepted.take(of_boot(7, 5));
+        accepted.take(of_boot(8, 0));
+        assert_eq!(accepted.take(of_boot(7, 4)), Acceptance::Seen, "it cannot be told from one that was");
+        assert_eq!(accepted.take(of_boot(7, 9)), Acceptance::New);
+        assert_eq!(accepted.take(of_boot(7, 8)), Acceptance::New);
+        assert_eq!(accepted.take(of_boot(7, 3)), Acceptance::Seen);
     }
 
     #[test]
     fn i2_lives_without_number_take_no_memory_without_bound() {
         let mut accepted = AcceptedForwards::default();
-        let max = AcceptedForwards::LIVES_MAX as u64;
-        assert!((0..max).all(|life| accepted.take(of_life(life, 0)) == Acceptance::New));
-        let lives = &accepted.lives[&NodeId(3)];
+        let max = AcceptedForwards::BOOTS_MAX as u64;
+        assert!((0..max).all(|boot| accepted.take(of_boot(boot, 0)) == Acceptance::New));
+        let boots = &accepted.boots[&NodeId(3)];
         assert_eq!(
-            lives.values().filter(|window| window.seen.is_some()).count(),
+            boots.values().filter(|window| window.seen.is_some()).count(),
             1,
             "only the latest is large"
         );
-        assert_eq!(accepted.take(of_life(max, 0)), Acceptance::TooManyLives);
-        assert_eq!(accepted.lives[&NodeId(3)].len(), AcceptedForwards::LIVES_MAX);
-        assert_eq!(accepted.take(of_life(0, 0)), Acceptance::Seen, "and none of them is forgotten");
-        let other = ForwardId { origin: NodeId(2), ..of_life(max, 0) };
+        assert_eq!(accepted.take(of_boot(max, 0)), Acceptance::TooManyBoots);
+        assert_eq!(accepted.boots[&NodeId(3)].len(), AcceptedForwards::BOOTS_MAX);
+        assert_eq!(accepted.take(of_boot(0, 0)), Acceptance::Seen, "and none of them is forgotten");
+        let other = ForwardId { origin: NodeId(2), ..of_boot(max, 0) };
         assert_eq!(accepted.take(other), Acceptance::New, "nobody else pays for it");
     }
 }

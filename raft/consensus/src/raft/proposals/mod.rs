@@ -23,7 +23,7 @@ impl Raft {
     /// Appends a client's proposal if this node leads, and forwards it to the leader otherwise.
     pub(crate) fn propose(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
         self.require_size(proposal.size())?;
-        if self.is_leader() { self.append_proposal(proposal) } else { self.pass_on(proposal) }
+        if self.is_leader() { self.append_proposal(proposal) } else { self.forward_to_leader(proposal) }
     }
 
     /// Does the same for several commands: either all of them are accepted, or none. Returns the result for the first
@@ -33,14 +33,14 @@ impl Raft {
         self.require_size(sizes.clone().max().unwrap_or_default())?;
         let is_leader = self.is_leader();
         if is_leader {
-            self.take_room(sizes.sum())?;
+            self.reserve_uncommitted_bytes(sizes.sum())?;
         }
         let mut first = None;
         for (n, proposal) in commands.into_iter().map(Proposal::command).enumerate() {
             let proposed = if is_leader {
                 Proposed::Appended(self.log.propose(self.term, proposal))
             } else {
-                self.pass_on(proposal)?
+                self.forward_to_leader(proposal)?
             };
             let first = first.get_or_insert(proposed);
             // The caller only learns the first id, and counts on from there.
@@ -62,7 +62,7 @@ impl Raft {
         self.propose(proposal)
     }
 
-    fn pass_on(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
+    fn forward_to_leader(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
         let leader = self.leader().ok_or(ProposeError::NoLeader)?;
         if !self.config.forward_proposals {
             return Err(ProposeError::NotLeader { leader });
@@ -75,18 +75,18 @@ impl Raft {
         if size > max { Err(ProposeError::TooLarge { size, max }) } else { Ok(()) }
     }
 
-    // Always inlined, as `take_room` and `Runs::push` are. This saves 2 % of the instructions for an entry in large
+    // Always inlined, as `reserve_uncommitted_bytes` and `InMemoryLog::push` are. This saves 2 % of the instructions for an entry in large
     // batches.
     #[inline(always)]
     fn append_proposal(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
-        self.take_room(proposal.size())?;
+        self.reserve_uncommitted_bytes(proposal.size())?;
         Ok(Proposed::Appended(self.log.propose(self.term, proposal)))
     }
 
     /// Reserves `size` bytes of the limit for uncommitted entries. Fails if this leader accepts no commands now, or if
     /// the limit is reached.
     #[inline(always)]
-    fn take_room(&mut self, size: usize) -> Result<(), ProposeError> {
+    fn reserve_uncommitted_bytes(&mut self, size: usize) -> Result<(), ProposeError> {
         let Role::Leader(leader) = &mut self.role else { return Err(ProposeError::NoLeader) };
         if self.is_storage_full {
             return Err(ProposeError::StorageFull);
@@ -147,7 +147,7 @@ impl Raft {
     fn send_unsent_forwards(&mut self) {
         let proposals = self.forwards.take_unsent();
         match self.leader() {
-            Some(leader) if leader != self.id => self.send_in_pieces(leader, proposals),
+            Some(leader) if leader != self.id => self.send_in_batches(leader, proposals),
             // The node has lost its leader before the proposals were sent, so they cannot be in any log.
             Some(_) | None => {
                 let ids = proposals.iter().filter_map(|proposal| ForwardId::from_context(&proposal.context));
@@ -159,7 +159,7 @@ impl Raft {
 
     /// Splits the proposals into messages of at most [`Config::max_message_bytes`](crate::Config), as appends are
     /// split. A larger proposal gets a message of its own.
-    fn send_in_pieces(&mut self, leader: NodeId, proposals: Vec<Proposal>) {
+    fn send_in_batches(&mut self, leader: NodeId, proposals: Vec<Proposal>) {
         let (mut piece, mut bytes) = (Vec::new(), 0);
         for proposal in proposals {
             let size = proposal.size();
@@ -198,7 +198,7 @@ impl Raft {
             let Role::Leader(leader) = &mut self.role else { return };
             match id.map_or(Acceptance::New, |id| leader.accepted.take(id)) {
                 Acceptance::Seen => self.ignore(from, "propose", "it came before"),
-                Acceptance::TooManyLives => {
+                Acceptance::TooManyBoots => {
                     debug!(self.logger, "{from} has started too often in this term -> refuse its proposal");
                     refused.extend(id.map(|id| id.sequence));
                 }
@@ -215,7 +215,7 @@ impl Raft {
         if self.config.thrifty && self.log.last_index() > last {
             let last = self.log.last_index();
             if let Some(progress) = self.role.progress_mut(from) {
-                progress.contact.on_passed_on(last);
+                progress.contact.on_forwarded(last);
             }
         }
         if !refused.is_empty() {

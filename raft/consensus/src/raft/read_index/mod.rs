@@ -20,16 +20,16 @@ use crate::{
     ready::{ReadId, ReadOutcome},
     types::{LogIndex, NodeId, Term},
 };
-use pending::{Asked, Reader, WaitingRead};
+use pending::{Reader, SentRead, WaitingRead};
 
 impl Raft {
     /// Starts a linearizable read.
     pub(crate) fn read_index(&mut self) -> Result<ReadId, ReadError> {
         let leader = self.leader().ok_or(ReadError::NoLeader)?;
-        self.require_room_for_read()?;
+        self.check_read_limit()?;
         let id = self.reads.next_id();
         if leader == self.id {
-            self.begin_read(Asked { reader: Reader::Here(id), follows: false, since: self.now });
+            self.begin_read(SentRead { reader: Reader::Here(id), follows: false, since: self.now });
         } else {
             self.reads.wait(id, self.now);
             self.ask_leader(leader, id);
@@ -37,7 +37,7 @@ impl Raft {
         Ok(id)
     }
 
-    fn require_room_for_read(&self) -> Result<(), ReadError> {
+    fn check_read_limit(&self) -> Result<(), ReadError> {
         let pending = self.pending_reads();
         if pending < self.config.max_pending_reads { Ok(()) } else { Err(ReadError::Busy { pending }) }
     }
@@ -85,16 +85,16 @@ impl Raft {
         // If the request is ignored, the read times out on the follower after an election timeout.
         if !self.is_leader() || !is_ours {
             self.ignore(from, "read_index", "this node does not lead that term");
-        } else if self.require_room_for_read().is_err() {
+        } else if self.check_read_limit().is_err() {
             self.ignore(from, "read_index", "too many reads wait already");
         } else {
             // Nodes of other libraries ask without a term. So it is not known whether they follow this leader.
             let follows = term == self.term;
-            self.begin_read(Asked { reader: Reader::At(from, token), follows, since: self.now });
+            self.begin_read(SentRead { reader: Reader::At(from, token), follows, since: self.now });
         }
     }
 
-    fn begin_read(&mut self, asked: Asked) {
+    fn begin_read(&mut self, asked: SentRead) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
         if committed < leader.first_of_term {
@@ -123,20 +123,20 @@ impl Raft {
             self.answer_reader(reader, token.clone(), index);
             return true;
         }
-        let Some(third) = self.third_of_quorum(reader) else { return false };
+        let Some(third) = self.voter_to_complete_quorum(reader) else { return false };
         debug_assert!(third != reader, "{reader} is to confirm its own read");
         self.send(third, Message::ConfirmRead { reader, token: token.clone(), index });
-        self.bring_reader_up(reader, index);
+        self.replicate_to_reader(reader, index);
         true
     }
 
     fn answer_reader(&mut self, reader: NodeId, token: Bytes, index: LogIndex) {
         self.send(reader, Message::ReadIndexResponse { token, index });
-        self.bring_reader_up(reader, index);
+        self.replicate_to_reader(reader, index);
     }
 
     /// Notes that the reader needs the log up to `index`.
-    fn bring_reader_up(&mut self, reader: NodeId, index: LogIndex) {
+    fn replicate_to_reader(&mut self, reader: NodeId, index: LogIndex) {
         if let Some(progress) = self.role.progress_mut(reader) {
             progress.contact.on_read(index);
         }
@@ -251,7 +251,7 @@ impl Raft {
     pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
         // Everything that the leader has committed is committed here too, as far as this log is known to be equal to
         // the leader's.
-        self.log.commit_to(index.min(self.agreement.shown));
+        self.log.commit_to(index.min(self.matched_prefix.shown));
         if let Some(id) = ReadId::from_token(token) {
             self.reads.answered(id, index);
         }

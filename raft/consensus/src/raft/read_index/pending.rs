@@ -21,7 +21,7 @@ pub(crate) struct LeaderReads {
     /// In the order of their rounds, oldest first.
     waiting: VecDeque<WaitingRead>,
     /// Reads that wait until the first entry of the term is committed, oldest first.
-    early: VecDeque<Asked>,
+    early: VecDeque<SentRead>,
     /// Rounds that could give the leader a lease, with the ticks in which they were sent, oldest first.
     lease_rounds: VecDeque<(u64, Tick)>,
     /// The tick in which the latest round was sent that a quorum has answered.
@@ -29,7 +29,7 @@ pub(crate) struct LeaderReads {
 }
 
 /// A read, with the tick in which the leader was asked.
-pub(crate) struct Asked {
+pub(crate) struct SentRead {
     pub(crate) reader: Reader,
     /// Whether the reader is another node that followed this leader when the read began.
     pub(crate) follows: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Asked {
 pub(crate) struct WaitingRead {
     round: u64,
     pub(crate) index: LogIndex,
-    pub(crate) asked: Asked,
+    pub(crate) asked: SentRead,
 }
 
 /// Where the read comes from: a client of this node, or another node.
@@ -56,7 +56,7 @@ impl LeaderReads {
     }
 
     /// Lets a read wait until the first entry of the term is committed.
-    pub(crate) fn wait_for_first_commit(&mut self, asked: Asked) {
+    pub(crate) fn wait_for_first_commit(&mut self, asked: SentRead) {
         debug_assert!(
             self.waiting.is_empty(),
             "{} reads wait for a round before the first commit",
@@ -69,11 +69,11 @@ impl LeaderReads {
         !self.early.is_empty()
     }
 
-    pub(crate) fn take_early(&mut self) -> VecDeque<Asked> {
+    pub(crate) fn take_early(&mut self) -> VecDeque<SentRead> {
         std::mem::take(&mut self.early)
     }
 
-    pub(crate) fn join_round(&mut self, asked: Asked, index: LogIndex) {
+    pub(crate) fn join_round(&mut self, asked: SentRead, index: LogIndex) {
         if !self.is_open {
             self.round += 1;
             self.is_open = true;
@@ -111,7 +111,7 @@ impl LeaderReads {
     }
 
     /// Removes and returns the next read that has waited for more than `patience` ticks.
-    pub(crate) fn take_overdue(&mut self, now: Tick, patience: u32) -> Option<Asked> {
+    pub(crate) fn take_overdue(&mut self, now: Tick, patience: u32) -> Option<SentRead> {
         if self.early.front().is_some_and(|asked| now > asked.since + patience) {
             return self.early.pop_front();
         }

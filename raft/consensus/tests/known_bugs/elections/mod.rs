@@ -24,9 +24,9 @@ fn a7_vote_outlives_stepping_down() {
     cluster.elect(1);
     cluster.tick(1, 2 * ELECTION);
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Follower, 1), "no quorum has answered");
-    cluster.take_said();
+    cluster.take_sent();
     cluster.step(vote_request(2, 1, EntryId::new(1, 9)));
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 VoteResponse granted=false committed=1@1"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteResponse granted=false committed=1@1"]);
 }
 
 /// In another implementation, the term and the vote were stored with two separate writes. After a crash between the
@@ -43,7 +43,7 @@ fn a8_term_and_vote_are_one_write() {
     cluster.crash(1);
     cluster.restart(1);
     cluster.step(vote_request(3, 5, EntryId::ZERO));
-    assert_eq!(cluster.take_said(), ["n1@5 → n3 VoteResponse granted=false"]);
+    assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);
 }
 
 /// In another implementation, a candidate increased its term only in memory. After a restart it was back in the old
@@ -99,11 +99,11 @@ fn a12_refusals_change_no_vote() {
     cluster.step(refusal(2, 5));
     let HardState { term, vote, .. } = cluster.status(1).hard_state;
     assert_eq!((term.0, vote), (5, None), "whom n2 has voted for there binds n2 alone");
-    cluster.take_said();
+    cluster.take_sent();
     cluster.step(vote_request(3, 5, EntryId::ZERO));
     cluster.step(vote_request(2, 5, EntryId::ZERO));
     assert_eq!(
-        cluster.take_said(),
+        cluster.take_sent(),
         ["n1@5 → n3 VoteResponse granted=true", "n1@5 → n2 VoteResponse granted=false"]
     );
 }
@@ -206,7 +206,7 @@ fn a19_vote_is_granted_again_to_the_same_candidate() {
     let mut cluster = Cluster::of(3);
     for _ in 0..2 {
         cluster.step(vote_request(2, 5, EntryId::ZERO));
-        assert_eq!(cluster.take_said(), ["n1@5 → n2 VoteResponse granted=true"]);
+        assert_eq!(cluster.take_sent(), ["n1@5 → n2 VoteResponse granted=true"]);
     }
 }
 
@@ -269,5 +269,5 @@ fn a22_learner_gives_up_a_dead_leader() {
         2,
         Message::PreVoteRequest { last: EntryId::new(1, 1), priority: 0, committed: None },
     ));
-    assert_eq!(cluster.take_said().last().unwrap(), "n4@2 → n2 PreVoteResponse granted=true");
+    assert_eq!(cluster.take_sent().last().unwrap(), "n4@2 → n2 PreVoteResponse granted=true");
 }

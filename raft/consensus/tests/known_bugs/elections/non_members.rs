@@ -30,7 +30,7 @@ fn j31_term_near_the_maximum_ends_no_cluster() {
     // If there is no leader, the sender could be a new one. So the message triggers an election, but does not use up
     // the terms.
     cluster.crash(1);
-    cluster.outwait_leader(&[2, 3]);
+    cluster.expire_leader_timeout(&[2, 3]);
     for _ in 0..3 {
         cluster.step(envelope(99, 2, HUGE, heartbeat()));
     }
@@ -65,7 +65,7 @@ fn removed_node_is_refused_by_those_who_know() {
         cluster.settle();
         cluster.tick(4, 20 * ELECTION);
         cluster.heal();
-        cluster.outwait_leader(&[2, 3]);
+        cluster.expire_leader_timeout(&[2, 3]);
         cluster.crash(1);
         let before = cluster.term(2);
         cluster.tick(4, 2 * ELECTION);
@@ -91,7 +91,7 @@ fn unknown_voter_that_knows_more_is_elected() {
     cluster.heal();
     cluster.crash(1);
     cluster.crash(3);
-    cluster.outwait_leader(&[2, 4, 5]);
+    cluster.expire_leader_timeout(&[2, 4, 5]);
     cluster.on(4, RawNode::campaign).unwrap();
     cluster.settle();
     assert!(cluster.leads(4), "with the votes of n2 and n5");

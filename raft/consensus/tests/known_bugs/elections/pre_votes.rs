@@ -1,6 +1,6 @@
 //! Pre-votes, which must not prevent the election of a leader, or change a node's state.
 
-use harness::{Cluster, Node, Pace, envelope, kind, log_of};
+use harness::{Cluster, IoMode, Node, envelope, kind, log_of};
 use quorate_consensus::{
     ChangeStep, ConfChange, Config, EntryId, HardState, MemStorage, Membership, Message, NodeId, RawNode,
     RoleKind, Term, Transition,
@@ -122,7 +122,7 @@ fn a5_halves_of_a_joint_configuration() {
             let disk = MemStorage::with_membership(membership.clone());
             disk.append(&log_of(terms)).unwrap();
             disk.set_hard_state(HardState { term: Term(term), ..HardState::default() });
-            *cluster.node(id) = Node::new(Config::new(NodeId(id), id), disk, Pace::AtOnce);
+            *cluster.node(id) = Node::new(Config::new(NodeId(id), id), disk, IoMode::AtOnce);
         }
         cluster.pass(8 * ELECTION);
         let leader = cluster.leader().expect("the high term is told with the refusals");
@@ -139,9 +139,9 @@ fn a6_vote_outlives_pre_candidacy() {
     cluster.step(vote_request(2, 5, EntryId::ZERO));
     cluster.tick(1, 2 * ELECTION);
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::PreCandidate, 5));
-    cluster.take_said();
+    cluster.take_sent();
     cluster.step(vote_request(3, 5, EntryId::new(4, 9)));
-    assert_eq!(cluster.take_said(), ["n1@5 → n3 VoteResponse granted=false"]);
+    assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);
 }
 
 /// In another implementation, pre-votes that arrived after a node had already won the election made it start another

@@ -217,14 +217,14 @@ fn g7_word_to_stand_is_for_one_campaign() {
     cluster.elect(1);
     hand_over(&mut cluster, 2);
     cluster.deliver(|m| kind(m) == "timeout_now");
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert!(
         said.iter()
             .all(|line| line.ends_with("VoteRequest last=1@1 priority=highest committed=1@1 transfer")),
         "{said:?}"
     );
     cluster.tick(2, 2 * ELECTION);
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert!(
         !said.is_empty() && said.iter().all(|line| line.ends_with("PreVoteRequest last=1@1 committed=1@1")),
         "{said:?}"

@@ -26,9 +26,9 @@ fn j1_candidate_that_lost_remembers_its_vote() {
     cluster.step(append(2, 1, 2, EntryId::new(1, 3), Entries::EMPTY));
     assert_eq!(cluster.role(1), RoleKind::Follower);
     let refuses = |cluster: &mut Cluster, when: &str| {
-        cluster.take_said();
+        cluster.take_sent();
         cluster.step(vote_request(3, 1, 2, EntryId::new(1, 2)));
-        assert_eq!(cluster.take_said(), ["n1@2 → n3 VoteResponse granted=false"], "{when}");
+        assert_eq!(cluster.take_sent(), ["n1@2 → n3 VoteResponse granted=false"], "{when}");
     };
     refuses(&mut cluster, "while it follows n2");
     cluster.on(1, RawNode::forget_leader);
@@ -56,7 +56,7 @@ fn j3_vote_and_append_come_together() {
         messages.into_iter().for_each(|message| cluster.node(1).raw().step(message).unwrap());
         cluster.process(1);
         cluster.finish_writes(1);
-        let said = cluster.take_said();
+        let said = cluster.take_sent();
         let has_said = |what: &str| said.iter().any(|line| line.ends_with(what));
         let (acknowledged, granted) = (has_said("AppendAccepted matched=3"), has_said("granted=true"));
         assert_eq!((acknowledged, granted), (append_comes_first, !append_comes_first), "{said:?}");
@@ -71,6 +71,6 @@ fn j4_refused_appends_are_signs_of_life() {
     for _ in 0..10 * ELECTION {
         cluster.tick(3, 1);
         cluster.step(append(1, 3, 1, EntryId::new(1, 100), Entries::EMPTY));
-        assert_eq!(cluster.take_said(), ["n3@1 → n1 AppendRejected rejected=100 hint=0@0"]);
+        assert_eq!(cluster.take_sent(), ["n3@1 → n1 AppendRejected rejected=100 hint=0@0"]);
     }
 }

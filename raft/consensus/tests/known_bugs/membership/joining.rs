@@ -1,6 +1,6 @@
 //! Nodes that join a cluster without knowing its founding members, as they do in programs that use raft-rs.
 
-use harness::{Cluster, Node, Pace, add_learner, add_voter, remove};
+use harness::{Cluster, IoMode, Node, add_learner, add_voter, remove};
 use quorate_consensus::{Config, MemStorage, NodeId};
 
 const ELECTION: u32 = 10;
@@ -32,7 +32,7 @@ fn nodes_that_join_with_empty_storage_go_on_without_the_founder() {
 fn node_that_joins_with_other_voters_in_its_storage_learns_the_true_ones() {
     let mut cluster = Cluster::with_spares(2, 2);
     let storage = MemStorage::with_voters([3, 4, 5].map(NodeId));
-    *cluster.node(4) = Node::new(Config::new(NodeId(4), 4), storage, Pace::AtOnce);
+    *cluster.node(4) = Node::new(Config::new(NodeId(4), 4), storage, IoMode::AtOnce);
     cluster.elect(1);
     for step in [add_voter(3), remove(2), add_learner(4)] {
         cluster.change_by(1, step);

@@ -5,7 +5,7 @@ pub(crate) mod joint;
 pub(crate) mod settled_changes;
 pub(crate) mod snapshots;
 
-use harness::{Cluster, Node, Pace, add_learner, add_voter, envelope, kind, remove};
+use harness::{Cluster, IoMode, Node, add_learner, add_voter, envelope, kind, remove};
 use quorate_consensus::{
     CampaignError, ChangeError, ConfChange, ConfChangeError, Config, Entries, EntryId, EntryKind, LogIndex,
     MemStorage, Membership, Message, NodeId, Proposal, ProposeError, RawNode, ReadError, ReadOutcome,
@@ -132,7 +132,7 @@ fn e6_leader_that_removed_itself_tells_the_others_and_steps_down() {
     let late = cluster.network.take(|m| m.from == NodeId(3)).remove(0);
     cluster.deliver(|_| true);
     cluster.finish_write(1);
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 CommitNotice commit=2"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 CommitNotice commit=2"]);
     // The response of n3 arrives while the change is being applied.
     cluster.node(1).raw().step(late).unwrap();
     cluster.node(1).finish_apply();
@@ -322,9 +322,9 @@ fn e15_smaller_quorum_ends_what_waits() {
 fn e18_operations_on_a_node_without_a_cluster_are_refused() {
     let mut cluster = Cluster::of(1);
     let nowhere = MemStorage::with_membership(Membership::default());
-    *cluster.node(1) = Node::new(Config::new(NodeId(1), 1), nowhere, Pace::AtOnce);
+    *cluster.node(1) = Node::new(Config::new(NodeId(1), 1), nowhere, IoMode::AtOnce);
     cluster.tick(1, 50);
-    assert_eq!((cluster.role(1), cluster.term(1), cluster.take_said()), (RoleKind::Follower, 0, vec![]));
+    assert_eq!((cluster.role(1), cluster.term(1), cluster.take_sent()), (RoleKind::Follower, 0, vec![]));
     let add = single(add_voter(1));
     assert_eq!(cluster.try_change(1, &add), Err(ConfChangeError::NotLeader { leader: None }));
     assert_eq!(cluster.on(1, |raw| raw.apply_conf_change(&add)), Err(ChangeError::NotFounded));

@@ -18,7 +18,7 @@ fn j6_acknowledgement_reaches_no_further_than_the_append() {
     cluster.elect(2);
     cluster.heal();
     cluster.step(append(2, 3, 2, EntryId::ZERO, Entries::EMPTY, 0));
-    assert_eq!(cluster.take_said(), ["n3@2 → n2 AppendAccepted matched=0"]);
+    assert_eq!(cluster.take_sent(), ["n3@2 → n2 AppendAccepted matched=0"]);
     cluster.pass(3);
     assert_eq!(cluster.terms(3), [2], "what it held was never the leader's");
 }
@@ -63,7 +63,7 @@ fn j10_durable_index_goes_back_with_the_log() {
     cluster.step(append(2, 1, 2, EntryId::new(2, 10), Entries::EMPTY, 5));
     cluster.step(replace);
     assert_eq!(cluster.status(1).durable, LogIndex(5));
-    assert_eq!(cluster.take_said(), ["n1@2 → n2 HeartbeatResponse"], "the disk hangs");
+    assert_eq!(cluster.take_sent(), ["n1@2 → n2 HeartbeatResponse"], "the disk hangs");
     // The acknowledgement had to wait, because after a crash the entry is not on the disk.
     cluster.crash(1);
     cluster.restart(1);

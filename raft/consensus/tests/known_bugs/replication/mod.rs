@@ -5,7 +5,7 @@ pub(crate) mod flow_control;
 pub(crate) mod memory_limits;
 pub(crate) mod thrifty;
 
-use harness::{Cluster, Node, Pace, envelope, kind, run_after};
+use harness::{Cluster, IoMode, Node, envelope, kind, run_after};
 use quorate_consensus::{
     Config, Entries, EntryId, HardState, LogIndex, MemStorage, Message, NodeId, StepError, Term,
 };
@@ -65,12 +65,12 @@ fn b2_append_that_comes_again_removes_nothing() {
         (vec![1, 1, 1], 1),
         "only the blank entry is committed"
     );
-    cluster.take_said();
+    cluster.take_sent();
     old.into_iter().for_each(|message| cluster.step(message));
     assert_eq!(cluster.terms(2), [1, 1, 1]);
     assert_eq!(cluster.status(2).durable, LogIndex(3));
     assert_eq!(
-        cluster.take_said(),
+        cluster.take_sent(),
         ["n2@1 → n1 AppendAccepted matched=2"],
         "of \"b\" the old append says nothing"
     );
@@ -86,7 +86,7 @@ fn b2_no_old_append_removes_anything() {
         let previous = run_after(0, &log[..first]).last_id().unwrap_or_default();
         cluster.step(append(2, 1, 2, previous, run_after(before, &log[first..last]), 0));
         assert_eq!((cluster.terms(1), cluster.status(1).durable), (log.to_vec(), LogIndex(4)));
-        assert_eq!(cluster.take_said(), [format!("n1@2 → n2 AppendAccepted matched={last}")]);
+        assert_eq!(cluster.take_sent(), [format!("n1@2 → n2 AppendAccepted matched={last}")]);
     }
 }
 
@@ -96,7 +96,7 @@ fn b2_no_old_append_removes_anything() {
 fn b3_probe_after_compaction_matches_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.step(append(2, 1, 3, EntryId::new(0, 7), Entries::EMPTY, 7));
-    assert_eq!(cluster.take_said(), ["n1@3 → n2 AppendRejected rejected=7 hint=0@0"]);
+    assert_eq!(cluster.take_sent(), ["n1@3 → n2 AppendRejected rejected=7 hint=0@0"]);
     assert_eq!(cluster.committed(1), 0);
 
     let mut cluster = cluster_with(&[]);
@@ -206,7 +206,7 @@ fn b11_any_append_is_survived() {
                     let entries = run_after(before, terms);
                     cluster.step(append(2, 1, 3, EntryId::new(term, previous), entries, commit));
                     assert_eq!(cluster.terms(1)[0], 1, "what is committed stays");
-                    cluster.take_said();
+                    cluster.take_sent();
                 }
             }
         }
@@ -222,7 +222,7 @@ fn follower() -> Node {
     let disk = MemStorage::with_voters((1..=3).map(NodeId));
     disk.append(&run_after(0, &[1, 1, 2])).unwrap();
     disk.set_hard_state(HardState { term: Term(2), vote: None, commit: LogIndex(1), ..HardState::default() });
-    Node::new(Config::new(NodeId(1), 1), disk, Pace::AtOnce)
+    Node::new(Config::new(NodeId(1), 1), disk, IoMode::AtOnce)
 }
 
 /// In another implementation, a follower crashed when it received an append that began before the first entry in its
@@ -232,7 +232,7 @@ fn b12_append_from_below_the_first_entry() {
     let mut cluster = cluster_with(&["a", "b"]);
     cluster.compact(2);
     cluster.step(append(1, 2, 1, EntryId::ZERO, run_after(0, &[1]), 0));
-    assert_eq!(cluster.take_said(), ["n2@1 → n1 AppendAccepted matched=3"]);
+    assert_eq!(cluster.take_sent(), ["n2@1 → n1 AppendAccepted matched=3"]);
     cluster.step(append(3, 2, 4, EntryId::new(2, 1), run_after(1, &[3]), 0));
     assert_eq!(cluster.terms(2), [] as [u64; 0]);
 }
@@ -279,7 +279,7 @@ fn b18_follower_that_lost_its_log_is_not_asked_for_ever() {
     // A node with an old id gets an empty disk. This is not allowed, but must not cause an endless exchange of
     // messages.
     let disk = MemStorage::with_voters((1..=3).map(NodeId));
-    *cluster.node(3) = Node::new(Config::new(NodeId(3), 9), disk, Pace::AtOnce);
+    *cluster.node(3) = Node::new(Config::new(NodeId(3), 9), disk, IoMode::AtOnce);
     cluster.propose(1, "c");
     // The test would fail here if the messages never stopped.
     cluster.pass(5);

@@ -16,7 +16,7 @@ fn request_of_an_older_term_is_refused() {
     ] {
         let mut cluster = Cluster::with_logs(&[&[1, 5], &[1], &[1]]);
         cluster.step(envelope(2, 1, 3, request));
-        let said = cluster.take_said();
+        let said = cluster.take_sent();
         assert!(said.len() == 1 && said[0].starts_with("n1@5 → n2"), "{said:?}");
         assert!(!said[0].contains("Accepted") && !said[0].contains("granted=true"), "{said:?}");
         assert_eq!((cluster.term(1), cluster.terms(1)), (5, vec![1, 5]));
@@ -28,7 +28,7 @@ fn request_of_an_older_term_is_refused() {
 fn vote_request_names_term_candidate_and_last_entry() {
     let mut cluster = Cluster::with_logs_and_config(&[&[1, 3], &[]], |config| config.pre_vote = false);
     cluster.on(1, RawNode::campaign).unwrap();
-    assert_eq!(cluster.take_said(), ["n1@4 → n2 VoteRequest last=2@3"]);
+    assert_eq!(cluster.take_sent(), ["n1@4 → n2 VoteRequest last=2@3"]);
 }
 
 /// RequestVote, results: the term, from which a candidate learns that its own term is old.
@@ -48,7 +48,7 @@ fn vote_is_given_again_to_the_same_candidate() {
     let mut cluster = Cluster::of(3);
     for _ in 0..2 {
         cluster.step(envelope(2, 1, 1, vote_request(EntryId::ZERO)));
-        assert_eq!(cluster.take_said(), ["n1@1 → n2 VoteResponse granted=true"]);
+        assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteResponse granted=true"]);
     }
 }
 
@@ -65,7 +65,7 @@ fn vote_goes_to_the_first_who_asks() {
         "n1@1 → n3 VoteResponse granted=false",
         "n1@2 → n3 VoteResponse granted=true",
     ];
-    assert_eq!(cluster.take_said(), expected);
+    assert_eq!(cluster.take_sent(), expected);
 }
 
 /// AppendEntries, arguments: the entry before the new ones, the new ones, and the leader's commit index.
@@ -74,7 +74,7 @@ fn append_names_previous_entries_and_commit() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert!(said[0].starts_with("n1@1 → n2 AppendRequest previous=1@1 entries="), "{said:?}");
     assert!(said[0].contains("2@1") && said[0].ends_with("commit=1"), "{said:?}");
 }
@@ -104,7 +104,7 @@ fn append_is_refused_where_the_previous_entry_differs() {
     for (previous, expected) in cases {
         let mut cluster = Cluster::with_logs(&[&[1, 2], &[], &[]]);
         cluster.step(append(1, 4, previous, Entries::EMPTY, 0));
-        assert_eq!(cluster.take_said(), [format!("n1@4 → n2 {expected}")]);
+        assert_eq!(cluster.take_sent(), [format!("n1@4 → n2 {expected}")]);
     }
 }
 
@@ -140,7 +140,7 @@ fn only_what_conflicts_is_deleted() {
 fn acknowledgement_names_the_last_new_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1, 1], &[], &[]]);
     cluster.step(append(1, 1, EntryId::new(1, 1), run_after(1, &[1]), 0));
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 AppendAccepted matched=2"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
 }
 
 /// AppendEntries 5: the follower takes the leader's commit index, but not beyond the last new entry.

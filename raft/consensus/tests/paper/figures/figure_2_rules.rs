@@ -53,9 +53,9 @@ fn follower_speaks_only_when_spoken_to() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(2, ELECTION - 1);
-    assert_eq!(cluster.take_said().len(), 0);
+    assert_eq!(cluster.take_sent().len(), 0);
     cluster.step(envelope(1, 2, 1, heartbeat(0)));
-    assert_eq!(cluster.take_said(), ["n2@1 → n1 HeartbeatResponse"]);
+    assert_eq!(cluster.take_sent(), ["n2@1 → n1 HeartbeatResponse"]);
 }
 
 /// Followers: an append from the current leader restarts the election timer, and one from an old leader does not.
@@ -96,7 +96,7 @@ fn candidate_votes_for_itself_and_asks_all_others() {
     cluster.on(1, RawNode::campaign).unwrap();
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Candidate, 1));
     assert_eq!(cluster.node(1).disk().hard_state().vote, Some(quorate_consensus::NodeId(1)));
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 VoteRequest last=0@0", "n1@1 → n3 VoteRequest last=0@0"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteRequest last=0@0", "n1@1 → n3 VoteRequest last=0@0"]);
 }
 
 /// Candidates: at the beginning of an election, the election timer restarts.
@@ -129,7 +129,7 @@ fn idle_leader_sends_heartbeats() {
     cluster.elect(1);
     for _ in 0..3 {
         cluster.tick(1, 2);
-        assert_eq!(cluster.take_said().len(), 0);
+        assert_eq!(cluster.take_sent().len(), 0);
         cluster.tick(1, 1);
         assert_eq!(cluster.network.take(|m| kind(m) == "heartbeat").len(), 2);
     }
@@ -185,7 +185,7 @@ fn refused_append_is_tried_again_from_further_back() {
     let refusal = Message::AppendRejected { rejected: LogIndex(3), hint: EntryId::new(1, 1) };
     cluster.lose_in_flight();
     cluster.step(envelope(2, 1, 2, refusal));
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert!(said.len() == 1 && said[0].contains("AppendRequest previous=1@1"), "{said:?}");
 }
 

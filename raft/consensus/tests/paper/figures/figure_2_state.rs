@@ -32,11 +32,11 @@ fn vote_is_durable_before_it_leaves() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(envelope(2, 1, 4, vote_request(EntryId::ZERO)));
-    assert_eq!(cluster.take_said().len(), 0);
+    assert_eq!(cluster.take_sent().len(), 0);
     cluster.finish_write(1);
     let hard_state = cluster.node(1).disk().hard_state();
     assert_eq!((hard_state.term.0, hard_state.vote), (4, Some(NodeId(2))));
-    assert_eq!(cluster.take_said(), ["n1@4 → n2 VoteResponse granted=true"]);
+    assert_eq!(cluster.take_sent(), ["n1@4 → n2 VoteResponse granted=true"]);
 }
 
 /// Persistent state is written before responding: entries are acknowledged after they are durable.
@@ -45,10 +45,10 @@ fn entries_are_durable_before_they_are_acknowledged() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(append(1, 1, EntryId::ZERO, run_after(0, &[1, 1]), 0));
-    assert_eq!((cluster.take_said().len(), cluster.terms(1).len()), (0, 0));
+    assert_eq!((cluster.take_sent().len(), cluster.terms(1).len()), (0, 0));
     cluster.finish_write(1);
     assert_eq!(cluster.terms(1), [1, 1]);
-    assert_eq!(cluster.take_said(), ["n1@1 → n2 AppendAccepted matched=2"]);
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
 }
 
 /// Persistent state is also written before a request: a candidate's vote for itself is durable before it asks others.
@@ -57,10 +57,10 @@ fn candidates_own_vote_is_durable_before_it_asks() {
     let mut cluster = no_pre_vote(3);
     cluster.hold_writes(1);
     cluster.on(1, RawNode::campaign).unwrap();
-    assert_eq!(cluster.take_said().len(), 0);
+    assert_eq!(cluster.take_sent().len(), 0);
     cluster.finish_write(1);
     assert_eq!(cluster.node(1).disk().hard_state().vote, Some(NodeId(1)));
-    assert_eq!(cluster.take_said().len(), 2);
+    assert_eq!(cluster.take_sent().len(), 2);
 }
 
 /// log[]: the first index is 1.
@@ -132,7 +132,7 @@ fn leaders_knowledge_ends_with_its_office() {
     assert_eq!(cluster.progress(1, 2).matched, LogIndex(1));
     cluster.on(1, RawNode::step_down);
     assert_eq!(cluster.status(1).progress, []);
-    cluster.outwait_leader(&[1, 2, 3]);
+    cluster.expire_leader_timeout(&[1, 2, 3]);
     cluster.lose("append_accepted");
     cluster.elect(1);
     assert_eq!(cluster.progress(1, 2).matched, LogIndex(0));

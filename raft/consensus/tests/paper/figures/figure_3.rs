@@ -18,7 +18,7 @@ fn at_most_one_leads_a_term_when_all_stand_at_once() {
             cluster.ids().filter(|id| cluster.leads(*id)).map(|id| cluster.term(id)).collect();
         terms.dedup();
         assert_eq!(terms.len(), cluster.ids().filter(|id| cluster.leads(*id)).count());
-        cluster.take_said();
+        cluster.take_sent();
     }
     assert!(cluster.network.take(|m| kind(m) == "vote_request").is_empty());
 }
@@ -44,7 +44,7 @@ fn vote_survives_a_crash() {
     cluster.lose_in_flight();
     cluster.on(2, RawNode::campaign).unwrap();
     cluster.deliver(|m| m.to.0 == 3);
-    assert_eq!(cluster.take_said().last().unwrap(), "n3@1 → n2 VoteResponse granted=false");
+    assert_eq!(cluster.take_sent().last().unwrap(), "n3@1 → n2 VoteResponse granted=false");
 }
 
 /// Leader Append-Only: a new leader keeps all of its entries, even those that no other server has.
@@ -103,7 +103,7 @@ fn node_without_a_committed_entry_is_not_elected() {
 fn every_leader_in_turn_has_what_was_committed() {
     let mut cluster = Cluster::of(5);
     for id in 1..=5 {
-        cluster.outwait_leader(&[1, 2, 3, 4, 5]);
+        cluster.expire_leader_timeout(&[1, 2, 3, 4, 5]);
         drop(cluster.on(id, RawNode::campaign));
         cluster.settle();
         cluster.propose(cluster.leader().unwrap(), &id.to_string());
@@ -125,7 +125,7 @@ fn what_one_has_applied_all_others_apply() {
     assert_eq!(cluster.applied(1), ["a"]);
     cluster.crash(1);
     cluster.lose_in_flight();
-    cluster.outwait_leader(&[2, 3]);
+    cluster.expire_leader_timeout(&[2, 3]);
     // n3 does not have the entry, but cannot replace it.
     cluster.on(3, RawNode::campaign).unwrap();
     cluster.settle();

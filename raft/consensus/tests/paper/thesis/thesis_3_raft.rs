@@ -165,7 +165,7 @@ fn request_of_a_transfer_is_heard_although_the_leader_lives() {
         let message =
             Message::VoteRequest { last: EntryId::new(1, 1), priority: 0, committed: None, transfer };
         cluster.step(envelope(3, 2, 2, message));
-        let granted = cluster.take_said().iter().any(|line| line.ends_with("granted=true"));
+        let granted = cluster.take_sent().iter().any(|line| line.ends_with("granted=true"));
         assert_eq!(granted, transfer);
     }
 }
@@ -218,6 +218,6 @@ fn restarted_voter_votes_in_newer_terms_only() {
     cluster.restart_with(1, 4, Some(2), 0);
     for (term, granted) in [(4, false), (5, true)] {
         cluster.step(envelope(3, 1, term, vote_request(EntryId::ZERO)));
-        assert_eq!(cluster.take_said(), [format!("n1@{term} → n3 VoteResponse granted={granted}")]);
+        assert_eq!(cluster.take_sent(), [format!("n1@{term} → n3 VoteResponse granted={granted}")]);
     }
 }

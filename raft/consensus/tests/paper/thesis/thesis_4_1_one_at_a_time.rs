@@ -83,7 +83,7 @@ fn change_of_a_deposed_leader_is_replaced() {
     cluster.elect(1);
     cluster.isolate(1);
     cluster.try_change(1, &ConfChange::single(AddVoter(NodeId(5)))).unwrap();
-    cluster.outwait_leader(&[2, 3, 4]);
+    cluster.expire_leader_timeout(&[2, 3, 4]);
     cluster.elect(2);
     cluster.change_by(2, Remove(NodeId(1)));
     assert_eq!(cluster.membership(2), "voters=[n2 n3 n4]");
@@ -123,7 +123,7 @@ fn unknown_candidate_gets_a_vote() {
         let last = EntryId::new(1, 9);
         let request = Message::VoteRequest { last, priority: 0, committed, transfer: false };
         cluster.step(envelope(9, 1, 2, request));
-        assert_eq!(cluster.take_said(), [said]);
+        assert_eq!(cluster.take_sent(), [said]);
     }
 }
 
@@ -132,7 +132,7 @@ fn unknown_candidate_gets_a_vote() {
 fn server_outside_its_configuration_votes_when_asked() {
     let mut cluster = Cluster::with_learners(2, 1);
     cluster.step(envelope(2, 3, 1, vote_request(EntryId::ZERO)));
-    assert_eq!(cluster.take_said(), ["n3@1 → n2 VoteResponse granted=true"]);
+    assert_eq!(cluster.take_sent(), ["n3@1 → n2 VoteResponse granted=true"]);
 }
 
 /// 4.1: but it does not start elections by itself.
@@ -146,7 +146,7 @@ fn server_outside_its_configuration_does_not_stand() {
     cluster.step(envelope(1, 3, 1, notice));
     assert_eq!(cluster.membership(3), "voters=[n1 n2]");
     cluster.tick(3, 10 * ELECTION);
-    assert_eq!((cluster.role(3), cluster.take_said().len()), (RoleKind::Follower, 0));
+    assert_eq!((cluster.role(3), cluster.take_sent().len()), (RoleKind::Follower, 0));
 }
 
 /// 4.1. Deviation: since a change takes effect when it is applied, a server does not start an election before it has

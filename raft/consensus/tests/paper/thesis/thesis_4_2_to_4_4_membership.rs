@@ -82,7 +82,7 @@ fn nobody_votes_while_the_leader_is_alive() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(envelope(3, 2, 9, vote_request(EntryId::new(8, 8))));
-    assert_eq!((cluster.term(2), cluster.take_said().len()), (1, 0));
+    assert_eq!((cluster.term(2), cluster.take_sent().len()), (1, 0));
 }
 
 /// 4.2.3: the leader itself also ignores such a request, as long as a majority responds to it.
@@ -91,7 +91,7 @@ fn leader_is_not_moved_by_a_disruptive_server() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(envelope(3, 1, 9, vote_request(EntryId::new(8, 8))));
-    assert!(cluster.leads(1) && cluster.term(1) == 1 && cluster.take_said().is_empty());
+    assert!(cluster.leads(1) && cluster.term(1) == 1 && cluster.take_sent().is_empty());
 }
 
 /// 4.2.3: pre-votes alone are not enough, because a removed server may have a recent log. So servers that hear from a
@@ -105,7 +105,7 @@ fn pre_vote_of_a_removed_server_is_refused() {
     cluster.lose_in_flight();
     cluster.tick(4, 2 * ELECTION);
     cluster.deliver(|m| kind(m) == "pre_vote_request");
-    let said = cluster.take_said();
+    let said = cluster.take_sent();
     assert!(said.iter().any(|line| line.contains("PreVoteResponse")), "{said:?}");
     assert!(said.iter().all(|line| !line.contains("granted=true")), "{said:?}");
 }

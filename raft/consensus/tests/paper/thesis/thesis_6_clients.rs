@@ -120,7 +120,7 @@ fn leader_that_was_replaced_answers_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
-    cluster.outwait_leader(&[2, 3]);
+    cluster.expire_leader_timeout(&[2, 3]);
     cluster.elect(2);
     cluster.read(1);
     cluster.heal();
@@ -212,9 +212,9 @@ fn follower_and_leader_are_a_majority_of_three() {
 fn leader_with_a_lease_answers_at_once() {
     let mut cluster = with_leases(3);
     let leader = cluster.leader().unwrap();
-    cluster.take_said();
+    cluster.take_sent();
     cluster.on(leader, RawNode::read_lease).unwrap();
-    assert_eq!((outcomes(&mut cluster, leader).len(), cluster.take_said().len()), (1, 0));
+    assert_eq!((outcomes(&mut cluster, leader).len(), cluster.take_sent().len()), (1, 0));
 }
 
 /// 6.4.1: the lease ends before any follower votes for another server.
@@ -239,7 +239,7 @@ fn lease_binds_followers() {
     cluster.crash(follower);
     cluster.restart(follower);
     cluster.step(envelope(9, follower, 9, vote_request(EntryId::new(8, 8))));
-    assert!(cluster.take_said().is_empty(), "nor after a restart, which makes it forget the leader");
+    assert!(cluster.take_sent().is_empty(), "nor after a restart, which makes it forget the leader");
 }
 
 /// 6.4.1: a leader gives up its lease when it transfers its leadership.

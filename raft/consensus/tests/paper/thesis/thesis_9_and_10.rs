@@ -15,7 +15,7 @@ fn pre_vote_changes_no_term_and_no_vote() {
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.deliver(|m| kind(m) == "pre_vote_request");
     assert_eq!((cluster.term(2), cluster.status(2).hard_state.vote), (0, None));
-    assert_eq!(cluster.take_said(), ["n2@1 → n1 PreVoteResponse granted=true"]);
+    assert_eq!(cluster.take_sent(), ["n2@1 → n1 PreVoteResponse granted=true"]);
 }
 
 /// 9.6: servers refuse pre-votes while they hear from a leader, so a node that comes back does not depose the leader.
@@ -29,7 +29,7 @@ fn pre_vote_is_refused_while_the_leader_is_alive() {
         2,
         Message::PreVoteRequest { last: EntryId::new(1, 1), priority: 0, committed: None },
     ));
-    assert_eq!(cluster.take_said(), ["n2@1 → n3 PreVoteResponse granted=false committed=1@1"]);
+    assert_eq!(cluster.take_sent(), ["n2@1 → n3 PreVoteResponse granted=false committed=1@1"]);
 }
 
 /// 10.2.1: the leader sends entries to its followers while it is still writing them, and may commit them before its own
