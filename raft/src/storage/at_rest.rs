@@ -6,7 +6,7 @@ use super::{
     disk_reader::DiskReader,
     error::OpenError,
     groups::{GroupLog, Groups},
-    recovery::{Listing, Opened, check_group},
+    recovery::{FIRST_SEQUENCE, Listing, Opened, check_group},
     shared::Shared,
 };
 use crate::{
@@ -40,7 +40,7 @@ impl OfflineLog {
     pub(crate) fn open(files: Arc<dyn FileSystem>, directory: &Path) -> Result<Self, OpenError> {
         let listing = Listing::read(&*files, directory)?;
         let opened = Opened::open(&*files, directory, &listing, OpenMode::Read)?;
-        let mut groups = opened.begin();
+        let mut groups = Groups::new(FIRST_SEQUENCE);
         let damage = opened.replay(directory, &mut groups).err();
         let shared = Shared::new(files, directory.to_owned(), opened.log, logging::discard());
         Ok(Self { shared, groups, damage })

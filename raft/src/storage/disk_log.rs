@@ -245,7 +245,6 @@ fn begin(
     group: GroupId,
     description: Description,
 ) -> Result<Arc<GroupLog>, StorageError> {
-    writer.leave_version_1()?;
     let mark = Mark { first_segment: writer.groups.first_segment(), ..Mark::default() };
     let (purpose, note) = (FramePurpose::Install(mark), Note::Description(description.clone()));
     let bytes = frame::frame_bytes(purpose, Some(&note), std::iter::empty());
@@ -256,7 +255,6 @@ fn begin(
 
 /// Removes a replica and all earlier ones. The removal is durable when this function returns.
 fn remove(writer: &mut LogWriter, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
-    writer.leave_version_1()?;
     let log = writer.groups.get(group).map(Arc::clone);
     let note = Note::Removed(vec![(group, replica)]);
     writer.write_alone(group, HardState::default(), note, |_| FramePurpose::Remove)?;

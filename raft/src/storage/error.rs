@@ -65,7 +65,7 @@ pub enum OpenError {
     },
     /// The file has a format that this version of the library does not know.
     #[error(
-        "{} has format {found}, but this program only supports formats up to {known}: use the version that wrote it",
+        "{} has format {found}, but this program only supports format {known}: use the version that wrote it",
         path.display()
     )]
     Version {

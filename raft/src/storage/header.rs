@@ -1,13 +1,11 @@
 //! The header of a segment, which identifies the log and the segment's place in it.
 //!
 //! The header is written and flushed before the file gets its name as a segment, so every segment has a valid header.
-//! In version 1 of the format, when a log had only one group, the header also contained that group's state at the
-//! beginning of the segment.
 
 use super::codec::{Fields, PAGE, Put, ZEROS, checksum, round_up};
-use crate::consensus::{EntryId, HardState, LogIndex, Membership};
+use crate::consensus::{EntryId, LogIndex};
 
-/// The version of the format that this program writes. It can read all earlier versions.
+/// The version of the format.
 pub(super) const VERSION: u32 = 2;
 /// The first bytes of every segment.
 const MAGIC: [u8; 8] = *b"QUORATE\0";
@@ -36,19 +34,6 @@ pub(super) struct Header {
     pub(super) size: u64,
     /// The end of the previous segment. All data before it was durable when this segment was created.
     pub(super) previous_end: u64,
-    /// The state of the only group, in version 1 of the format.
-    pub(super) beginning: Option<Beginning>,
-}
-
-/// The state of a log's only group at the beginning of a segment, in version 1 of the format.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Beginning {
-    /// The last entry before this segment.
-    pub(super) last: EntryId,
-    pub(super) hard_state: HardState,
-    pub(super) mark: Mark,
-    /// The membership in the snapshot or, without one, when the cluster was created.
-    pub(super) membership: Membership,
 }
 
 /// Why a header could not be decoded.
@@ -106,7 +91,7 @@ impl Header {
     pub(super) fn length(prefix: &[u8]) -> Result<u64, HeaderError> {
         let mut fields = Fields(prefix.strip_prefix(&MAGIC).ok_or(HeaderError::Damaged)?);
         let version = fields.u32().ok_or(HeaderError::Damaged)?;
-        if !(1..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(HeaderError::Version(version));
         }
         let length = fields.u32().and(fields.u64()).ok_or(HeaderError::Damaged)?;
@@ -125,34 +110,21 @@ impl Header {
         if !is_whole || sum != Some(Self::checksum(bytes)) {
             return Err(HeaderError::Damaged);
         }
-        let is_version_1 = bytes.get(8) == Some(&1);
-        Self::fields(&mut Fields(&bytes[Self::PREFIX_BYTES..]), is_version_1).ok_or(HeaderError::Damaged)
+        Self::fields(&mut Fields(&bytes[Self::PREFIX_BYTES..])).ok_or(HeaderError::Damaged)
     }
 
-    fn fields(fields: &mut Fields<'_>, is_version_1: bool) -> Option<Self> {
+    fn fields(fields: &mut Fields<'_>) -> Option<Self> {
         Some(Self {
             log: fields.u64()?,
             sequence: fields.u64()?,
             size: fields.u64()?,
             previous_end: fields.u64()?,
-            beginning: if is_version_1 { Some(Beginning::take(fields)?) } else { None },
         })
     }
 
     /// Returns the checksum of everything except the checksum field.
     fn checksum(header: &[u8]) -> u32 {
         checksum(checksum(0, &header[..12]), &header[16..])
-    }
-}
-
-impl Beginning {
-    fn take(fields: &mut Fields<'_>) -> Option<Self> {
-        Some(Self {
-            last: fields.id()?,
-            hard_state: fields.hard_state()?,
-            mark: Mark::take(fields)?,
-            membership: fields.membership()?,
-        })
     }
 }
 
@@ -166,7 +138,7 @@ mod tests {
     use super::*;
 
     fn header() -> Header {
-        Header { log: 11, sequence: 3, size: 1 << 20, previous_end: 8192, beginning: None }
+        Header { log: 11, sequence: 3, size: 1 << 20, previous_end: 8192 }
     }
 
     fn decode(page: &[u8]) -> Result<Header, HeaderError> {
@@ -202,7 +174,7 @@ mod tests {
     #[test]
     fn another_version_is_named() {
         let mut page = header().encode();
-        for version in [0, 3] {
+        for version in [0, 1, 3] {
             page[8] = version;
             assert_eq!(decode(&page), Err(HeaderError::Version(u32::from(version))));
         }

@@ -51,14 +51,6 @@ impl LogWriter {
         if self.staged.has_room(bytes, reserve) { Ok(()) } else { self.go_on(bytes) }
     }
 
-    /// Changes to the next segment if the current one has version 1 of the format, which supports only the main group.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`make_room`](Self::make_room).
-    pub(super) fn leave_version_1(&mut self) -> Result<(), StorageError> {
-        if self.staged.segment().is_version_1 { self.go_on(0) } else { Ok(()) }
-    }
-
     /// Changes to another segment that has room for a frame of `bytes`.
     fn go_on(&mut self, bytes: u64) -> Result<(), StorageError> {
         let header = self.staged.segment().start;
@@ -80,7 +72,6 @@ impl LogWriter {
             sequence: old.sequence.saturating_add(1),
             size: prepared.size,
             previous_end,
-            beginning: None,
         };
         let path = match self.put_in_use(&prepared, &header) {
             Ok(path) => path,
@@ -126,8 +117,7 @@ impl LogWriter {
         }
     }
 
-    /// Returns the main group's hard state, which frames without a group repeat. Programs that know only version 1 of
-    /// the format read it from there.
+    /// Returns the main group's hard state, which frames without a group repeat.
     fn main_hard_state(&self) -> HardState {
         self.groups.get(GroupId::MAIN).map(|log| log.state.read().hard_state).unwrap_or_default()
     }

@@ -1,6 +1,4 @@
 //! Additional data in a frame, stored like an entry before the frame's real entries.
-//!
-//! Version 1 of the format has no notes. There, the header of a segment contains this data.
 
 use super::{
     codec::{Fields, Put},

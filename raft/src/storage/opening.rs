@@ -188,7 +188,7 @@ fn create(files: &dyn FileSystem, directory: &Path, options: DiskOptions) -> Res
         None => random_u64(),
     };
     let (sequence, size) = (FIRST_SEQUENCE, options.segment_bytes);
-    let header = Header { log, sequence, size, previous_end: 0, beginning: None };
+    let header = Header { log, sequence, size, previous_end: 0 };
     let prepared = Prepared::new(files, directory, 0, size, &AtomicBool::new(false))?;
     prepared.write_header(&header)?;
     prepared.sync()?;

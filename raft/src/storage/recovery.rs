@@ -20,7 +20,6 @@ use super::{
     scan::{Remains, Scan},
     segment::Segment,
     snapshot_file::{Owner, SnapshotFile},
-    state::LogState,
 };
 use crate::{
     consensus::EntryId,
@@ -113,7 +112,7 @@ pub(super) fn recover(
     mode: OpenMode,
 ) -> Result<Recovered, OpenError> {
     let opened = Opened::open(files, directory, listing, mode)?;
-    let mut groups = opened.begin();
+    let mut groups = Groups::new(FIRST_SEQUENCE);
     let tail = opened.replay(directory, &mut groups)?;
     for group in groups.iter() {
         check_group(files, directory, group, opened.log)?;
@@ -145,15 +144,6 @@ impl Opened {
         }
         let segments = opened.into_iter().map(|(segment, header)| (Arc::new(segment), header)).collect();
         Ok(Self { log, segments, not_begun: not_begun.map(|(segment, _)| segment.sequence) })
-    }
-
-    /// Returns the state of the groups before the first frame. Only logs in version 1 of the format have one.
-    pub(super) fn begin(&self) -> Groups {
-        let beginning = self.segments.first().and_then(|(_, oldest)| oldest.beginning.as_ref());
-        let Some(beginning) = beginning else { return Groups::new(FIRST_SEQUENCE) };
-        let mut groups = Groups::new(beginning.mark.first_segment);
-        groups.insert(GroupId::MAIN, LogState::of_version_1(beginning.clone()));
-        groups
     }
 
     /// Replays all frames. After an error, `groups` contains the state before the damage.

@@ -27,8 +27,6 @@ pub(super) struct Segment {
     /// The offset of the first frame.
     pub(super) start: u64,
     pub(super) size: u64,
-    /// Whether the segment has version 1 of the format, which supports only the main group.
-    pub(super) is_version_1: bool,
 }
 
 /// A spare file, which can become a segment.
@@ -57,9 +55,8 @@ impl Segment {
         if file_size < header.size {
             return damage(file_size, "the file is cut short");
         }
-        let (size, seed, is_version_1) =
-            (header.size, seed(header.log, sequence), header.beginning.is_some());
-        Ok((Self { sequence, path, file, seed, start, size, is_version_1 }, header))
+        let (size, seed) = (header.size, seed(header.log, sequence));
+        Ok((Self { sequence, path, file, seed, start, size }, header))
     }
 }
 
@@ -145,7 +142,7 @@ impl Prepared {
     pub(super) fn into_segment(self, header: &Header, path: PathBuf) -> Segment {
         let start = frames_start(header.encode().len() as u64);
         let (sequence, seed) = (header.sequence, seed(header.log, header.sequence));
-        Segment { sequence, path, file: self.file, seed, start, size: self.size, is_version_1: false }
+        Segment { sequence, path, file: self.file, seed, start, size: self.size }
     }
 }
 

@@ -24,8 +24,7 @@ use crate::{
     group::GroupId,
 };
 
-/// The version of the format that this program writes. Version 1 does not contain the group, which was always the main
-/// one.
+/// The version of the format.
 const VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"QUORSNAP";
@@ -156,7 +155,6 @@ pub(super) struct SnapshotFile {
 
 /// The head of the file.
 struct Head {
-    version: u32,
     length: u64,
     membership: Membership,
 }
@@ -180,11 +178,8 @@ impl SnapshotFile {
     ) -> Result<Self, OpenError> {
         let file: Arc<dyn File> = files.open(path, OpenMode::Read).naming("open", path)?.into();
         let size = file.size().naming("read the size of", path)?;
-        let mut raw = RawFile { file, path: path.to_owned(), size, seed: owner.seed(last) };
-        let Head { version, length: start, membership } = raw.read_head(owner, last)?;
-        if version == 1 {
-            raw.seed = seed(owner.log, last.index.0);
-        }
+        let raw = RawFile { file, path: path.to_owned(), size, seed: owner.seed(last) };
+        let Head { length: start, membership } = raw.read_head(owner, last)?;
         let (total, chunks) = raw.read_footer(start)?;
         Ok(Self { raw, start, total, chunks, membership })
     }
@@ -242,7 +237,7 @@ impl RawFile {
         let (Some(version), Some(sum), Some(length)) = (fields.u32(), fields.u32(), fields.u64()) else {
             return Err(not_one());
         };
-        if !(1..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(OpenError::Version { path: self.path.clone(), found: version, known: VERSION });
         }
         let body = length.checked_sub(PREFIX as u64).filter(|&body| body <= LENGTH_MAX);
@@ -250,14 +245,14 @@ impl RawFile {
         let bytes = self.read(PREFIX as u64, body)?;
         let mut fields = Fields(&bytes);
         let (own_log, own_last, membership) = (fields.u64(), fields.id(), fields.membership());
-        let own_group = if version == 1 { Some(GroupId::MAIN.0) } else { fields.u32() };
+        let own_group = fields.u32();
         let Some(membership) = membership.filter(|_| checksum(0, &bytes) == sum) else {
             return Err(self.damage(0, "the head of the snapshot does not match its checksum"));
         };
         if own_log != Some(owner.log) || own_group != Some(owner.group.0) || own_last != Some(last) {
             return Err(self.damage(0, "this snapshot belongs to another log, group or entry"));
         }
-        Ok(Head { version, length, membership })
+        Ok(Head { length, membership })
     }
 
     /// Returns the size of the data in bytes, and the number of chunks.

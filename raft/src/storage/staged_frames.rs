@@ -121,10 +121,9 @@ impl StagedFrames {
     ) {
         let first = self.entries.len();
         let (seed, sequence, durable) = (self.segment.seed, self.segment.sequence, self.end);
-        let written_note = note.as_ref().filter(|_| !self.segment.is_version_1);
         let Self { buffer, sums, entries: placed, .. } = self;
         let mut writer = FrameWriter { buffer, sums, seed, sequence, durable };
-        let saying = Saying { group, hard_state, purpose, note: written_note };
+        let saying = Saying { group, hard_state, purpose, note: note.as_ref() };
         writer.put(saying, entries, |entry, offset| {
             let position = entry_bytes(entry).and_then(|size| Position::new(durable + offset as u64, size));
             // These conversions cannot fail, because the sizes were checked when room was made for the frame.

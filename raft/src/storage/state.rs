@@ -6,12 +6,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{
-    frame::FramePurpose,
-    header::{Beginning, Mark},
-    note::Description,
-    segment::Segment,
-};
+use super::{frame::FramePurpose, header::Mark, note::Description, segment::Segment};
 use crate::{
     consensus::{EntryId, HardState, LogIndex, StorageError, Term},
     push_exact::PushExact as _,
@@ -116,14 +111,6 @@ impl LogState {
             terms: VecDeque::new(),
             parts: VecDeque::new(),
         }
-    }
-
-    /// Returns the state of the only group in a log of version 1, as the header of a segment describes it.
-    pub(super) fn of_version_1(beginning: Beginning) -> Self {
-        let Beginning { last, hard_state, mark, membership } = beginning;
-        let description = Description { replica: None, membership };
-        let first_segment = Some(mark.first_segment);
-        Self { hard_state, mark, base: last, first_segment, ..Self::new(description) }
     }
 
     /// Applies a frame of this group in `segment`.

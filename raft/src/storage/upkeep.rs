@@ -59,7 +59,7 @@ impl LogWriter {
     pub(super) fn make_room_and_tidy(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
         self.make_room(bytes, reserve)?;
         // A group's data is copied from its durable state, so no earlier frame of the group may be staged.
-        if self.staged.is_empty() && !self.staged.segment().is_version_1 {
+        if self.staged.is_empty() {
             let reserve = reserve.saturating_add(bytes);
             self.put_ledger(reserve);
             let usual = BYTES_PER_FLUSH.min(self.staged.segment().size / FLUSHES_PER_SEGMENT);

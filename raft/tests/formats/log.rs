@@ -11,7 +11,7 @@ use quorate::{
 use crate::files;
 
 /// The oldest first. Each holds the log that [`write`] makes.
-const DIRECTORIES: [&str; 2] = ["log-1", "log-2"];
+const DIRECTORIES: [&str; 1] = ["log-2"];
 
 /// Logs of several groups. Each is what [`write_groups`] makes.
 const GROUPS: [&str; 1] = ["groups-2"];
@@ -144,7 +144,6 @@ fn logs_of_several_groups_hold_what_was_written() {
     }
 }
 
-/// Logs of version 1 were those of a single group.
 #[test]
 fn groups_begin_in_logs_of_every_version() {
     for name in DIRECTORIES {

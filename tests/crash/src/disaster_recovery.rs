@@ -31,7 +31,7 @@ use crate::{
 
 /// How long a client waits for an answer. Most of the requests that are open when the servers are destroyed are never
 /// answered.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a new cluster is started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -144,7 +144,7 @@ fn destroy(
     let seed = test.seed.wrapping_add(u64::from(test.report.rounds));
     // The cluster remembers the keys of clients from earlier rounds, so each client has its own number.
     let first = u64::from(test.report.rounds) * options.clients;
-    let worker = |number| Worker::new(number, &addresses, options.groups, seed, TIMEOUT);
+    let worker = |number| Worker::new(number, &addresses, options.groups, seed, CLIENT_TIMEOUT);
     let mut workers: Vec<_> = (first..first + options.clients).map(worker).collect();
     let start = Instant::now();
     let mut pause = |range| thread::sleep(Duration::from_millis(random.random_range(range)));
@@ -189,7 +189,7 @@ fn restore(test: &mut Test<'_>, file: &Path, next: u64) -> Result<(), backup::Ba
 fn recover(test: &mut Test<'_>, survivors: &[u64], next: u64) -> Result<(), recovery::RecoveryError> {
     test.report.recoveries += 1;
     let surveys = survivors.iter().map(|id| recovery::survey(test.servers.data(*id)));
-    recovery::Plan::of(surveys.collect::<Result<_, _>>()?)?.execute(test.servers.data(next), |_, _| {})
+    recovery::Plan::of(surveys.collect::<Result<_, _>>()?)?.carry_out(test.servers.data(next), |_, _| {})
 }
 
 /// Checks whether a register can have the value `found` after a restore. Writes that were acknowledged before the

@@ -86,12 +86,9 @@ pub(super) enum Purpose {
     Messages,
     /// Sends one snapshot, or the part of it that the receiver still needs.
     Snapshot,
-    /// Requests of a caller that is not a node, such as a client. See [`connect_to_server`](mod@super::connect_to_server).
+    /// Requests of a caller that is not a node, such as a client.
     Client,
 }
-
-/// The purpose with which an earlier release sends a snapshot. That release always sends the whole snapshot.
-pub(super) const OLDER_SNAPSHOT: u8 = 2;
 
 impl Purpose {
     pub(super) const fn word(self) -> u8 {

@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     channel::{Channel, is_timeout},
-    greeting::{Hello, InvalidHello, LENGTH, OLDER_SNAPSHOT, Protection, Purpose, VERSION},
+    greeting::{Hello, InvalidHello, LENGTH, Protection, Purpose, VERSION},
     identity::Identity,
     incarnations::{Incarnations, Stranger},
     records::Altered,
@@ -40,11 +40,6 @@ pub(crate) enum HandshakeError {
          version"
     )]
     Version(u16),
-    #[error(
-        "its release transfers snapshots differently from this node's: run the same release on both. Other messages \
-         are not affected"
-    )]
-    OtherSnapshots,
     #[error(
         "it belongs to cluster {theirs}, and this node to cluster {ours}: correct the address or the cluster's id"
     )]
@@ -107,7 +102,7 @@ impl HandshakeError {
             Self::Silent => ConnectionRefusal::Silent,
             Self::Foreign => ConnectionRefusal::Foreign,
             Self::Damaged => ConnectionRefusal::Damaged,
-            Self::Version(_) | Self::OtherSnapshots => ConnectionRefusal::Version,
+            Self::Version(_) => ConnectionRefusal::Version,
             Self::Cluster { .. } | Self::OtherCluster { .. } => ConnectionRefusal::Cluster,
             Self::OtherNode { .. } => ConnectionRefusal::OtherNode,
             Self::Incarnation { .. } => ConnectionRefusal::Incarnation,
@@ -209,14 +204,6 @@ impl Introduction<'_> {
         self.check_incarnation(&answer, true)?;
         match answer.word {
             WELCOME => Ok(Terms::of(&answer)),
-            // The node has answered with a valid greeting, so it speaks this protocol. It only does not know the
-            // purpose.
-            reason
-                if purpose == Purpose::Snapshot
-                    && ConnectionRefusal::of(reason) == ConnectionRefusal::Foreign =>
-            {
-                Err(HandshakeError::OtherSnapshots)
-            }
             reason => Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(reason))),
         }
     }
@@ -295,7 +282,6 @@ impl Introduction<'_> {
         self.check_incarnation(call, is_ours(node))?;
         match purpose {
             Some(purpose @ (Purpose::Messages | Purpose::Snapshot)) => Ok(Caller { node, purpose }),
-            None if call.word == OLDER_SNAPSHOT => Err(HandshakeError::OtherSnapshots),
             Some(Purpose::Client) | None => Err(HandshakeError::Foreign),
         }
     }

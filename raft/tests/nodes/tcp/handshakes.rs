@@ -39,8 +39,6 @@ fn each_way_to_be_wrong_is_answered_with_its_reason() {
         (Hello { node: 0, ..good }, ConnectionRefusal::OtherNode),
         (Hello { incarnation: 9, ..good }, ConnectionRefusal::Incarnation),
         (Hello { word: 77, ..good }, ConnectionRefusal::Foreign),
-        // An earlier release that sends a snapshot.
-        (Hello { word: 2, ..good }, ConnectionRefusal::Version),
     ];
     for (greeting, reason) in wrong {
         let before = station.statistics().refused(reason);
