@@ -64,6 +64,7 @@
 //! causes it, and writes a web page that shows what happened. See `docs/simulation.md` for more.
 //!
 //! - [`plan`] describes as data what happens in a simulation. [`trace`] is a readable record of what has happened.
+//! - [`os`] is a simulated operating system, on which real servers and clients run from a seed.
 //! - [`conformance`] checks whether your own storage fulfills its contract.
 //! - The crate [`linearizability`] checks histories, also those of your own tests.
 //! - [`disk`] is the in-memory file system of the simulated machines. It loses unsynced data, tears writes and returns
@@ -81,6 +82,7 @@ mod counts;
 pub mod disk;
 mod failure;
 mod faults;
+pub mod os;
 mod panics;
 pub mod plan;
 mod random;

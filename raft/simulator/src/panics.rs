@@ -33,6 +33,11 @@ pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<S
     (end.map_err(|payload| panic_message(&*payload).to_owned()), HEARD.take())
 }
 
+/// Takes the message and the location of the first panic since the last call, while [`listen`] is running.
+pub(super) fn take() -> Option<String> {
+    HEARD.take()
+}
+
 /// Stores the message of a panic. Returns whether `listen` is running in this thread.
 fn hear(info: &PanicHookInfo<'_>) -> bool {
     if !LISTENS.get() {

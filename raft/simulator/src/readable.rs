@@ -3,6 +3,7 @@
 quorate::internals::debug_as_display! {
     crate::Failure,
     crate::conformance::Broken,
+    crate::os::Failure,
     crate::plan::PlanError,
     crate::plan::UnknownProfile,
 }

@@ -1,0 +1,135 @@
+//! A process's view of its machine's disk. Syncs take time, and nothing works after the process was killed.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use quorate::storage::{File, FileSystem, OpenMode};
+
+use super::{
+    kernel::{self, Kernel, nanos},
+    scheduler::block,
+};
+use crate::disk::{SimulatedFileSystem, Unsynced};
+
+#[derive(Clone)]
+pub(super) struct ProcessFiles {
+    process: usize,
+    machine: usize,
+    disk: SimulatedFileSystem,
+}
+
+struct OpenFile {
+    owner: ProcessFiles,
+    file: Box<dyn File>,
+}
+
+/// A lock on a file, which the kernel releases when it kills the process.
+pub(super) struct FileLock(Mutex<Option<Box<dyn Send + Sync>>>);
+
+impl FileLock {
+    pub(super) fn release(&self) {
+        *self.0.lock() = None;
+    }
+}
+
+impl ProcessFiles {
+    /// Returns the files of the running process.
+    pub(super) fn new(kernel: &Kernel) -> Self {
+        let process = kernel.current_process();
+        Self {
+            process,
+            machine: kernel.processes[process].machine,
+            disk: kernel.current_machine().disk.clone(),
+        }
+    }
+
+    fn call<T>(&self, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        if kernel::try_with(|kernel| kernel.processes[self.process].is_killed) != Some(false) {
+            return Err(io::Error::other("the process was killed"));
+        }
+        let result = operation();
+        if result.is_err() && self.disk.is_down() {
+            // The disk was told to crash in this operation. The thread must not see the error, so it unwinds here.
+            let now = kernel::with(|kernel| {
+                kernel.power_off(self.machine, Unsynced::Random);
+                kernel.own_time()
+            });
+            block(None, Some(now));
+        }
+        result
+    }
+
+    /// Waits first, so that a power failure during the sync still loses the data.
+    fn sync(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let end = kernel::try_with(|kernel| {
+            let (min, max) = kernel.machines[self.machine].sync_time;
+            kernel.own_time() + nanos(kernel.random.duration(min, max))
+        });
+        if end.is_some() {
+            block(None, end);
+        }
+        self.call(operation)
+    }
+}
+
+impl FileSystem for ProcessFiles {
+    fn create_directories(&self, path: &Path) -> io::Result<()> {
+        self.call(|| self.disk.create_directories(path))
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        self.call(|| self.disk.list(directory))
+    }
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
+        Ok(Box::new(OpenFile { file: self.call(|| self.disk.open(path, mode))?, owner: self.clone() }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.call(|| self.disk.rename(from, to))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.call(|| self.disk.remove(path))
+    }
+
+    fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        self.sync(|| self.disk.sync_directory(path))
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        let lock = Arc::new(FileLock(Mutex::new(Some(self.call(|| self.disk.lock(path))?))));
+        kernel::with(|kernel| kernel.processes[self.process].file_locks.push(Arc::downgrade(&lock)));
+        Ok(Box::new(lock))
+    }
+}
+
+impl File for OpenFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.owner.call(|| self.file.read_at(buffer, offset))
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        self.owner.call(|| self.file.write_at(bytes, offset))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.owner.sync(|| self.file.sync_data())
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.owner.sync(|| self.file.sync_all())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        self.owner.call(|| self.file.size())
+    }
+
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.owner.call(|| self.file.set_size(size))
+    }
+}

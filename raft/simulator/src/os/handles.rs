@@ -1,0 +1,290 @@
+//! The handles with which a test creates machines, processes and threads, and injects faults. None of their methods
+//! blocks, except those that join a thread. They can only be used inside their simulation.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+
+use super::{
+    Link,
+    kernel::{self, Kernel, MachineState},
+    scheduler::block,
+    threads::Key,
+};
+use crate::disk::{SimulatedFileSystem, Unsynced};
+
+/// The simulated world: its time, its machines and the network between them.
+#[derive(Clone, Debug)]
+pub struct Os(pub(super) ());
+
+/// A machine with an address, a clock and a disk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Machine(usize);
+
+/// A process. It lives until it is killed, even without threads.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Process(usize);
+
+/// A thread and its result. Dropping this detaches the thread.
+#[derive(Debug)]
+pub struct Task<T> {
+    thread: u64,
+    result: Arc<Mutex<Option<T>>>,
+}
+
+impl Os {
+    /// Returns the true time since the start of the simulation.
+    #[must_use]
+    pub fn now(&self) -> Duration {
+        Duration::from_nanos(kernel::with(|kernel| kernel.now))
+    }
+
+    /// Adds a line to the trace, with the time and the thread. `line` is called only if the trace is kept, and not for
+    /// a process that was killed.
+    pub fn trace(&self, line: impl FnOnce() -> String) {
+        let is_wanted =
+            |kernel: &mut Kernel| kernel.config.keep_trace && !kernel.is_killed(kernel.threads.current);
+        if kernel::try_with(is_wanted) == Some(true) {
+            let line = line();
+            kernel::with(|kernel| kernel.record(|_| line));
+        }
+    }
+
+    /// Adds a running machine with an empty disk. Its name resolves to `host`.
+    ///
+    /// # Panics
+    /// Panics if another machine with this address is on. The address of one that is off can be taken over.
+    #[must_use]
+    pub fn add_machine(&self, name: &str, host: IpAddr) -> Machine {
+        Machine(kernel::with(|kernel| kernel.add_machine(name, host)))
+    }
+
+    /// Sets the addresses to which a host name resolves.
+    pub fn set_name(&self, name: &str, hosts: &[IpAddr]) {
+        kernel::with(|kernel| kernel.tcp.names.insert(name.to_owned(), hosts.to_vec()));
+    }
+
+    /// Sets the properties of all links that have none of their own.
+    pub fn set_default_link(&self, link: Link) {
+        kernel::with(|kernel| kernel.tcp.default_link = link);
+    }
+
+    /// Sets the properties of the link in one direction.
+    pub fn set_link(&self, from: IpAddr, to: IpAddr, link: Link) {
+        kernel::with(|kernel| kernel.tcp.links.insert((from, to), link));
+    }
+
+    /// Drops all packets in one direction. New connections between the two machines time out. The bytes of existing
+    /// ones arrive after [`unblock`](Self::unblock).
+    pub fn block(&self, from: IpAddr, to: IpAddr) {
+        kernel::with(|kernel| {
+            kernel.record(|_| format!("blocks {from} -> {to}"));
+            kernel.tcp.blocked.insert((from, to));
+        });
+    }
+
+    /// Lets packets pass again in one direction.
+    pub fn unblock(&self, from: IpAddr, to: IpAddr) {
+        kernel::with(|kernel| {
+            kernel.record(|_| format!("unblocks {from} -> {to}"));
+            kernel.tcp.blocked.remove(&(from, to));
+            kernel.retransmit();
+        });
+    }
+
+    /// Lets packets pass again everywhere.
+    pub fn unblock_all(&self) {
+        kernel::with(|kernel| {
+            kernel.record(|_| "unblocks all links".to_owned());
+            kernel.tcp.blocked.clear();
+            kernel.retransmit();
+        });
+    }
+
+    /// Resets both ends of all connections between two machines, and returns their number.
+    pub fn reset_connections(&self, one: IpAddr, other: IpAddr) -> usize {
+        kernel::with(|kernel| {
+            kernel.record(|_| format!("resets the connections between {one} and {other}"));
+            kernel.reset_connections((one, other))
+        })
+    }
+
+    /// Sets whether new connections in one direction are refused, as by a firewall.
+    pub fn set_refusing(&self, from: IpAddr, to: IpAddr, refuses: bool) {
+        kernel::with(|kernel| {
+            let refusing = &mut kernel.tcp.refusing;
+            if refuses { refusing.insert((from, to)) } else { refusing.remove(&(from, to)) }
+        });
+    }
+}
+
+impl Machine {
+    fn with<R>(&self, body: impl FnOnce(&mut MachineState) -> R) -> R {
+        kernel::with(|kernel| body(&mut kernel.machines[self.0]))
+    }
+
+    /// Returns the name.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.with(|machine| machine.name.clone())
+    }
+
+    /// Returns the address.
+    #[must_use]
+    pub fn host(&self) -> IpAddr {
+        self.with(|machine| machine.host)
+    }
+
+    /// Returns the disk, with which a test can inject faults and inspect files. If the disk
+    /// [crashes](crate::disk::Fault::Crash), the machine loses power.
+    #[must_use]
+    pub fn disk(&self) -> SimulatedFileSystem {
+        self.with(|machine| machine.disk.clone())
+    }
+
+    /// Replaces the disk. No process may be running.
+    pub fn replace_disk(&self, disk: SimulatedFileSystem) {
+        self.with(|machine| machine.disk = disk);
+    }
+
+    /// Sets how long each sync of a file or a directory takes. The default is 200 µs to 2 ms.
+    pub fn set_sync_time(&self, min: Duration, max: Duration) {
+        self.with(|machine| machine.sync_time = (min, max));
+    }
+
+    /// Makes both clocks run faster, or slower if the number is negative.
+    pub fn set_clock_rate(&self, parts_per_million: i32) {
+        kernel::with(|kernel| kernel.machines[self.0].set_clock_rate(kernel.now, parts_per_million));
+    }
+
+    /// Sets how far the wall clock is ahead, or behind if the number is negative.
+    pub fn set_wall_clock_offset(&self, millis: i64) {
+        self.with(|machine| machine.wall_clock_offset_ms = millis);
+    }
+
+    /// Sets the number of processors that programs see. The default is 2.
+    pub fn set_processors(&self, count: usize) {
+        self.with(|machine| machine.processors = count);
+    }
+
+    /// Starts a process without threads. If the machine is off, it is powered on first.
+    #[must_use]
+    pub fn start_process(&self, name: &str) -> Process {
+        Process(kernel::with(|kernel| kernel.start_process(self.0, name)))
+    }
+
+    /// Cuts the power. All processes are killed, but other machines are not told that their connections have ended.
+    /// `unsynced` decides what happens to data that was not synced.
+    pub fn power_off(&self, unsynced: Unsynced) {
+        kernel::with(|kernel| kernel.power_off(self.0, unsynced));
+    }
+
+    /// Powers the machine on. It then refuses connections, and resets its old ones when it receives bytes for them.
+    ///
+    /// # Panics
+    /// Panics if another machine with this address is on.
+    pub fn power_on(&self) {
+        kernel::with(|kernel| kernel.power_on(self.0));
+    }
+
+    /// Returns whether the machine has power.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.with(|machine| machine.is_on)
+    }
+}
+
+impl Process {
+    /// Returns the process of the running thread.
+    #[must_use]
+    pub fn current() -> Self {
+        Self(kernel::with(|kernel| kernel.current_process()))
+    }
+
+    /// Starts a thread. The threads, sockets and files that it creates belong to this process.
+    pub fn spawn<T: Send + 'static>(&self, name: &str, body: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+        let result = Arc::new(Mutex::new(None));
+        let (own, process) = (Arc::clone(&result), self.clone());
+        let body = Box::new(move || {
+            let value = Some(body()).filter(|_| process.is_alive());
+            *own.lock() = value;
+        });
+        Task { thread: kernel::with(|kernel| kernel.add_thread(self.0, name, Some(body))), result }
+    }
+
+    /// Kills the process, like `kill -9`. Its sockets are closed and its file locks released. What it has written to
+    /// files stays, but is not synced.
+    ///
+    /// To free their memory, its threads unwind when the caller blocks next. Their destructors cannot reach the network
+    /// or the disk any more, but may still write log messages.
+    pub fn kill(&self) {
+        kernel::with(|kernel| kernel.kill(self.0));
+    }
+
+    /// Stops the threads, like `SIGSTOP`. The machine still accepts connections and bytes for the process.
+    pub fn pause(&self) {
+        kernel::with(|kernel| {
+            kernel.record(|kernel| format!("pauses {}", kernel.processes[self.0].name));
+            kernel.processes[self.0].is_paused = true;
+        });
+    }
+
+    /// Lets the threads continue.
+    pub fn resume(&self) {
+        kernel::with(|kernel| {
+            kernel.record(|kernel| format!("resumes {}", kernel.processes[self.0].name));
+            kernel.processes[self.0].is_paused = false;
+            let threads = std::mem::take(&mut kernel.processes[self.0].paused_threads);
+            threads.into_iter().for_each(|slot| kernel.make_ready(slot));
+        });
+    }
+
+    /// Returns whether the process has not been killed, and the simulation has not ended.
+    #[must_use]
+    pub fn is_alive(&self) -> bool {
+        kernel::try_with(|kernel| kernel.processes[self.0].is_killed) == Some(false)
+    }
+
+    /// Lets the threads of this process panic without failing the run.
+    pub fn allow_panics(&self) {
+        kernel::with(|kernel| kernel.processes[self.0].allows_panics = true);
+    }
+
+    /// Returns the machine on which the process runs.
+    #[must_use]
+    pub fn machine(&self) -> Machine {
+        Machine(kernel::with(|kernel| kernel.processes[self.0].machine))
+    }
+}
+
+/// Starts a thread in the process of the running thread.
+pub fn spawn<T: Send + 'static>(name: &str, body: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+    Process::current().spawn(name, body)
+}
+
+impl<T> Task<T> {
+    /// Waits for the end of the thread. Returns `None` if it has panicked, or its process was killed before.
+    pub fn join(self) -> Option<T> {
+        self.join_timeout(Duration::MAX).ok().flatten()
+    }
+
+    /// Like [`join`](Self::join), but waits for `timeout` at most.
+    ///
+    /// # Errors
+    /// Returns the task if it is still running.
+    pub fn join_timeout(self, timeout: Duration) -> Result<Option<T>, Self> {
+        let deadline = kernel::with(|kernel| kernel.deadline(Some(timeout)));
+        while !self.is_finished() {
+            if !block(Some(Key::Exit(self.thread)), deadline) && !self.is_finished() {
+                return Err(self);
+            }
+        }
+        Ok(self.result.lock().take())
+    }
+
+    /// Returns whether the thread has ended, or its process was killed.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        kernel::with(|kernel| kernel.threads.find(self.thread).is_none_or(|slot| kernel.is_killed(slot)))
+    }
+}

@@ -1,0 +1,306 @@
+//! The state of a simulation: its time, its machines and its processes.
+//!
+//! Nothing that can block or run a program's destructor may happen while the state is borrowed.
+
+use std::{
+    any::Any,
+    cell::RefCell,
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use quorate::internals::env::Descriptor;
+
+use super::{
+    Config, Failure,
+    files::FileLock,
+    tcp::Tcp,
+    threads::{Slot, Threads},
+};
+use crate::{
+    Random,
+    disk::{SimulatedFileSystem, Unsynced},
+};
+
+/// Nanoseconds since the start of the simulation.
+pub(super) type Nanos = u64;
+
+const MAIN_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 255, 255, 254));
+const MILLION: i128 = 1_000_000;
+
+thread_local! {
+    static KERNEL: RefCell<Option<Kernel>> = const { RefCell::new(None) };
+}
+
+pub(super) struct Kernel {
+    pub(super) config: Config,
+    pub(super) now: Nanos,
+    pub(super) random: Random,
+    /// The numbers that programs draw. They have their own generator, so that one more draw does not reorder threads.
+    pub(super) entropy: Random,
+    pub(super) machines: Vec<MachineState>,
+    pub(super) processes: Vec<ProcessState>,
+    pub(super) threads: Threads,
+    pub(super) tcp: Tcp,
+    /// The second part of the key keeps timers with the same time in the order in which they were set.
+    pub(super) timers: BTreeMap<(Nanos, u64), Timer>,
+    sequence: u64,
+    pub(super) failure: Option<Failure>,
+    pub(super) digest: u64,
+    pub(super) switches: u64,
+    pub(super) leaked_threads: Vec<String>,
+    pub(super) trace: Vec<String>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Timer {
+    /// The timeout of a blocked thread.
+    Wake(Slot),
+    /// The arrival of a segment that this socket has sent.
+    Deliver(Descriptor),
+}
+
+pub(super) struct MachineState {
+    pub(super) name: String,
+    pub(super) host: IpAddr,
+    pub(super) is_on: bool,
+    pub(super) disk: SimulatedFileSystem,
+    pub(super) sync_time: (Duration, Duration),
+    pub(super) processors: usize,
+    pub(super) wall_clock_offset_ms: i64,
+    /// How much faster than the true time the clock runs, in parts per million.
+    clock_rate: i32,
+    /// The true time and the machine's time when the rate was last changed.
+    clock_base: (Nanos, Nanos),
+}
+
+#[derive(Default)]
+pub(super) struct ProcessState {
+    pub(super) name: String,
+    pub(super) machine: usize,
+    pub(super) is_killed: bool,
+    pub(super) is_paused: bool,
+    pub(super) allows_panics: bool,
+    /// The threads that could run if the process were not paused.
+    pub(super) paused_threads: Vec<Slot>,
+    pub(super) locals: Vec<(usize, Arc<dyn Any + Send + Sync>)>,
+    pub(super) file_locks: Vec<Weak<FileLock>>,
+    /// How far the time of a killed process is ahead. Its destructors wait in a time of their own, so that they end
+    /// before any other thread runs.
+    pub(super) time_ahead: Nanos,
+    pub(super) switches_since_kill: u32,
+}
+
+/// Creates the state for a simulation on this real thread, with the first thread running.
+pub(super) fn boot(config: Config) {
+    let mut kernel = Kernel::new(config);
+    let machine = kernel.add_machine("test", MAIN_HOST);
+    let process = kernel.start_process(machine, "test");
+    kernel.add_thread(process, "main", None);
+    KERNEL.with_borrow_mut(|slot| {
+        assert!(slot.is_none(), "a simulation cannot run inside another one");
+        *slot = Some(kernel);
+    });
+}
+
+/// Removes the state of the simulation from this real thread.
+pub(super) fn take() -> Kernel {
+    KERNEL.take().unwrap_or_else(|| outside_of_simulation())
+}
+
+/// Calls `body` with the state of the simulation.
+pub(super) fn with<R>(body: impl FnOnce(&mut Kernel) -> R) -> R {
+    try_with(body).unwrap_or_else(|| outside_of_simulation())
+}
+
+/// Like [`with`], but returns `None` after the end of the simulation.
+pub(super) fn try_with<R>(body: impl FnOnce(&mut Kernel) -> R) -> Option<R> {
+    KERNEL.with_borrow_mut(|kernel| kernel.as_mut().map(body))
+}
+
+fn outside_of_simulation() -> ! {
+    std::panic::resume_unwind(Box::new("the simulated operating system was used outside of `os::run`"))
+}
+
+pub(super) fn nanos(duration: Duration) -> Nanos {
+    duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos().into())
+}
+
+fn saturate(nanos: i128) -> Nanos {
+    Nanos::try_from(nanos).unwrap_or(Nanos::MAX)
+}
+
+impl MachineState {
+    /// Returns what the monotonic clock shows at the true time `now`.
+    fn clock(&self, now: Nanos) -> Nanos {
+        let passed = now - self.clock_base.0;
+        self.clock_base.1.saturating_add(match self.clock_rate {
+            0 => passed,
+            rate => saturate(i128::from(passed) * (MILLION + i128::from(rate)) / MILLION),
+        })
+    }
+
+    pub(super) fn set_clock_rate(&mut self, now: Nanos, parts_per_million: i32) {
+        self.clock_base = (now, self.clock(now));
+        self.clock_rate = parts_per_million.max(-999_999);
+    }
+
+    /// Returns the true time in which the clock advances by at least `duration`.
+    fn true_duration(&self, duration: Nanos) -> Nanos {
+        match self.clock_rate {
+            0 => duration,
+            rate => saturate((i128::from(duration) + 1) * MILLION / (MILLION + i128::from(rate)) + 1),
+        }
+    }
+}
+
+impl Kernel {
+    fn new(config: Config) -> Self {
+        Self {
+            config,
+            now: 0,
+            random: Random::new(config.seed, "operating system"),
+            entropy: Random::new(config.seed, "entropy"),
+            machines: Vec::new(),
+            processes: Vec::new(),
+            threads: Threads::default(),
+            tcp: Tcp::default(),
+            timers: BTreeMap::new(),
+            sequence: 0,
+            failure: None,
+            digest: 0,
+            switches: 0,
+            leaked_threads: Vec::new(),
+            trace: Vec::new(),
+        }
+    }
+
+    /// Returns a number that is larger than all earlier ones.
+    pub(super) fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
+    }
+
+    pub(super) fn add_to_digest(&mut self, value: u64) {
+        self.digest = (self.digest.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    pub(super) fn record(&mut self, line: impl FnOnce(&Self) -> String) {
+        if self.config.keep_trace {
+            let (seconds, micros) = (self.now / 1_000_000_000, self.now / 1000 % 1_000_000);
+            let line =
+                format!("{seconds:4}.{micros:06} {}: {}", self.thread_name(self.threads.current), line(self));
+            self.trace.push(line);
+        }
+    }
+
+    /// Returns the number of the running thread's process.
+    pub(super) fn current_process(&self) -> usize {
+        self.threads.all[self.threads.current].process
+    }
+
+    pub(super) fn current_machine(&self) -> &MachineState {
+        &self.machines[self.processes[self.current_process()].machine]
+    }
+
+    /// Returns the true time as the running thread experiences it.
+    pub(super) fn own_time(&self) -> Nanos {
+        self.now.saturating_add(self.processes[self.current_process()].time_ahead)
+    }
+
+    /// Returns what the monotonic clock of the running thread shows.
+    pub(super) fn clock(&self) -> Nanos {
+        self.current_machine().clock(self.own_time())
+    }
+
+    /// Returns the true time at which a timeout of the running thread ends, or `None` if it never does.
+    pub(super) fn deadline(&self, timeout: Option<Duration>) -> Option<Nanos> {
+        let duration = self.current_machine().true_duration(nanos(timeout?));
+        // Programs wait for decades when they mean "for ever". Such a timer would hide a deadlock.
+        (duration < 1 << 60).then(|| self.own_time().saturating_add(duration))
+    }
+
+    pub(super) fn add_machine(&mut self, name: &str, host: IpAddr) -> usize {
+        self.tcp.names.insert(name.to_owned(), vec![host]);
+        self.machines.push(MachineState {
+            name: name.to_owned(),
+            host,
+            is_on: false,
+            disk: SimulatedFileSystem::new(self.random.number()),
+            sync_time: (Duration::from_micros(200), Duration::from_millis(2)),
+            processors: 2,
+            wall_clock_offset_ms: 0,
+            clock_rate: 0,
+            clock_base: (0, 0),
+        });
+        self.power_on(self.machines.len() - 1);
+        self.machines.len() - 1
+    }
+
+    /// Returns the running machine that has this address.
+    pub(super) fn machine_at(&self, host: IpAddr) -> Option<usize> {
+        self.machines.iter().position(|machine| machine.is_on && machine.host == host)
+    }
+
+    pub(super) fn power_on(&mut self, machine: usize) {
+        let host = self.machines[machine].host;
+        if !self.machines[machine].is_on {
+            assert!(self.machine_at(host).is_none(), "another machine with the address {host} is running");
+            self.machines[machine].is_on = true;
+            self.retransmit();
+        }
+    }
+
+    pub(super) fn power_off(&mut self, machine: usize, unsynced: Unsynced) {
+        if !std::mem::take(&mut self.machines[machine].is_on) {
+            return;
+        }
+        self.record(|kernel| format!("{} loses power", kernel.machines[machine].name));
+        self.forget_connections(self.machines[machine].host);
+        for process in 0..self.processes.len() {
+            if self.processes[process].machine == machine {
+                self.kill(process);
+            }
+        }
+        self.machines[machine].disk.restart_with(unsynced);
+    }
+
+    pub(super) fn start_process(&mut self, machine: usize, name: &str) -> usize {
+        self.power_on(machine);
+        let name = format!("{}/{name}", self.machines[machine].name);
+        self.processes.push(ProcessState { name, machine, ..ProcessState::default() });
+        self.processes.len() - 1
+    }
+
+    /// Cuts a process off from the world, and makes its threads unwind.
+    pub(super) fn kill(&mut self, process: usize) {
+        if std::mem::replace(&mut self.processes[process].is_killed, true) {
+            return;
+        }
+        self.record(|kernel| format!("{} is killed", kernel.processes[process].name));
+        self.close_descriptors(process);
+        let locks = std::mem::take(&mut self.processes[process].file_locks);
+        locks.iter().filter_map(Weak::upgrade).for_each(|lock| lock.release());
+        self.interrupt_threads(process);
+        // Their destructors may block, so they need a thread.
+        let locals = std::mem::take(&mut self.processes[process].locals);
+        if !locals.is_empty() {
+            self.add_thread(process, "exit", Some(Box::new(move || drop(locals))));
+        }
+    }
+
+    /// Ends the run. Only the first failure is reported.
+    pub(super) fn fail(&mut self, failure: Failure) {
+        self.record(|_| failure.to_string());
+        self.failure.get_or_insert(failure);
+        self.kill_all();
+    }
+
+    pub(super) fn kill_all(&mut self) {
+        // The end of the run is not worth a line for each process.
+        self.config.keep_trace = false;
+        (0..self.processes.len()).for_each(|process| self.kill(process));
+    }
+}

@@ -1,0 +1,185 @@
+//! Switches between the stacks of simulated threads, and unwinds the threads of killed processes.
+//!
+//! The first thread runs on the real stack. While it is blocked, it resumes the other threads, which are coroutines.
+
+use std::{
+    any::Any,
+    cell::{Cell, RefCell},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+};
+
+use generator::{Generator, Gn};
+use quorate::internals::panic_message;
+
+use super::{
+    Failure,
+    kernel::{self, Kernel, Nanos},
+    threads::{Key, MAIN, Slot},
+};
+use crate::panics;
+
+/// The size of a stack in words: 2 MiB, as for a real thread. Only the pages that are used take memory.
+const STACK_WORDS: usize = (2 << 20) / size_of::<usize>();
+
+thread_local! {
+    /// The coroutine of each slot. It runs all threads that get this slot, because mapping a new stack is slow.
+    static COROUTINES: RefCell<Vec<Option<Generator<'static, (), ()>>>> = const { RefCell::new(Vec::new()) };
+    /// Whether an earlier simulation has abandoned a thread in the middle of unwinding.
+    static HAS_LEAKED_PANIC: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The payload with which the thread of a killed process unwinds.
+struct Killed(u64);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        // The panic was caught, so the thread has to be unwound again when it blocks next.
+        kernel::try_with(|kernel| kernel.threads.unwinding.retain(|id| *id != self.0));
+    }
+}
+
+/// Blocks the running thread until `key` is woken or `deadline` has come. Returns false in the second case.
+pub(super) fn block(key: Option<Key>, deadline: Option<Nanos>) -> bool {
+    // This thread may have released a lock.
+    kernel::with(Kernel::wake_lock_waiters);
+    suspend(key, deadline)
+}
+
+/// Like [`block`], for a thread that has done nothing since it was last blocked.
+pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
+    let is_unwinding = is_unwinding();
+    let slot = kernel::with(|kernel| {
+        let slot = kernel.threads.current;
+        if is_unwinding || !kernel.is_killed(slot) {
+            kernel.block(key, deadline);
+        } else {
+            kernel.make_ready(slot);
+        }
+        slot
+    });
+    if slot == MAIN {
+        assert!(run_others(), "a destructor of the test waits for ever");
+    } else {
+        switch_to_main();
+    }
+    let (id, is_killed, has_timed_out) = kernel::with(|kernel| {
+        let is_killed = kernel.is_killed(slot);
+        (kernel.threads.running().id, is_killed, kernel.threads.running().has_timed_out)
+    });
+    // A destructor must not panic during unwinding. It continues instead, cut off from the world.
+    if is_killed && !is_unwinding {
+        kernel::with(|kernel| kernel.threads.unwinding.push(id));
+        resume_unwind(Box::new(Killed(id)));
+    }
+    !has_timed_out
+}
+
+/// Returns whether the running thread is unwinding, and reports its panic if that is new.
+///
+/// The standard library only knows whether any of the simulated threads is unwinding. So the kernel lists those that
+/// have blocked in a destructor.
+pub(super) fn is_unwinding() -> bool {
+    let panic = panics::take();
+    kernel::with(|kernel| {
+        let (id, has_panicked) = (kernel.threads.running().id, panic.is_some());
+        if let Some(message) = panic {
+            report_panic(kernel, message);
+        }
+        let unwinding = &mut kernel.threads.unwinding;
+        if !std::thread::panicking() {
+            unwinding.clear();
+            return false;
+        }
+        let is_only_candidate = unwinding.is_empty() && !HAS_LEAKED_PANIC.get();
+        if (has_panicked || is_only_candidate) && !unwinding.contains(&id) {
+            unwinding.push(id);
+        }
+        unwinding.contains(&id)
+    })
+}
+
+fn report_panic(kernel: &mut Kernel, message: String) {
+    let process = &kernel.processes[kernel.current_process()];
+    if !process.is_killed && !process.allows_panics {
+        kernel.fail(Failure::Panic { thread: kernel.thread_name(kernel.threads.current), message });
+    }
+}
+
+/// Reports a panic that has ended the running thread. The panic hook does not see one that was resumed.
+pub(super) fn report_uncaught(payload: &(dyn Any + Send)) {
+    let message = panics::take().unwrap_or_else(|| panic_message(payload).to_owned());
+    kernel::with(|kernel| report_panic(kernel, message));
+}
+
+/// Resumes other threads until it is the first thread's turn. Returns false if no thread can ever run again.
+fn run_others() -> bool {
+    loop {
+        match kernel::with(Kernel::schedule) {
+            Some(MAIN) => return true,
+            Some(slot) => resume(slot),
+            None => return false,
+        }
+    }
+}
+
+fn resume(slot: Slot) {
+    let coroutine = COROUTINES.with_borrow_mut(|all| {
+        all.resize_with(all.len().max(slot + 1), || None);
+        all[slot].take()
+    });
+    let mut coroutine = coroutine.unwrap_or_else(|| Gn::<()>::new_opt(STACK_WORDS, run_threads));
+    coroutine.resume();
+    COROUTINES.with_borrow_mut(|all| all[slot] = Some(coroutine));
+}
+
+#[expect(deprecated, reason = "the replacement needs a handle that the library's calls cannot pass along")]
+fn switch_to_main() {
+    generator::yield_with(());
+}
+
+/// Runs the threads of one slot, one after the other. Returns when it is resumed without a new thread.
+fn run_threads() {
+    while let Some(body) = kernel::with(|kernel| kernel.threads.running().body.take()) {
+        let is_killed = kernel::with(|kernel| kernel.is_killed(kernel.threads.current));
+        catch(|| if is_killed { drop(body) } else { body() });
+        drop_locals();
+        is_unwinding();
+        kernel::with(Kernel::remove_thread);
+        switch_to_main();
+    }
+}
+
+fn catch(body: impl FnOnce()) {
+    if let Err(payload) = catch_unwind(AssertUnwindSafe(body)) {
+        report_uncaught(&*payload);
+    }
+}
+
+fn drop_locals() {
+    while let Some(local) = kernel::with(|kernel| kernel.threads.running().locals.pop()) {
+        catch(|| drop(local));
+    }
+}
+
+/// Kills all processes, lets their threads unwind, and frees the stacks. The first thread calls this at its end.
+pub(super) fn shut_down() {
+    drop_locals();
+    is_unwinding();
+    kernel::with(Kernel::kill_all);
+    run_others();
+    for (slot, coroutine) in COROUTINES.take().into_iter().enumerate() {
+        let Some(mut coroutine) = coroutine else { continue };
+        let has_ended = kernel::with(|kernel| {
+            kernel.threads.current = slot;
+            kernel.threads.running().id == 0
+        });
+        if has_ended {
+            coroutine.resume();
+        } else {
+            // Dropping it would panic inside a destructor, which aborts the real process.
+            std::mem::forget(coroutine);
+        }
+    }
+    kernel::with(|kernel| kernel.leaked_threads = kernel.thread_names(|slot| slot != MAIN));
+    HAS_LEAKED_PANIC.set(std::thread::panicking());
+}

@@ -1,0 +1,117 @@
+//! Real servers, a real client and a real admin.
+
+use std::net::IpAddr;
+
+use quorate::{
+    Replicated, Server, backup,
+    server::{Admin, Client},
+    transport::tcp::Secret,
+};
+use quorate_simulator::{
+    disk::Unsynced,
+    os::{self, Config, Machine, Os, Outcome, Process, Task, sleep},
+};
+use serde::{Deserialize, Serialize};
+use slog::{Drain, Logger, Never, OwnedKVList, Record, o};
+
+use crate::{SECOND, machine};
+
+const ADDRESSES: [&str; 3] = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Sum(u64);
+
+impl Replicated for Sum {
+    type Command = u64;
+    type Reply = u64;
+
+    fn apply(&mut self, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+}
+
+/// Writes log messages to the trace.
+struct ToTrace(Os);
+
+impl Drain for ToTrace {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), Never> {
+        self.0.trace(|| record.msg().to_string());
+        Ok(())
+    }
+}
+
+fn secret() -> Secret {
+    Secret::from_bytes("the secret of the simulated cluster").unwrap()
+}
+
+/// Starts a server with the group "more". The task ends when both have started, and the process keeps them running.
+fn start(os: &Os, machine: &Machine, cluster: &'static [&str]) -> (Process, Task<()>) {
+    let (process, host): (_, IpAddr) = (machine.start_process("server"), machine.host());
+    let logger = Logger::root(ToTrace(os.clone()), o!());
+    let started = process.spawn("start", move || {
+        let builder = Server::open("/data").listen(format!("{host}:7000")).secret(secret()).logger(logger);
+        let server = builder.cluster(cluster.iter().copied()).start(Sum::default()).unwrap();
+        let group = server.group("more").start(Sum::default()).unwrap();
+        os::spawn("main", move || {
+            let _group = group;
+            server.wait()
+        });
+    });
+    (process, started)
+}
+
+/// Adds 1 to the main group and 10 to the other one, and returns both sums.
+fn add(addresses: &[&str]) -> (u64, u64) {
+    let client = Client::<Sum>::of(addresses.iter().copied()).secret(secret()).timeout(60 * SECOND).connect();
+    (client.call(1).unwrap(), client.group::<Sum>("more").call(10).unwrap())
+}
+
+fn scenario(os: &Os) {
+    let machines = [1, 2, 3].map(|number| machine(os, number));
+    let started = machines.each_ref().map(|machine| start(os, machine, &ADDRESSES));
+    let processes = started.map(|(process, started)| started.join().map(|()| process).unwrap());
+    assert_eq!(add(&ADDRESSES), (1, 10));
+
+    processes[0].kill();
+    assert_eq!(add(&ADDRESSES), (2, 20));
+    start(os, &machines[0], &ADDRESSES).1.join().unwrap();
+    machines[1].power_off(Unsynced::Random);
+    assert_eq!(add(&ADDRESSES), (3, 30));
+    start(os, &machines[1], &ADDRESSES).1.join().unwrap();
+    sleep(5 * SECOND);
+
+    let fourth = machine(os, 4);
+    let restored = fourth.start_process("admin").spawn("main", || {
+        let admin = Admin::of(ADDRESSES).secret(secret()).connect();
+        admin.transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
+        admin.backup("/backup", |_| {}).wait(60 * SECOND).unwrap();
+        backup::open("/backup").unwrap().restore("/data", |_| {}).unwrap();
+    });
+    restored.join().unwrap();
+    assert_eq!(add(&ADDRESSES), (4, 40));
+    start(os, &fourth, &["10.0.0.4:7000"]).1.join().unwrap();
+    assert_eq!(add(&["m4:7000"]), (4, 40), "the restored cluster has only what was in the backup");
+}
+
+fn run(seed: u64, keep_trace: bool) -> Outcome<()> {
+    let outcome = os::run(Config { keep_trace, ..Config::new(seed) }, |os| scenario(&os));
+    assert_eq!(outcome.result, Ok(()), "seed {seed}:\n{}", outcome.trace.join("\n"));
+    assert_eq!(outcome.leaked_threads, [""; 0], "seed {seed}");
+    outcome
+}
+
+#[test]
+fn a_seed_repeats_the_run_of_a_cluster_with_crashes_and_a_restored_backup() {
+    let (first, again) = std::thread::scope(|scope| {
+        let again = scope.spawn(|| run(1, true));
+        (run(1, true), again.join().unwrap())
+    });
+    assert_eq!(first.trace.iter().zip(&again.trace).find(|(one, other)| one != other), None);
+    assert_eq!(first.digest, again.digest);
+    assert_eq!(first.digest, run(1, false).digest, "neither an earlier run nor the trace has an effect");
+    assert_ne!(first.trace, run(2, true).trace);
+}
