@@ -54,6 +54,8 @@ fn start(os: &Os, machine: &Machine, cluster: &'static [&str]) -> (Process, Task
     let logger = Logger::root(ToTrace(os.clone()), o!());
     let started = process.spawn("start", move || {
         let builder = Server::open("/data").listen(format!("{host}:7000")).secret(secret()).logger(logger);
+        // The log fills each new segment with zeros, and the default size would take most of the time.
+        let builder = builder.tune(|config| config.disk.segment_bytes = 64 << 10);
         let server = builder.cluster(cluster.iter().copied()).start(Sum::default()).unwrap();
         let group = server.group("more").start(Sum::default()).unwrap();
         os::spawn("main", move || {
