@@ -12,7 +12,7 @@ use super::{
     files::ProcessFiles,
     kernel::{self, Kernel},
     scheduler::{self, block, suspend},
-    threads::Key,
+    threads::{Key, Owner},
 };
 
 /// The wall clock at the start of a simulation: 2030-01-01.
@@ -68,7 +68,9 @@ impl Env for Calls {
     }
 
     fn spawn(&self, name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<u64> {
-        Ok(kernel::with(|kernel| kernel.add_thread(kernel.current_process(), &name, Some(body))))
+        Ok(kernel::with(|kernel| {
+            kernel.add_thread(kernel.current_process(), &name, Owner::Library, Some(body))
+        }))
     }
 
     fn current_thread(&self) -> u64 {

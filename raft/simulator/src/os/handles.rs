@@ -9,7 +9,7 @@ use super::{
     Link,
     kernel::{self, Kernel, MachineState},
     scheduler::block,
-    threads::Key,
+    threads::{Key, Owner},
 };
 use crate::disk::{SimulatedFileSystem, Unsynced};
 
@@ -209,14 +209,19 @@ impl Process {
             let value = Some(body()).filter(|_| process.is_alive());
             *own.lock() = value;
         });
-        Task { thread: kernel::with(|kernel| kernel.add_thread(self.0, name, Some(body))), result }
+        Task {
+            thread: kernel::with(|kernel| kernel.add_thread(self.0, name, Owner::Test, Some(body))),
+            result,
+        }
     }
 
     /// Kills the process, like `kill -9`. Its sockets are closed and its file locks released. What it has written to
     /// files stays, but is not synced.
     ///
-    /// To free their memory, its threads unwind when the caller blocks next. Their destructors cannot reach the network
-    /// or the disk any more, but may still write log messages.
+    /// To free the memory, the threads that the test has spawned unwind when the caller blocks next. This drops their
+    /// servers and clients, which stop the library's threads. All of that takes no time, and reaches neither the
+    /// network nor the disk. But it may still write log messages, apply committed commands and call callbacks, which
+    /// can ask whether the process [is alive](Self::is_alive).
     pub fn kill(&self) {
         kernel::with(|kernel| kernel.kill(self.0));
     }

@@ -15,9 +15,10 @@ use quorate::internals::env::Descriptor;
 
 use super::{
     Config, Failure,
+    exit::Exit,
     files::FileLock,
     tcp::Tcp,
-    threads::{Slot, Threads},
+    threads::{Owner, Slot, Threads},
 };
 use crate::{
     Random,
@@ -87,10 +88,7 @@ pub(super) struct ProcessState {
     pub(super) paused_threads: Vec<Slot>,
     pub(super) locals: Vec<(usize, Arc<dyn Any + Send + Sync>)>,
     pub(super) file_locks: Vec<Weak<FileLock>>,
-    /// How far the time of a killed process is ahead. Its destructors wait in a time of their own, so that they end
-    /// before any other thread runs.
-    pub(super) time_ahead: Nanos,
-    pub(super) switches_since_kill: u32,
+    pub(super) exit: Exit,
 }
 
 /// Creates the state for a simulation on this real thread, with the first thread running.
@@ -98,7 +96,7 @@ pub(super) fn boot(config: Config) {
     let mut kernel = Kernel::new(config);
     let machine = kernel.add_machine("test", MAIN_HOST);
     let process = kernel.start_process(machine, "test");
-    kernel.add_thread(process, "main", None);
+    kernel.add_thread(process, "main", Owner::Test, None);
     KERNEL.with_borrow_mut(|slot| {
         assert!(slot.is_none(), "a simulation cannot run inside another one");
         *slot = Some(kernel);
@@ -207,7 +205,7 @@ impl Kernel {
 
     /// Returns the true time as the running thread experiences it.
     pub(super) fn own_time(&self) -> Nanos {
-        self.now.saturating_add(self.processes[self.current_process()].time_ahead)
+        self.now.saturating_add(self.processes[self.current_process()].exit.time_ahead)
     }
 
     /// Returns what the monotonic clock of the running thread shows.
@@ -274,7 +272,7 @@ impl Kernel {
         self.processes.len() - 1
     }
 
-    /// Cuts a process off from the world, and makes its threads unwind.
+    /// Cuts a process off from the world, and lets its threads [end](super::exit).
     pub(super) fn kill(&mut self, process: usize) {
         if std::mem::replace(&mut self.processes[process].is_killed, true) {
             return;
@@ -287,7 +285,7 @@ impl Kernel {
         // Their destructors may block, so they need a thread.
         let locals = std::mem::take(&mut self.processes[process].locals);
         if !locals.is_empty() {
-            self.add_thread(process, "exit", Some(Box::new(move || drop(locals))));
+            self.add_thread(process, "exit", Owner::Library, Some(Box::new(move || drop(locals))));
         }
     }
 

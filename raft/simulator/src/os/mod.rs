@@ -28,6 +28,7 @@
 //!   [`run`]. Each call acts for the process of the calling thread.
 
 mod calls;
+mod exit;
 mod failure;
 mod files;
 mod handles;

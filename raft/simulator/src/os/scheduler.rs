@@ -14,7 +14,7 @@ use quorate::internals::panic_message;
 use super::{
     Failure,
     kernel::{self, Kernel, Nanos},
-    threads::{Key, MAIN, Slot},
+    threads::{Key, MAIN, Owner, Slot},
 };
 use crate::panics;
 
@@ -50,7 +50,7 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
     let is_unwinding = is_unwinding();
     let slot = kernel::with(|kernel| {
         let slot = kernel.threads.current;
-        if is_unwinding || !kernel.is_killed(slot) {
+        if is_unwinding || !kernel.must_unwind(slot) {
             kernel.block(key, deadline);
         } else {
             kernel.make_ready(slot);
@@ -62,12 +62,12 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
     } else {
         switch_to_main();
     }
-    let (id, is_killed, has_timed_out) = kernel::with(|kernel| {
-        let is_killed = kernel.is_killed(slot);
-        (kernel.threads.running().id, is_killed, kernel.threads.running().has_timed_out)
+    let (id, must_unwind, has_timed_out) = kernel::with(|kernel| {
+        let must_unwind = kernel.must_unwind(slot);
+        (kernel.threads.running().id, must_unwind, kernel.threads.running().has_timed_out)
     });
     // A destructor must not panic during unwinding. It continues instead, cut off from the world.
-    if is_killed && !is_unwinding {
+    if must_unwind && !is_unwinding {
         kernel::with(|kernel| kernel.threads.unwinding.push(id));
         resume_unwind(Box::new(Killed(id)));
     }
@@ -140,8 +140,13 @@ fn switch_to_main() {
 /// Runs the threads of one slot, one after the other. Returns when it is resumed without a new thread.
 fn run_threads() {
     while let Some(body) = kernel::with(|kernel| kernel.threads.running().body.take()) {
-        let is_killed = kernel::with(|kernel| kernel.is_killed(kernel.threads.current));
-        catch(|| if is_killed { drop(body) } else { body() });
+        if kernel::with(|kernel| kernel.must_unwind(kernel.threads.current)) {
+            // The destructors may block, and must not be interrupted there.
+            kernel::with(|kernel| kernel.threads.running().owner = Owner::Library);
+            catch(|| drop(body));
+        } else {
+            catch(body);
+        }
         drop_locals();
         is_unwinding();
         kernel::with(Kernel::remove_thread);
@@ -166,6 +171,8 @@ pub(super) fn shut_down() {
     drop_locals();
     is_unwinding();
     kernel::with(Kernel::kill_all);
+    run_others();
+    kernel::with(Kernel::unwind_all);
     run_others();
     for (slot, coroutine) in COROUTINES.take().into_iter().enumerate() {
         let Some(mut coroutine) = coroutine else { continue };

@@ -20,8 +20,6 @@ pub(super) const MAIN: Slot = 0;
 const TURN: Nanos = 1000;
 /// After this many turns without a moment in which all threads were blocked, the run counts as a livelock.
 const BUSY_TURNS_MAX: u32 = 1_000_000;
-/// After this many turns, the threads of a killed process are abandoned.
-const TURNS_AFTER_KILL_MAX: u32 = 100_000;
 /// The low bits of a thread's id are its slot.
 const SLOT_BITS: u32 = 24;
 
@@ -38,12 +36,21 @@ pub(super) enum Key {
     Writable(Descriptor),
 }
 
+/// Who has started a thread. This decides how it ends when its process is killed.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Owner {
+    #[default]
+    Test,
+    Library,
+}
+
 #[derive(Default)]
 pub(super) struct Thread {
     /// 0 if the slot is free.
     pub(super) id: u64,
     name: String,
     pub(super) process: usize,
+    pub(super) owner: Owner,
     /// What the thread will run, until it starts.
     pub(super) body: Option<Body>,
     pub(super) locals: Vec<(usize, Local)>,
@@ -64,12 +71,12 @@ pub(super) struct Threads {
     pub(super) all: Vec<Thread>,
     pub(super) current: Slot,
     free: Vec<Slot>,
-    ready: Vec<Slot>,
+    pub(super) ready: Vec<Slot>,
     waiting: BTreeMap<(Key, u64), Slot>,
     lock_waiters: usize,
     /// The threads of killed processes that can run, and the timeouts of the others. They go before all other threads.
-    killed_ready: VecDeque<Slot>,
-    killed_timers: BTreeSet<(Nanos, u64, Slot)>,
+    pub(super) killed_ready: VecDeque<Slot>,
+    pub(super) killed_timers: BTreeSet<(Nanos, u64, Slot)>,
     /// The ids of the threads that may be unwinding.
     pub(super) unwinding: Vec<u64>,
     busy_turns: u32,
@@ -106,13 +113,14 @@ impl Kernel {
     }
 
     /// Adds a thread, and returns its id. Without a body, it is the thread that is already running.
-    pub(super) fn add_thread(&mut self, process: usize, name: &str, body: Option<Body>) -> u64 {
+    pub(super) fn add_thread(&mut self, process: usize, name: &str, owner: Owner, body: Option<Body>) -> u64 {
         let slot = self.threads.free.pop().unwrap_or_else(|| {
             self.threads.all.push(Thread::default());
             self.threads.all.len() - 1
         });
         let (id, starts) = (self.next_sequence() << SLOT_BITS | slot as u64, body.is_some());
-        self.threads.all[slot] = Thread { id, name: name.to_owned(), process, body, ..Thread::default() };
+        self.threads.all[slot] =
+            Thread { id, name: name.to_owned(), process, owner, body, ..Thread::default() };
         if starts {
             self.make_ready(slot);
         }
@@ -151,7 +159,7 @@ impl Kernel {
         self.threads.running().blocked = Some(Blocked { key, deadline, sequence });
     }
 
-    fn unblock(&mut self, slot: Slot, has_timed_out: bool) {
+    pub(super) fn unblock(&mut self, slot: Slot, has_timed_out: bool) {
         let Some(Blocked { key, deadline, sequence }) = self.threads.all[slot].blocked.take() else { return };
         if let Some(key) = key {
             self.threads.waiting.remove(&(key, sequence));
@@ -180,20 +188,6 @@ impl Kernel {
         self.wake(Key::Lock, self.threads.lock_waiters);
     }
 
-    /// Lets all threads of a process run that was just killed.
-    pub(super) fn interrupt_threads(&mut self, process: usize) {
-        let all = &self.threads.all;
-        let ready = self.threads.ready.extract_if(.., |slot| all[*slot].process == process);
-        self.threads.killed_ready.extend(ready.chain(self.processes[process].paused_threads.drain(..)));
-        for slot in 0..self.threads.all.len() {
-            let thread = &self.threads.all[slot];
-            if thread.id != 0 && thread.process == process {
-                self.wake(Key::Exit(thread.id), usize::MAX);
-                self.unblock(slot, false);
-            }
-        }
-    }
-
     /// Chooses the thread that runs next, and lets time pass until there is one. Returns `None` if all processes are
     /// killed and none of their threads can run.
     pub(super) fn schedule(&mut self) -> Option<Slot> {
@@ -212,23 +206,6 @@ impl Kernel {
                 None => {
                     self.fail(Failure::Deadlock { threads: self.thread_names(|slot| !self.is_killed(slot)) })
                 }
-            }
-        }
-    }
-
-    fn next_killed(&mut self) -> Option<Slot> {
-        loop {
-            let Some(slot) = self.threads.killed_ready.pop_front() else {
-                let (at, _, slot) = self.threads.killed_timers.pop_first()?;
-                let ahead = &mut self.processes[self.threads.all[slot].process].time_ahead;
-                *ahead = (*ahead).max(at.saturating_sub(self.now)) + TURN;
-                self.unblock(slot, true);
-                continue;
-            };
-            let turns = &mut self.processes[self.threads.all[slot].process].switches_since_kill;
-            *turns += 1;
-            if *turns <= TURNS_AFTER_KILL_MAX {
-                return Some(slot);
             }
         }
     }

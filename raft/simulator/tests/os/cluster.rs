@@ -1,6 +1,6 @@
 //! Real servers, a real client and a real admin.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 use quorate::{
     Replicated, Server, backup,
@@ -116,4 +116,45 @@ fn a_seed_repeats_the_run_of_a_cluster_with_crashes_and_a_restored_backup() {
     assert_eq!(first.digest, again.digest);
     assert_eq!(first.digest, run(1, false).digest, "neither an earlier run nor the trace has an effect");
     assert_ne!(first.trace, run(2, true).trace);
+}
+
+/// A state that tells whether a copy of it still exists.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Counted {
+    #[serde(skip)]
+    copies: Arc<()>,
+}
+
+impl Replicated for Counted {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {}
+}
+
+#[test]
+fn a_killed_server_is_freed_wherever_it_is_kept() {
+    for is_kept_by_the_test in [false, true] {
+        crate::check(|os| {
+            let (process, state) = (machine(&os, 1).start_process("server"), Counted::default());
+            let (copy, logger) = (state.clone(), Logger::root(ToTrace(os.clone()), o!()));
+            let server = process.spawn("main", move || {
+                let builder = Server::open("/data").listen(ADDRESSES[0]).secret(secret()).logger(logger);
+                let builder = builder.tune(|config| config.disk.segment_bytes = 64 << 10);
+                let server = builder.cluster([ADDRESSES[0]]).start(copy).unwrap();
+                if !is_kept_by_the_test {
+                    server.wait();
+                }
+                server
+            });
+            sleep(2 * SECOND);
+            assert!(Arc::strong_count(&state.copies) > 1);
+            process.kill();
+            sleep(SECOND);
+            drop(server);
+            sleep(SECOND / 1000);
+            assert_eq!(Arc::strong_count(&state.copies), 1);
+            assert!(os.now() < 4 * SECOND, "dropping it has waited for a timeout");
+        });
+    }
 }

@@ -1,0 +1,94 @@
+//! Ends the threads of killed processes, so that their stacks and everything that they refer to are freed.
+//!
+//! The test's threads unwind, and drop their servers and clients. The library's threads then stop as they do in
+//! production. Unwinding them too would leak memory, because they have to break cycles of references. That is only done
+//! to those that do not stop.
+//!
+//! These threads run before all others, and wait in a time of their own. So the rest of the world sees a process end at
+//! once.
+
+use super::{
+    kernel::{Kernel, Nanos},
+    threads::{Key, MAIN, Owner, Slot},
+};
+
+/// After this time of its own, the timers of a killed process stand still. Its server is evidently kept somewhere else,
+/// and can only stop when it is dropped there.
+const TIME_MAX: Nanos = 3_000_000_000;
+/// After this many turns, the library's threads are unwound too.
+const TURNS_TO_STOP: u32 = 20_000;
+/// After this many turns, the threads are abandoned.
+const TURNS_MAX: u32 = 100_000;
+
+/// How far a killed process has got.
+#[derive(Default)]
+pub(super) struct Exit {
+    /// How far the time of the process is ahead of the true time.
+    pub(super) time_ahead: Nanos,
+    turns: u32,
+}
+
+impl Kernel {
+    /// Returns whether a thread has to unwind instead of continuing.
+    pub(super) fn must_unwind(&self, slot: Slot) -> bool {
+        let thread = &self.threads.all[slot];
+        let process = &self.processes[thread.process];
+        process.is_killed && (thread.owner == Owner::Test || process.exit.turns >= TURNS_TO_STOP)
+    }
+
+    /// Lets all threads of a killed process run.
+    pub(super) fn interrupt_threads(&mut self, process: usize) {
+        let all = &self.threads.all;
+        let ready = self.threads.ready.extract_if(.., |slot| all[*slot].process == process);
+        self.threads.killed_ready.extend(ready.chain(self.processes[process].paused_threads.drain(..)));
+        for slot in 0..self.threads.all.len() {
+            let thread = &self.threads.all[slot];
+            if thread.id != 0 && thread.process == process {
+                self.wake(Key::Exit(thread.id), usize::MAX);
+                self.unblock(slot, false);
+            }
+        }
+    }
+
+    /// Makes all threads unwind that are left at the end of the run.
+    pub(super) fn unwind_all(&mut self) {
+        for slot in (0..self.threads.all.len()).filter(|slot| *slot != MAIN) {
+            if self.threads.all[slot].id != 0 {
+                let exit = &mut self.processes[self.threads.all[slot].process].exit;
+                exit.turns = exit.turns.max(TURNS_TO_STOP);
+                self.unblock(slot, false);
+            }
+        }
+    }
+
+    /// Returns the next thread of a killed process that can run.
+    pub(super) fn next_killed(&mut self) -> Option<Slot> {
+        loop {
+            let Some(slot) = self.threads.killed_ready.pop_front() else {
+                let (at, _, slot) = self.threads.killed_timers.pop_first()?;
+                self.fire_timer_of_killed(at, slot);
+                continue;
+            };
+            let process = self.threads.all[slot].process;
+            let exit = &mut self.processes[process].exit;
+            exit.turns += 1;
+            match exit.turns {
+                TURNS_TO_STOP => self.interrupt_threads(process),
+                TURNS_MAX.. => continue,
+                _ => {}
+            }
+            return Some(slot);
+        }
+    }
+
+    fn fire_timer_of_killed(&mut self, at: Nanos, slot: Slot) {
+        let (process, ahead) = (self.threads.all[slot].process, at.saturating_sub(self.now));
+        let is_own =
+            |id: &u64| self.threads.find(*id).is_some_and(|slot| self.threads.all[slot].process == process);
+        if ahead <= TIME_MAX || self.threads.unwinding.iter().any(is_own) {
+            let time_ahead = &mut self.processes[process].exit.time_ahead;
+            *time_ahead = (*time_ahead).max(ahead) + 1;
+            self.unblock(slot, true);
+        }
+    }
+}
