@@ -1,6 +1,6 @@
 //! Chooses which kinds of faults a plan may contain.
 
-use super::plan::{Action, Deed, NetworkConditions, Plan};
+use super::plan::{Action, MachineFault, NetworkConditions, Plan, ServerAction};
 
 /// The kinds of faults that may happen to a cluster. By default, all of them may happen:
 ///
@@ -86,24 +86,32 @@ impl Faults {
             | Action::FailAfterChange { .. }
             | Action::CreateGroup
             | Action::RemoveGroup => self.operators,
-            Action::Machine { deed, .. } => match deed {
-                Deed::Isolate { .. } | Deed::Separate { .. } => self.network,
-                Deed::Crash { .. } => self.processes,
-                Deed::CrashInWrite { .. }
-                | Deed::Empty { .. }
-                | Deed::Damage { .. }
-                | Deed::BackUp
-                | Deed::Restore { .. }
-                | Deed::Disaster { .. } => self.disks,
-                Deed::LeaveOut { .. }
-                | Deed::Install { .. }
-                | Deed::Join
-                | Deed::Add
-                | Deed::Remove
-                | Deed::Replace { .. }
-                | Deed::Transfer
-                | Deed::Move { .. } => self.operators,
-            },
+            Action::Server(ServerAction::Machine { fault, .. }) => self.has_machine_fault(*fault),
+            Action::Server(ServerAction::Admin { .. } | ServerAction::Idle { .. }) => self.operators,
+            Action::Server(ServerAction::Outage { .. } | ServerAction::FailJoin { .. }) => {
+                self.operators && self.processes
+            }
+            Action::Server(ServerAction::Disaster { .. } | ServerAction::RestoreBackup { .. }) => self.disks,
+            Action::Server(ServerAction::RestartClients) => self.processes,
+        }
+    }
+
+    const fn has_machine_fault(self, fault: MachineFault) -> bool {
+        match fault {
+            MachineFault::Isolate
+            | MachineFault::Partition
+            | MachineFault::Cut(_)
+            | MachineFault::SlowLinks
+            | MachineFault::ForeignServer => self.network,
+            MachineFault::Crash(_) | MachineFault::Stop | MachineFault::Pause => self.processes,
+            MachineFault::CrashInWrite(_)
+            | MachineFault::EmptyDirectory
+            | MachineFault::DamageDirectory { .. }
+            | MachineFault::CopyDirectory
+            | MachineFault::RestoreDirectory => self.disks,
+            MachineFault::OmitFounder(_) | MachineFault::Install { .. } | MachineFault::Move { .. } => {
+                self.operators
+            }
         }
     }
 }

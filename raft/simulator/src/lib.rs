@@ -87,6 +87,7 @@ mod panics;
 pub mod plan;
 mod random;
 mod readable;
+mod servers;
 mod shrink;
 mod simulation;
 mod specification;

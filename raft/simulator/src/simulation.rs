@@ -8,6 +8,7 @@ use super::{
     faults::Faults,
     panics,
     plan::{Plan, Profile},
+    servers,
     summary::CheckSummary,
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation},
@@ -287,7 +288,7 @@ pub fn run<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report 
 /// Implements [`Workload::execute`].
 pub(super) fn execute<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
     if plan.servers {
-        fail("plans for whole servers cannot be run at present");
+        return servers::run(plan, keeps_records);
     }
     let mut world = World::new(plan, workload, keeps_records);
     let end = panics::listen(|| world.run());

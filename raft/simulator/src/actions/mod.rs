@@ -147,7 +147,7 @@ impl<W: Workload> World<W> {
             Action::Upgrade { target } => self.begin_upgrade(number, target),
             Action::CreateGroup => self.create_group(number),
             Action::RemoveGroup => self.remove_group(number),
-            Action::Machine { .. } => Err("there are no whole servers in this plan"),
+            Action::Server(_) => Err("there are no whole servers in this plan"),
         }
     }
 

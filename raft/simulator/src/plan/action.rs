@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{conditions::NetworkConditions, deed::Deed, serde_micros};
+use super::{conditions::NetworkConditions, serde_micros, servers::ServerAction};
 use quorate::NodeId;
 
 /// The node that is affected.
@@ -372,13 +372,8 @@ pub enum Action {
     CreateGroup,
     /// The [group](super::Planned::group) is removed. All machines delete their files of it.
     RemoveGroup,
-    /// Something happens to the machine of a server. Only in plans with [`Plan::servers`](super::Plan::servers).
-    Machine {
-        /// Which machine.
-        machine: u64,
-        /// What happens to it.
-        deed: Deed,
-    },
+    /// Something happens to a cluster of whole servers. Only in plans with [`Plan::servers`](super::Plan::servers).
+    Server(ServerAction),
 }
 
 impl Action {

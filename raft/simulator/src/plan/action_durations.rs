@@ -33,7 +33,7 @@ impl Action {
             | Self::FlipBit { down, .. } => vec![down],
             Self::ClockJump { by, .. } => vec![by],
             Self::Transfer { deaf, .. } => vec![deaf],
-            Self::Machine { deed, .. } => deed.times(),
+            Self::Server(action) => action.times(),
             Self::StrayMessage { .. }
             | Self::BackUp
             | Self::Campaign { .. }

@@ -78,7 +78,7 @@ impl fmt::Display for Action {
             Self::Upgrade { target } => write!(f, "{target} upgraded"),
             Self::CreateGroup => f.write_str("the group begins"),
             Self::RemoveGroup => f.write_str("the group is removed"),
-            Self::Machine { machine, deed } => write!(f, "m{machine} {deed}"),
+            Self::Server(action) => action.fmt(f),
         }
     }
 }

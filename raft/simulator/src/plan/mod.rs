@@ -6,12 +6,12 @@
 mod action;
 mod action_durations;
 mod conditions;
-mod deed;
 mod display;
 mod drawing;
 mod profile;
 mod serde_apply_on;
 mod serde_micros;
+mod servers;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 
 pub use action::{Action, Claim, Direction, JointTransition, PowerLoss, Target};
 pub use conditions::{ClientSettings, DiskSettings, MachineSettings, NetworkConditions};
-pub use deed::Deed;
 pub use profile::{Profile, UnknownProfile};
+pub use servers::{AdminOp, ClientBehavior, ClientProgram, ClientRoute, MachineFault, ServerAction, Via};
 pub use settings::NodeSettings;
 pub use validate::PlanError;
 
@@ -68,6 +68,9 @@ pub struct Plan {
     /// number of machines on which a server may be started later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub servers: bool,
+    /// The programs of the clients of whole servers, in the order of the clients. Further clients are steady.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_programs: Vec<ClientProgram>,
     /// Further Raft groups on the same machines. They share the resources of the machines with the first group. Only
     /// for workloads that have [something for them to do](crate::Workload::for_another_group).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -90,7 +93,7 @@ impl Plan {
 /// One of several groups.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct GroupSettings {
-    /// The machines on which it has nodes. All of them vote.
+    /// The machines on which it has nodes. All of them vote. Whole servers choose the machines if this is empty.
     pub voters: Vec<NodeId>,
     /// How many clients it has.
     pub clients: usize,

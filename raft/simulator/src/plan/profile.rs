@@ -43,6 +43,8 @@ pub enum Profile {
     Clients,
     /// Any number of disks is lost at once, and a new cluster continues with what is left.
     Disasters,
+    /// Servers with named groups, which are created, removed and moved while servers come and go.
+    Sharded,
 }
 
 /// The error for a name that no profile has.
@@ -75,7 +77,8 @@ impl Profile {
 
     /// The profiles for whole [`Server`](quorate::Server)s. They have their own state, so they do not use a
     /// [`Workload`](crate::Workload).
-    pub const SERVERS: &[Self] = &[Self::Founding, Self::Servers, Self::Clients, Self::Disasters];
+    pub const SERVERS: &[Self] =
+        &[Self::Founding, Self::Servers, Self::Clients, Self::Disasters, Self::Sharded];
 
     /// Returns its name, as on a command line.
     #[must_use]
@@ -97,6 +100,7 @@ impl Profile {
             Self::Servers => "servers",
             Self::Clients => "clients",
             Self::Disasters => "disasters",
+            Self::Sharded => "sharded",
         }
     }
 
@@ -124,6 +128,7 @@ impl Profile {
             Self::Disasters => {
                 "any number of disks is lost at once, and a new cluster continues with the rest"
             }
+            Self::Sharded => "groups are created, removed and moved while servers come and go",
         }
     }
 

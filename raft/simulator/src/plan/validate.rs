@@ -106,7 +106,8 @@ impl Plan {
             within(&format!("clock_rates[{node}]"), *rate, RATES)?;
         }
         for (number, group) in self.groups.iter().enumerate() {
-            within(&format!("groups[{number}].voters"), group.voters.len() as u64, (1, NODES_MAX))?;
+            let least = u64::from(!self.servers);
+            within(&format!("groups[{number}].voters"), group.voters.len() as u64, (least, NODES_MAX))?;
             within(&format!("groups[{number}].clients"), group.clients as u64, (0, CLIENTS_MAX))?;
             for voter in &group.voters {
                 within(&format!("groups[{number}].voters"), voter.0, (1, NODES_MAX))?;
@@ -208,8 +209,8 @@ fn named(action: &Action) -> Vec<NodeId> {
         Action::StrayMessage { from, to, .. } => [vec![*from], of(to)].concat(),
         Action::CopyDisk { from, to, .. } => [of(from), of(to)].concat(),
         Action::SwapDisks { nodes, .. } => nodes.to_vec(),
-        Action::Machine { machine, .. } => vec![NodeId(*machine)],
         Action::DegradeNetwork { .. }
+        | Action::Server(_)
         | Action::CrashAll { .. }
         | Action::BackUp
         | Action::FailAfterChange { .. }
@@ -227,7 +228,7 @@ mod tests {
 
     #[test]
     fn every_plan_that_is_drawn_is_sound() {
-        for profile in Profile::ALL {
+        for profile in Profile::ALL.iter().chain(Profile::SERVERS) {
             for seed in 0..200 {
                 let plan = profile.draw(seed, None);
                 assert_eq!(plan.validate(), Ok(()), "{profile}, seed {seed}");

@@ -51,6 +51,13 @@ impl Trace {
         }
     }
 
+    /// Adds a record that is not part of the hash, because it is only created if records are kept.
+    pub(crate) fn annotate(&mut self, at: Duration, what: What) {
+        if let Some(records) = &mut self.records {
+            records.push(Record { at, group: self.group, node: None, what });
+        }
+    }
+
     /// Returns whether records are kept. If not, there is no need to create their texts.
     #[must_use]
     pub fn keeps_records(&self) -> bool {
@@ -68,7 +75,8 @@ impl Trace {
         self.journal.events()
     }
 
-    fn fold(&mut self, word: u64) {
+    /// Adds a word to the hash.
+    pub(crate) fn fold(&mut self, word: u64) {
         self.hash = (self.hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 

@@ -40,8 +40,6 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/stranger_ends_elections.json"), STRANGER_ENDS_ELECTIONS),
     (include_str!("plans/loss_is_forgotten.json"), LOSS_IS_FORGOTTEN),
     (include_str!("plans/restored_entries_are_taken_for_committed.json"), RESTORED_ENTRIES),
-    (include_str!("plans/terms_begin_anew.json"), TERMS_BEGIN_ANEW),
-    (include_str!("plans/reads_wait_for_lost_messages.json"), READS_WAIT_FOR_LOST_MESSAGES),
     (include_str!("plans/answered_before_it_failed.json"), ANSWERED_BEFORE_IT_FAILED),
     (include_str!("plans/thrifty_groups_never_sleep.json"), THRIFTY_GROUPS_NEVER_SLEEP),
     (include_str!("plans/sleepers_miss_rare_heartbeats.json"), SLEEPERS_MISS_RARE_HEARTBEATS),
@@ -74,16 +72,6 @@ const CHANGE_IS_REPORTED_TOO_EARLY: &str = "nobody was elected after a change th
 /// A node that was not a member sent a heartbeat with the highest possible term. All nodes adopted this term, and no
 /// election can follow it. Now a message can raise the term only by a limited amount.
 const STRANGER_ENDS_ELECTIONS: &str = "one message of a non-member ended all elections";
-
-/// Most disks of a cluster were lost. The new cluster began in an earlier term than the old one had reached, and the
-/// observer took its leader for an outdated one. The new epoch in its fencing tokens shows that it is not.
-const TERMS_BEGIN_ANEW: &str =
-    "the observer compared the terms of a recovered cluster with those of the old one";
-
-/// The network lost the confirmation of a read twice in a row. The client that waited for a change was told of it after
-/// more than a second, which the simulation took for an error of the server.
-const READS_WAIT_FOR_LOST_MESSAGES: &str =
-    "a client was told late of a change, because the network had lost messages";
 
 /// A state machine applied an entry and answered a read. Then its disk was full, in the same turn, and the node stopped.
 /// The observer took the answer for one of a node that had applied nothing.

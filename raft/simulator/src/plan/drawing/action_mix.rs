@@ -162,9 +162,11 @@ impl ActionMix {
             }
             Profile::Everything => (seconds(30, 90), (20, 70), EVERYTHING),
             // The actions for whole servers are drawn in `servers.rs`.
-            Profile::Founding | Profile::Servers | Profile::Clients | Profile::Disasters => {
-                (seconds(1, 1), (0, 0), &[])
-            }
+            Profile::Founding
+            | Profile::Servers
+            | Profile::Clients
+            | Profile::Disasters
+            | Profile::Sharded => (seconds(1, 1), (0, 0), &[]),
         };
         let weighed = families
             .iter()
@@ -197,7 +199,9 @@ const fn effects(profile: Profile) -> &'static [Count] {
     };
     match profile {
         Profile::Calm => &[Leaders, Guards],
-        Profile::Founding | Profile::Servers | Profile::Clients | Profile::Disasters => &[],
+        Profile::Founding | Profile::Servers | Profile::Clients | Profile::Disasters | Profile::Sharded => {
+            &[]
+        }
         Profile::Clocks => &[Leaders, GuardedWritesRefused],
         Profile::Stormy => &[MessagesLost, MessagesCut, CommandsUnknown, CommandsRefused, SnapshotsMade],
         Profile::Network => {

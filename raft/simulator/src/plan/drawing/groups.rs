@@ -43,7 +43,7 @@ pub(super) fn draw(profile: Profile, plan: &mut Plan) {
         | Profile::Founding
         | Profile::Servers
         | Profile::Clients
-        | Profile::Disasters => 0,
+        | Profile::Disasters | Profile::Sharded => 0,
     };
     if !random.per_mille(chance) {
         return;

@@ -1,0 +1,283 @@
+//! The parts of a plan for whole servers: what happens to their machines, what operators do, and how clients behave.
+//!
+//! Machines are counted from 1: first the founders, then the spare ones. [`Target::Node`] with the number 3 is the
+//! machine `m3`, or the next one that has a server.
+
+use std::{fmt, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{PowerLoss, Target, serde_micros};
+
+/// What happens to a cluster of [`Server`](quorate::Server)s.
+///
+/// Some actions wait until the cluster has settled, or check something before they end. All later actions are delayed
+/// by that time.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ServerAction {
+    /// Something happens to one machine.
+    Machine {
+        /// The machine.
+        target: Target,
+        /// What happens to it.
+        fault: MachineFault,
+        /// How long the fault lasts, or how long the server is down.
+        #[serde(with = "serde_micros")]
+        lasts: Duration,
+    },
+    /// An operator begins an operation, and repeats it if it fails.
+    Admin {
+        /// The operation.
+        op: AdminOp,
+        /// The interface that the operator uses.
+        via: Via,
+        /// The process that runs the first attempt is killed after this time. Zero means that it is not killed.
+        #[serde(with = "serde_micros")]
+        interrupt: Duration,
+    },
+    /// All faults end, and then a minority of the servers stops. All clients must continue without them.
+    Outage {
+        /// The first server that stops.
+        target: Target,
+        /// Whether a second server stops too, if the cluster has at least five.
+        two: bool,
+        /// Operations before the outage. It begins as soon as the last one is reported as done.
+        before: Vec<AdminOp>,
+        /// An operation during the outage.
+        during: Option<AdminOp>,
+        /// The interface that the operator uses.
+        via: Via,
+    },
+    /// All faults end, and then a new server vanishes while it catches up. Clients, timers and the next join must not
+    /// wait for it. In the end, the operator removes it.
+    FailJoin {
+        /// The time from its start to its end.
+        #[serde(with = "serde_micros")]
+        after: Duration,
+        /// The interface that the operator uses.
+        via: Via,
+    },
+    /// All servers stop, and the disks of several are lost. The operators recover a new cluster from the others.
+    Disaster {
+        /// The machine of the new cluster's first server.
+        target: Target,
+        /// The machines whose disks are lost.
+        lost: Vec<u64>,
+        /// A random number that chooses one of the other disks, and damage to a file there.
+        damage: Option<u64>,
+    },
+    /// All servers stop, and the operators restore one of the [backups](AdminOp::Backup) as a new cluster.
+    RestoreBackup {
+        /// The machine of the new cluster's first server.
+        target: Target,
+    },
+    /// The machine of the remote clients loses its power, so their connections are not closed. They start again.
+    RestartClients,
+    /// No client sends anything.
+    Idle {
+        /// For how long.
+        #[serde(with = "serde_micros")]
+        lasts: Duration,
+    },
+}
+
+/// What happens to the machine of one server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MachineFault {
+    /// The process is killed, or the machine loses its power and vanishes without closing its connections.
+    Crash(PowerLoss),
+    /// The power fails during the disk operation with this number, counted from now on.
+    CrashInWrite(u64),
+    /// The program stops its server.
+    Stop,
+    /// The process is suspended.
+    Pause,
+    /// The machine is cut off from all others, including those of clients.
+    Isolate,
+    /// The machine is cut off from the other servers. Clients can still reach it.
+    Partition,
+    /// The packets to the machine with this number are lost.
+    Cut(u64),
+    /// The links to and from the machine are slow.
+    SlowLinks,
+    /// The server is killed, and a server of another cluster runs at its address.
+    ForeignServer,
+    /// The directory is emptied, and the server is started again with the same options.
+    EmptyDirectory,
+    /// A file of the directory is damaged or lost.
+    DamageDirectory {
+        /// A random number that chooses the file and the damage.
+        choice: u64,
+        /// Whether the server has `rejoin_if_damaged` already. Otherwise its operator adds it after reading the error.
+        rejoins: bool,
+    },
+    /// The directory is copied, as a power failure would leave it.
+    CopyDirectory,
+    /// The directory is replaced by its latest copy, even if the server has rejoined the cluster since then.
+    RestoreDirectory,
+    /// This founder gets a list of founders without the machine with this number, unless it has run before.
+    OmitFounder(u64),
+    /// The server gets the program that supports the latest version of the state, or else the one for the first.
+    Install {
+        /// Whether it is the latest program.
+        latest: bool,
+    },
+    /// The server gets another address.
+    Move {
+        /// Whether a server of another cluster gets the old address.
+        reused: bool,
+    },
+}
+
+/// An administrative operation. Those that concern a group apply to the [group of the action](super::Planned::group).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AdminOp {
+    /// Starts a server on a spare machine, with `join`.
+    Join,
+    /// Starts a server on a spare machine, and adds it.
+    Add,
+    /// Removes a server, and then empties its machine.
+    Remove(Target),
+    /// Replaces a server by one on a spare machine.
+    Replace(Target),
+    /// Transfers the leadership of the group.
+    Transfer(Target),
+    /// Lets all programs start the group. If this is the first operation on a group, it does not exist before.
+    CreateGroup,
+    /// Removes the group.
+    RemoveGroup,
+    /// Moves the group's replica from this server to one that has none.
+    MoveReplica(Target),
+    /// Distributes the leaders of the groups evenly.
+    BalanceLeaders,
+    /// Sets how many keys the group remembers.
+    SetKeyBudget,
+    /// Takes a backup of the cluster.
+    Backup,
+    /// Names a server of another cluster in an operation, which must fail. The number chooses the operation.
+    Misdirected(u8),
+}
+
+/// The interface through which an operator administers the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Via {
+    /// The methods of any running server.
+    Server,
+    /// An `Admin` in a process of its own.
+    Admin,
+}
+
+/// The program of a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ClientProgram {
+    /// How it uses the cluster.
+    pub behavior: ClientBehavior,
+    /// How it reaches the cluster.
+    pub route: ClientRoute,
+}
+
+/// How a client uses the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientBehavior {
+    /// It sends one request after another.
+    #[default]
+    Steady,
+    /// Several threads use it at the same time.
+    Shared,
+    /// It connects again for each request.
+    Brief,
+    /// It sends nothing for many seconds between its requests.
+    Idle,
+    /// It often gives up before the reply can arrive.
+    Impatient,
+    /// It never collects the replies to many of its commands.
+    Forgetful,
+}
+
+/// How a client reaches the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientRoute {
+    /// It is given the addresses of all servers.
+    #[default]
+    AllAddresses,
+    /// It is given the address of one server.
+    OneAddress,
+    /// It is given a port of a proxy for each server, and cannot reach the addresses that the servers advertise.
+    Proxy,
+    /// It runs in the process of each server, and uses the server's own handles.
+    Local,
+}
+
+impl ServerAction {
+    /// Returns all durations in this action.
+    pub(super) fn times(&mut self) -> Vec<&mut Duration> {
+        match self {
+            Self::Machine { lasts: time, .. }
+            | Self::Admin { interrupt: time, .. }
+            | Self::FailJoin { after: time, .. }
+            | Self::Idle { lasts: time } => vec![time],
+            Self::Outage { .. }
+            | Self::Disaster { .. }
+            | Self::RestoreBackup { .. }
+            | Self::RestartClients => Vec::new(),
+        }
+    }
+}
+
+/// Describes a target as a machine.
+fn machine(target: Target) -> String {
+    if let Target::Node(node) = target { format!("m{}", node.0) } else { format!("the {target}") }
+}
+
+impl fmt::Display for ServerAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Machine { target, fault, lasts } if lasts.is_zero() => {
+                write!(f, "{}: {fault:?}", machine(*target))
+            }
+            Self::Machine { target, fault, lasts } => {
+                write!(f, "{}: {fault:?}, for {lasts:?}", machine(*target))
+            }
+            Self::Admin { op, via, interrupt } if interrupt.is_zero() => write!(f, "{op} via {via:?}"),
+            Self::Admin { op, via, interrupt } => write!(f, "{op} via {via:?}, killed after {interrupt:?}"),
+            Self::Outage { target, two, before, during, via } => {
+                before.iter().try_for_each(|op| write!(f, "{op} via {via:?}, then "))?;
+                write!(f, "an outage of {}{}", machine(*target), if *two { " and another" } else { "" })?;
+                during.map_or(Ok(()), |op| write!(f, ", and meanwhile {op} via {via:?}"))
+            }
+            Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
+            Self::Disaster { target, lost, damage } => {
+                let damage = if damage.is_some() { ", and another one is damaged" } else { "" };
+                write!(f, "the disks {lost:?} are lost{damage}; recovery on {}", machine(*target))
+            }
+            Self::RestoreBackup { target } => write!(f, "a backup is restored on {}", machine(*target)),
+            Self::RestartClients => f.write_str("the machine of the clients loses its power"),
+            Self::Idle { lasts } => write!(f, "all clients are idle for {lasts:?}"),
+        }
+    }
+}
+
+impl fmt::Display for AdminOp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Join => f.write_str("let a server join"),
+            Self::Add => f.write_str("add a server"),
+            Self::Remove(target) => write!(f, "remove {}", machine(*target)),
+            Self::Replace(target) => write!(f, "replace {}", machine(*target)),
+            Self::Transfer(target) => write!(f, "transfer leadership to {}", machine(*target)),
+            Self::CreateGroup => f.write_str("create the group"),
+            Self::RemoveGroup => f.write_str("remove the group"),
+            Self::MoveReplica(target) => write!(f, "move the replica away from {}", machine(*target)),
+            Self::BalanceLeaders => f.write_str("balance the leaders"),
+            Self::SetKeyBudget => f.write_str("set the key budget"),
+            Self::Backup => f.write_str("take a backup"),
+            Self::Misdirected(_) => f.write_str("name a server of another cluster"),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Runs each attempt of an operation on a thread of a server or of an `Admin`, and decides whether to repeat it.
+
+use std::time::Duration;
+
+use quorate::server::OperationError;
+
+use super::{Attempt, Goal, Job, effects::EFFECT};
+use crate::{
+    counts::Count,
+    plan::{PowerLoss, Via},
+    servers::{
+        Director,
+        api::{self, AdminRequest},
+        hosts::RESTART_AFTER,
+        shared::group_name,
+    },
+};
+
+/// The pause before an operation is repeated.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// How often an operation is tried that the cluster can do without.
+const ATTEMPTS_MAX: u32 = 3;
+
+impl Director {
+    pub(in crate::servers) fn tick_operators(&mut self) {
+        let mut number = 0;
+        while number < self.operators.jobs.len() {
+            let (now, job) = (self.now(), &mut self.operators.jobs[number]);
+            match job.attempt.take_if(|attempt| attempt.task.is_finished()) {
+                Some(attempt) => {
+                    let job = self.operators.jobs.remove(number);
+                    if let Some(job) = self.end_attempt(job, attempt) {
+                        self.operators.jobs.insert(number, job);
+                    }
+                }
+                None if job.attempt.is_some() => self.interrupt_if_due(number),
+                None if job.retry_at <= now => self.begin_attempt(number),
+                None => {}
+            }
+            number += 1;
+        }
+        self.check_expectation();
+    }
+
+    fn interrupt_if_due(&mut self, number: usize) {
+        let (now, job) = (self.now(), &mut self.operators.jobs[number]);
+        let Some(attempt) = job.attempt.as_ref().filter(|attempt| now >= attempt.began + job.interrupt)
+        else {
+            return;
+        };
+        if std::mem::take(&mut job.interrupt).is_zero() {
+            return;
+        }
+        match attempt.host {
+            Some(at) => self.crash(at, PowerLoss::None, RESTART_AFTER),
+            None => attempt.process.kill(),
+        }
+        self.disturb();
+    }
+
+    fn request(&self, job: &Job) -> AdminRequest {
+        let (address, group) = (|at: &usize| self.hosts[*at].address(), group_name(job.group));
+        match &job.goal {
+            Goal::Add(new) => AdminRequest::Add(address(new)),
+            Goal::Remove(old) => AdminRequest::Remove(address(old)),
+            Goal::Replace { old, new } => AdminRequest::Replace { old: address(old), new: address(new) },
+            Goal::Transfer(to) => AdminRequest::Transfer { group, to: address(to) },
+            Goal::RemoveGroup(_) => AdminRequest::RemoveGroup(group.unwrap_or_default()),
+            Goal::MoveReplica { old, new } => AdminRequest::MoveReplica {
+                group: group.unwrap_or_default(),
+                old: address(old),
+                new: address(new),
+            },
+            Goal::BalanceLeaders => AdminRequest::BalanceLeaders,
+            Goal::SetKeyBudget => AdminRequest::SetKeyBudget(group),
+            Goal::Backup => AdminRequest::Backup(format!("/backup-{}", self.now().as_micros())),
+            Goal::Misdirected(request) => request.clone(),
+        }
+    }
+
+    fn begin_attempt(&mut self, number: usize) {
+        let job = &self.operators.jobs[number];
+        let (request, via, began) = (self.request(job), job.via, self.now());
+        let is_of_group =
+            matches!(job.goal, Goal::Transfer(_) | Goal::MoveReplica { .. } | Goal::SetKeyBudget);
+        let group = if is_of_group { job.group } else { 0 };
+        let backup = if let AdminRequest::Backup(path) = &request {
+            let shared = self.context.lock();
+            let histories = shared
+                .groups
+                .iter()
+                .map(|state| (state.incarnation, state.history.truncated(state.history.latest)));
+            Some((path.clone(), histories.collect()))
+        } else {
+            None
+        };
+        let running: Vec<_> =
+            self.wanted().into_iter().filter(|at| self.hosts[*at].status().is_some()).collect();
+        let Some(at) = self.random.pick(&running).copied() else { return };
+        let (Some(running), Some(cluster)) = (&self.hosts[at].running, self.context.lock().cluster) else {
+            return;
+        };
+        self.context.note(format!("{request:?} via {via:?}, m{}", at + 1));
+        let attempt = if via == Via::Server {
+            let (process, program) = (running.process.clone(), running.output.lock().program.clone());
+            let task = process.spawn("operator", move || {
+                let handle = program.upgrade().and_then(|program| program.group(group));
+                handle.ok_or(OperationError::GivenUp)?.1.administer(&request)
+            });
+            Attempt { task, process, host: Some(at), began, backup }
+        } else {
+            let addresses = if self.random.per_mille(500) {
+                vec![self.hosts[at].address()]
+            } else {
+                self.contact_addresses()
+            };
+            let process = self.operators.machine.start_process("admin");
+            let task = process.spawn("operator", move || api::administer(&addresses, cluster, &request));
+            Attempt { task, process, host: None, began, backup }
+        };
+        let job = &mut self.operators.jobs[number];
+        (job.attempt, job.attempts) = (Some(attempt), job.attempts + 1);
+        if job.attempts == 2 {
+            self.context.count(Count::OperationsRepeated);
+        }
+    }
+
+    /// Handles the end of an attempt. Returns the job if it must be repeated.
+    fn end_attempt(&mut self, mut job: Job, attempt: Attempt) -> Option<Job> {
+        let Attempt { task, process, host, backup, .. } = attempt;
+        let result = task.join().unwrap_or(Err(OperationError::GivenUp));
+        if host.is_none() {
+            process.kill();
+        }
+        let text = result.as_ref().map_or_else(ToString::to_string, |()| "done".to_owned());
+        self.context.note(format!("{:?}: {text}", job.goal));
+        let is_refused = matches!(result, Err(OperationError::Refused(_)));
+        if result.is_ok() || (is_refused && self.was_done_before(&job)) {
+            if let Some((path, histories)) = backup {
+                self.keep_backup(&process.machine(), &path, histories);
+            }
+            self.on_done(&job);
+            return None;
+        }
+        (job.retry_at, job.interrupt) = (self.now() + RETRY_AFTER, Duration::ZERO);
+        match job.goal {
+            Goal::Add(new) | Goal::Replace { new, .. } if text.contains("too old") => {
+                self.install(new, true, RESTART_AFTER)
+            }
+            Goal::Add(_) | Goal::Replace { .. } | Goal::Remove(_) | Goal::RemoveGroup(_) => {}
+            Goal::Backup if job.undisturbed_since.is_some_and(|since| since >= self.last_action) => {
+                self.violate(0, EFFECT, format!("a backup fails although nothing else does: {text}"));
+            }
+            Goal::Backup if job.attempts < ATTEMPTS_MAX => {}
+            _ if is_refused || job.attempts == ATTEMPTS_MAX => return None,
+            _ => {}
+        }
+        Some(job)
+    }
+
+    /// Returns whether an operation was refused because an earlier attempt has done it.
+    fn was_done_before(&self, job: &Job) -> bool {
+        let statuses: Vec<_> = self.statuses().collect();
+        match job.goal {
+            Goal::Remove(old) | Goal::Replace { old, .. } => {
+                let (own, address) = (self.hosts[old].status(), self.hosts[old].address());
+                let mut others = statuses
+                    .iter()
+                    .filter(|status| {
+                        status.is_voter && own.as_ref().is_none_or(|own| own.node != status.node)
+                    })
+                    .peekable();
+                others.peek().is_some()
+                    && others.all(|status| !status.addresses.values().any(|listed| *listed == address))
+            }
+            Goal::RemoveGroup(_) => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Operators who change the cluster. They repeat an operation that has failed, through any server or an `Admin`.
+
+mod attempts;
+mod effects;
+
+use std::time::Duration;
+
+use quorate::{GroupId, server::OperationError};
+
+use super::{
+    Abort, Director, Step,
+    api::{AdminRequest, Bootstrap},
+    faults::disaster::Backup,
+    history::History,
+    hosts::ip,
+    require,
+    shared::Context,
+};
+use crate::{
+    counts::Count,
+    os::{Machine, Process, Task},
+    plan::{AdminOp, Target, Via},
+};
+
+/// The operations in progress.
+pub(super) struct Operators {
+    /// The machine on which each `Admin` runs.
+    machine: Machine,
+    jobs: Vec<Job>,
+    /// An operation that was done while nothing else happened, and the time by which its effect must be visible.
+    pub(super) expectation: Option<(Goal, usize, Duration)>,
+    pub(super) backups: Vec<Backup>,
+}
+
+/// What an operation should achieve. Hosts are given by their indexes.
+#[derive(Clone, Debug)]
+pub(super) enum Goal {
+    Add(usize),
+    Remove(usize),
+    Replace {
+        old: usize,
+        new: usize,
+    },
+    Transfer(usize),
+    RemoveGroup(GroupId),
+    MoveReplica {
+        old: usize,
+        new: usize,
+    },
+    BalanceLeaders,
+    SetKeyBudget,
+    Backup,
+    /// Nothing: the request must fail.
+    Misdirected(AdminRequest),
+}
+
+/// An operation, with all its attempts.
+struct Job {
+    goal: Goal,
+    group: usize,
+    via: Via,
+    /// The time after which the process of the first attempt is killed, or zero.
+    interrupt: Duration,
+    attempts: u32,
+    attempt: Option<Attempt>,
+    retry_at: Duration,
+    /// When the operation began, if the cluster was settled and without faults then.
+    undisturbed_since: Option<Duration>,
+}
+
+struct Attempt {
+    task: Task<Result<(), OperationError>>,
+    process: Process,
+    /// The host of the server that runs it, unless an `Admin` does.
+    host: Option<usize>,
+    began: Duration,
+    /// For a backup: its file, and the incarnation and the history of each group when it began.
+    backup: Option<(String, Vec<(u64, History)>)>,
+}
+
+impl Operators {
+    pub(super) fn new(context: &Context) -> Self {
+        let machine = context.os.add_machine("admin", ip(1, 1));
+        Self { machine, jobs: Vec::new(), expectation: None, backups: Vec::new() }
+    }
+
+    /// Describes an operation that is in progress, if there is one.
+    pub(super) fn unfinished(&self) -> Option<String> {
+        let job = self.jobs.first()?;
+        Some(format!("{:?} in group {} has not finished in {} attempts", job.goal, job.group, job.attempts))
+    }
+
+    pub(super) fn is_removing(&self, at: usize) -> bool {
+        self.jobs
+            .iter()
+            .any(|job| matches!(job.goal, Goal::Remove(old) | Goal::Replace { old, .. } if old == at))
+    }
+
+    pub(super) fn is_adding(&self, at: usize) -> bool {
+        self.jobs
+            .iter()
+            .any(|job| matches!(job.goal, Goal::Add(new) | Goal::Replace { new, .. } if new == at))
+    }
+
+    pub(super) fn is_removing_group(&self, group: usize) -> bool {
+        self.jobs.iter().any(|job| job.group == group && matches!(job.goal, Goal::RemoveGroup(_)))
+    }
+
+    /// Gives up all operations for which `is_over` returns true.
+    pub(super) fn abandon(&mut self, is_over: impl Fn(&Goal) -> bool) {
+        for job in self.jobs.extract_if(.., |job| is_over(&job.goal)) {
+            job.attempt
+                .filter(|attempt| attempt.host.is_none())
+                .iter()
+                .for_each(|attempt| attempt.process.kill());
+        }
+    }
+}
+
+impl Director {
+    /// Begins an operation of the plan.
+    pub(super) fn begin_operation(
+        &mut self,
+        group: usize,
+        op: AdminOp,
+        via: Via,
+        interrupt: Duration,
+    ) -> Step {
+        if !self.was_settled && !matches!(op, AdminOp::Join | AdminOp::CreateGroup) {
+            self.await_settled()?;
+        }
+        let is_undisturbed = self.context.lock().settled_since.is_some() && self.is_without_faults();
+        let goal = self.prepare(group, op)?;
+        self.disturb();
+        if let Some(goal) = goal {
+            self.begin_job(group, goal, via, interrupt, is_undisturbed);
+        }
+        Ok(())
+    }
+
+    pub(super) fn begin_job(
+        &mut self,
+        group: usize,
+        goal: Goal,
+        via: Via,
+        interrupt: Duration,
+        is_undisturbed: bool,
+    ) {
+        self.context.note(format!("an operator begins {goal:?}"));
+        // Only a server can remove a group.
+        let via = if let Goal::RemoveGroup(_) = goal { Via::Server } else { via };
+        let (retry_at, undisturbed_since) = (self.now(), is_undisturbed.then(|| self.now()));
+        self.operators.jobs.push(Job {
+            goal,
+            group,
+            via,
+            interrupt,
+            attempts: 0,
+            attempt: None,
+            retry_at,
+            undisturbed_since,
+        });
+        self.is_reconfiguring = true;
+        self.last_moved = None;
+    }
+
+    /// Does what an operator does before the operation itself. Returns `None` if that is all.
+    fn prepare(&mut self, group: usize, op: AdminOp) -> Step<Option<Goal>> {
+        let overview = self.statuses().find_map(|status| status.group(group).cloned());
+        let is_wanted = self.context.lock().groups[group].is_wanted;
+        Ok(Some(match op {
+            AdminOp::Join => return self.set_up(Bootstrap::Join(self.contact_addresses())).map(|_| None),
+            AdminOp::Add => Goal::Add(self.set_up(Bootstrap::WaitToBeAdded)?),
+            AdminOp::Remove(target) => Goal::Remove(self.removable(group, target)?),
+            AdminOp::Replace(target) => Goal::Replace {
+                old: self.removable(group, target)?,
+                new: self.set_up(Bootstrap::WaitToBeAdded)?,
+            },
+            AdminOp::Transfer(target) => Goal::Transfer(self.resolve(group, target)?),
+            AdminOp::CreateGroup => {
+                self.run_until(Duration::from_secs(5), |director| {
+                    !director.operators.is_removing_group(group)
+                })?;
+                require(!self.context.lock().groups[group].is_wanted, "the group exists")?;
+                require(!self.operators.is_removing_group(group), "the group is being removed")?;
+                self.want_group(group);
+                return Ok(None);
+            }
+            AdminOp::RemoveGroup => {
+                let id = overview.filter(|_| is_wanted).ok_or(Abort::Skipped("there is no such group"))?.id;
+                let state = &mut self.context.lock().groups[group];
+                require(!state.removed.contains(&id), "the group was not created again yet")?;
+                (state.is_wanted, state.incarnation) = (false, state.incarnation + 1);
+                Goal::RemoveGroup(id)
+            }
+            AdminOp::MoveReplica(target) => {
+                let servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
+                let (with, without): (Vec<_>, Vec<_>) =
+                    self.wanted().into_iter().partition(|at| servers.contains(&self.hosts[*at].address()));
+                let old = self.resolve(group, target)?;
+                let old = if with.contains(&old) { old } else { with.first().copied().unwrap_or(old) };
+                // If all servers have a replica, the operator names one of them by mistake.
+                Goal::MoveReplica {
+                    old,
+                    new: self.random.pick(&without).or(with.last()).copied().unwrap_or(old),
+                }
+            }
+            AdminOp::BalanceLeaders => Goal::BalanceLeaders,
+            AdminOp::SetKeyBudget => Goal::SetKeyBudget,
+            AdminOp::Backup => Goal::Backup,
+            AdminOp::Misdirected(choice) => {
+                let (wrong, old) =
+                    (self.network.foreign_address(&self.context), self.contact_addresses().remove(0));
+                Goal::Misdirected(match choice % 4 {
+                    0 => AdminRequest::Add(wrong),
+                    1 => AdminRequest::Remove(wrong),
+                    2 => AdminRequest::Replace { old, new: wrong },
+                    _ => AdminRequest::Transfer { group: None, to: wrong },
+                })
+            }
+        }))
+    }
+
+    /// Returns the addresses of the members, or those of the founders if there are none yet.
+    pub(super) fn contact_addresses(&self) -> Vec<String> {
+        let mut members = self.members_except(usize::MAX);
+        members.retain(|address| !self.network.has_foreign_server(address));
+        if members.is_empty() { self.founders() } else { members }
+    }
+
+    /// Returns a server that the operators may ask to remove. The library must refuse if the others need it now.
+    fn removable(&mut self, group: usize, target: Target) -> Step<usize> {
+        let at = self.resolve(group, target)?;
+        let stays = |other: &usize| self.hosts[*other].is_established && !self.operators.is_removing(*other);
+        require(!self.has_lost_data, "a server that has lost its data is not replaced yet")?;
+        require(stays(&at) && !self.operators.is_adding(at), "it is joining or leaving")?;
+        require(self.wanted().into_iter().filter(stays).count() > 1, "it is the last server")?;
+        Ok(at)
+    }
+
+    /// Lets the programs start a group.
+    pub(super) fn want_group(&self, group: usize) {
+        self.context.count(Count::GroupsCreated);
+        let state = &mut self.context.lock().groups[group];
+        (state.is_wanted, state.incarnation) = (true, state.incarnation + 1);
+    }
+
+    /// Switches off a server that was removed.
+    pub(super) fn retire(&mut self, at: usize) {
+        self.context.count(Count::ServersRemoved);
+        self.empty(at, Duration::ZERO);
+        self.hosts[at].is_wanted = false;
+        if self.random.per_mille(500) {
+            self.hosts[at].machine.power_on();
+        }
+        self.operators
+            .abandon(|goal| matches!(goal, Goal::Remove(old) | Goal::Replace { old, .. } if *old == at));
+    }
+}

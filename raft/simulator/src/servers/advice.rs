@@ -1,0 +1,152 @@
+//! What an operator does when the program of a server has ended: what its error says.
+
+use std::time::Duration;
+
+use quorate::{
+    runtime::StopReason,
+    server::{GroupError, JoinError, ServerError},
+};
+
+use super::{Director, api::Bootstrap, hosts::Directory, program::Exit};
+use crate::counts::Count;
+
+/// How long an operator takes to read an error and to do what it says.
+const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+
+impl Director {
+    pub(super) fn follow_advice(&mut self, at: usize, exit: &Exit) {
+        let text = match exit {
+            Exit::Stopped(StopReason::Requested) => return,
+            Exit::NotStarted(error) => error.to_string(),
+            Exit::GroupNotStarted(error) => error.to_string(),
+            Exit::Stopped(reason) => reason.to_string(),
+        };
+        self.context.note(format!("m{} exits: {text}", at + 1));
+        self.context.count(Count::AdviceTaken);
+        self.disturb();
+        self.hosts[at].start_at = Some(self.now() + self.reading_time());
+        let host = &mut self.hosts[at];
+        let is_explained = match exit {
+            Exit::NotStarted(ServerError::Removed) | Exit::Stopped(StopReason::Removed) => {
+                self.on_removed(at)
+            }
+            Exit::NotStarted(ServerError::ProgramTooOld(_))
+            | Exit::GroupNotStarted(GroupError::ProgramTooOld { .. }) => {
+                !std::mem::replace(&mut host.options.is_latest, true)
+            }
+            Exit::NotStarted(ServerError::Join(error)) => self.on_join_error(at, error),
+            Exit::NotStarted(
+                ServerError::TimedOut(_) | ServerError::NotInList { .. } | ServerError::ClusterUnknown { .. },
+            ) => {
+                self.correct_addresses(at);
+                true
+            }
+            Exit::NotStarted(ServerError::DamagedAgain { .. }) => {
+                self.start_as_new_member(at);
+                true
+            }
+            // The error says: "Start it with `rejoin_if_damaged`."
+            _ if matches!(host.directory, Directory::Damaged(_)) && !host.options.rejoins => {
+                host.options.rejoins = true;
+                true
+            }
+            // A version may have begun that the program does not support. Otherwise, the error will come again.
+            _ if !host.options.is_latest => {
+                host.options.is_latest = true;
+                true
+            }
+            // A running server has found the damage. It will rejoin when it starts.
+            Exit::Stopped(_) | Exit::GroupNotStarted(_) => matches!(host.directory, Directory::Damaged(_)),
+            Exit::NotStarted(_) => false,
+        };
+        if !is_explained {
+            self.violate(0, "servers stop only for a reason", format!("m{}: {text}", at + 1));
+        }
+    }
+
+    fn reading_time(&mut self) -> Duration {
+        self.random.duration(READING.0, READING.1)
+    }
+
+    /// Handles a server that says that it was removed. Returns whether that can be true.
+    fn on_removed(&mut self, at: usize) -> bool {
+        if self.operators.is_removing(at) {
+            self.retire(at);
+            return true;
+        }
+        // A join may time out, and an old copy may belong to a member that was replaced.
+        let is_possible = !self.hosts[at].is_established || self.hosts[at].directory == Directory::Restored;
+        self.start_as_new_member(at);
+        is_possible
+    }
+
+    /// Handles a server that cannot found or join its cluster. Returns whether that can have a reason.
+    fn on_join_error(&mut self, at: usize, error: &JoinError) -> bool {
+        let (members, host) = (self.members_except(at), &mut self.hosts[at]);
+        match error {
+            JoinError::OtherListBefore { before } if before.contains(&host.options.address) => {
+                host.options.bootstrap = Bootstrap::Found(before.iter().cloned().collect());
+            }
+            JoinError::OtherListBefore { .. } => self.start_as_new_member(at),
+            JoinError::ClusterExists { address } => {
+                (host.options.bootstrap, host.options.takes_over) =
+                    (Bootstrap::Join(vec![address.clone()]), host.was_member);
+            }
+            JoinError::Claimed { .. } if !members.is_empty() => {
+                (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
+            }
+            JoinError::EmptiedWhileFounding { .. } if self.was_settled => return false,
+            JoinError::EmptiedWhileFounding { .. } => self.found_again(),
+            // The address belongs to the server that was here before, or the program is too old.
+            JoinError::Refused { reason, .. } if reason.contains("version") => host.options.is_latest = true,
+            JoinError::Refused { .. } => host.options.takes_over = true,
+            _ => self.correct_addresses(at),
+        }
+        true
+    }
+
+    /// Gives a server the current addresses of the others.
+    fn correct_addresses(&mut self, at: usize) {
+        let (members, founders) = (self.members_except(at), self.founders());
+        let host = &mut self.hosts[at];
+        match host.options.bootstrap {
+            Bootstrap::WaitToBeAdded if self.operators.is_adding(at) => {}
+            Bootstrap::Found(_) if !self.was_settled => host.options.bootstrap = Bootstrap::Found(founders),
+            _ if members.is_empty() => {}
+            _ => {
+                host.options.bootstrap = Bootstrap::Join(members);
+                host.options.takes_over |= host.was_member;
+            }
+        }
+    }
+
+    /// Does what the error says: "Empty its directory, and start it with `join`."
+    fn start_as_new_member(&mut self, at: usize) {
+        let (delay, members) = (self.reading_time(), self.members_except(at));
+        self.empty(at, delay);
+        if !self.operators.is_adding(at) {
+            let options = &mut self.hosts[at].options;
+            (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
+        }
+    }
+
+    /// Does what the error says: "Empty the directories of all founders, and start them again."
+    fn found_again(&mut self) {
+        self.context.note("all founders begin again");
+        let founders = self.founders();
+        for at in 0..founders.len() {
+            let delay = self.reading_time();
+            self.empty(at, delay);
+            let host = &mut self.hosts[at];
+            (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Found(founders.clone()), false);
+            (host.was_member, host.copy) = (false, None);
+        }
+        self.emptied_founders = 0;
+    }
+
+    /// Returns the correct list of founders.
+    pub(super) fn founders(&self) -> Vec<String> {
+        let count = usize::try_from(self.context.plan.voters).unwrap_or(usize::MAX);
+        self.hosts.iter().take(count).map(super::Host::address).collect()
+    }
+}

@@ -1,0 +1,380 @@
+//! Calls the public API of the library, and hides the type of the state from the rest of the simulation.
+
+use std::{any::Any, sync::Arc, time::Duration};
+
+use quorate::{
+    GroupId, NodeId, Server, ServerBuilder,
+    runtime::{Consistency as LocalConsistency, NodeStatus, StopReason},
+    server::{
+        Admin, Client, Group, GroupError, GroupOverview, OperationError, ReadConsistency as Consistency,
+        ServerError,
+    },
+    typed::{CallError, OnDisk, State},
+};
+use slog::Logger;
+
+use super::{
+    ledger::{Command, Contents, LATEST, Ledger, View},
+    shared::Context,
+};
+
+/// The data directory of every server.
+pub(super) const DIRECTORY: &str = "/data";
+
+/// How long a server waits for others when it starts, before its operator checks its options.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The number of keys that operators let a group remember. It is more than any simulation uses.
+const KEY_BUDGET: u64 = 100_000;
+
+pub(super) type RemoteClient = Client<Ledger<LATEST>>;
+
+/// The options with which an operator starts a server.
+#[derive(Clone, Debug)]
+pub(super) struct ServerOptions {
+    pub(super) address: String,
+    pub(super) bootstrap: Bootstrap,
+    pub(super) takes_over: bool,
+    pub(super) rejoins: bool,
+    /// Whether the program supports the latest version of the state.
+    pub(super) is_latest: bool,
+}
+
+/// How a server with an empty directory finds its cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Bootstrap {
+    Found(Vec<String>),
+    Join(Vec<String>),
+    WaitToBeAdded,
+}
+
+/// A request to a group.
+#[derive(Clone, Debug)]
+pub(super) enum Request {
+    Call(Command),
+    /// Appends the command with this number, which is also its key.
+    CallOnce(u64),
+    Query(Consistency),
+    /// Reads with a closure.
+    Read,
+    /// Waits with a closure until the state has this many commands.
+    WaitUntil(u64),
+    /// Waits until the state differs from this one.
+    Watch(View),
+}
+
+/// An administrative operation. Servers are given by their addresses, and `None` is the main group.
+#[derive(Clone, Debug)]
+pub(super) enum AdminRequest {
+    Add(String),
+    Remove(String),
+    Replace { old: String, new: String },
+    Transfer { group: Option<String>, to: String },
+    RemoveGroup(String),
+    MoveReplica { group: String, old: String, new: String },
+    BalanceLeaders,
+    SetKeyBudget(Option<String>),
+    Backup(String),
+}
+
+/// A local or remote handle of a group.
+pub(super) trait Handle: Send + Sync {
+    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError>;
+
+    /// Sends a command, and returns what the caller would wait for.
+    fn call_async(&self, command: Command) -> Box<dyn Any + Send>;
+}
+
+/// The handle of a group in the process of a server.
+pub(super) trait LocalHandle: Handle {
+    fn id(&self) -> GroupId;
+
+    /// Returns the status of the replica on this server, if there is one.
+    fn status(&self) -> Option<NodeStatus>;
+
+    /// Returns the state of the replica on this server. The positions of the commands are only copied on request.
+    fn local_state(&self, with_positions: bool) -> Result<Contents, CallError>;
+
+    /// Executes an operation. The handle must be that of the group which the request names, or of the main group.
+    fn administer(&self, request: &AdminRequest) -> Result<(), OperationError>;
+}
+
+/// A running server.
+pub(super) trait AnyServer: Send + Sync {
+    fn main_group(&self) -> Arc<dyn LocalHandle>;
+    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn LocalHandle>, GroupError>;
+    fn cluster_id(&self) -> u64;
+    fn addresses(&self) -> Vec<(NodeId, String)>;
+    fn groups(&self) -> Vec<GroupOverview>;
+    fn stop(&self) -> Result<(), StopReason>;
+}
+
+/// A ledger of any version, in memory or on disk.
+trait AnyLedger:
+    State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone + Sync
+{
+}
+
+impl<S: State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone + Sync> AnyLedger
+    for S
+{
+}
+
+/// Starts a server in the current process.
+pub(super) fn start_server(
+    context: &Context,
+    directory: &str,
+    options: &ServerOptions,
+    logger: Logger,
+) -> Result<Box<dyn AnyServer>, ServerError> {
+    match (context.is_on_disk(), options.is_latest) {
+        (false, false) => start(context, directory, options, logger, Ledger::<1>::default()),
+        (false, true) => start(context, directory, options, logger, Ledger::<LATEST>::default()),
+        (true, false) => start(context, directory, options, logger, OnDisk::new(Ledger::<1>::open)),
+        (true, true) => start(context, directory, options, logger, OnDisk::new(Ledger::<LATEST>::open)),
+    }
+}
+
+fn start<S: AnyLedger>(
+    context: &Context,
+    directory: &str,
+    options: &ServerOptions,
+    logger: Logger,
+    state: S,
+) -> Result<Box<dyn AnyServer>, ServerError> {
+    let builder = builder(context, directory, &options.address).logger(logger).timeout(START_TIMEOUT);
+    let builder = match &options.bootstrap {
+        Bootstrap::Found(founders) => builder.cluster(founders),
+        Bootstrap::Join(members) => members.iter().fold(builder.wait_to_be_added(), ServerBuilder::join),
+        Bootstrap::WaitToBeAdded => builder.wait_to_be_added(),
+    };
+    let builder = if options.takes_over { builder.take_over() } else { builder };
+    let builder = if options.rejoins { builder.rejoin_if_damaged() } else { builder };
+    let server = Arc::new(builder.start(state.clone())?.with_timeout(context.plan.clients.timeout));
+    Ok(Box::new(TypedServer { server, state, context: context.clone() }))
+}
+
+/// Runs the only server of another cluster, until its process is killed.
+pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
+    let builder = builder(context, directory, address).logger(quorate::logging::discard());
+    if let Ok(server) = builder.start(Ledger::<LATEST>::foreign()) {
+        let names = (1..=context.plan.groups.len()).filter_map(super::shared::group_name);
+        let _groups: Vec<_> =
+            names.map(|name| server.group(name).start(Ledger::<LATEST>::foreign())).collect();
+        server.wait();
+    }
+}
+
+fn builder<S: State>(context: &Context, directory: &str, address: &str) -> ServerBuilder<S> {
+    let nodes = &context.plan.nodes;
+    Server::open(directory).listen(address).insecure().tune(|config| {
+        config.options.compact_after_bytes = nodes.compact_after_bytes;
+        config.options.keep_entries = nodes.keep_entries;
+        config.disk.segment_bytes = nodes.segment_bytes;
+    })
+}
+
+pub(super) fn connect(addresses: &[String], cluster: Option<u64>, timeout: Duration) -> RemoteClient {
+    let builder = Client::of(addresses).timeout(timeout);
+    match cluster {
+        Some(cluster) => builder.cluster_id(cluster).connect(),
+        None => builder.connect(),
+    }
+}
+
+/// Returns the handle of the group with this name, or of the main group.
+pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<dyn Handle> {
+    Arc::new(name.map_or_else(|| client.clone(), |name| client.group(name)))
+}
+
+/// Executes an operation with a new [`Admin`].
+pub(super) fn administer(
+    addresses: &[String],
+    cluster: u64,
+    request: &AdminRequest,
+) -> Result<(), OperationError> {
+    let admin = Admin::of(addresses).cluster_id(cluster).connect();
+    let mut operation = match request {
+        AdminRequest::Add(address) => admin.add(address),
+        AdminRequest::Remove(address) => admin.remove(address),
+        AdminRequest::Replace { old, new } => admin.replace(old, new),
+        AdminRequest::Transfer { group: None, to } => admin.transfer(to),
+        AdminRequest::Transfer { group: Some(group), to } => admin.transfer_group(group, to),
+        AdminRequest::RemoveGroup(_) => return Err(OperationError::GivenUp),
+        AdminRequest::MoveReplica { group, old, new } => admin.replace_replica(group, old, new),
+        AdminRequest::BalanceLeaders => admin.spread_leaders(),
+        AdminRequest::SetKeyBudget(group) => return admin.set_key_budget(group.as_deref(), KEY_BUDGET),
+        AdminRequest::Backup(path) => admin.backup(path, |_| ()),
+    };
+    operation.wait(Duration::MAX)
+}
+
+struct TypedServer<S: State> {
+    server: Arc<Server<S>>,
+    /// The initial state of each group.
+    state: S,
+    context: Context,
+}
+
+impl<S: AnyLedger> AnyServer for TypedServer<S> {
+    fn main_group(&self) -> Arc<dyn LocalHandle> {
+        Arc::clone(&self.server) as _
+    }
+
+    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn LocalHandle>, GroupError> {
+        let plan = &self.context.plan;
+        let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).tune(|config| {
+            config.options.compact_after_bytes =
+                config.options.compact_after_bytes.min(plan.nodes.compact_after_bytes);
+            config.options.keep_entries = config.options.keep_entries.min(plan.nodes.keep_entries);
+        });
+        Ok(Arc::new(builder.start(self.state.clone())?.with_timeout(plan.clients.timeout)))
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.server.cluster_id()
+    }
+
+    fn addresses(&self) -> Vec<(NodeId, String)> {
+        self.server.addresses()
+    }
+
+    fn groups(&self) -> Vec<GroupOverview> {
+        self.server.groups()
+    }
+
+    fn stop(&self) -> Result<(), StopReason> {
+        self.server.stop()
+    }
+}
+
+/// Converts a command. A program cannot send one of a later version.
+fn known<S: AnyLedger>(command: Command) -> Result<S::Command, CallError> {
+    command.try_into().map_err(|_| CallError::NotReadOnly)
+}
+
+fn view(ledger: &impl AsRef<Contents>) -> View {
+    ledger.as_ref().view.clone()
+}
+
+fn copy(contents: &Contents, with_positions: bool) -> Contents {
+    if with_positions { contents.clone() } else { Contents::of_view(contents.view.clone()) }
+}
+
+impl<S: AnyLedger> Handle for Server<S> {
+    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
+        match request {
+            Request::Call(command) => self.propose(known::<S>(command)?)?.wait(timeout),
+            Request::CallOnce(number) => {
+                self.call_once(number.to_string(), known::<S>(Command::Append(number))?)
+            }
+            Request::Query(Consistency::Local) => self.read_at(LocalConsistency::Local, |state| view(state)),
+            Request::Query(_) | Request::Read => self.query(|state| view(state)).wait(timeout),
+            Request::WaitUntil(least) => {
+                self.read_when(move |state| Some(view(state)).filter(|view| view.position >= least))
+            }
+            Request::Watch(seen) => {
+                self.read_when(move |state| Some(view(state)).filter(|view| *view != seen))
+            }
+        }
+    }
+
+    fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
+        Box::new(known::<S>(command).map(|command| self.propose(command)))
+    }
+}
+
+impl<S: AnyLedger> Handle for Group<S> {
+    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
+        match request {
+            Request::Call(command) => self.propose(known::<S>(command)?)?.wait(timeout),
+            Request::CallOnce(number) => {
+                self.call_once(number.to_string(), known::<S>(Command::Append(number))?)
+            }
+            Request::Query(_) => self.look(known::<S>(Command::Get)?),
+            Request::Read => self.query(|state| view(state)).wait(timeout),
+            Request::WaitUntil(least) => {
+                self.read_when(move |state| Some(view(state)).filter(|view| view.position >= least))
+            }
+            Request::Watch(seen) => self.look_when_changed(known::<S>(Command::Get)?, &seen),
+        }
+    }
+
+    fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
+        Box::new(known::<S>(command).map(|command| self.propose(command)))
+    }
+}
+
+impl Handle for RemoteClient {
+    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
+        match request {
+            Request::Call(command) => self.propose(known::<Ledger<LATEST>>(command)?)?.wait(timeout),
+            Request::CallOnce(number) => {
+                self.call_once(number.to_string(), known::<Ledger<LATEST>>(Command::Append(number))?)
+            }
+            Request::Query(Consistency::Linearizable) | Request::WaitUntil(_) => {
+                self.query(known::<Ledger<LATEST>>(Command::Get)?)?.wait(timeout)
+            }
+            Request::Query(consistency) => self.look_at(consistency, known::<Ledger<LATEST>>(Command::Get)?),
+            Request::Read => self.read(view),
+            Request::Watch(seen) => self.look_when_changed(known::<Ledger<LATEST>>(Command::Get)?, &seen),
+        }
+    }
+
+    fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
+        Box::new(known::<Ledger<LATEST>>(command).map(|command| self.propose(command)))
+    }
+}
+
+impl<S: AnyLedger> LocalHandle for Server<S> {
+    fn id(&self) -> GroupId {
+        GroupId::MAIN
+    }
+
+    fn status(&self) -> Option<NodeStatus> {
+        Some(self.status())
+    }
+
+    fn local_state(&self, with_positions: bool) -> Result<Contents, CallError> {
+        self.read_at(LocalConsistency::Local, move |state| copy(state.as_ref(), with_positions))
+    }
+
+    fn administer(&self, request: &AdminRequest) -> Result<(), OperationError> {
+        let mut operation = match request {
+            AdminRequest::Add(address) => self.add(address),
+            AdminRequest::Remove(address) => self.remove(address),
+            AdminRequest::Replace { old, new } => self.replace(old, new),
+            AdminRequest::Transfer { to, .. } => self.transfer(to),
+            AdminRequest::RemoveGroup(name) => self.remove_group(name),
+            AdminRequest::BalanceLeaders => self.spread_leaders(),
+            AdminRequest::Backup(path) => self.backup(path),
+            AdminRequest::SetKeyBudget(_) => {
+                return self.set_key_budget(KEY_BUDGET).map_err(|_| OperationError::GivenUp);
+            }
+            AdminRequest::MoveReplica { .. } => return Err(OperationError::GivenUp),
+        };
+        operation.wait(Duration::MAX)
+    }
+}
+
+impl<S: AnyLedger> LocalHandle for Group<S> {
+    fn id(&self) -> GroupId {
+        self.id()
+    }
+
+    fn status(&self) -> Option<NodeStatus> {
+        self.status()
+    }
+
+    fn local_state(&self, with_positions: bool) -> Result<Contents, CallError> {
+        self.read_at(LocalConsistency::Local, move |state| copy(state.as_ref(), with_positions))
+    }
+
+    fn administer(&self, request: &AdminRequest) -> Result<(), OperationError> {
+        match request {
+            AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
+            AdminRequest::MoveReplica { old, new, .. } => self.replace(old, new).wait(Duration::MAX),
+            _ => self.set_key_budget(KEY_BUDGET).map_err(|_| OperationError::GivenUp),
+        }
+    }
+}

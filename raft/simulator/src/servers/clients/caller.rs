@@ -1,0 +1,265 @@
+//! Sends one request to a group, and checks its reply.
+
+use std::{any::Any, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quorate::{server::ReadConsistency as Consistency, typed::CallError};
+
+use crate::{
+    counts::Count,
+    os,
+    servers::{
+        api::{Handle, RemoteClient, Request},
+        history::{MONOTONIC_READS, check_rules},
+        ledger::{Command, LEASE, View},
+        shared::{ClientId, Context},
+    },
+    trace::What,
+    violation::{BrokenGuarantee, ensure},
+};
+
+const OWN_CLUSTER: &str = "a client's loyalty to its cluster";
+const TIMERS: &str = "punctuality of timers";
+
+/// If nothing fails, a waiting client must be notified of a change within this time. A client that only polled would be
+/// slower.
+const NOTIFICATION_MAX: Duration = Duration::from_secs(1);
+
+/// The time after which a lease must have ended, if its group has a leader.
+const LEASE_MAX: Duration = Duration::from_secs(15);
+
+/// What a client can do with a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    Call,
+    /// Sends a command that is refused until version 2 of the state has begun.
+    CallV2,
+    CallOnce,
+    /// Sends the latest command with a key again, which may be that of another client.
+    RepeatKey,
+    Query(Consistency),
+    Read,
+    WaitUntil,
+    Watch,
+}
+
+/// The handle of one client for one group. Clones are used by several threads.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) context: Context,
+    pub(super) id: ClientId,
+    pub(super) group: usize,
+    /// The [incarnation](crate::servers::shared::GroupState::incarnation) of the group for which the handle is used.
+    pub(super) incarnation: u64,
+    pub(super) handle: Arc<dyn Handle>,
+    /// The client to which a remote handle belongs.
+    pub(super) client: Option<RemoteClient>,
+    /// The greatest position that a reply has shown to this handle, except for local reads.
+    pub(super) seen: Arc<Mutex<u64>>,
+    pub(super) timeout: Duration,
+}
+
+/// What was known when a request began.
+struct Before {
+    cluster: Option<u64>,
+    latest: u64,
+    seen: u64,
+}
+
+impl Caller {
+    pub(super) fn execute(&self, step: Step) -> Result<View, CallError> {
+        let number = self.next_number();
+        // A state on disk cannot be sent to another process, so closures only work where there is a replica.
+        let has_closures = !self.context.is_on_disk() || (self.client.is_none() && self.group == 0);
+        match step {
+            Step::Call => self.send(Request::Call(Command::Append(number))),
+            Step::CallV2 => self.send(Request::Call(Command::AppendV2(number))),
+            Step::CallOnce => {
+                self.context.lock().groups[self.group].history.last_keyed = Some(number);
+                self.send(Request::CallOnce(number))
+            }
+            Step::RepeatKey => {
+                let last = self.context.lock().groups[self.group].history.last_keyed;
+                self.send(Request::CallOnce(last.unwrap_or(number)))
+            }
+            Step::Query(consistency) => self.send(Request::Query(consistency)),
+            Step::Read if has_closures => self.send(Request::Read),
+            Step::WaitUntil if has_closures => {
+                let position = self.execute(Step::Call)?.position;
+                self.send(Request::WaitUntil(position))
+            }
+            Step::Read | Step::WaitUntil => self.send(Request::Query(Consistency::Linearizable)),
+            Step::Watch => self.watch().map(|(view, _)| view),
+        }
+    }
+
+    /// Sends a command without waiting for its reply.
+    pub(super) fn call_async(&self) -> Box<dyn Any + Send> {
+        self.handle.call_async(Command::Append(self.next_number()))
+    }
+
+    /// Checks that a waiting client is notified promptly. Nothing may fail meanwhile.
+    pub(super) fn check_notification(&self) -> Result<View, CallError> {
+        let (view, delay) = self.watch()?;
+        self.report(ensure(delay <= NOTIFICATION_MAX, "prompt notification", || {
+            format!("a waiting client learned of a change after {delay:?}")
+        }));
+        Ok(view)
+    }
+
+    /// Takes a lease, and checks that it ends without another command, but not early.
+    pub(super) fn check_lease(&self) -> Result<View, CallError> {
+        let sent = self.context.now();
+        self.send(Request::Call(Command::Lease(self.next_number())))?;
+        let granted = self.context.now();
+        loop {
+            let view = self.send(Request::Query(Consistency::Linearizable))?;
+            let now = self.context.now();
+            if !view.has_lease || now > granted + LEASE_MAX {
+                let is_punctual = !view.has_lease && now + Duration::from_millis(2) >= sent + LEASE;
+                self.report(ensure(is_punctual, TIMERS, || {
+                    let state = if view.has_lease { "has not ended" } else { "has ended" };
+                    format!("a lease of {LEASE:?} {state} after {:?}", now.saturating_sub(sent))
+                }));
+                return Ok(view);
+            }
+            os::sleep(LEASE * 2 / 3);
+        }
+    }
+
+    /// Changes the state while another thread waits for that. Returns what the thread has seen, and how much later than
+    /// the reply to the command.
+    fn watch(&self) -> Result<(View, Duration), CallError> {
+        let (seen, watcher) = (self.execute(Step::Call)?, self.clone());
+        let watching = os::spawn("watch", move || watcher.send(Request::Watch(seen)));
+        os::sleep(Duration::from_millis(100));
+        self.execute(Step::Call)?;
+        let changed = self.context.now();
+        let view = watching.join().unwrap_or(Err(CallError::TimedOut))?;
+        Ok((view, self.context.now().saturating_sub(changed)))
+    }
+
+    fn next_number(&self) -> u64 {
+        let mut shared = self.context.lock();
+        shared.requests += 1;
+        shared.requests
+    }
+
+    fn cluster_id(&self) -> Option<u64> {
+        self.client.as_ref().map_or_else(|| self.context.lock().cluster, RemoteClient::cluster_id)
+    }
+
+    fn send(&self, request: Request) -> Result<View, CallError> {
+        let (cluster, seen) = (self.cluster_id(), *self.seen.lock());
+        let before = Before { cluster, seen, latest: self.context.lock().groups[self.group].history.latest };
+        self.trace(|| format!("{request:?}"));
+        let result = self.handle.send(request.clone(), self.timeout);
+        self.trace(|| match &result {
+            Ok(view) => format!("{request:?} -> position {}", view.position),
+            Err(error) => format!("{request:?} -> {error}"),
+        });
+        let checked = match &result {
+            Ok(view) => self.on_reply(&request, &before, view),
+            Err(error) => {
+                self.on_error(&request, error);
+                Ok(())
+            }
+        };
+        self.report(checked.map_err(|broken| BrokenGuarantee {
+            message: format!("{request:?} of client {}: {}", self.id.number, broken.message),
+            ..broken
+        }));
+        result
+    }
+
+    fn on_error(&self, request: &Request, error: &CallError) {
+        let mut shared = self.context.lock();
+        match request {
+            Request::Call(_) | Request::CallOnce(_) if error.may_have_taken_effect() => {
+                shared.counts.count(Count::CommandsUnknown);
+            }
+            Request::Call(Command::Append(number) | Command::AppendV2(number)) => {
+                shared.counts.count(Count::CommandsRefused);
+                let state = &mut shared.groups[self.group];
+                state.history.refused.extend((state.incarnation == self.incarnation).then_some(number));
+            }
+            _ => shared.counts.count(Count::ReadsRefused),
+        }
+    }
+
+    fn on_reply(&self, request: &Request, before: &Before, view: &View) -> Result<(), BrokenGuarantee> {
+        let cluster = self.cluster_id();
+        let mut shared = self.context.lock();
+        if view.is_foreign {
+            // A client that knows no cluster yet stays with the first one that answers.
+            let is_ours = |id: u64| shared.cluster == Some(id) || shared.predecessors.contains(&id);
+            return ensure(!before.cluster.is_some_and(is_ours), OWN_CLUSTER, || {
+                "another cluster has answered".into()
+            });
+        }
+        check_rules(view)?;
+        if shared.groups[self.group].incarnation != self.incarnation {
+            return Ok(());
+        }
+        ensure(
+            before.cluster.is_none() || before.cluster != shared.cluster || cluster == shared.cluster,
+            OWN_CLUSTER,
+            || "the client has returned to an earlier cluster".into(),
+        )?;
+        // A server of an earlier cluster may have answered before the client has found the current one.
+        if cluster.is_none()
+            || cluster != shared.cluster
+            || (before.cluster != cluster && !shared.predecessors.is_empty())
+        {
+            return Ok(());
+        }
+        shared.counts.count(match request {
+            Request::Call(_) => Count::Commands,
+            Request::CallOnce(_) => Count::CommandsWithKeys,
+            Request::Query(Consistency::Local | Consistency::Sequential) => Count::ReadsLocal,
+            Request::Watch(_) | Request::WaitUntil(_) => Count::ChangesTold,
+            Request::Query(_) | Request::Read => Count::ReadsLinearizable,
+        });
+        let history = &mut shared.groups[self.group].history;
+        let at_least = |least: u64| {
+            ensure(view.position >= least, MONOTONIC_READS, || {
+                format!("the reply contains {} commands, but the client has seen {least}", view.position)
+            })
+        };
+        match request {
+            Request::Query(Consistency::Local) => return history.on_view(view),
+            Request::Query(Consistency::Sequential) => {
+                at_least(before.seen).and_then(|()| history.on_view(view))?
+            }
+            Request::Watch(seen) => {
+                ensure(view != seen, MONOTONIC_READS, || "the state has not changed".into())?;
+                at_least(seen.position.min(before.seen)).and_then(|()| history.on_view(view))?;
+            }
+            Request::Call(Command::Append(number) | Command::AppendV2(number) | Command::Lease(number)) => {
+                history.on_linearizable(view, before.latest + 1)?;
+                history.on_acknowledged(*number, view)?;
+            }
+            Request::CallOnce(number) => {
+                // The reply may be that of an earlier call with the same key.
+                history.on_linearizable(view, 1)?;
+                history.on_acknowledged(*number, view)?;
+            }
+            _ => history.on_linearizable(view, before.latest)?,
+        }
+        let mut seen = self.seen.lock();
+        *seen = view.position.max(*seen);
+        Ok(())
+    }
+
+    fn report(&self, result: Result<(), BrokenGuarantee>) {
+        self.context.report(self.group, result);
+    }
+
+    fn trace(&self, text: impl FnOnce() -> String) {
+        let place = || self.id.host.map_or(String::new(), |host| format!("on m{}, ", host + 1));
+        let keeps_records = self.context.lock().trace.keeps_records();
+        let text =
+            if keeps_records { format!("{}g{}: {}", place(), self.group, text()) } else { String::new() };
+        self.context.record(None, What::Client { client: self.id.number, text });
+    }
+}

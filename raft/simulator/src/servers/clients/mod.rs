@@ -1,0 +1,312 @@
+//! The programs of clients, in their own processes or in those of servers.
+
+mod caller;
+
+use std::{
+    any::Any,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use quorate::{server::ReadConsistency as Consistency, typed::CallError};
+
+use self::caller::{Caller, Step};
+use super::{
+    api::{self, RemoteClient},
+    faults::network::proxy_address,
+    ledger::View,
+    program::Program,
+    shared::{ClientId, Context, Probe, ProbeKind, group_name},
+};
+use crate::{
+    os::{self, Machine},
+    plan::{ClientBehavior, ClientProgram, ClientRoute, Plan},
+    random::Random,
+};
+
+/// The steps of a probe. All other steps are drawn from these too.
+const STEPS: [Step; 9] = [
+    Step::Query(Consistency::Local),
+    Step::Query(Consistency::Sequential),
+    Step::Query(Consistency::Linearizable),
+    Step::Call,
+    Step::CallOnce,
+    Step::RepeatKey,
+    Step::Read,
+    Step::WaitUntil,
+    Step::Watch,
+];
+
+/// The interval at which a client that has nothing to do looks for a probe.
+const POLL: Duration = Duration::from_millis(100);
+
+/// More commands than a client keeps in flight.
+const BURST: usize = 1_100;
+
+/// Returns the programs of all clients of a plan, with their numbers.
+pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgram)> {
+    (0..plan.clients.count)
+        .map(|number| (number, plan.client_programs.get(number).copied().unwrap_or_default()))
+}
+
+/// Starts the remote clients. Those that need the proxy run on the machine `outside`.
+pub(super) fn spawn_remote(context: &Context, inside: &Machine, outside: &Machine) {
+    for (number, program) in
+        programs(&context.plan).filter(|(_, program)| program.route != ClientRoute::Local)
+    {
+        let machine = if program.route == ClientRoute::Proxy { outside } else { inside };
+        let client = Client::new(context, ClientId { number, host: None }, program, None);
+        machine.start_process(&format!("client {number}")).spawn("client", move || client.run());
+    }
+}
+
+/// Starts the local clients in the process of a server.
+pub(super) fn spawn_local(context: &Context, host: usize, server: &Arc<Program>) {
+    for (number, program) in
+        programs(&context.plan).filter(|(_, program)| program.route == ClientRoute::Local)
+    {
+        let client =
+            Client::new(context, ClientId { number, host: Some(host) }, program, Some(Arc::clone(server)));
+        os::spawn("client", move || client.run());
+    }
+}
+
+struct Client {
+    context: Context,
+    id: ClientId,
+    program: ClientProgram,
+    random: Random,
+    /// The server in whose process a local client runs.
+    server: Option<Arc<Program>>,
+    connection: Option<Connection>,
+    callers: BTreeMap<usize, Caller>,
+    /// The calls whose replies it never collects.
+    uncollected: Vec<Box<dyn Any + Send>>,
+}
+
+/// A remote client, from its start to its end.
+struct Connection {
+    client: RemoteClient,
+    since: Duration,
+    given: Vec<String>,
+    /// The further addresses that it must have learned from the servers.
+    learned: BTreeSet<String>,
+}
+
+impl Client {
+    fn new(context: &Context, id: ClientId, program: ClientProgram, server: Option<Arc<Program>>) -> Self {
+        let random = Random::new(context.plan.seed, &format!("{id:?} at {:?}", context.now()));
+        let (callers, uncollected) = (BTreeMap::new(), Vec::new());
+        Self { context: context.clone(), id, program, random, server, connection: None, callers, uncollected }
+    }
+
+    fn run(mut self) {
+        let (mut next_step, mut last_probe) = (Duration::ZERO, 0);
+        loop {
+            let (probe, is_idle) = {
+                let shared = self.context.lock();
+                (
+                    shared.probe.clone(),
+                    shared.is_idle || shared.requests >= self.context.plan.clients.requests,
+                )
+            };
+            match probe {
+                Some(probe) if probe.number != last_probe => {
+                    last_probe = probe.number;
+                    self.run_probe(&probe);
+                }
+                None if !is_idle && self.context.now() >= next_step => {
+                    self.take_step();
+                    next_step = self.context.now() + self.draw_pause();
+                }
+                _ => {
+                    let rest = next_step.saturating_sub(self.context.now());
+                    os::sleep(if rest.is_zero() { POLL } else { rest.min(POLL) });
+                }
+            }
+        }
+    }
+
+    fn draw_pause(&mut self) -> Duration {
+        let pause = self.context.plan.clients.pause;
+        match self.program.behavior {
+            ClientBehavior::Idle => self.random.duration(Duration::from_secs(3), Duration::from_secs(40)),
+            _ if self.server.is_some() => self.random.duration(Duration::ZERO, 3 * pause),
+            _ => self.random.duration(Duration::ZERO, pause),
+        }
+    }
+
+    fn draw_step(&mut self) -> Step {
+        match self.random.below(20) {
+            0 => Step::CallV2,
+            1..=5 => Step::Call,
+            _ => STEPS[self.random.index(STEPS.len())],
+        }
+    }
+
+    fn take_step(&mut self) {
+        if self.program.behavior == ClientBehavior::Brief {
+            self.disconnect();
+        }
+        let (group, step) = (self.random.index(self.context.plan.groups.len() + 1), self.draw_step());
+        let Some(mut caller) = self.caller(group) else { return };
+        match self.program.behavior {
+            ClientBehavior::Shared => {
+                let mut spawn = || {
+                    let (caller, step) = (caller.clone(), self.draw_step());
+                    os::spawn("client", move || drop(caller.execute(step)))
+                };
+                for thread in [spawn(), spawn(), spawn()] {
+                    thread.join();
+                }
+            }
+            ClientBehavior::Forgetful if self.random.per_mille(500) => {
+                let count = if self.random.per_mille(5) { BURST } else { 1 + self.random.index(4) };
+                let calls: Vec<_> = (0..count).map(|_| caller.call_async()).collect();
+                if self.random.per_mille(700) {
+                    self.uncollected.extend(calls);
+                }
+            }
+            behavior => {
+                if behavior == ClientBehavior::Impatient && self.random.per_mille(700) {
+                    caller.timeout = Duration::from_millis(1 << self.random.below(9));
+                }
+                drop(caller.execute(step));
+            }
+        }
+    }
+
+    /// Repeats each request of the probe until it succeeds, or until the director ends the probe.
+    fn run_probe(&mut self, probe: &Probe) {
+        type Check = Box<dyn Fn(&Caller) -> Result<View, CallError>>;
+        let of_step = |step: Step| {
+            (format!("{step:?}"), Box::new(move |caller: &Caller| caller.execute(step)) as Check)
+        };
+        let checks: Vec<(String, Check)> = match probe.kind {
+            ProbeKind::Connect(host) => {
+                if self.program.route == ClientRoute::OneAddress {
+                    self.connect(Some(host));
+                }
+                vec![of_step(Step::Call)]
+            }
+            ProbeKind::Call => vec![of_step(Step::Call)],
+            ProbeKind::Requests => STEPS.map(of_step).into(),
+            ProbeKind::Lease | ProbeKind::Notification if self.id.number > 0 => Vec::new(),
+            ProbeKind::Lease => vec![("a lease".to_owned(), Box::new(Caller::check_lease))],
+            ProbeKind::Notification => vec![("a watch".to_owned(), Box::new(Caller::check_notification))],
+        };
+        for group in &probe.groups {
+            for (name, check) in &checks {
+                let mut waits_for = format!("{name} in group {group}");
+                while self.publish(probe, Some(waits_for)) {
+                    let error = match self.caller(*group).map(|caller| check(&caller)) {
+                        Some(Ok(view)) if !view.is_foreign => break,
+                        Some(Err(error)) => error.to_string(),
+                        _ => "it has no handle of the group".to_owned(),
+                    };
+                    waits_for = format!("{name} in group {group} ({error})");
+                    os::sleep(POLL);
+                }
+            }
+        }
+        self.learn_addresses();
+        self.publish(probe, None);
+    }
+
+    /// Tells the director what the client is waiting for. Returns false if the probe is over.
+    fn publish(&self, probe: &Probe, waits_for: Option<String>) -> bool {
+        let mut shared = self.context.lock();
+        let is_current = shared.probe.as_ref().is_some_and(|current| current.number == probe.number);
+        if is_current {
+            shared.probe_results.insert(self.id, waits_for);
+        }
+        is_current
+    }
+
+    /// A client that was answered must know all servers, if they have not changed since it connected.
+    fn learn_addresses(&mut self) {
+        let shared = self.context.lock();
+        if let Some(connection) = &mut self.connection
+            && self.program.route != ClientRoute::Proxy
+            && shared.settled_since.is_some_and(|since| since <= connection.since)
+        {
+            connection.learned.extend(shared.addresses.values().cloned());
+        }
+    }
+
+    /// Returns the handle of a group. That of a removed group is used until there is a new group with its name.
+    fn caller(&mut self, group: usize) -> Option<Caller> {
+        if self.server.is_none() && !self.can_find_cluster() {
+            self.connect(None);
+        }
+        let (is_wanted, incarnation) = {
+            let state = &self.context.lock().groups[group];
+            (state.is_wanted, state.incarnation)
+        };
+        if is_wanted && self.callers.get(&group).is_none_or(|caller| caller.incarnation != incarnation) {
+            let client = self.connection.as_ref().map(|connection| connection.client.clone());
+            let handle = match &self.server {
+                Some(server) => server.group(group).filter(|(started, _)| *started == incarnation)?.1 as _,
+                None => api::remote_group(client.as_ref()?, group_name(group)),
+            };
+            let (context, id, timeout) = (self.context.clone(), self.id, self.context.plan.clients.timeout);
+            let caller =
+                Caller { context, id, group, incarnation, handle, client, seen: Arc::default(), timeout };
+            self.callers.insert(group, caller);
+        }
+        self.callers.get(&group).cloned()
+    }
+
+    /// Returns whether the guide promises that the remote client finds the cluster without being started again.
+    fn can_find_cluster(&mut self) -> bool {
+        let Some(mut connection) = self.connection.take() else { return false };
+        let cluster = connection.client.cluster_id();
+        let shared = self.context.lock();
+        let is_ours =
+            cluster.is_none_or(|id| shared.cluster == Some(id) || shared.predecessors.contains(&id));
+        let addresses: Vec<_> =
+            shared.addresses.iter().map(|(host, address)| self.address_of(*host, address)).collect();
+        // It may forget a server that is removed.
+        connection.learned.retain(|address| addresses.contains(address));
+        let knows_one = !connection.learned.is_empty()
+            || addresses.iter().any(|address| connection.given.contains(address));
+        self.connection = Some(connection);
+        is_ours && knows_one
+    }
+
+    fn address_of(&self, host: usize, address: &str) -> String {
+        if self.program.route == ClientRoute::Proxy { proxy_address(host) } else { address.to_owned() }
+    }
+
+    fn disconnect(&mut self) {
+        self.uncollected.clear();
+        self.callers.clear();
+        self.connection = None;
+    }
+
+    /// Starts the remote client again. `first` is the index of the machine whose address it gets first.
+    fn connect(&mut self, first: Option<usize>) {
+        self.disconnect();
+        let (mut servers, cluster) = {
+            let shared = self.context.lock();
+            (shared.addresses.clone().into_iter().collect::<Vec<_>>(), shared.cluster)
+        };
+        let first = servers.iter().position(|(host, _)| Some(*host) == first);
+        let first = first.unwrap_or_else(|| self.random.index(servers.len()));
+        servers.rotate_left(first);
+        if self.program.route == ClientRoute::OneAddress {
+            servers.truncate(1);
+        }
+        let addresses: Vec<_> =
+            servers.iter().map(|(host, address)| self.address_of(*host, address)).collect();
+        let cluster = cluster.filter(|_| self.random.per_mille(500));
+        let client = api::connect(&addresses, cluster, self.context.plan.clients.timeout);
+        self.connection = Some(Connection {
+            client,
+            since: self.context.now(),
+            given: addresses,
+            learned: BTreeSet::new(),
+        });
+    }
+}

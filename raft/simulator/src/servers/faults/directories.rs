@@ -1,0 +1,206 @@
+//! Directories of servers that are emptied, damaged, or replaced by an old copy.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate::{
+    internals::inspect_in,
+    storage::{FileSystem as _, OpenMode},
+};
+
+use crate::{
+    counts::Count,
+    disk::SimulatedFileSystem,
+    servers::{
+        Abort, Director, Step,
+        api::{Bootstrap, DIRECTORY},
+        hosts::Directory,
+        require,
+        shared::ProbeKind,
+    },
+};
+
+/// Damage to one file.
+#[derive(Debug)]
+pub(super) enum Damage {
+    FlipBit { path: PathBuf, offset: u64, bit: u8 },
+    Truncate { path: PathBuf, size: u64 },
+    Delete { path: PathBuf },
+}
+
+impl Damage {
+    /// Chooses any damage to any file of a server's directory, except for the user's own files in `states`. Zeros at the
+    /// end of a file are left out, because most of a log file is not written yet.
+    fn choose(disk: &SimulatedFileSystem, choice: u64) -> Option<Self> {
+        let length = |path: &PathBuf| {
+            let contents = disk.contents(path).ok()?;
+            contents.iter().rposition(|byte| *byte != 0).map(|last| last as u64 + 1)
+        };
+        let is_used = |path: &PathBuf| {
+            let name = path.strip_prefix(DIRECTORY).ok().and_then(Path::to_str);
+            name.is_some_and(|name| !name.starts_with("damaged-") && !name.starts_with("states"))
+        };
+        let all = disk.files().into_iter().filter(is_used);
+        let all: Vec<_> = all.filter_map(|path| length(&path).map(|length| (path, length))).collect();
+        let file = usize::try_from(choice % all.len().max(1) as u64).ok()?;
+        let (path, length) = all.into_iter().nth(file)?;
+        let choice = choice.rotate_right(16);
+        let (offset, bit) = (choice % length, u8::try_from((choice >> 40) % 8).ok()?);
+        Some(match (choice >> 44) % 4 {
+            0 => Self::Delete { path },
+            1 => Self::Truncate { path, size: offset },
+            _ => Self::FlipBit { path, offset, bit },
+        })
+    }
+
+    fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<()> {
+        match self {
+            Self::FlipBit { path, offset, bit } => disk.flip_bit(path, *offset, *bit),
+            Self::Truncate { path, size } => {
+                let file = disk.open(path, OpenMode::ReadWrite)?;
+                file.set_size(*size).and_then(|()| file.sync_all())
+            }
+            Self::Delete { path } => {
+                disk.remove(path).and_then(|()| disk.sync_directory(path.parent().unwrap_or(Path::new("/"))))
+            }
+        }
+    }
+}
+
+/// Returns a copy of a disk as a power failure would leave it.
+pub(super) fn after_power_failure(disk: &SimulatedFileSystem, seed: u64) -> SimulatedFileSystem {
+    let copy = disk.fork(seed);
+    copy.stop_failing();
+    copy.restart();
+    copy
+}
+
+/// Returns a copy of a disk that nobody uses, in which a file of the server's directory is damaged.
+///
+/// Damage to the end of a log looks like a write that a power failure has interrupted. The server would forget what it
+/// has promised, and no implementation of Raft survives that. So this returns an error instead.
+pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(SimulatedFileSystem, Damage)> {
+    let damage = Damage::choose(disk, choice).ok_or(Abort::Skipped("its directory is empty"))?;
+    let copy = disk.fork(choice);
+    require(damage.apply(&copy).is_ok(), "the file cannot be damaged")?;
+    let log = |disk| inspect_in(disk, &Path::new(DIRECTORY).join("log")).ok()?.log.ok();
+    let is_forgetful = log(disk).zip(log(&copy)).is_some_and(|(before, after)| before.groups != after.groups);
+    require(!is_forgetful, "a log that ends early takes back what was promised")?;
+    Ok((copy, damage))
+}
+
+impl Director {
+    pub(super) fn empty_directory(&mut self, at: usize, downtime: Duration) -> Step<Count> {
+        self.check_can_lose_data(at)?;
+        self.empty(at, downtime);
+        self.on_data_lost(at);
+        Ok(Count::DirectoriesEmptied)
+    }
+
+    pub(super) fn damage_directory(
+        &mut self,
+        at: usize,
+        choice: u64,
+        rejoins: bool,
+        downtime: Duration,
+    ) -> Step<Count> {
+        self.await_settled()?;
+        self.check_can_lose_data(at)?;
+        let node = self.hosts[at].status().ok_or(Abort::Skipped("it is not running"))?.node;
+        // The damage is judged by what is on the disk now, so no later power failure may take anything from it.
+        let disk = after_power_failure(&self.hosts[at].machine.disk(), choice);
+        let (disk, damage) = damaged(&disk, choice)?;
+        self.context.note(format!("m{}: {damage:?}", at + 1));
+        self.replace_disk(at, disk, Directory::Damaged(node), downtime);
+        self.hosts[at].options.rejoins = rejoins;
+        self.on_data_lost(at);
+        Ok(Count::DirectoriesDamaged)
+    }
+
+    pub(super) fn copy_directory(&mut self, at: usize) -> Step {
+        let host = &self.hosts[at];
+        let is_founding = !self.was_settled
+            && self.context.plan.groups.iter().all(|group| group.voters.is_empty())
+            && matches!(&host.options.bootstrap, Bootstrap::Found(list) if list.len() > 1);
+        if !is_founding {
+            self.await_settled()?;
+            // Such a copy would elect itself, and nothing can prevent that.
+            require(self.replicas_min(at) > 1, "the server is a majority by itself")?;
+        }
+        require(!matches!(self.hosts[at].directory, Directory::Damaged(_)), "its directory is damaged")?;
+        self.hosts[at].copy = Some(after_power_failure(&self.hosts[at].machine.disk(), self.random.number()));
+        Ok(())
+    }
+
+    /// Starts a server with an old copy of its directory. It may break promises that it no longer remembers, until a
+    /// leader has told it what it has lost. So nothing else fails until it has caught up.
+    pub(super) fn restore_directory(&mut self, at: usize, downtime: Duration) -> Step<Count> {
+        require(self.hosts[at].copy.is_some(), "there is no copy of its directory")?;
+        self.heal()?;
+        self.check_can_lose_data(at)?;
+        let copy =
+            self.hosts[at].copy.as_ref().ok_or(Abort::Skipped("there is no copy of its directory"))?.fork(1);
+        self.replace_disk(at, copy, Directory::Restored, downtime + Duration::from_secs(2));
+        self.on_data_lost(at);
+        self.disturb();
+        self.heal()?;
+        self.probe(ProbeKind::Call, self.wanted_groups())?;
+        self.converge()?;
+        Ok(Count::DirectoriesRestored)
+    }
+
+    /// Returns the least number of replicas among the groups that have one on this host, including the main group.
+    fn replicas_min(&self, at: usize) -> usize {
+        let (Some(status), address) = (self.hosts[at].status(), self.hosts[at].address()) else { return 0 };
+        let groups = status.groups.iter().filter(|group| group.servers.contains(&address));
+        groups.map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
+    }
+
+    /// Checks that a server may forget what it has promised. In each group, the others must be a majority.
+    fn check_can_lose_data(&mut self, at: usize) -> Step {
+        let is_placed = self.context.plan.groups.iter().any(|group| !group.voters.is_empty());
+        if self.was_settled || is_placed || !self.context.lock().predecessors.is_empty() {
+            self.await_settled()?;
+            let is_damaged =
+                |other: usize| other != at && matches!(self.hosts[other].directory, Directory::Damaged(_));
+            require(
+                !self.wanted().into_iter().any(is_damaged),
+                "another server may have damage that it has not noticed",
+            )?;
+            return require(self.replicas_min(at) >= 3, "the others cannot do without its data");
+        }
+        // If a founder was given a list that is too short, the founders in this list may have founded the cluster.
+        let lists = self.hosts.iter().filter_map(|host| match &host.options.bootstrap {
+            Bootstrap::Found(list) => Some(list.len()),
+            Bootstrap::Join(_) | Bootstrap::WaitToBeAdded => None,
+        });
+        let founders =
+            lists.chain((self.founding.0 > 0).then_some(self.founding.0)).min().unwrap_or_default();
+        require(
+            (self.emptied_founders + 1) * 2 < founders,
+            "too few would remember which cluster they found",
+        )?;
+        self.emptied_founders += 1;
+        Ok(())
+    }
+
+    /// Does what the guide says before a server starts without its data. With a list that names only itself, it would
+    /// create another cluster. And if it was added by an operator, it would wait to be added again.
+    fn on_data_lost(&mut self, at: usize) {
+        (self.has_lost_data, self.last_moved) = (true, None);
+        self.network.stop_foreign_servers();
+        let members = self.members_except(at);
+        let options = &mut self.hosts[at].options;
+        let needs_members = match &options.bootstrap {
+            Bootstrap::Found(list) => list.len() == 1,
+            Bootstrap::Join(_) => false,
+            Bootstrap::WaitToBeAdded => true,
+        };
+        if needs_members {
+            (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
+        }
+    }
+}

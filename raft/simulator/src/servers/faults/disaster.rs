@@ -1,0 +1,272 @@
+//! Disasters that a cluster does not survive. The operators create a new one from the remaining disks or from a backup,
+//! as the guide's page on recovery says.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate::{
+    recovery::{self, Plan, RecoveryError, Survey},
+    storage::{FileSystem as _, OpenMode},
+};
+
+use super::directories::{after_power_failure, damaged};
+use crate::{
+    counts::Count,
+    disk::SimulatedFileSystem,
+    os,
+    plan::{PowerLoss, Target},
+    servers::{
+        Abort, Director, Step,
+        api::{self, Bootstrap, DIRECTORY},
+        history::History,
+        hosts::{Directory, RESTART_AFTER},
+        require,
+    },
+};
+
+const RECOVERY: &str = "recovery from a disaster";
+
+/// The path of a backup on the machine on which it is restored.
+const BACKUP: &str = "/backup";
+
+/// The directory of a server of an earlier cluster that comes back.
+const OLD: &str = "/earlier";
+
+/// A backup that was reported as done.
+#[derive(Clone)]
+pub(in crate::servers) struct Backup {
+    pub(in crate::servers) file: Vec<u8>,
+    /// What clients had seen of each group when it began.
+    pub(in crate::servers) histories: Vec<History>,
+    /// Its cluster, and the predecessors of that.
+    pub(in crate::servers) clusters: BTreeSet<u64>,
+}
+
+/// The disk of a server that has stopped, by the index of its host.
+type OldDisk = (usize, SimulatedFileSystem);
+
+impl Director {
+    /// Stops all servers, loses the disks of some, and recovers a cluster from the others.
+    pub(super) fn lose_disks(&mut self, target: Target, lost: &[u64], damage: Option<u64>) -> Step {
+        if !self.was_settled {
+            self.await_settled()?;
+        }
+        let mut survivors = self.wanted();
+        survivors
+            .retain(|at| !lost.contains(&(*at as u64 + 1)) && self.hosts[*at].directory != Directory::New);
+        let is_intact = |at: &usize| {
+            self.hosts[*at].is_established && matches!(self.hosts[*at].directory, Directory::Of(_))
+        };
+        let mut intact: Vec<_> = survivors.iter().copied().filter(is_intact).collect();
+        let hit = damage
+            .filter(|_| intact.len() > 1)
+            .map(|choice| (intact.remove(self.random.index(intact.len())), choice));
+        // A voter that was removed a moment ago, or has not written anything yet, may not be enough.
+        require(intact.iter().any(|at| !self.operators.is_removing(*at)), "nothing would survive")?;
+        let histories = (0..=self.context.plan.groups.len())
+            .map(|group| self.surviving_history(group, &intact))
+            .collect();
+        let first = self.resolve(0, target)?;
+        let mut disks = self.stop_all(&survivors);
+        let old = disks.iter().filter(|(at, _)| intact.contains(at)).cloned().collect();
+        if let Some((at, choice)) = hit
+            && let Some((_, disk)) = disks.iter_mut().find(|(other, _)| *other == at)
+            && let Ok((copy, damage)) = damaged(disk, choice)
+        {
+            self.context.note(format!("m{}: {damage:?}", at + 1));
+            self.context.count(Count::DirectoriesDamaged);
+            *disk = copy;
+        }
+        let mut recovered = self.recover(first, &disks);
+        if recovered.as_ref().is_err_and(|error| error.contains("leave out the damaged data")) {
+            disks.retain(|(at, _)| intact.contains(at));
+            recovered = self.recover(first, &disks);
+        }
+        recovered.map_err(|error| self.violate(0, RECOVERY, error))?;
+        self.context.count(Count::Disasters);
+        let clusters = {
+            let shared = self.context.lock();
+            shared.predecessors.iter().copied().chain(shared.cluster).collect()
+        };
+        self.continue_on(first, histories, clusters, old)
+    }
+
+    /// Stops all servers, and restores a backup.
+    pub(super) fn restore_backup(&mut self, target: Target) -> Step {
+        self.run_until(Duration::from_secs(5), |director| !director.operators.backups.is_empty())?;
+        let backup =
+            self.random.pick(&self.operators.backups).cloned().ok_or(Abort::Skipped("there is no backup"))?;
+        let (first, mut members) = (self.resolve(0, target)?, self.wanted());
+        members.retain(|at| self.hosts[*at].is_established);
+        let old = self.stop_all(&members);
+        let disk = SimulatedFileSystem::new(self.random.number());
+        let restored =
+            write(&disk, Path::new(BACKUP), &backup.file).map_err(|error| error.to_string()).and_then(|()| {
+                self.run_tool(first, disk, || {
+                    let restored =
+                        quorate::backup::open(BACKUP).and_then(|backup| backup.restore(DIRECTORY, |_| ()));
+                    restored.map_err(|error| error.to_string())
+                })
+            });
+        restored.map_err(|error| self.violate(0, RECOVERY, error))?;
+        self.context.count(Count::BackupsRestored);
+        self.continue_on(first, backup.histories, backup.clusters, old)
+    }
+
+    /// Returns the part of a group's history that a cluster must contain if it is recovered from these hosts.
+    fn surviving_history(&self, group: usize, intact: &[usize]) -> History {
+        let state = self.context.lock().groups[group].clone();
+        let servers = match self.statuses().find_map(|status| status.group(group).cloned()) {
+            Some(overview) if state.is_wanted && !self.is_reconfiguring => overview.servers,
+            _ if group == 0 => self.members_except(usize::MAX),
+            _ => return History::default(),
+        };
+        let replicas: Vec<_> =
+            intact.iter().filter(|at| servers.contains(&self.hosts[**at].address())).collect();
+        if !self.is_reconfiguring && 2 * replicas.len() >= servers.len() {
+            // Every majority contains one of the survivors.
+            return state.history.truncated(state.history.latest);
+        }
+        // A replica may apply an entry before it is durable on its own disk, but not a second before.
+        let durable = replicas.into_iter().filter_map(|at| {
+            let output = self.hosts[*at].running.as_ref()?.output.lock();
+            let sample = output
+                .samples
+                .get(&group)?
+                .get(2)
+                .filter(|sample| sample.incarnation == state.incarnation)?;
+            Some(sample.contents.view.position)
+                .filter(|_| sample.contents.view.origin == state.history.origin)
+        });
+        state.history.truncated(durable.max().unwrap_or_default())
+    }
+
+    /// Cuts the power of all machines with servers, and returns the disks of some.
+    fn stop_all(&mut self, kept: &[usize]) -> Vec<OldDisk> {
+        self.end_network_faults();
+        self.operators.abandon(|_| true);
+        self.disturb();
+        for at in 0..self.hosts.len() {
+            self.crash(at, PowerLoss::Whole, Duration::ZERO);
+        }
+        kept.iter().map(|at| (*at, after_power_failure(&self.hosts[*at].machine.disk(), 0))).collect()
+    }
+
+    /// Copies the directories to a new disk of the host `first`, and creates the directory of its new server from them.
+    fn recover(&mut self, first: usize, disks: &[OldDisk]) -> Result<(), String> {
+        let new = SimulatedFileSystem::new(self.random.number());
+        let mut places = Vec::new();
+        for (at, disk) in disks {
+            let place = PathBuf::from(format!("/old/m{}", at + 1));
+            for path in disk.files() {
+                let Ok(name) = path.strip_prefix(DIRECTORY) else { continue };
+                let copied =
+                    disk.contents(&path).and_then(|contents| write(&new, &place.join(name), &contents));
+                copied.map_err(|error| error.to_string())?;
+            }
+            places.push(place);
+        }
+        let context = self.context.clone();
+        self.run_tool(first, new, move || {
+            let surveys = places.iter().map(recovery::survey);
+            let surveys = surveys.filter(|survey| !matches!(survey, Err(RecoveryError::NoMember(_))));
+            let surveys: Vec<Survey> =
+                surveys.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+            // Operators copy the surveys between machines as JSON.
+            let copied = serde_json::to_string(&surveys).and_then(|json| serde_json::from_str(&json));
+            let plan =
+                Plan::of(copied.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+            context.note(plan.to_string());
+            plan.carry_out(DIRECTORY, |_, _| ()).map_err(|error| error.to_string())
+        })
+    }
+
+    /// Gives a machine a disk, and runs an operator's program there. Then its power fails, so the result must be durable.
+    fn run_tool(
+        &mut self,
+        at: usize,
+        disk: SimulatedFileSystem,
+        tool: impl FnOnce() -> Result<(), String> + Send + 'static,
+    ) -> Result<(), String> {
+        self.replace_disk(at, disk, Directory::New, Duration::ZERO);
+        let result = self.hosts[at].machine.start_process("tool").spawn("main", tool).join();
+        self.crash(at, PowerLoss::Whole, Duration::ZERO);
+        result.unwrap_or_else(|| Err("the program was killed".to_owned()))
+    }
+
+    /// Starts the first server of a new cluster, and lets the others join it. Some of them first come back with their
+    /// `old` disks, until their operators notice.
+    fn continue_on(
+        &mut self,
+        first: usize,
+        histories: Vec<History>,
+        predecessors: BTreeSet<u64>,
+        old: Vec<OldDisk>,
+    ) -> Step {
+        let (earlier, address) = (self.context.lock().cluster, self.hosts[first].address());
+        self.begin_cluster();
+        (self.has_lost_data, self.last_moved, self.network.is_unreliable) = (false, None, true);
+        {
+            let mut shared = self.context.lock();
+            shared.predecessors = predecessors;
+            shared.groups.iter_mut().zip(histories).for_each(|(state, history)| state.history = history);
+        }
+        for at in 0..self.hosts.len() {
+            if at != first {
+                let delay = self.random.duration(Duration::ZERO, 6 * RESTART_AFTER);
+                self.empty(at, delay);
+            }
+            let host = &mut self.hosts[at];
+            (host.was_member, host.copy, host.downtime) = (at == first, None, None);
+            (host.options.bootstrap, host.options.takes_over) =
+                (Bootstrap::Join(vec![address.clone()]), false);
+        }
+        self.expect(|director| {
+            director.context.lock().cluster.is_none().then(|| "the new cluster has not started".to_owned())
+        })?;
+        let is_known = {
+            let shared = self.context.lock();
+            shared.cluster == earlier || shared.cluster.is_some_and(|id| shared.predecessors.contains(&id))
+        };
+        if is_known {
+            return Err(self.violate(0, RECOVERY, "the new cluster has the id of an earlier one".to_owned()));
+        }
+        for (at, disk) in old {
+            if at != first && self.hosts[at].running.is_none() && self.random.per_mille(400) {
+                self.bring_back(at, &disk);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a server of the earlier cluster for a few seconds. Its data are in a directory beside the new one.
+    fn bring_back(&mut self, at: usize, disk: &SimulatedFileSystem) {
+        self.context.note(format!("m{} comes back with its old data", at + 1));
+        self.context.count(Count::OldServersReturned);
+        let (context, host) = (self.context.clone(), &self.hosts[at]);
+        let (new, options) =
+            (host.machine.disk(), api::ServerOptions { is_latest: true, ..host.options.clone() });
+        let process = host.machine.start_process("old server");
+        for path in disk.files() {
+            let Ok(name) = path.strip_prefix(DIRECTORY) else { continue };
+            let _copied =
+                disk.contents(&path).and_then(|contents| write(&new, &Path::new(OLD).join(name), &contents));
+        }
+        process.spawn("main", move || {
+            let _server =
+                api::start_server(&context, OLD, &options, context.logger(format!("the old m{}", at + 1)));
+            os::sleep(Duration::from_secs(3600));
+        });
+        let end = self.now() + self.random.duration(Duration::from_secs(1), Duration::from_secs(8));
+        self.network.add_foreign_server(process, self.hosts[at].address(), end);
+    }
+}
+
+fn write(disk: &SimulatedFileSystem, path: &Path, contents: &[u8]) -> io::Result<()> {
+    disk.create_directories(path.parent().unwrap_or(Path::new("/")))?;
+    disk.open(path, OpenMode::CreateNew)?.write_all_at(contents, 0)
+}

@@ -1,0 +1,164 @@
+//! Executes the actions of a plan, if the cluster can survive them.
+//!
+//! | file | |
+//! |---|---|
+//! | `network` | cut and slow links, the proxy, and servers of other clusters |
+//! | `directories` | directories that are emptied, damaged, or replaced by an old copy |
+//! | `outage` | a minority or a new server stops, and the others must continue |
+//! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
+
+mod directories;
+pub(super) mod disaster;
+pub(super) mod network;
+mod outage;
+
+use std::time::Duration;
+
+use self::network::LinkFault;
+use super::{Director, Step, api::Bootstrap, require};
+use crate::{
+    counts::Count,
+    disk::Fault,
+    plan::{MachineFault, PowerLoss, ServerAction, Target},
+};
+
+/// The guide says: "Wait a few seconds until they have stored it before you move the next server."
+const BETWEEN_MOVES: Duration = Duration::from_secs(2);
+
+impl Director {
+    pub(super) fn execute(&mut self, group: usize, action: &ServerAction) -> Step {
+        match action {
+            ServerAction::Machine { target, fault, lasts } => self.inject(group, *target, *fault, *lasts),
+            ServerAction::Admin { op, via, interrupt } => self.begin_operation(group, *op, *via, *interrupt),
+            ServerAction::Outage { target, two, before, during, via } => {
+                self.heal()?;
+                let first = self.resolve(group, *target)?;
+                self.change_before_outage(group, first, before, *via)?;
+                self.outage(group, first, *two, during.map(|op| (op, *via)))
+            }
+            ServerAction::FailJoin { after, via } => self.fail_join(*after, *via),
+            ServerAction::Disaster { target, lost, damage } => self.lose_disks(*target, lost, *damage),
+            ServerAction::RestoreBackup { target } => self.restore_backup(*target),
+            ServerAction::RestartClients => {
+                self.start_clients();
+                Ok(())
+            }
+            ServerAction::Idle { lasts } => {
+                self.context.lock().is_idle = true;
+                self.run_for(*lasts)?;
+                self.context.lock().is_idle = false;
+                Ok(())
+            }
+        }
+    }
+
+    fn inject(&mut self, group: usize, target: Target, fault: MachineFault, lasts: Duration) -> Step {
+        let at = self.resolve(group, target)?;
+        self.network.is_unreliable = true;
+        let count = match fault {
+            MachineFault::Crash(power) => {
+                self.crash(at, power, lasts);
+                if power == PowerLoss::Whole { Count::FaultCrash } else { Count::FaultKill }
+            }
+            MachineFault::CrashInWrite(operation) => {
+                let disk = self.hosts[at].machine.disk();
+                disk.fail_at(disk.statistics().operations() + operation, Fault::Crash);
+                self.hosts[at].downtime = Some(lasts);
+                Count::FaultTornWrite
+            }
+            MachineFault::Stop => {
+                self.stop(at, lasts);
+                Count::Restarts
+            }
+            MachineFault::Pause => self.add_link_fault(at, LinkFault::Pause, lasts),
+            MachineFault::Isolate => self.add_link_fault(at, LinkFault::Isolate, lasts),
+            MachineFault::Partition => self.add_link_fault(at, LinkFault::Partition, lasts),
+            MachineFault::Cut(to) => self.add_link_fault(at, LinkFault::Cut(to), lasts),
+            MachineFault::SlowLinks => self.add_link_fault(at, LinkFault::Slow, lasts),
+            MachineFault::ForeignServer => {
+                self.await_settled()?;
+                self.crash(at, PowerLoss::None, Duration::ZERO);
+                self.start_foreign_server(at, lasts);
+                Count::ForeignServers
+            }
+            MachineFault::EmptyDirectory => self.empty_directory(at, lasts)?,
+            MachineFault::DamageDirectory { choice, rejoins } => {
+                self.damage_directory(at, choice, rejoins, lasts)?
+            }
+            MachineFault::CopyDirectory => return self.copy_directory(at),
+            MachineFault::RestoreDirectory => self.restore_directory(at, lasts)?,
+            MachineFault::OmitFounder(founder) => self.omit_founder(at, founder)?,
+            MachineFault::Install { latest } => {
+                require(self.hosts[at].options.is_latest != latest, "it is installed already")?;
+                self.install(at, latest, lasts);
+                Count::ProgramsInstalled
+            }
+            MachineFault::Move { reused } => self.move_server(at, reused, lasts)?,
+        };
+        self.context.count(count);
+        self.disturb();
+        Ok(())
+    }
+
+    /// Makes the program stop its server. A server that is still starting is killed.
+    fn stop(&mut self, at: usize, downtime: Duration) {
+        match &self.hosts[at].running {
+            Some(running) if self.hosts[at].status().is_some() => {
+                running.output.lock().should_stop = true;
+                self.hosts[at].downtime = Some(downtime);
+            }
+            Some(_) => self.crash(at, PowerLoss::None, downtime),
+            None => {}
+        }
+    }
+
+    /// Starts a server again with another program.
+    pub(super) fn install(&mut self, at: usize, is_latest: bool, downtime: Duration) {
+        self.hosts[at].options.is_latest = is_latest;
+        if self.hosts[at].running.is_some() {
+            self.crash(at, PowerLoss::None, downtime);
+        }
+        self.disturb();
+    }
+
+    /// Gives a server another address. It starts again there.
+    fn move_server(&mut self, at: usize, is_reused: bool, downtime: Duration) -> Step<Count> {
+        // If two servers move and do not know each other's new addresses, they can never find each other again. But the
+        // same server may move again, even if others are down, because it still knows where they are.
+        if self.last_moved != Some(at) {
+            self.await_settled()?;
+            self.run_for(BETWEEN_MOVES)?;
+            let since = self.context.lock().settled_since;
+            require(
+                since.is_some_and(|since| since + BETWEEN_MOVES <= self.now()),
+                "the cluster has not settled",
+            )?;
+        }
+        require(self.hosts[at].is_wanted, "it was removed")?;
+        self.last_moved = Some(at);
+        self.crash(at, PowerLoss::None, downtime);
+        if is_reused && !self.is_address_taken(at) {
+            self.start_foreign_server(at, Duration::from_secs(20));
+            self.context.count(Count::ForeignServers);
+        }
+        let host = &mut self.hosts[at];
+        host.port += 1;
+        host.options.address = format!("{}:{}", host.machine.host(), host.port);
+        // An old copy of any directory may know none of the current addresses.
+        self.hosts.iter_mut().for_each(|host| host.copy = None);
+        Ok(Count::ServersMoved)
+    }
+
+    /// Gives a founder a list in which another founder is missing, as if an operator had made a mistake.
+    fn omit_founder(&mut self, at: usize, founder: u64) -> Step<Count> {
+        let founders = self.founders();
+        require(self.now().is_zero(), "the founders may have run before")?;
+        let is_right = |host: &super::Host| host.options.bootstrap == Bootstrap::Found(founders.clone());
+        let is_harmless = founders.len() >= 3 || (founders.len() == 2 && self.hosts.iter().all(is_right));
+        require(is_harmless, "two servers would each create a cluster, as they are told to")?;
+        let list = (1..).zip(&founders).filter(|(number, _)| *number != founder);
+        self.hosts[at].options.bootstrap =
+            Bootstrap::Found(list.map(|(_, address)| address.clone()).collect());
+        Ok(Count::FoundersMisled)
+    }
+}

@@ -1,0 +1,160 @@
+//! Outages that the guide promises to survive. Nothing else fails meanwhile, so all clients must be served.
+
+use std::time::Duration;
+
+use super::network::LinkFault;
+use crate::{
+    counts::Count,
+    plan::{AdminOp, PowerLoss, Via},
+    servers::{Abort, Director, Step, admin::Goal, api::Bootstrap, require, shared::ProbeKind},
+};
+
+/// The time after which the servers must know that another one is down.
+const DETECTION: Duration = Duration::from_secs(4);
+
+/// How long an operation during an outage runs before the clients are probed. It may be unable to finish.
+const OPERATION_WAIT: Duration = Duration::from_secs(5);
+
+impl Director {
+    /// Lets the clients connect to the server that will stop, and completes some operations.
+    pub(super) fn change_before_outage(
+        &mut self,
+        group: usize,
+        first: usize,
+        ops: &[AdminOp],
+        via: Via,
+    ) -> Step {
+        self.probe(ProbeKind::Connect(first), vec![0])?;
+        for op in ops {
+            match self.begin_operation(group, *op, via, Duration::ZERO) {
+                Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
+                begun => begun?,
+            }
+            self.expect(|director| director.operators.unfinished())?;
+            // Nothing tells an operator when these are done.
+            if matches!(op, AdminOp::Join | AdminOp::CreateGroup) {
+                self.heal()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops a minority of the servers, and checks that the others continue.
+    pub(super) fn outage(
+        &mut self,
+        group: usize,
+        first: usize,
+        two: bool,
+        during: Option<(AdminOp, Via)>,
+    ) -> Step {
+        let mut servers = self.wanted();
+        require(servers.len() >= 3, "the cluster has too few servers")?;
+        let count = if two && servers.len() >= 5 { 2 } else { 1 };
+        servers.sort_by_key(|at| *at != first);
+        let stopped = &servers[..count];
+        for at in stopped {
+            let power = if self.random.per_mille(500) { PowerLoss::Whole } else { PowerLoss::None };
+            self.keep_down(*at, power);
+        }
+        self.run_for(if during.is_some() { DETECTION } else { Duration::from_secs(1) })?;
+        let groups = self.groups_with_majority(stopped);
+        let is_complete = groups == self.wanted_groups();
+        if let Some((op, via)) = during {
+            match self.begin_operation(group, op, via, Duration::ZERO) {
+                Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
+                begun => begun?,
+            }
+            self.run_until(OPERATION_WAIT, |director| director.operators.unfinished().is_none())?;
+        }
+        self.check_service(&groups)?;
+        if is_complete && count == 1 && self.operators.is_removing(first) {
+            self.expect(|director| director.operators.unfinished())?;
+        }
+        self.context.count(Count::Outages);
+        for at in stopped {
+            self.hosts[*at].start_at = Some(self.now());
+        }
+        self.network.is_unreliable = true;
+        Ok(())
+    }
+
+    /// Lets a new server vanish while it joins, and checks that nothing waits for it.
+    pub(super) fn fail_join(&mut self, after: Duration, via: Via) -> Step {
+        self.heal()?;
+        require(self.wanted().len() >= 2, "one server is no majority of two")?;
+        let joiner = self.set_up_latest()?;
+        // It needs some time to catch up over slow links.
+        self.add_link_fault(joiner, LinkFault::Slow, Duration::from_secs(10));
+        self.disturb();
+        self.expect(|director| {
+            director.hosts[joiner].status().is_none().then(|| "a new server has not started".to_owned())
+        })?;
+        self.run_for(after)?;
+        self.keep_down(joiner, PowerLoss::Whole);
+        self.end_network_faults();
+        self.context.count(Count::JoinsFailed);
+        self.run_for(Duration::from_secs(1))?;
+        self.check_service(&self.wanted_groups())?;
+        if let Ok(next) = self.set_up_latest() {
+            self.expect(|director| {
+                (!director.hosts[next].is_established).then(|| "the next server has not joined".to_owned())
+            })?;
+        }
+        self.begin_job(0, Goal::Remove(joiner), via, Duration::ZERO, false);
+        self.heal_without(joiner)
+    }
+
+    /// Starts a new server with `join`, and with the same program as the others.
+    fn set_up_latest(&mut self) -> Step<usize> {
+        let is_latest = self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
+        let at = self.set_up(Bootstrap::Join(self.contact_addresses()))?;
+        self.hosts[at].options.is_latest = is_latest;
+        Ok(at)
+    }
+
+    /// Waits until a server that is down was removed.
+    fn heal_without(&mut self, at: usize) -> Step {
+        self.expect(|director| {
+            director.hosts[at].is_wanted.then(|| "the server that vanished cannot be removed".to_owned())
+        })?;
+        self.network.is_unreliable = true;
+        Ok(())
+    }
+
+    fn keep_down(&mut self, at: usize, power: PowerLoss) {
+        self.context.note(format!("m{} stops for a long time: {power}", at + 1));
+        self.crash(at, power, Duration::ZERO);
+        self.hosts[at].start_at = None;
+        self.disturb();
+        self.publish_addresses();
+    }
+
+    /// Returns the groups that must work without these servers. That is true of all for which the library has chosen.
+    fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
+        let mut groups = self.wanted_groups();
+        groups.retain(|group| {
+            let is_placed = *group > 0 && !self.context.plan.groups[group - 1].voters.is_empty();
+            !is_placed
+                || self.statuses().all(|status| {
+                    status.group(*group).is_some_and(|overview| {
+                        let down = stopped
+                            .iter()
+                            .filter(|at| overview.servers.contains(&self.hosts[**at].address()));
+                        2 * down.count() < overview.servers.len()
+                    })
+                })
+        });
+        groups
+    }
+
+    /// Checks that these groups answer all kinds of requests, and that their timers run.
+    fn check_service(&mut self, groups: &[usize]) -> Step {
+        let mut groups = groups.to_vec();
+        groups.retain(|group| self.wanted_groups().contains(group));
+        self.context.lock().is_idle = true;
+        self.probe(ProbeKind::Requests, groups.clone())?;
+        self.probe(ProbeKind::Lease, groups)?;
+        self.context.lock().is_idle = false;
+        Ok(())
+    }
+}

@@ -1,0 +1,126 @@
+//! Checks the replies of one group against each other, and against the state in the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ledger::{Contents, View};
+use crate::violation::{BrokenGuarantee, Violation, ensure};
+
+pub(super) const LINEARIZABILITY: &str = "linearizability";
+pub(super) const MONOTONIC_READS: &str = "monotonic reads";
+const EXACTLY_ONCE: &str = "exactly-once execution";
+const DURABILITY: &str = "durability of acknowledged commands";
+
+/// What clients have seen of one group.
+#[derive(Clone, Default)]
+pub(super) struct History {
+    /// The group's [first command](View::origin), once a linearizable request has shown it.
+    pub(super) origin: Option<u64>,
+    /// The greatest position that any client has seen. No linearizable request that begins now may see less.
+    pub(super) latest: u64,
+    /// The digest at each position that was seen.
+    digests: BTreeMap<u64, u64>,
+    /// The position of each command that was acknowledged, by its number.
+    acknowledged: BTreeMap<u64, u64>,
+    /// The commands whose clients were told that they have no effect.
+    pub(super) refused: BTreeSet<u64>,
+    /// The number of the latest command with a key. Any client may send it again.
+    pub(super) last_keyed: Option<u64>,
+}
+
+/// Checks what the state itself has noticed.
+pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
+    view.broken_rule.as_ref().map_or(Ok(()), |rule| Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)))
+}
+
+impl History {
+    /// Checks the reply to a linearizable request, which must contain at least `least` commands.
+    pub(super) fn on_linearizable(&mut self, view: &View, least: u64) -> Result<(), BrokenGuarantee> {
+        ensure(view.position >= least, LINEARIZABILITY, || {
+            format!("the reply contains {} commands, but it must contain {least}", view.position)
+        })?;
+        self.origin = self.origin.or(view.origin);
+        ensure(view.origin.is_none() || view.origin == self.origin, LINEARIZABILITY, || {
+            format!("the first command is {:?} in this reply, and {:?} in another", view.origin, self.origin)
+        })?;
+        self.on_view(view)
+    }
+
+    /// Checks any state that a replica has shown.
+    pub(super) fn on_view(&mut self, view: &View) -> Result<(), BrokenGuarantee> {
+        // A replica that is out of date may still belong to an earlier group with the same name.
+        if view.origin.is_none() || view.origin != self.origin {
+            return Ok(());
+        }
+        self.latest = self.latest.max(view.position);
+        let known = *self.digests.entry(view.position).or_insert(view.digest);
+        ensure(known == view.digest, Violation::EQUAL_STATES, || {
+            format!("two replicas have applied different commands up to position {}", view.position)
+        })
+    }
+
+    /// Records that a command was acknowledged with this reply.
+    pub(super) fn on_acknowledged(&mut self, number: u64, view: &View) -> Result<(), BrokenGuarantee> {
+        let first = *self.acknowledged.entry(number).or_insert(view.position);
+        ensure(first == view.position, EXACTLY_ONCE, || {
+            format!("command {number} was answered with position {first}, and then with {}", view.position)
+        })
+    }
+
+    /// Returns the history of a new cluster that must contain the first `position` commands, and may lack the others.
+    pub(super) fn truncated(&self, position: u64) -> Self {
+        let mut kept = self.clone();
+        kept.latest = position;
+        kept.origin = self.origin.filter(|_| position > 0);
+        kept.digests.retain(|at, _| *at <= position);
+        kept.acknowledged.retain(|_, at| *at <= position);
+        // A survivor's log may contain a command that a later leader had replaced.
+        kept.refused.clear();
+        kept
+    }
+
+    /// Checks the state of a replica that has applied everything.
+    pub(super) fn check_end(&self, contents: &Contents) -> Result<(), BrokenGuarantee> {
+        for (number, position) in &self.acknowledged {
+            let found = contents.positions.get(number);
+            ensure(found == Some(position), DURABILITY, || {
+                format!("command {number} was acknowledged at position {position}, but is at {found:?}")
+            })?;
+        }
+        self.refused.iter().try_for_each(|number| {
+            ensure(!contents.positions.contains_key(number), EXACTLY_ONCE, || {
+                format!("command {number} was applied, although its client was told that it had no effect")
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(position: u64, digest: u64) -> View {
+        View { origin: Some(1), position, digest, ..View::default() }
+    }
+
+    fn broken(result: Result<(), BrokenGuarantee>) -> Option<&'static str> {
+        result.err().map(|broken| broken.guarantee)
+    }
+
+    #[test]
+    fn each_wrong_reply_violates_its_guarantee() {
+        let mut history = History::default();
+        history.on_linearizable(&view(2, 20), 0).unwrap();
+        history.on_acknowledged(7, &view(2, 20)).unwrap();
+        assert_eq!(broken(history.on_linearizable(&view(1, 10), history.latest)), Some(LINEARIZABILITY));
+        assert_eq!(broken(history.on_view(&view(2, 21))), Some(Violation::EQUAL_STATES));
+        assert_eq!(broken(history.on_acknowledged(7, &view(3, 30))), Some(EXACTLY_ONCE));
+
+        let mut contents = Contents::default();
+        assert_eq!(broken(history.check_end(&contents)), Some(DURABILITY));
+        assert_eq!(broken(history.truncated(1).check_end(&contents)), None);
+        contents.positions.extend([(7, 2), (8, 3)]);
+        assert_eq!(broken(history.check_end(&contents)), None);
+        history.refused.insert(8);
+        assert_eq!(broken(history.check_end(&contents)), Some(EXACTLY_ONCE));
+    }
+}

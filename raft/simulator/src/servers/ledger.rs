@@ -1,0 +1,272 @@
+//! The state that the simulated servers replicate: a list of the commands that were applied.
+//!
+//! Each reply says how many commands the state contains, and has a digest of them. So the order of all requests is
+//! known, and the [history](super::history) can check each reply at once, without a search.
+
+use std::{
+    collections::BTreeMap,
+    io::Read,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate::{
+    Replicated, SnapshotWriter,
+    storage::OpenMode,
+    typed::{self, DatabaseError, OnDiskStateMachine},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::os;
+
+/// The version of the state that the latest program supports. The other program supports only version 1.
+pub(super) const LATEST: u32 = 3;
+
+/// The state of a program that supports the versions up to `VERSION`. It can be kept in memory or on disk.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Ledger<const VERSION: u32> {
+    contents: Contents,
+    /// The file of a state on disk.
+    #[serde(skip)]
+    path: PathBuf,
+}
+
+/// The replicated part of a ledger.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Contents {
+    pub(super) view: View,
+    /// The position of each command, by its number.
+    pub(super) positions: BTreeMap<u64, u64>,
+    clock: Duration,
+    lease_end: Duration,
+}
+
+/// The reply to every command: a summary of the state after it.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct View {
+    /// The number of the first command. It distinguishes a group from an earlier one with the same name.
+    pub(super) origin: Option<u64>,
+    /// How many commands were applied.
+    pub(super) position: u64,
+    /// A digest of the commands, and of the version and the time at which each was applied.
+    pub(super) digest: u64,
+    /// How many versions have begun after the first.
+    pub(super) upgrades: u32,
+    pub(super) has_lease: bool,
+    /// Whether this is the state of another cluster.
+    pub(super) is_foreign: bool,
+    /// A rule that the library has broken when it called the state.
+    pub(super) broken_rule: Option<String>,
+}
+
+/// The commands. Each one that changes the state has a unique number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Command {
+    Append(u64),
+    /// Does the same as `Append`, but exists only from version 2 on.
+    AppendV2(u64),
+    /// Does the same as `Append`, and begins a lease that lasts for [`LEASE`].
+    Lease(u64),
+    Get,
+}
+
+/// A command as a program for the versions up to `VERSION` knows it. It cannot decode later ones.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(try_from = "Command", into = "Command")]
+pub(super) struct Known<const VERSION: u32>(Command);
+
+impl<const VERSION: u32> TryFrom<Command> for Known<VERSION> {
+    type Error = &'static str;
+
+    fn try_from(command: Command) -> Result<Self, &'static str> {
+        if introduced_in(&command) <= VERSION { Ok(Self(command)) } else { Err("unknown command") }
+    }
+}
+
+impl<const VERSION: u32> From<Known<VERSION>> for Command {
+    fn from(known: Known<VERSION>) -> Self {
+        known.0
+    }
+}
+
+pub(super) const LEASE: Duration = Duration::from_millis(400);
+
+impl Contents {
+    /// Returns contents of which only the summary is known.
+    pub(super) fn of_view(view: View) -> Self {
+        Self { view, ..Self::default() }
+    }
+
+    fn apply(&mut self, command: Command) -> View {
+        let (Command::Append(number) | Command::AppendV2(number) | Command::Lease(number)) = command else {
+            return self.view.clone();
+        };
+        let view = &mut self.view;
+        if introduced_in(&command) > view.upgrades + 1 {
+            view.broken_rule = Some(format!("{command:?} was applied before its version began"));
+        }
+        view.origin.get_or_insert(number);
+        view.position += 1;
+        for word in [number, view.upgrades.into(), self.clock.subsec_millis().into()] {
+            view.digest = (view.digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        }
+        if self.positions.insert(number, view.position).is_some() {
+            view.broken_rule = Some(format!("{command:?} was applied twice"));
+        }
+        if let Command::Lease(_) = command {
+            (view.has_lease, self.lease_end) = (true, self.clock + LEASE);
+        }
+        view.clone()
+    }
+
+    fn query(&self, command: &Command) -> Option<View> {
+        (*command == Command::Get).then(|| self.view.clone())
+    }
+
+    fn begin_version(&mut self, version: u32, supported: u32) {
+        self.view.upgrades += 1;
+        if version != self.view.upgrades + 1 || version > supported {
+            self.view.broken_rule = Some(format!(
+                "version {version} follows {}, in a program for {supported}",
+                self.view.upgrades
+            ));
+        }
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.clock += passed;
+        self.view.has_lease &= self.clock < self.lease_end;
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.view.has_lease.then(|| self.lease_end.saturating_sub(self.clock))
+    }
+}
+
+const fn introduced_in(command: &Command) -> u32 {
+    if let Command::AppendV2(_) = command { 2 } else { 1 }
+}
+
+impl<const VERSION: u32> Ledger<VERSION> {
+    /// Returns the initial state of another cluster.
+    pub(super) fn foreign() -> Self {
+        let mut ledger = Self::default();
+        ledger.contents.view.is_foreign = true;
+        ledger
+    }
+
+    /// Opens a state on disk.
+    pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
+        let mut ledger = Self { contents: Contents::default(), path: directory.join("ledger") };
+        ledger.contents = ledger.read_file()?.map(|(_, contents)| contents).unwrap_or_default();
+        Ok(ledger)
+    }
+
+    /// Returns the metadata and the contents of the last commit, if there was one.
+    fn read_file(&self) -> Result<Option<(Vec<u8>, Contents)>, DatabaseError> {
+        let file = match os::file_system().open(&self.path, OpenMode::Read) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let mut bytes = vec![0; usize::try_from(file.size()?)?];
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(Some(typed::decode(&bytes)?))
+    }
+}
+
+impl<const VERSION: u32> AsRef<Contents> for Ledger<VERSION> {
+    fn as_ref(&self) -> &Contents {
+        &self.contents
+    }
+}
+
+impl<const VERSION: u32> Replicated for Ledger<VERSION> {
+    type Command = Known<VERSION>;
+    type Reply = View;
+
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, Known(command): Known<VERSION>) -> View {
+        self.contents.apply(command)
+    }
+
+    fn look(&self, Known(command): &Known<VERSION>) -> Option<View> {
+        self.contents.query(command)
+    }
+
+    fn begin_version(&mut self, version: u32) {
+        self.contents.begin_version(version, VERSION);
+    }
+
+    fn introduced_in(Known(command): &Known<VERSION>) -> u32 {
+        introduced_in(command)
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.contents.advance_time(passed);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.contents.next_deadline()
+    }
+}
+
+/// Each commit replaces the whole file.
+impl<const VERSION: u32> OnDiskStateMachine for Ledger<VERSION> {
+    type Command = Known<VERSION>;
+    type Reply = View;
+
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, Known(command): Known<VERSION>) -> Result<View, DatabaseError> {
+        Ok(self.contents.apply(command))
+    }
+
+    fn look(&self, Known(command): &Known<VERSION>) -> Option<View> {
+        self.contents.query(command)
+    }
+
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        self.contents.begin_version(version, VERSION);
+        Ok(())
+    }
+
+    fn introduced_in(Known(command): &Known<VERSION>) -> u32 {
+        introduced_in(command)
+    }
+
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.contents.advance_time(passed);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.contents.next_deadline()
+    }
+
+    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
+        let (files, new) = (os::file_system(), self.path.with_extension("new"));
+        // A crash may have left it behind.
+        let _unused = files.remove(&new);
+        let file = files.open(&new, OpenMode::CreateNew)?;
+        file.write_all_at(&typed::encode(&(metadata.to_vec(), self.contents.clone()))?, 0)?;
+        file.sync_all()?;
+        Ok(files.rename(&new, &self.path)?)
+    }
+
+    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.read_file()?.map(|(metadata, _)| metadata))
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
+        let bytes = typed::encode(&self.contents)?;
+        Ok(Box::new(move |output| output.write_all(&bytes)))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        self.contents = typed::decode(&bytes)?;
+        Ok(())
+    }
+}

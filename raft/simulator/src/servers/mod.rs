@@ -1,0 +1,231 @@
+//! Simulates the real [`Server`](quorate::Server), `Client` and `Admin`, through their public API.
+//!
+//! They run as ordinary blocking code on the threads of a [simulated operating system](crate::os). One further thread,
+//! the [`Director`], executes the plan. It also plays the operators, who do what the guide and the error messages say.
+//! So the simulation tests this advice too.
+//!
+//! | file | |
+//! |---|---|
+//! | `api` | all calls of the library's servers and clients |
+//! | `ledger`, `history` | the replicated state, and the checks of its replies |
+//! | `program`, `clients` | the programs of servers and of clients |
+//! | `shared` | what all threads know together |
+//! | `hosts` | starts and stops the programs of servers, and checks their identities |
+//! | `advice` | what an operator does when a program has ended |
+//! | `admin` | administrative operations |
+//! | `faults` | the other actions of a plan |
+//! | `liveness` | checks that the cluster settles and that clients are served |
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "all other variants are handled in the same way, including future ones"
+)]
+
+mod admin;
+mod advice;
+mod api;
+mod clients;
+mod faults;
+mod history;
+mod hosts;
+mod ledger;
+mod liveness;
+mod program;
+mod shared;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quorate::NodeId;
+
+use self::{
+    admin::Operators,
+    faults::network::Network,
+    hosts::Host,
+    shared::{Context, GroupState, Shared},
+};
+use crate::{
+    os,
+    plan::{Action, AdminOp, Plan, ServerAction},
+    random::Random,
+    simulation::Report,
+    trace::{Trace, What},
+    violation::{BrokenGuarantee, Violation},
+};
+
+/// The interval at which the director looks at the programs and the operations.
+const TICK: Duration = Duration::from_millis(20);
+
+/// Why an action has ended early.
+enum Abort {
+    /// The cluster could not survive the action now, or the action makes no sense. The simulation continues.
+    Skipped(&'static str),
+    /// A guarantee is violated, which ends the simulation. The violation is in [`Shared`].
+    Violated,
+}
+
+type Step<T = ()> = Result<T, Abort>;
+
+/// Executes a plan, and plays the operators.
+struct Director {
+    context: Context,
+    random: Random,
+    hosts: Vec<Host>,
+    network: Network,
+    operators: Operators,
+    /// The number of founders of the current cluster, and the hosts whose servers have started in it.
+    founding: (usize, BTreeSet<usize>),
+    /// The node ids that servers of the current cluster have had.
+    nodes: BTreeSet<NodeId>,
+    /// Whether the current cluster has been settled at any time.
+    was_settled: bool,
+    /// Whether servers or replicas may have come or gone since the cluster was last settled.
+    is_reconfiguring: bool,
+    /// Whether a server has lost data since then.
+    has_lost_data: bool,
+    /// How many founders have lost their data before the cluster was settled for the first time.
+    emptied_founders: usize,
+    /// The host that got another address last, unless the members may have changed since then.
+    last_moved: Option<usize>,
+    /// The time of the latest action. What a server has published before may be out of date.
+    last_action: Duration,
+    /// The number of the latest probe.
+    probes: u64,
+}
+
+/// Executes a plan for whole servers.
+pub(crate) fn run(plan: Plan, keeps_records: bool) -> Report {
+    let groups = (0..=plan.groups.len())
+        .map(|group| GroupState { is_wanted: exists_at_first(&plan, group), ..GroupState::default() });
+    let shared = Shared { trace: Trace::new(keeps_records), groups: groups.collect(), ..Shared::default() };
+    let shared = Arc::new(Mutex::new(shared));
+    let config = os::Config { time_limit: Duration::MAX, ..os::Config::new(plan.seed) };
+    let of_director = Arc::clone(&shared);
+    let outcome = os::run(config, move |os| {
+        let context = Context { os, plan: Arc::new(plan), shared: of_director };
+        let _violated = Director::new(context).run();
+    });
+    let Shared { mut trace, counts, violation, requests, .. } = std::mem::take(&mut *shared.lock());
+    let violation = violation.or_else(|| {
+        let failure = outcome.result.err()?;
+        let guarantee =
+            if let os::Failure::Panic { .. } = failure { Violation::NO_PANIC } else { "progress of threads" };
+        Some(BrokenGuarantee::new(guarantee, failure.to_string()).seen(outcome.elapsed, 0, None))
+    });
+    trace.fold(outcome.digest);
+    if let Some(violation) = &violation {
+        trace.record(outcome.elapsed, None, What::Violation(violation.to_string()));
+    }
+    Report { simulated: outcome.elapsed, counts, requests, trace, violation }
+}
+
+/// Returns whether the programs start a group from the beginning.
+fn exists_at_first(plan: &Plan, group: usize) -> bool {
+    let mut actions = plan.actions.iter().filter(|planned| group > 0 && planned.group == group);
+    let first = actions.find_map(|planned| match planned.action {
+        Action::Server(ServerAction::Admin {
+            op: op @ (AdminOp::CreateGroup | AdminOp::RemoveGroup),
+            ..
+        }) => Some(op),
+        _ => None,
+    });
+    first != Some(AdminOp::CreateGroup)
+}
+
+impl Director {
+    fn new(context: Context) -> Self {
+        let hosts = Host::all(&context);
+        Self {
+            random: Random::new(context.plan.seed, "director"),
+            network: Network::new(&context, &hosts),
+            operators: Operators::new(&context),
+            hosts,
+            context,
+            founding: (0, BTreeSet::new()),
+            nodes: BTreeSet::new(),
+            was_settled: false,
+            is_reconfiguring: true,
+            has_lost_data: false,
+            emptied_founders: 0,
+            last_moved: None,
+            last_action: Duration::ZERO,
+            probes: 0,
+        }
+    }
+
+    fn run(&mut self) -> Step {
+        let plan = Arc::clone(&self.context.plan);
+        self.publish_addresses();
+        self.start_clients();
+        let mut previous = Duration::ZERO;
+        for (number, planned) in plan.actions.iter().enumerate() {
+            self.run_for(planned.at.saturating_sub(previous))?;
+            previous = planned.at;
+            self.context.note(format!("#{number} in group {}: {}", planned.group, planned.action));
+            let done = match &planned.action {
+                Action::Server(action) => self.execute(planned.group, action),
+                _ => Err(Abort::Skipped("it is not an action for whole servers")),
+            };
+            match done {
+                Err(Abort::Skipped(reason)) => self.context.note(format!("#{number} is skipped: {reason}")),
+                done => done?,
+            }
+        }
+        self.run_for(plan.fault_phase.saturating_sub(previous))?;
+        self.liveness_phase()
+    }
+
+    fn now(&self) -> Duration {
+        self.context.now()
+    }
+
+    /// Lets time pass.
+    fn run_for(&mut self, time: Duration) -> Step {
+        if !time.is_zero() {
+            self.run_until(time, |_| false)?;
+        }
+        Ok(())
+    }
+
+    /// Lets time pass until `is_done` returns true, or for `limit` at most. Returns the last result of `is_done`.
+    fn run_until(&mut self, limit: Duration, mut is_done: impl FnMut(&Self) -> bool) -> Step<bool> {
+        let end = self.now() + limit;
+        loop {
+            self.tick()?;
+            let (is_done, rest) = (is_done(self), end.saturating_sub(self.now()));
+            if is_done || rest.is_zero() {
+                return Ok(is_done);
+            }
+            os::sleep(TICK.min(rest));
+        }
+    }
+
+    fn tick(&mut self) -> Step {
+        self.tick_network();
+        self.tick_hosts();
+        self.tick_operators();
+        self.tick_settled();
+        self.publish_addresses();
+        if self.context.lock().violation.is_some() { Err(Abort::Violated) } else { Ok(()) }
+    }
+
+    /// Records a violation that the director has found.
+    fn violate(&self, group: usize, guarantee: &'static str, message: String) -> Abort {
+        self.context.report(group, Err(BrokenGuarantee::new(guarantee, message)));
+        Abort::Violated
+    }
+
+    /// Records that an action changes the cluster now.
+    fn disturb(&mut self) {
+        self.last_action = self.now();
+        self.operators.expectation = None;
+        self.context.lock().settled_since = None;
+    }
+}
+
+/// Skips an action for this reason, unless the condition holds.
+const fn require(condition: bool, reason: &'static str) -> Step {
+    if condition { Ok(()) } else { Err(Abort::Skipped(reason)) }
+}

@@ -1,0 +1,224 @@
+//! The program that runs a server. It starts the server and its groups, runs the local clients, and publishes what the
+//! public API shows of the server.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quorate::{
+    NodeId,
+    runtime::StopReason,
+    server::{GroupError, GroupOverview, ServerError},
+};
+
+use super::{
+    api::{self, AnyServer, LocalHandle, ServerOptions},
+    clients,
+    history::check_rules,
+    ledger::Contents,
+    shared::{Context, group_name},
+};
+use crate::{os, trace::What, violation::ensure};
+
+/// The interval at which the program publishes its status, and looks for groups to start.
+pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The interval at which the program reads the states of its replicas.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A server and its groups. Only threads of the server's process may own it.
+pub(super) struct Program {
+    server: Box<dyn AnyServer>,
+    /// The groups that were started, each with its [incarnation](super::shared::GroupState::incarnation).
+    groups: Mutex<BTreeMap<usize, (u64, Arc<dyn LocalHandle>)>>,
+}
+
+/// What a program tells the director.
+#[derive(Default)]
+pub(super) struct Output {
+    pub(super) program: Weak<Program>,
+    pub(super) status: Option<Arc<Status>>,
+    /// The latest states of the replicas on this server, the newest first.
+    pub(super) samples: BTreeMap<usize, VecDeque<Sample>>,
+    pub(super) exit: Option<Exit>,
+    /// The director sets this to make the program stop its server.
+    pub(super) should_stop: bool,
+    /// The director sets this to get the positions of all commands in the samples.
+    pub(super) wants_positions: bool,
+}
+
+/// What a server knows at one moment.
+pub(super) struct Status {
+    pub(super) at: Duration,
+    pub(super) cluster: u64,
+    pub(super) node: NodeId,
+    pub(super) leader: Option<NodeId>,
+    /// The voters of the main group. Empty while it has learners or two sets of voters.
+    pub(super) voters: BTreeSet<NodeId>,
+    /// Whether this server is a voter of the main group.
+    pub(super) is_voter: bool,
+    pub(super) addresses: BTreeMap<NodeId, String>,
+    pub(super) groups: Vec<GroupOverview>,
+    /// The incarnation of each group that the program has started.
+    pub(super) started: BTreeMap<usize, u64>,
+}
+
+pub(super) struct Sample {
+    pub(super) incarnation: u64,
+    pub(super) contents: Contents,
+}
+
+/// Why a program has ended.
+pub(super) enum Exit {
+    NotStarted(ServerError),
+    GroupNotStarted(GroupError),
+    /// The server has stopped, or one of its replicas.
+    Stopped(StopReason),
+}
+
+impl Status {
+    /// Returns what the server knows about a named group.
+    pub(super) fn group(&self, group: usize) -> Option<&GroupOverview> {
+        let name = group_name(group)?;
+        self.groups.iter().find(|overview| overview.name == name)
+    }
+}
+
+impl Program {
+    /// Returns the handle of a group and its incarnation, if the group was started.
+    pub(super) fn group(&self, group: usize) -> Option<(u64, Arc<dyn LocalHandle>)> {
+        self.groups.lock().get(&group).cloned()
+    }
+
+    fn all_groups(&self) -> BTreeMap<usize, (u64, Arc<dyn LocalHandle>)> {
+        self.groups.lock().clone()
+    }
+
+    /// Starts each group that the operators want, and starts it again if it was created again.
+    fn start_groups(&self, context: &Context) -> Result<(), GroupError> {
+        for group in 1..=context.plan.groups.len() {
+            let started = self.group(group).map(|(incarnation, _)| incarnation);
+            let (incarnation, placement, removed) = match &context.lock().groups[group] {
+                state if !state.is_wanted || started == Some(state.incarnation) => continue,
+                state => (state.incarnation, state.placement.clone(), state.removed.clone()),
+            };
+            match self.server.start_group(&group_name(group).unwrap_or_default(), &placement) {
+                Ok(handle) => {
+                    let is_new =
+                        ensure(!removed.contains(&handle.id()), "finality of a group's removal", || {
+                            format!(
+                                "`start` returns {}, whose removal was reported as done before",
+                                handle.id()
+                            )
+                        });
+                    context.report(group, is_new);
+                    let _earlier = self.groups.lock().insert(group, (incarnation, handle));
+                }
+                Err(GroupError::Undecided(_) | GroupError::Placement { .. } | GroupError::Removed(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the state of each replica on this server, and compares it with what clients have seen.
+    fn sample(&self, context: &Context, output: &Mutex<Output>) {
+        for (group, (incarnation, handle)) in self.all_groups() {
+            let with_positions = output.lock().wants_positions;
+            let Some(contents) = handle.status().and_then(|_| handle.local_state(with_positions).ok()) else {
+                output.lock().samples.remove(&group);
+                continue;
+            };
+            let checked =
+                check_rules(&contents.view).and_then(|()| match &mut context.lock().groups[group] {
+                    state if state.incarnation == incarnation => state.history.on_view(&contents.view),
+                    _ => Ok(()),
+                });
+            context.report(group, checked);
+            let mut output = output.lock();
+            let samples = output.samples.entry(group).or_default();
+            samples.push_front(Sample { incarnation, contents });
+            samples.truncate(3);
+        }
+    }
+
+    /// Publishes the server's status until it stops, and returns the reason.
+    fn watch(&self, context: &Context, output: &Mutex<Output>) -> StopReason {
+        let (main, mut role) = (self.server.main_group(), None);
+        while let Some(status) = main.status() {
+            if let Some(reason) = status.stopped {
+                return reason;
+            }
+            let groups = self.all_groups();
+            let mut stopped = groups.values().filter_map(|(_, handle)| handle.status()?.stopped);
+            if let Some(reason) =
+                stopped.find(|reason| !matches!(reason, StopReason::Requested | StopReason::Removed))
+            {
+                return reason;
+            }
+            let (core, members) = (&status.core, &status.core.membership);
+            let now = (core.hard_state.term, core.role, core.leader);
+            if role.replace(now) != Some(now) {
+                context.record(Some(core.id), What::Role { term: now.0, role: now.1, leader: now.2 });
+            }
+            let is_changing = members.voters.is_joint() || !members.learners.is_empty();
+            let status = Status {
+                at: context.now(),
+                cluster: self.server.cluster_id(),
+                node: core.id,
+                leader: core.leader,
+                voters: members.voters.nodes().filter(|_| !is_changing).collect(),
+                is_voter: members.voters.contains(core.id),
+                addresses: self.server.addresses().into_iter().collect(),
+                groups: self.server.groups(),
+                started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
+            };
+            output.lock().status = Some(Arc::new(status));
+            os::sleep(STATUS_INTERVAL);
+            if output.lock().should_stop {
+                break;
+            }
+        }
+        self.server.stop().err().unwrap_or(StopReason::Requested)
+    }
+}
+
+/// Runs the program on the machine with the index `host`. The director kills its process when it has an [`Exit`].
+pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
+    let server =
+        match api::start_server(context, api::DIRECTORY, options, context.logger(format!("m{}", host + 1))) {
+            Ok(server) => server,
+            Err(error) => return output.lock().exit = Some(Exit::NotStarted(error)),
+        };
+    let program = Arc::new(Program { server, groups: Mutex::default() });
+    output.lock().program = Arc::downgrade(&program);
+    let repeat = |name: &str, interval, step: fn(&Program, &Context, &Mutex<Output>)| {
+        let (program, context, output) = (Arc::clone(&program), context.clone(), Arc::clone(output));
+        os::spawn(name, move || {
+            loop {
+                step(&program, &context, &output);
+                os::sleep(interval);
+            }
+        });
+    };
+    repeat("groups", STATUS_INTERVAL, |program, context, output| {
+        // The director has not accepted the server's cluster before this.
+        let cluster = Some(program.server.cluster_id());
+        if context.lock().cluster != cluster {
+            return;
+        }
+        let incarnation = context.lock().groups[0].incarnation;
+        let main = (incarnation, program.server.main_group());
+        let _earlier = program.groups.lock().insert(0, main);
+        if let Err(error) = program.start_groups(context) {
+            output.lock().exit.get_or_insert(Exit::GroupNotStarted(error));
+        }
+    });
+    repeat("samples", SAMPLE_INTERVAL, Program::sample);
+    clients::spawn_local(context, host, &program);
+    let reason = program.watch(context, output);
+    output.lock().exit = Some(Exit::Stopped(reason));
+}

@@ -1,0 +1,175 @@
+//! What the director, the programs of the servers and the clients know together.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use quorate::{GroupId, NodeId};
+use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
+
+use super::history::History;
+use crate::{
+    counts::{Count, Counts},
+    os::{Os, Process},
+    plan::Plan,
+    trace::{Trace, What},
+    violation::{BrokenGuarantee, Violation},
+};
+
+/// The context of every simulated thread of one simulation.
+#[derive(Clone)]
+pub(super) struct Context {
+    pub(super) os: Os,
+    pub(super) plan: Arc<Plan>,
+    pub(super) shared: Arc<Mutex<Shared>>,
+}
+
+/// The data that all simulated threads share. A thread must not block while it holds the lock, so it must not call the
+/// library or drop one of its handles either.
+#[derive(Default)]
+pub(super) struct Shared {
+    pub(super) trace: Trace,
+    pub(super) counts: Counts,
+    pub(super) violation: Option<Violation>,
+    /// The number of requests that clients have begun. It is also the number of the latest command.
+    pub(super) requests: u64,
+    /// The main group, and then the named groups of the plan.
+    pub(super) groups: Vec<GroupState>,
+    /// The id of the cluster, once a server has started.
+    pub(super) cluster: Option<u64>,
+    /// The clusters from which it was restored or recovered. Their clients must follow it.
+    pub(super) predecessors: BTreeSet<u64>,
+    /// The addresses at which clients should find a server now, by the index of its machine.
+    pub(super) addresses: BTreeMap<usize, String>,
+    /// Since when the cluster is settled without interruption.
+    pub(super) settled_since: Option<Duration>,
+    /// Whether clients send nothing except for probes.
+    pub(super) is_idle: bool,
+    pub(super) probe: Option<Probe>,
+    /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
+    pub(super) probe_results: BTreeMap<ClientId, Option<String>>,
+}
+
+/// What is known about the group with one name.
+#[derive(Clone, Default)]
+pub(super) struct GroupState {
+    /// Whether the programs start it.
+    pub(super) is_wanted: bool,
+    /// The servers on which the programs create it. They leave the choice to the library if this is empty.
+    pub(super) placement: Vec<String>,
+    /// Increases when the group is created, when its removal begins, and when another cluster begins. The reply to a
+    /// request is only compared with the history if this has not changed since its handle was made.
+    pub(super) incarnation: u64,
+    pub(super) history: History,
+    /// The ids of earlier groups with this name, whose removal was reported as done.
+    pub(super) removed: BTreeSet<GroupId>,
+}
+
+/// A client of the plan. Those that run in the processes of servers exist once on each machine.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct ClientId {
+    pub(super) number: usize,
+    pub(super) host: Option<usize>,
+}
+
+/// Requests that all clients must complete, because the cluster is able to answer them.
+#[derive(Clone)]
+pub(super) struct Probe {
+    pub(super) number: u64,
+    pub(super) kind: ProbeKind,
+    pub(super) groups: Vec<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ProbeKind {
+    /// One command. Clients that are given one address connect again first, to the machine with this index.
+    Connect(usize),
+    /// One command.
+    Call,
+    /// A request of each kind.
+    Requests,
+    /// The first client takes a lease and waits for its end, while no other client sends anything.
+    Lease,
+    /// The first client waits for a change, and must be notified promptly.
+    Notification,
+}
+
+/// Returns the name of a group of the plan, or `None` for the main group.
+pub(super) fn group_name(group: usize) -> Option<String> {
+    (group > 0).then(|| format!("g{group}"))
+}
+
+impl Context {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock()
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.os.now()
+    }
+
+    pub(super) fn is_on_disk(&self) -> bool {
+        self.plan.machines.durable != 0
+    }
+
+    pub(super) fn count(&self, what: Count) {
+        self.lock().counts.count(what);
+    }
+
+    pub(super) fn record(&self, node: Option<NodeId>, what: What) {
+        let now = self.now();
+        self.lock().trace.record(now, node, what);
+    }
+
+    pub(super) fn note(&self, text: impl Into<String>) {
+        self.record(None, What::Action(text.into()));
+    }
+
+    /// Records a violation. The director ends the simulation at the first one.
+    pub(super) fn report(&self, group: usize, result: Result<(), BrokenGuarantee>) {
+        if let Err(broken) = result {
+            let violation = broken.seen(self.now(), group, None);
+            self.lock().violation.get_or_insert(violation);
+        }
+    }
+
+    /// Returns a logger that writes a server's messages into the trace.
+    pub(super) fn logger(&self, name: String) -> Logger {
+        if self.lock().trace.keeps_records() {
+            Logger::root(
+                TraceDrain {
+                    process: AssertUnwindSafe(Process::current()),
+                    context: AssertUnwindSafe(self.clone()),
+                    name,
+                },
+                o!(),
+            )
+        } else {
+            quorate::logging::discard()
+        }
+    }
+}
+
+struct TraceDrain {
+    context: AssertUnwindSafe<Context>,
+    process: AssertUnwindSafe<Process>,
+    name: String,
+}
+
+impl Drain for TraceDrain {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, _values: &OwnedKVList) -> Result<(), Never> {
+        // The destructors of a killed process may still log errors.
+        if record.level().is_at_least(Level::Info) && self.process.is_alive() {
+            let (now, text) = (self.context.now(), format!("{} logs: {}", self.name, record.msg()));
+            self.context.lock().trace.annotate(now, What::Action(text));
+        }
+        Ok(())
+    }
+}

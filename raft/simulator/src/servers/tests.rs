@@ -1,0 +1,90 @@
+//! Cuts the power at every operation of a disk, in places that random plans seldom reach.
+
+use std::time::Duration;
+
+use quorate::{
+    Server,
+    recovery::{self, Plan},
+    server::ServerError,
+};
+
+use super::{
+    hosts::ip,
+    ledger::{Command, Known, Ledger},
+};
+use crate::{
+    disk::{Fault, Unsynced},
+    os::{self, Machine},
+};
+
+/// Starts a server on a machine, applies a command, and cuts the power. Returns the id of the cluster and the number of
+/// commands in its state, unless the power has failed before.
+fn run_server(
+    machine: &Machine,
+    directory: &'static str,
+    joins: bool,
+) -> Option<Result<(u64, u64), ServerError>> {
+    let task = machine.start_process("server").spawn("main", move || {
+        let builder = Server::open(directory).listen(format!("{}:7000", ip(0, 1))).insecure();
+        let builder =
+            if joins { builder.wait_to_be_added().timeout(Duration::from_secs(1)) } else { builder };
+        let builder =
+            builder.logger(quorate::logging::discard()).tune(|config| config.disk.segment_bytes = 1 << 16);
+        let server = builder.start(Ledger::<1>::default())?;
+        let result = (
+            server.cluster_id(),
+            server.call(Known::try_from(Command::Append(0)).unwrap()).unwrap().position,
+        );
+        // The server must not get the chance to stop in an orderly way.
+        os::spawn("owner", move || server.wait());
+        Ok(result)
+    });
+    let result = task.join();
+    machine.power_off(Unsynced::Random);
+    machine.disk().stop_failing();
+    result
+}
+
+/// Runs a scenario for each operation of a disk, until the scenario says that the power has not failed.
+fn at_every_operation(scenario: fn(&Machine, u64) -> bool) {
+    let has_failed = |operation: &u64| {
+        let outcome =
+            os::run(os::Config::new(*operation), |os| scenario(&os.add_machine("m1", ip(0, 1)), *operation));
+        outcome.result.unwrap_or_else(|failure| panic!("operation {operation}: {failure}"))
+    };
+    assert!((1..).take_while(has_failed).count() > 10);
+}
+
+#[test]
+fn a_server_starts_after_any_power_failure_and_keeps_its_identity() {
+    at_every_operation(|machine, operation| {
+        machine.disk().fail_at(operation, Fault::Crash);
+        let first = run_server(machine, "/data/server", false).map(Result::unwrap);
+        let again = run_server(machine, "/data/server", false).unwrap().unwrap();
+        assert!(first.is_none_or(|(cluster, _)| again == (cluster, 2)));
+        first.is_none()
+    });
+}
+
+#[test]
+fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
+    at_every_operation(|machine, operation| {
+        run_server(machine, "/old", false).unwrap().unwrap();
+        let disk = machine.disk();
+        let recovering = machine.start_process("tool").spawn("main", move || {
+            let plan = Plan::of(vec![recovery::survey("/old").unwrap()]).unwrap();
+            disk.fail_at(disk.statistics().operations() + operation, Fault::Crash);
+            plan.carry_out("/new", |_, _| ()).unwrap();
+        });
+        let is_done = recovering.join().is_some();
+        machine.power_off(Unsynced::Random);
+        machine.disk().stop_failing();
+        match run_server(machine, "/new", true).unwrap() {
+            Ok((_, commands)) => assert_eq!(commands, 2),
+            // There is nothing yet, or a log that does not belong to any server.
+            Err(ServerError::TimedOut(_) | ServerError::IdentityMissing(_)) => assert!(!is_done),
+            Err(error) => panic!("{error}"),
+        }
+        !is_done
+    });
+}
