@@ -15,7 +15,7 @@ pub use quorate_consensus::debug_as_display;
 pub mod quiesce {
     pub use crate::{
         runtime::simulated::{FailureDetector, QuiesceSignal, QuiesceSignals, SilenceAction},
-        transport::beat::{QuiesceNotice, ServerHeartbeat},
+        transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
     };
 }
 

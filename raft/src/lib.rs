@@ -88,11 +88,11 @@
 //! | `tls` | Servers and clients can use certificates instead of a secret |
 //! | `tracing` | Log messages can go to the crate `tracing`, and through it to `log` |
 
+pub(crate) mod util;
+
 #[cfg(not(unix))]
 compile_error!("quorate runs on Unix systems only. Its core, the crate quorate-consensus, runs anywhere.");
 
-mod alarm;
-mod back_off;
 pub mod backup;
 #[cfg(feature = "dashboard")]
 mod dashboard;
@@ -105,16 +105,11 @@ pub mod guide;
 pub mod internals;
 pub mod logging;
 pub mod metrics;
-mod pipe;
-mod push_exact;
-mod put_off;
 mod readable;
 pub mod recovery;
-mod replaced_file;
 pub mod runtime;
 pub mod server;
 pub mod sessions;
-mod shortage;
 mod state_machine;
 pub mod storage;
 pub mod transport;

@@ -5,12 +5,6 @@ use quorate_consensus::debug_as_display;
 debug_as_display! {
     crate::backup::BackupError,
     crate::recovery::RecoveryError,
-    crate::runtime::MembershipError,
-    crate::runtime::OptionsError,
-    crate::runtime::Refusal,
-    crate::runtime::StartError,
-    crate::runtime::StillPending<T> where T,
-    crate::runtime::StopReason,
     crate::server::GroupError,
     crate::server::JoinError,
     crate::server::OperationError,
@@ -20,77 +14,6 @@ debug_as_display! {
     crate::sessions::FormatError,
     crate::sessions::SessionError,
     crate::sessions::SessionRefusal,
-    crate::state_machine::ApplyError,
-    crate::state_machine::RestoreError,
-    crate::state_machine::StateError,
-    crate::state_machine::UnknownCommand,
-    crate::storage::Damage,
-    crate::storage::OpenError,
-    crate::transport::tcp::SecretError,
-    crate::transport::tcp::TcpError,
-    crate::transport::tcp::TcpOptionsError,
-    crate::transport::tcp::frame::FrameError,
     crate::typed::CallError,
     crate::typed::EncodingError,
-    crate::wire::WireError,
-}
-
-#[cfg(feature = "tls")]
-debug_as_display!(crate::transport::tcp::TlsError);
-
-#[cfg(test)]
-mod tests {
-    use std::{error::Error, io::Read};
-
-    use bytes::Bytes;
-    use slog::{Discard, Logger, o};
-
-    use crate::{
-        Config, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, RestoreError, SnapshotWriter,
-        StateMachine, TcpOptions, storage::OpenError,
-    };
-
-    struct Nothing;
-
-    impl StateMachine for Nothing {
-        type Response = ();
-        type Query = ();
-        type Answer = ();
-
-        fn apply(&mut self, _: LogIndex, _: &Bytes) {}
-        fn query(&self, (): ()) {}
-        fn snapshot(&self) -> SnapshotWriter {
-            Box::new(|_| Ok(()))
-        }
-        fn restore(&mut self, _: &mut dyn Read) -> Result<(), RestoreError> {
-            Ok(())
-        }
-    }
-
-    /// Returns what a program prints if its `main` returns `error`, without the "Error: " at the beginning.
-    fn printed(error: impl Error + 'static) -> String {
-        let error: Box<dyn Error> = error.into();
-        format!("{error:?}")
-    }
-
-    /// Returns what a program prints if a node cannot start with this configuration.
-    fn of_start(config: Config, options: Options) -> String {
-        let id = NodeId(1);
-        let (storage, transport) = (MemStorage::with_voters([id]), MemNetwork::new().transport(id));
-        let node = Node::start(config, options, Nothing, storage, transport, Logger::root(Discard, o!()));
-        printed(node.map(drop).unwrap_err())
-    }
-
-    #[test]
-    fn main_prints_the_words_of_an_error() {
-        let config = || Config::new(NodeId(1), 1);
-        let options = Options { max_pending_requests: 0, ..Options::default() };
-        assert_eq!(of_start(config(), options), "max_pending_requests is 0: give it at least one");
-        let nobody = Config { id: NodeId(0), ..config() };
-        assert_eq!(of_start(nobody, Options::default()), "a node's id cannot be 0: number nodes from 1");
-        let error = OpenError::SegmentTooSmall { bytes: 1, min: 2 };
-        assert_eq!(printed(error), "segment_bytes is 1: it must be at least 2");
-        let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
-        assert_eq!(printed(options.validate().unwrap_err()), "max_connections is 0: give it at least one");
-    }
 }

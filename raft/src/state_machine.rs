@@ -293,6 +293,8 @@ pub struct UnknownCommand {
     reason: Box<dyn Error + Send + Sync>,
 }
 
+quorate_consensus::debug_as_display!(UnknownCommand);
+
 impl UnknownCommand {
     /// Creates the error. `reason` says why the command cannot be decoded.
     pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
@@ -310,6 +312,8 @@ impl UnknownCommand {
 pub struct StateError {
     reason: Box<dyn Error + Send + Sync>,
 }
+
+quorate_consensus::debug_as_display!(StateError);
 
 impl StateError {
     /// Creates the error. `reason` says what has failed.
@@ -330,6 +334,8 @@ pub enum ApplyError {
     State(#[from] StateError),
 }
 
+quorate_consensus::debug_as_display!(ApplyError);
+
 /// Returns the response of a command, for state machines that implement [`StateMachine::apply`] with
 /// [`StateMachine::try_apply`].
 ///
@@ -346,6 +352,8 @@ pub(crate) fn response_of<T>(applied: Result<T, ApplyError>) -> T {
 pub struct RestoreError {
     reason: Box<dyn Error + Send + Sync>,
 }
+
+quorate_consensus::debug_as_display!(RestoreError);
 
 impl RestoreError {
     /// Creates the error. `reason` says what is wrong with the snapshot.

@@ -143,7 +143,7 @@ fn public_errors_show_their_text_through_debug() {
             }
         }
     }
-    expect_none(&offences, "leave `Debug` out, and add the error to the list in the crate's readable.rs");
+    expect_none(&offences, "leave `Debug` out, and invoke `debug_as_display!` below the type");
 }
 
 #[test]

@@ -176,6 +176,8 @@ pub enum ConfigError {
     },
 }
 
+crate::debug_as_display!(ConfigError);
+
 impl Config {
     /// Creates a configuration with the defaults.
     #[must_use]

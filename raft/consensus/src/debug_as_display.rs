@@ -2,7 +2,7 @@
 //!
 //! `fn main() -> Result<(), Box<dyn Error>>` prints the error that ends it with `Debug`, and so do `unwrap` and `expect`. A
 //! derived `Debug` would show names of fields there, and hide the sentence that says what to do. So no public error derives
-//! it: each stands in the list below. `tests/tidy` checks that.
+//! it: each invokes this macro instead. `tests/tidy` checks that.
 
 /// Implements `Debug` for errors so that it prints the same as `Display`. A generic error names its parameter:
 /// `Error<T> where T`.
@@ -16,18 +16,4 @@ macro_rules! debug_as_display {
             }
         }
     )+ };
-}
-
-debug_as_display! {
-    crate::CampaignError,
-    crate::ChangeError,
-    crate::ConfChangeError,
-    crate::ConfigError,
-    crate::NewError,
-    crate::NotContiguous,
-    crate::ProposeError,
-    crate::ReadError,
-    crate::StepError,
-    crate::StorageError,
-    crate::TransferError,
 }

@@ -43,6 +43,8 @@ pub struct NotContiguous {
     after: EntryId,
 }
 
+crate::debug_as_display!(NotContiguous);
+
 impl Entries {
     /// No entries.
     pub const EMPTY: Self = Self { run: None, start: 0, end: 0 };

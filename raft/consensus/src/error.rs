@@ -70,6 +70,8 @@ pub enum NewError {
     },
 }
 
+crate::debug_as_display!(NewError);
+
 /// Why a proposal was refused. It is in no log, and never will be.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -114,6 +116,8 @@ pub enum ProposeError {
     },
 }
 
+crate::debug_as_display!(ProposeError);
+
 /// Why a change of membership was refused. It is in no log.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConfChangeError {
@@ -145,6 +149,8 @@ pub enum ConfChangeError {
     Change(#[from] ChangeError),
 }
 
+crate::debug_as_display!(ConfChangeError);
+
 /// Why leadership cannot be transferred.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
@@ -171,6 +177,8 @@ pub enum TransferError {
     },
 }
 
+crate::debug_as_display!(TransferError);
+
 /// Describes the leader, or says that none is known.
 fn known(leader: Option<NodeId>) -> String {
     leader.map_or_else(|| "none is known".to_owned(), |leader| leader.to_string())
@@ -193,6 +201,8 @@ pub enum ReadError {
         pending: usize,
     },
 }
+
+crate::debug_as_display!(ReadError);
 
 /// Why a node does not start an election.
 #[derive(thiserror::Error)]
@@ -229,6 +239,8 @@ pub enum CampaignError {
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
+
+crate::debug_as_display!(CampaignError);
 
 /// Why a message was refused. The node has not changed, and can go on.
 ///
@@ -353,3 +365,5 @@ pub enum StepError {
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
+
+crate::debug_as_display!(StepError);

@@ -40,6 +40,8 @@ pub struct Failure {
     pub directory: Option<PathBuf>,
 }
 
+quorate::internals::debug_as_display!(Failure);
+
 impl Failure {
     /// Searches for the smallest plan that still causes the violation. `run` carries out a plan, and records a trace if
     /// its second argument is true. Nothing is written to the disk.

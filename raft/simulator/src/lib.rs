@@ -86,7 +86,6 @@ pub mod os;
 mod panics;
 pub mod plan;
 mod random;
-mod readable;
 mod servers;
 mod shrink;
 mod simulation;

@@ -82,6 +82,8 @@ pub enum StartError {
     Thread(#[source] io::Error),
 }
 
+quorate_consensus::debug_as_display!(StartError);
+
 /// Why a node has stopped. Cheap to clone.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -144,6 +146,8 @@ pub enum StopReason {
     #[error("stopped, but {0} hangs: end this process before you start the node again")]
     Hung(Part),
 }
+
+quorate_consensus::debug_as_display!(StopReason);
 
 /// A part of a node, named in errors to show where the failure was.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -50,53 +50,52 @@
 //! machine panics, the disk fails, or one of them hangs while the node is stopped. The node never calls a part again
 //! that has failed.
 
-mod clients;
+pub(crate) mod clock;
 mod driver;
 mod error;
+pub(crate) mod guard;
+pub(crate) mod handle;
 mod host;
-#[cfg(test)]
-mod journal;
 pub mod leadership;
 mod main_loop;
-mod measurements;
-mod news;
+mod metrics;
 mod node;
 mod options;
+pub(crate) mod quiesce;
+mod request;
+mod scheduler;
 mod status;
-mod status_metrics;
-mod status_table;
-pub(crate) mod watch;
-mod workers;
+#[cfg(test)]
+mod test_state_machine;
 
-pub(crate) use clients::completion::{Completion, call};
-pub use clients::{
+pub(crate) use clock::{Clock, SystemClock};
+pub(crate) use driver::snapshot::checkpoint::open_checkpoint_marker;
+pub use driver::{membership::goal::MembershipGoal, requests::exports::Export};
+pub use error::{Part, StartError, StopReason};
+pub use handle::{Handle, status_changes::StatusChanges};
+pub use host::Host;
+pub use metrics::Totals;
+pub use node::Node;
+pub(crate) use node::validate::free_descriptors;
+pub use options::{ApplyOn, Options, OptionsError};
+pub(crate) use request::completion::{Completion, call};
+pub use request::outcome::MembershipError;
+pub use request::{
     consistency::Consistency,
-    handle::Handle,
     outcome::{Outcome, Refusal, RefusalReason, UnknownReason},
-    status_changes::StatusChanges,
     ticket::{StillPending, Ticket},
 };
-pub(crate) use driver::durable_state::open_checkpoint_marker;
-pub use driver::{exports::Export, membership_goal::MembershipGoal, membership_operation::MembershipError};
-pub use error::{Part, StartError, StopReason};
-pub use host::Host;
-pub(crate) use main_loop::clock::{Clock, SystemClock};
-pub use measurements::Totals;
-pub use node::Node;
-pub(crate) use node::fitting::free_descriptors;
-pub use options::{ApplyOn, Options, OptionsError};
+pub use scheduler::Workers;
 pub use status::{Counters, MemberReport, NodeStatus};
-pub use workers::Workers;
 
 /// The parts of a node that the simulator runs itself.
 pub(crate) mod simulated {
     pub use super::{
-        clients::completion::{Completion, ReplySender},
         driver::{
             Driver,
             applier::Applier,
             jobs::{ApplyJob, ApplyReport, Questions, WriteJob, WriteReport},
-            snapshots::{SnapshotMade, SnapshotTask},
+            snapshot::{SnapshotMade, SnapshotTask},
             writer::Writer,
         },
         error::panic_message,
@@ -106,7 +105,8 @@ pub(crate) mod simulated {
             apply_reports::ApplyReports,
             mailbox::{Control, PeerEvent, Request, Senders, channels},
         },
-        watch::{FailureDetector, QuiesceSignal, QuiesceSignals, SilenceAction},
-        workers::LoopWaker,
+        quiesce::{FailureDetector, QuiesceSignal, QuiesceSignals, SilenceAction},
+        request::completion::{Completion, ReplySender},
+        scheduler::LoopWaker,
     };
 }

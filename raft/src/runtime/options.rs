@@ -191,6 +191,8 @@ pub struct OptionsError {
     name: &'static str,
 }
 
+quorate_consensus::debug_as_display!(OptionsError);
+
 impl Options {
     /// Checks that a node can run with these options.
     ///

@@ -21,11 +21,11 @@ use super::{
     report::{ReplicaReport, ServerReport},
 };
 use crate::{
-    back_off::Backoff,
     env::{Instant, sync::Mutex, thread},
     group::GroupId,
     runtime::{Outcome, Ticket},
     transport::tcp::HandshakeError,
+    util::backoff::Backoff,
 };
 
 /// The default timeout for the answers of servers.

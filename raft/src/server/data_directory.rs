@@ -26,9 +26,9 @@ use serde::{Deserialize, Serialize};
 use super::{codec, error::ServerError, founding::Founders, protocol::Admission, versions::Versions};
 use crate::{
     env::{random_u64, unix_millis},
-    replaced_file,
     storage::{FileSystem, sync_directories_above},
     typed::States,
+    util::atomic_file,
 };
 
 /// The data directory of a server. No other process can use it at the same time.
@@ -88,7 +88,7 @@ impl DataDirectory {
                 failed(error)
             }
         })?;
-        let record = match replaced_file::read(&*files, &path.join("identity")) {
+        let record = match atomic_file::read(&*files, &path.join("identity")) {
             Ok(bytes) => decode(&bytes, &path)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if files.list(&path).map_err(failed)?.contains(&PathBuf::from("log")) {
@@ -151,13 +151,13 @@ pub(super) fn new_record() -> io::Result<Record> {
 /// Writes `record` into the directory at `path`.
 pub(super) fn write(files: &dyn FileSystem, path: &Path, record: &Record) -> io::Result<()> {
     let record = codec::encode(record).map_err(io::Error::other)?;
-    replaced_file::write(files, &path.join("identity"), &replaced_file::with_checksum(&record))
+    atomic_file::write(files, &path.join("identity"), &atomic_file::with_checksum(&record))
 }
 
 /// Decodes the file `identity` of the directory at `path`.
 pub(super) fn decode(bytes: &[u8], path: &Path) -> Result<Record, ServerError> {
     let damaged = || ServerError::Damaged(path.join("identity"));
-    let record = replaced_file::check(bytes).ok_or_else(damaged)?;
+    let record = atomic_file::check(bytes).ok_or_else(damaged)?;
     // The checksum is right, so another release has written these bytes.
     codec::decode(record).map_err(|_| ServerError::Newer(path.to_owned()))
 }
@@ -193,7 +193,7 @@ mod tests {
             fs::write(&identity, damaged).unwrap();
             assert!(matches!(open(), Err(ServerError::Damaged(_))), "byte {at}");
         }
-        fs::write(&identity, replaced_file::with_checksum(&[2, 1, 2, 3])).unwrap();
+        fs::write(&identity, atomic_file::with_checksum(&[2, 1, 2, 3])).unwrap();
         assert!(matches!(open(), Err(ServerError::Newer(_))));
         fs::remove_file(&identity).unwrap();
         fs::create_dir(directory.path().join("log")).unwrap();

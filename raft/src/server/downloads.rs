@@ -23,10 +23,10 @@ use super::{
     surroundings::until,
 };
 use crate::{
-    back_off::Backoff,
     env::{Instant, random_u64, sync::Mutex, thread},
     runtime::Outcome,
     sessions::Pause,
+    util::backoff::Backoff,
 };
 
 /// The maximum number of concurrent downloads of a server. Each of them may keep a whole state in memory, as it was

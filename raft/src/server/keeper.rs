@@ -18,11 +18,10 @@ use super::{
     versions::Rollout,
 };
 use crate::{
-    alarm::Alarm,
-    back_off::Backoff,
     consensus::{Membership, NodeId},
     group::GroupId,
     runtime::Outcome,
+    util::{alarm::Alarm, backoff::Backoff},
 };
 
 /// The timeout for the answer of another server. It is short, because stopping this server waits for the answer.

@@ -18,10 +18,9 @@ use super::{
     versions::Knowledge,
 };
 use crate::{
-    alarm::Alarm,
-    back_off::Backoff,
     env::{sync::Mutex, unix_millis},
     group::GroupId,
+    util::{alarm::Alarm, backoff::Backoff},
 };
 
 /// The shortest and the longest pause before the other servers are asked again.

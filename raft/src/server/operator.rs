@@ -22,11 +22,11 @@ use super::{
     versions::Knowledge,
 };
 use crate::{
-    back_off::Backoff,
     consensus::{Membership, NodeId},
     group::GroupId,
     runtime::{Outcome, StopReason},
     transport::tcp::{DialError, HandshakeError},
+    util::backoff::Backoff,
 };
 
 /// The timeout of an operation. It is long, because a new server may have to receive a large state.

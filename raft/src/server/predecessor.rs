@@ -23,10 +23,10 @@ use super::{
 };
 use crate::{
     consensus::{Entry, EntryKind, NodeId},
-    replaced_file,
     sessions::{SessionCommand, pass_over_sessions, write_no_sessions},
     state_machine::RestoreError,
     storage::FileSystem,
+    util::atomic_file,
 };
 
 /// What a successor cluster must know about the old one.
@@ -65,7 +65,7 @@ pub(crate) enum Identity {
 /// # Errors
 /// [`ServerError`] if the file cannot be read, or was written by a later version.
 pub(crate) fn identity(files: &dyn FileSystem, path: &Path) -> Result<Identity, ServerError> {
-    let record = match replaced_file::read(files, &path.join("identity")) {
+    let record = match atomic_file::read(files, &path.join("identity")) {
         Ok(bytes) => data_directory::decode(&bytes, path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(ServerError::IdentityMissing(path.to_owned()))

@@ -38,14 +38,12 @@ use super::{
     surroundings::Surroundings,
 };
 use crate::{
-    alarm::Alarm,
-    back_off::Backoff,
     consensus::{NodeId, RoleKind},
     group::{GroupId, server_of},
     recovery::survey::survey_in,
-    replaced_file,
     runtime::NodeStatus,
     storage::FileSystem,
+    util::{alarm::Alarm, atomic_file, backoff::Backoff},
 };
 
 /// The shortest and the longest pause before the server asks the others again.
@@ -154,8 +152,8 @@ impl Rejoining<'_> {
 
     /// Returns whether a small file is intact or does not exist.
     fn is_sound(&self, name: &str) -> bool {
-        match replaced_file::read(&**self.files, &self.path.join(name)) {
-            Ok(bytes) => replaced_file::check(&bytes).is_some(),
+        match atomic_file::read(&**self.files, &self.path.join(name)) {
+            Ok(bytes) => atomic_file::check(&bytes).is_some(),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
     }
@@ -291,9 +289,9 @@ impl Rejoining<'_> {
 
     fn read_decision(&self) -> Result<Option<Decision>, ServerError> {
         let path = self.path.join("rejoining");
-        match replaced_file::read(&**self.files, &path) {
+        match atomic_file::read(&**self.files, &path) {
             Ok(bytes) => {
-                let decision = replaced_file::check(&bytes).and_then(|bytes| codec::decode(bytes).ok());
+                let decision = atomic_file::check(&bytes).and_then(|bytes| codec::decode(bytes).ok());
                 decision.map(Some).ok_or(ServerError::Damaged(path))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -303,8 +301,8 @@ impl Rejoining<'_> {
 
     fn write_decision(&self, decision: &Decision) -> Result<(), ServerError> {
         let encoded = codec::encode(decision).map_err(|error| self.failed(io::Error::other(error)))?;
-        let contents = replaced_file::with_checksum(&encoded);
-        let written = replaced_file::write(&**self.files, &self.path.join("rejoining"), &contents);
+        let contents = atomic_file::with_checksum(&encoded);
+        let written = atomic_file::write(&**self.files, &self.path.join("rejoining"), &contents);
         written.map_err(|source| self.failed(source))
     }
 

@@ -23,12 +23,10 @@ use super::{
     service::say,
 };
 use crate::{
-    alarm::Alarm,
-    back_off::Backoff,
     env::{file_system, thread},
-    replaced_file,
     runtime::{Clock as _, SystemClock},
     transport::{TcpOptions, TcpTransport},
+    util::{alarm::Alarm, atomic_file, backoff::Backoff},
 };
 
 /// The shortest and the longest pause before the server asks the others again.
@@ -139,18 +137,18 @@ impl Service for Told {
 
 /// Reads the commands on which the servers have already agreed.
 fn read(file: &Path) -> Result<Skipped, ServerError> {
-    let bytes = match replaced_file::read(&*file_system(), file) {
+    let bytes = match atomic_file::read(&*file_system(), file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Skipped::new()),
         Err(source) => return Err(ServerError::Directory { path: file.to_owned(), source }),
     };
-    let skipped = replaced_file::check(&bytes).and_then(|skipped| codec::decode(skipped).ok());
+    let skipped = atomic_file::check(&bytes).and_then(|skipped| codec::decode(skipped).ok());
     skipped.ok_or_else(|| ServerError::Damaged(file.to_owned()))
 }
 
 fn write(file: &Path, skipped: &Skipped) -> io::Result<()> {
     let skipped = codec::encode(skipped).map_err(io::Error::other)?;
-    replaced_file::write(&*file_system(), file, &replaced_file::with_checksum(&skipped))
+    atomic_file::write(&*file_system(), file, &atomic_file::with_checksum(&skipped))
 }
 
 #[cfg(test)]

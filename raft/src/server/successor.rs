@@ -39,8 +39,9 @@ use crate::{
         StorageError, StorageWriter as _,
     },
     group::GroupId,
-    logging, replaced_file,
+    logging,
     storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenError, OpenMode, sync_directories_above},
+    util::atomic_file,
 };
 
 /// The command that turns the state of a main group into that of a successor. The log of each successor contains it
@@ -177,8 +178,8 @@ impl Successor {
     /// versions that the program must support.
     pub(crate) fn copy_agreements(&self, directory: &Path) -> Result<(), SuccessorError> {
         for name in ["skipped", "versions"] {
-            match replaced_file::read(&*self.files, &directory.join(name)) {
-                Ok(agreed) => replaced_file::write(&*self.files, &self.path.join(name), &agreed)
+            match atomic_file::read(&*self.files, &directory.join(name)) {
+                Ok(agreed) => atomic_file::write(&*self.files, &self.path.join(name), &agreed)
                     .map_err(|source| failed(&self.path, source))?,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(source) => return Err(failed(directory, source)),

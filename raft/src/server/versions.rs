@@ -42,16 +42,14 @@ use super::{
     register::Order,
 };
 use crate::{
-    alarm::Alarm,
-    back_off::Backoff,
     consensus::NodeId,
     env::sync::Mutex,
     group::{GroupId, server_of},
-    replaced_file,
     runtime::{Completion, Handle, Outcome, RefusalReason, Ticket},
     sessions::SessionResponse,
     storage::FileSystem,
     typed::State,
+    util::{alarm::Alarm, atomic_file, backoff::Backoff},
 };
 
 /// The timeout for the answer of another server. It is short, because stopping this server waits for the answer.
@@ -127,9 +125,9 @@ impl Default for Version {
 impl Versions {
     /// Reads the versions from the file `path` in the server's directory.
     pub(super) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, ServerError> {
-        let needed: BTreeMap<GroupId, u32> = match replaced_file::read(&*files, &path) {
+        let needed: BTreeMap<GroupId, u32> = match atomic_file::read(&*files, &path) {
             Ok(bytes) => {
-                let needed = replaced_file::check(&bytes).and_then(|needed| codec::decode(needed).ok());
+                let needed = atomic_file::check(&bytes).and_then(|needed| codec::decode(needed).ok());
                 needed.ok_or_else(|| ServerError::Damaged(path.clone()))?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
@@ -240,7 +238,7 @@ impl Versions {
         };
         if needed != file.needed {
             let encoded = codec::encode(&needed).map_err(io::Error::other)?;
-            replaced_file::write(&*file.files, &file.path, &replaced_file::with_checksum(&encoded))?;
+            atomic_file::write(&*file.files, &file.path, &atomic_file::with_checksum(&encoded))?;
             file.needed = needed;
         }
         Ok(())

@@ -14,9 +14,9 @@ use super::{
     route::Pausing,
 };
 use crate::{
-    back_off::Backoff,
     env::thread,
     runtime::{Clock, Outcome, Refusal, RefusalReason, StillPending, SystemClock, Ticket},
+    util::backoff::Backoff,
 };
 
 /// The pause after the first attempt. It is shorter than an election, and long enough for a short overload to pass.

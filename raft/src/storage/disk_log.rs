@@ -1,28 +1,22 @@
 //! The log of a server, with methods to create, open and remove its groups.
 
-use std::{
-    io,
-    ops::{Deref, DerefMut},
-    sync::Arc,
-};
+use std::{io, sync::Arc};
 
 use super::{
     disk_storage::DiskStorage,
     error::OpenError,
-    frame::{self, FramePurpose},
+    format::{
+        frame::{self, FramePurpose},
+        frame_metadata::{Description, Note},
+        segment_header::Mark,
+    },
     groups::GroupLog,
-    header::Mark,
-    log_writer::{LogWriter, RESERVE_BYTES},
-    note::{Description, Note},
+    log_state::LogState,
     shared::Shared,
-    state::LogState,
+    writer::{LogWriter, RESERVE_BYTES, open_log::OpenLog},
 };
 use crate::{
     consensus::{HardState, Membership, NodeId, StorageError},
-    env::{
-        sync::{Mutex, MutexGuard},
-        thread,
-    },
     group::GroupId,
 };
 
@@ -47,61 +41,6 @@ use crate::{
 #[derive(Clone)]
 pub struct DiskLog {
     pub(super) open: Arc<OpenLog>,
-}
-
-/// The state of an open log.
-pub(super) struct OpenLog {
-    pub(super) shared: Arc<Shared>,
-    writer: Mutex<LogWriter>,
-    // This must be the last field, because fields are dropped in order. Another process may open the log as soon as the
-    // lock is released.
-    _lock: Box<dyn Send + Sync>,
-}
-
-impl OpenLog {
-    pub(super) fn new(writer: LogWriter, lock: Box<dyn Send + Sync>) -> Self {
-        Self { shared: Arc::clone(&writer.shared), writer: Mutex::new(writer), _lock: lock }
-    }
-
-    /// Locks the writer of the log for the current thread.
-    ///
-    /// # Errors
-    /// Returns an error if a write or a flush has failed before, for any group.
-    pub(super) fn writer(&self) -> Result<Writing<'_>, StorageError> {
-        let writer = self.writer.lock();
-        // This check must come after taking the lock, because a write of another group may have failed while this
-        // thread was waiting.
-        self.shared.check()?;
-        Ok(Writing(writer))
-    }
-}
-
-/// Exclusive access to the writer of the log. If a thread panics while it has access, the log fails, so that no other
-/// thread continues from a half-finished write.
-pub(super) struct Writing<'a>(MutexGuard<'a, LogWriter>);
-
-impl Deref for Writing<'_> {
-    type Target = LogWriter;
-
-    fn deref(&self) -> &LogWriter {
-        &self.0
-    }
-}
-
-impl DerefMut for Writing<'_> {
-    fn deref_mut(&mut self) -> &mut LogWriter {
-        &mut self.0
-    }
-}
-
-impl Drop for Writing<'_> {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            let (path, source) =
-                (self.0.shared.directory.clone(), io::Error::other("the thread has panicked"));
-            self.0.shared.fail(OpenError::Io { action: "write the log in", path, source });
-        }
-    }
 }
 
 impl DiskLog {

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::{
     error::Damage,
-    frame::EntryHead,
+    format::frame::EntryHead,
     groups::GroupLog,
+    log_state::{LogState, Position},
     segment::Segment,
     shared::Shared,
-    snapshots,
-    state::{LogState, Position},
+    snapshot,
 };
 use crate::consensus::{
     Entries, Entry, HardState, InitialState, LogIndex, Snapshot, Storage, StorageError, Term,
@@ -69,7 +69,7 @@ impl Storage for DiskReader {
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        match snapshots::current(&self.shared, &self.group) {
+        match snapshot::current(&self.shared, &self.group) {
             // The process has no file descriptor left to open the snapshot with. The core will ask again later.
             Err(StorageError::Full(_)) | Ok(None) => Err(StorageError::SnapshotTemporarilyUnavailable),
             Ok(Some(snapshot)) => Ok(snapshot),

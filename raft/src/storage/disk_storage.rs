@@ -3,15 +3,16 @@
 use std::{io, sync::Arc};
 
 use super::{
-    disk_log::OpenLog,
     disk_reader::DiskReader,
     error::OpenError,
-    frame::{self, FramePurpose},
+    format::{
+        frame::{self, FramePurpose},
+        frame_metadata::{Description, Note},
+        segment_header::Mark,
+    },
     groups::GroupLog,
-    header::Mark,
-    log_writer::{RESERVE_BYTES, SEAL_BYTES},
-    note::{Description, Note},
-    snapshots::{self, DiskSaver},
+    snapshot::{self, DiskSaver},
+    writer::{RESERVE_BYTES, SEAL_BYTES, open_log::OpenLog},
 };
 use crate::consensus::{
     Entries, EntryId, HardState, LogIndex, Membership, Ready, Snapshot, SnapshotSaver, StorageError,
@@ -114,7 +115,7 @@ impl DiskStorage {
         if self.group.has_snapshot(snapshot.last) {
             return Ok(());
         }
-        snapshots::save_copy(&self.log.shared, &self.group, snapshot).map_err(OpenError::without_harm)
+        snapshot::save_copy(&self.log.shared, &self.group, snapshot).map_err(OpenError::without_harm)
     }
 
     /// Returns where the log begins after a compaction to `snapshot` that keeps the `keep` entries before the
@@ -222,7 +223,7 @@ impl StorageWriter for DiskStorage {
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        snapshots::current(&self.log.shared, &self.group)
+        snapshot::current(&self.log.shared, &self.group)
     }
 }
 

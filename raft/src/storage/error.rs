@@ -8,7 +8,7 @@ use std::{
 use crate::{
     consensus::{NodeId, StorageError},
     group::GroupId,
-    shortage::is_shortage,
+    util::resource_errors::is_shortage,
 };
 
 /// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a write.
@@ -81,6 +81,8 @@ pub enum OpenError {
     Damaged(#[from] Damage),
 }
 
+quorate_consensus::debug_as_display!(OpenError);
+
 impl OpenError {
     /// Converts the error of a write to the log in `directory`.
     pub(super) fn from_storage(directory: &Path, error: StorageError) -> Self {
@@ -132,6 +134,8 @@ pub struct Damage {
     /// A description of the damage.
     pub what: String,
 }
+
+quorate_consensus::debug_as_display!(Damage);
 
 impl Damage {
     pub(super) fn new(path: &Path, offset: u64, what: impl Into<String>) -> Self {

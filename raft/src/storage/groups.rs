@@ -12,10 +12,9 @@ use std::{
 };
 
 use super::{
-    frame::FramePurpose,
-    note::Note,
+    format::{frame::FramePurpose, frame_metadata::Note},
+    log_state::{Contents, LogState, Placed},
     segment::Segment,
-    state::{Contents, LogState, Placed},
 };
 use crate::{
     consensus::{EntryId, HardState, LogIndex, NodeId},

@@ -7,12 +7,10 @@ use std::{
 
 use super::{
     error::{Damage, Naming, OpenError},
-    frame::FramePurpose,
-    names::Name,
-    recovery::{self, Listing, Recovered},
-    scan::Scan,
+    format::{file_names::Name, frame::FramePurpose},
+    recovery::{self, Listing, Recovered, scan::Scan},
     segment::Segment,
-    snapshot_file::{Owner, SnapshotFile},
+    snapshot::file::{Owner, SnapshotFile},
 };
 use crate::{
     consensus::{EntryId, HardState, LogIndex, Membership, NodeId},

@@ -96,46 +96,36 @@
 //!
 //! Damaged logs are not repaired, because the other nodes have the data. There is no compression and no encryption.
 
-mod at_rest;
-mod codec;
 mod disk_log;
 mod disk_reader;
 mod disk_storage;
 mod error;
-mod frame;
-mod free_space;
+pub(crate) mod format;
 mod groups;
-mod header;
-mod housekeeping;
 pub(crate) mod inspect;
-mod log_writer;
-mod names;
-mod note;
-mod opening;
+mod log_state;
+mod offline;
+mod open;
 mod options;
 mod recovery;
-mod scan;
 mod segment;
 mod shared;
-mod snapshot_file;
-mod snapshots;
-mod staged_frames;
-mod state;
+mod snapshot;
 mod storable;
 #[cfg(test)]
 mod tests;
-mod upkeep;
+mod writer;
 
 pub(crate) use crate::env::sync_directories_above;
 pub use crate::env::{File, FileSystem, LocalFileSystem, OpenMode};
-pub(crate) use at_rest::{OfflineGroup, OfflineLog};
-pub(crate) use codec::checksum;
 pub use disk_log::DiskLog;
 pub use disk_reader::DiskReader;
 pub use disk_storage::DiskStorage;
 pub use error::{Damage, OpenError};
+pub(crate) use format::codec::checksum;
 pub use inspect::{
     GroupReport, Inspection, LogReport, SegmentCondition, SegmentReport, SnapshotReport, inspect,
 };
+pub(crate) use offline::{OfflineGroup, OfflineLog};
 pub use options::DiskOptions;
 pub use storable::Storable;

@@ -10,10 +10,12 @@ use std::{
 };
 
 use super::{
-    codec::seed,
     error::{Damage, Naming, OpenError},
-    header::{Header, HeaderError, VERSION, frames_start},
-    names::{Name, unfinished},
+    format::{
+        codec::seed,
+        file_names::{Name, unfinished},
+        segment_header::{Header, HeaderError, VERSION, frames_start},
+    },
 };
 use crate::env::{File, FileSystem, OpenMode};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::codec::{Fields, Put as _};
+use super::format::codec::{Fields, Put as _};
 use crate::consensus::{Context, Entry, EntryId, EntryKind, HardState, Membership, Proposal};
 
 /// A part of a log that can be converted to bytes, for example to store it in a database. Use this to implement your

@@ -2,7 +2,7 @@
 //!
 //! Raft requires little of a transport. Messages may be lost, duplicated, delayed or reordered, but not changed.
 
-pub(crate) mod beat;
+pub(crate) mod heartbeat;
 mod memory;
 pub mod tcp;
 

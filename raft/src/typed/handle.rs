@@ -9,13 +9,13 @@ use super::{
     state_machine::{Stored, Typed},
 };
 use crate::{
-    back_off::Backoff,
     env::{sync::Mutex, thread, unix_millis},
     runtime::{
         Clock, Completion, Consistency, Handle, Outcome, Refusal, RefusalReason, SystemClock, Ticket,
         UnknownReason,
     },
     sessions::SessionError,
+    util::backoff::Backoff,
 };
 
 /// The default timeout. It is long enough to elect a leader, and for a busy node to apply the command.

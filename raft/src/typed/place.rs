@@ -19,8 +19,8 @@ use crate::{
     consensus::NodeId,
     env::PerProcess,
     group::GroupId,
-    replaced_file,
     storage::{FileSystem, sync_directories_above},
+    util::atomic_file,
 };
 
 /// The directory with the states of a server's replicas.
@@ -110,7 +110,7 @@ impl Place {
     /// ends before that, [`enter`](Self::enter) empties the directory again.
     pub(super) fn empty(&self) -> io::Result<()> {
         let files = &self.states.files;
-        replaced_file::write(&**files, &self.unfinished, &[])?;
+        atomic_file::write(&**files, &self.unfinished, &[])?;
         files.remove_directory(&self.path)?;
         files.create_directories(&self.path)?;
         files.sync_directory(&self.states.path)

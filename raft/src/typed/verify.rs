@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 
 use crate::{
     env::thread,
-    pipe::{PipeWriter, pipe},
+    util::pipe::{PipeWriter, pipe},
 };
 
 /// Calls `write` with `output`, and returns the result of `verify`, which reads the same bytes on another thread. So the

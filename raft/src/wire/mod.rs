@@ -108,5 +108,7 @@ pub enum WireError {
     },
 }
 
+quorate_consensus::debug_as_display!(WireError);
+
 #[cfg(test)]
 mod tests;

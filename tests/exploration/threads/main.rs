@@ -115,7 +115,7 @@ mod runtime {
     }
 }
 
-#[path = "../../../raft/src/push_exact.rs"]
+#[path = "../../../raft/src/util/push_exact.rs"]
 mod push_exact;
 
 mod group {

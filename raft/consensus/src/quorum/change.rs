@@ -74,6 +74,8 @@ pub enum ChangeError {
     ZeroId,
 }
 
+crate::debug_as_display!(ChangeError);
+
 impl ConfChange {
     /// A change of one step, which takes effect at once.
     #[must_use]

@@ -129,3 +129,5 @@ pub enum StorageError {
     #[error("the log cannot be read or written: stop this node and check its disk ({0})")]
     Io(#[from] io::Error),
 }
+
+crate::debug_as_display!(StorageError);

@@ -101,6 +101,8 @@ pub struct Broken {
     checked: usize,
 }
 
+quorate::internals::debug_as_display!(Broken);
+
 /// A rule of the contract, and what was seen instead.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokenSentence {

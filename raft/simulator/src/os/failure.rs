@@ -31,3 +31,5 @@ pub enum Failure {
         threads: Vec<String>,
     },
 }
+
+quorate::internals::debug_as_display!(Failure);

@@ -54,6 +54,8 @@ pub struct UnknownProfile {
     name: String,
 }
 
+quorate::internals::debug_as_display!(UnknownProfile);
+
 fn names() -> String {
     Profile::ALL.iter().chain(Profile::SERVERS).map(|profile| profile.name()).collect::<Vec<_>>().join(", ")
 }

@@ -75,6 +75,8 @@ pub enum PlanError {
     Options(#[from] OptionsError),
 }
 
+quorate::internals::debug_as_display!(PlanError);
+
 impl Plan {
     /// Checks whether the plan can be carried out.
     ///

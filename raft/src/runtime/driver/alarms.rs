@@ -7,9 +7,9 @@ use slog::{info, warn};
 
 use super::Driver;
 use crate::{
-    alarm::Alarm,
     consensus::{NodeId, StepError},
     state_machine::KeyUsage,
+    util::alarm::Alarm,
 };
 
 /// The time without a leader, in election timeouts, after which a node warns. An election may need a second attempt.
@@ -181,7 +181,7 @@ mod tests {
     use crate::{
         MemStorage,
         consensus::{Config, Entries, EntryId, Envelope, LogIndex, Message, Term},
-        runtime::{Options, driver::writer::Writer, journal::Journal},
+        runtime::{Options, driver::writer::Writer, test_state_machine::Journal},
     };
 
     /// Collects what an operator sees: warnings, errors, and the messages that a problem is resolved.

@@ -3,13 +3,12 @@
 use std::{any::Any, ops::Range, time::Duration};
 
 use super::{
-    exports::ExportPlan,
-    queries::Asked,
-    snapshots::{SnapshotPlan, SnapshotTask},
+    requests::{exports::ExportPlan, queries::Asked},
+    snapshot::{SnapshotPlan, SnapshotTask},
 };
 use crate::{
     consensus::{Entries, Entry, EntryId, LogIndex, Ready, Snapshot, SnapshotData, StorageError},
-    runtime::{clients::completion::ReplySender, node::slow_turns::CallTimes},
+    runtime::{driver::call_times::CallTimes, request::completion::ReplySender},
     state_machine::KeyUsage,
 };
 

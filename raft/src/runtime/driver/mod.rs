@@ -1,29 +1,19 @@
 //! The logic of a node and of the clients that wait for it, without threads, channels or clocks.
 
-pub(crate) mod administration;
 pub(crate) mod alarms;
 pub(crate) mod applier;
-pub(crate) mod cancellation;
-pub(crate) mod compaction;
-pub(crate) mod copies;
-pub(crate) mod durable_state;
-pub(crate) mod exports;
-pub(crate) mod guard_keeper;
-pub(crate) mod hand_out;
-pub(crate) mod handing_over;
-pub(crate) mod hearing;
+pub(crate) mod call_times;
+pub(crate) mod handle_ready;
 pub(crate) mod jobs;
+pub(crate) mod last_contact;
+pub(crate) mod leader_transfer;
+pub(crate) mod leadership_guard;
 pub(crate) mod log_time;
-pub(crate) mod membership_goal;
-pub(crate) mod membership_operation;
-pub(crate) mod pending_writes;
-pub(crate) mod proposals;
-pub(crate) mod queries;
-pub(crate) mod rest;
-pub(crate) mod room;
-pub(crate) mod snapshots;
-pub(crate) mod unknown_commands;
-pub(crate) mod waiters;
+pub(crate) mod membership;
+pub(crate) mod memory_budget;
+pub(crate) mod quiesce;
+pub(crate) mod requests;
+pub(crate) mod snapshot;
 pub(crate) mod writer;
 
 use std::{
@@ -34,29 +24,30 @@ use std::{
 use slog::{Logger, debug};
 
 use self::{
-    administration::{Administration, replay_changes},
     alarms::Alarms,
     applier::Applier,
-    compaction::Compaction,
-    copies::{Copies, CopyingStorage},
-    durable_state::{TakenUp, take_up},
-    exports::Exports,
-    guard_keeper::GuardKeeper,
-    hearing::Hearing,
     jobs::{ApplyJob, ApplyReport, WriteJob, WriteReport},
+    last_contact::Hearing,
+    leadership_guard::GuardKeeper,
     log_time::LogClock,
-    pending_writes::PendingWrites,
-    proposals::LeaderlessCommands,
-    queries::Queries,
-    room::Room,
-    snapshots::SnapshotTask,
-    unknown_commands::{Check, UnknownCommands},
-    waiters::Waiters,
-    writer::Writer,
+    membership::{Administration, replay_changes},
+    requests::{
+        exports::Exports,
+        pending_proposals::Waiters,
+        proposals::LeaderlessCommands,
+        queries::Queries,
+        unknown_commands::{Check, UnknownCommands},
+    },
+    snapshot::{
+        SnapshotTask,
+        checkpoint::{TakenUp, take_up},
+        compaction::Compaction,
+        streaming::{Copies, CopyingStorage},
+    },
+    writer::{Writer, disk_full::Room, pending::PendingWrites},
 };
 use super::{
     error::{StartError, StopReason},
-    host::budget::Share,
     options::Options,
     status::{Counters, NodeStatus},
 };
@@ -67,6 +58,7 @@ use crate::{
     },
     state_machine::{KeyUsage, StateMachine},
 };
+use memory_budget::Share;
 
 /// A node together with the clients that wait for it. The driver makes all decisions of the runtime, and never blocks.
 ///

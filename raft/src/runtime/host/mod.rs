@@ -1,29 +1,14 @@
 //! The threads and limits that the nodes of one server share.
 
-pub(crate) mod budget;
-pub(crate) mod errands;
+pub(crate) mod heartbeat_thread;
 pub(crate) mod writer_thread;
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
-use slog::Logger;
-
-use self::{budget::Budget, errands::BlockingPool, writer_thread::WriterThread};
-use super::{
-    error::StartError,
-    measurements::Measurements,
-    node::{Node, start::start},
-    options::Options,
-    watch::lookout::HeartbeatThread,
-    workers::Workers,
-};
-use crate::{
-    TcpTransport,
-    consensus::{Config, StorageWriter},
-    env::sync::Mutex,
-    state_machine::StateMachine,
-    transport::Transport,
-};
+use self::writer_thread::WriterThread;
+use super::{driver::memory_budget::Budget, metrics::Measurements, options::Options, scheduler::Workers};
+use crate::{env::sync::Mutex, transport::heartbeat::HeartbeatTransport, util::blocking_pool::BlockingPool};
+use heartbeat_thread::HeartbeatThread;
 
 /// Runs many nodes with few threads: [`Workers`] for their main loops, and one thread that writes for all of them.
 /// Clones refer to the same host. Its threads end with the last clone and the last node.
@@ -31,7 +16,7 @@ use crate::{
 /// The writer thread works in rounds. It passes all waiting writes to the storages of their nodes, and then makes them
 /// durable. If the storages are parts of one log, one flush of the disk is enough for all nodes. If each node has its
 /// own log, the thread flushes one log after another, so each node waits for the others. It is better to
-/// [start](Node::start) such nodes without a host.
+/// [start](crate::Node::start) such nodes without a host.
 ///
 /// All leaders on a host together accept at most 512 MiB of commands that are not committed yet, so that a server with
 /// many groups does not run out of memory when it loses its quorum. Beyond that, they refuse commands as
@@ -113,9 +98,9 @@ impl Host {
     }
 
     /// Lets idle groups sleep. This applies to nodes that are started after this call with a [sender of a
-    /// group](TcpTransport::sender_of) of this transport, except for the main group.
+    /// group](crate::TcpTransport::sender_of) of this transport, except for the main group.
     ///
-    /// Without a transport, this is the only server, and each of its nodes is the only member of its group.
+    /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the only member of its group.
     ///
     /// A sleeping group needs no processor time. Instead, this server exchanges one signal with each other server in
     /// every `heartbeat`, for all groups together. A server is considered dead if nothing has arrived from it for an
@@ -127,7 +112,7 @@ impl Host {
     /// Returns an error if the operating system cannot start a thread.
     pub fn with_quiescence(
         self,
-        transport: Option<&TcpTransport>,
+        transport: Option<&impl HeartbeatTransport>,
         heartbeat: Duration,
         election_timeout: Duration,
     ) -> io::Result<Self> {
@@ -136,34 +121,8 @@ impl Host {
         Ok(Self { lookout: Some(lookout), ..self })
     }
 
-    /// Starts a node with the state that is in `storage`.
-    ///
-    /// The transport must pass messages from peers to the node's [`Handle`](super::Handle). Until it does, the node
-    /// receives nothing.
-    ///
-    /// # Errors
-    /// [`StartError`] if the node cannot be started. No thread is left running then.
-    ///
-    /// # Panics
-    /// If the state machine panics while it is restored.
-    #[expect(
-        clippy::needless_pass_by_value,
-        reason = "what a node is started with is given away; a logger is a handle, given as `RawNode::new` takes it"
-    )]
-    pub fn start<S: StateMachine>(
-        &self,
-        config: Config,
-        options: Options,
-        state_machine: S,
-        storage: impl StorageWriter + 'static,
-        transport: impl Transport + 'static,
-        logger: Logger,
-    ) -> Result<Node<S>, StartError> {
-        start(self, config, &self.share(options), state_machine, storage, transport, &logger)
-    }
-
     /// Returns these options in memory that the nodes of the host share.
-    fn share(&self, options: Options) -> Arc<Options> {
+    pub(super) fn share(&self, options: Options) -> Arc<Options> {
         let mut latest = self.options.lock();
         if **latest != options {
             *latest = Arc::new(options);

@@ -17,7 +17,6 @@ use std::{
     time::Duration,
 };
 
-use super::errands::BlockingPool;
 use crate::{
     consensus::StorageWriter,
     env::{
@@ -25,18 +24,19 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    put_off::Steps,
     runtime::{
+        clock::SystemClock,
         driver::{jobs::WriteJob, writer::Writer},
         main_loop::{
-            clock::SystemClock,
             mailbox::{Control, LoopSender},
-        },
-        measurements::Measurements,
-        node::{
-            end::{Alive, Ended},
             reporter::Reporter,
         },
+        metrics::Measurements,
+    },
+    util::{
+        blocking_pool::BlockingPool,
+        deferred::Steps,
+        latch::{Alive, Ended},
     },
 };
 

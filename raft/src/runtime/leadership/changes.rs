@@ -2,10 +2,11 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use super::{FencingToken, LeadershipGuard, guard::SharedGuard};
-use crate::runtime::main_loop::{
+use super::{FencingToken, LeadershipGuard};
+use crate::runtime::{
     clock::{Clock as _, SystemClock},
-    mailbox::Shared,
+    guard::SharedGuard,
+    main_loop::mailbox::Shared,
 };
 
 /// An iterator that reports when this node becomes the leader, and when it stops being the leader.

@@ -2,7 +2,7 @@
 //!
 //! [`Handle::leadership`](super::Handle::leadership) and [`Server::leadership`](crate::Server::leadership) report when
 //! this node becomes the leader, and when it stops being the leader. Each start comes with a [`LeadershipGuard`], which
-//! tells at any time whether this node may still act as the leader. `driver/guard_keeper.rs` decides when a guard
+//! tells at any time whether this node may still act as the leader. `driver/leadership_guard.rs` decides when a guard
 //! begins and how long it lasts.
 //!
 //! # Why no two nodes hold a guard at the same time
@@ -47,9 +47,7 @@
 //!   argument still holds if the shorter one is more than ¾ of the longer one.
 
 pub(crate) mod changes;
-pub(crate) mod guard;
-mod token;
 
+pub use super::guard::LeadershipGuard;
+pub use super::guard::fencing_token::FencingToken;
 pub use changes::{LeadershipChange, LeadershipChanges};
-pub use guard::LeadershipGuard;
-pub use token::FencingToken;

@@ -11,7 +11,7 @@ use crate::{
         channel::TrySendError,
         sync::{AtomicUsize, Mutex, Ordering},
     },
-    push_exact::PushExact as _,
+    util::push_exact::PushExact as _,
 };
 
 /// The sending end. Clones send into the same channel.

@@ -16,35 +16,32 @@ use super::{
 };
 use crate::{
     consensus::{ConfChange, Envelope, LogIndex, Membership, NodeId, SnapshotStatus, Term},
-    metrics::AddedSources,
-};
-use crate::{
     env::{
         channel::{SendError, TrySendError},
         sync::Mutex,
     },
+    metrics::AddedSources,
     runtime::{
-        clients::{
+        driver::{
+            Driver,
+            jobs::{Questions, WriteReport},
+            membership::goal::MembershipGoal,
+            requests::{exports::Export, unknown_commands::Check},
+            snapshot::SnapshotMade,
+        },
+        error::{Part, StopReason},
+        guard::SharedGuard,
+        metrics::Measurements,
+        quiesce::QuiesceSignal,
+        request::{
             completion::{Completion, ReplySender},
             consistency::Consistency,
             outcome::{Outcome, RefusalReason},
         },
-        driver::{
-            Driver,
-            exports::Export,
-            jobs::{Questions, WriteReport},
-            membership_goal::MembershipGoal,
-            snapshots::SnapshotMade,
-            unknown_commands::Check,
-        },
-        error::{Part, StopReason},
-        leadership::guard::SharedGuard,
-        measurements::Measurements,
-        news::News,
+        scheduler::LoopWaker,
         status::NodeStatus,
-        watch::QuiesceSignal,
-        workers::LoopWaker,
     },
+    util::notifier::News,
 };
 
 /// Events from the transport. Any of them may be lost.

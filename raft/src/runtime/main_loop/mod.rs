@@ -1,30 +1,30 @@
 //! The main loop of a node: what it processes, in which order, and how much at a time.
 //!
-//! The loop does not depend on who runs it. A [worker](super::workers) runs it for a [`Node`](super::Node), and the
+//! The loop does not depend on who runs it. A [worker](super::scheduler) runs it for a [`Node`](super::Node), and the
 //! simulator runs it in simulated time. All side effects of a turn go through [`Effects`].
 
 pub(crate) mod apply_reports;
 pub(crate) mod channel;
-pub(crate) mod clock;
+pub(crate) mod commit_notices;
 pub(crate) mod mailbox;
-pub(crate) mod notices;
-mod rest;
+mod quiesce;
+pub(crate) mod reporter;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 use self::{
-    clock::Ticker,
+    commit_notices::Notices,
     mailbox::{Control, Mailbox, PeerEvent, Request},
-    notices::Notices,
-    rest::Rest,
+    quiesce::Rest,
 };
 use super::{
-    driver::{Driver, snapshots::SnapshotTask},
+    clock::Ticker,
+    driver::{Driver, snapshot::SnapshotTask},
     error::StopReason,
+    quiesce::FailureDetector,
     status::NodeStatus,
-    watch::FailureDetector,
 };
 use crate::{
     consensus::{Envelope, Message, RoleKind, tracer::Tracer},

@@ -7,30 +7,30 @@ use std::{
 };
 
 use super::{
-    port::{ApplyPort, WritePort},
-    slow_turns::{Call, SlowTurns},
-};
-use crate::runtime::{
-    driver::{
-        Driver,
-        applier::Clients,
-        cancellation::Cancellation,
-        snapshots::{SnapshotMade, SnapshotTask},
-    },
-    error::{Part, StopReason},
-    host::errands::{BlockingPool, TaskHandle},
-    main_loop::{
-        Effects,
-        clock::Clock,
-        mailbox::{Control, LoopSender},
-    },
-    measurements::Measurements,
-    watch::{FailureDetector, seats::Registration},
+    executors::{ApplyPort, WritePort},
+    stall_detector::SlowTurns,
 };
 use crate::{
     consensus::{Envelope, StorageWriter},
     group::GroupId,
+    runtime::{
+        clock::Clock,
+        driver::{
+            Driver,
+            applier::Clients,
+            call_times::Call,
+            snapshot::{SnapshotMade, SnapshotTask, cancellation::Cancellation},
+        },
+        error::{Part, StopReason},
+        main_loop::{
+            Effects,
+            mailbox::{Control, LoopSender},
+        },
+        metrics::Measurements,
+        quiesce::{FailureDetector, registry::Registration},
+    },
     transport::Transport,
+    util::blocking_pool::{BlockingPool, TaskHandle},
 };
 
 /// The transport, the storage and the state machine of a [`Node`](crate::runtime::Node).

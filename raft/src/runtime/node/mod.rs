@@ -1,33 +1,31 @@
 //! Starts and stops a node.
 
 pub(crate) mod effects;
-pub(crate) mod end;
-pub(crate) mod fitting;
-pub(crate) mod port;
-pub(crate) mod reporter;
+pub(crate) mod executors;
 pub(crate) mod running;
-pub(crate) mod slow_turns;
+pub(crate) mod stall_detector;
 pub(crate) mod start;
 pub(crate) mod threads;
+pub(crate) mod validate;
 
 use std::{fmt, time::Duration};
 
 use slog::Logger;
 
-use self::end::Ended;
 use super::{
-    clients::handle::Handle,
     error::{Part, StartError, StopReason},
+    handle::Handle,
     host::Host,
     main_loop::mailbox::Control,
     options::Options,
-    workers::{Workers, runs_a_loop},
+    scheduler::{Workers, runs_a_loop},
 };
 use crate::{
     consensus::{Config, StorageWriter},
     env::thread,
     state_machine::StateMachine,
     transport::Transport,
+    util::latch::Ended,
 };
 
 /// A running node: a [`RawNode`](crate::RawNode) with its storage, its transport and its state machine. Dropping it

@@ -8,18 +8,21 @@ use std::{
 
 use slog::{Logger, error, info};
 
-use super::{effects::NodeEffects, end::Alive};
-use crate::runtime::{
-    error::{Part, StopReason},
-    host::errands::BlockingPool,
-    main_loop::{
-        Effects as _, MainLoop,
+use super::effects::NodeEffects;
+use crate::{
+    consensus::StorageWriter,
+    env::sync::Mutex,
+    runtime::{
         clock::Clock,
-        mailbox::{RequestSender, Shared},
+        error::{Part, StopReason},
+        main_loop::{
+            Effects as _, MainLoop,
+            mailbox::{RequestSender, Shared},
+        },
+        scheduler::{Calls, Pool, Runnable, Ticks},
     },
-    workers::{Calls, Pool, Runnable, Ticks},
+    util::{blocking_pool::BlockingPool, latch::Alive},
 };
-use crate::{consensus::StorageWriter, env::sync::Mutex};
 
 /// The maximum number of turns that a loop takes in a row. After that, other loops get their turn.
 const TURNS: usize = 16;

@@ -7,38 +7,36 @@ use slog::{Logger, o};
 use super::{
     Node,
     effects::NodeEffects,
-    end::{Alive, Ended},
-    fitting::{check_descriptors, check_message_size, check_storage_is_not_lost},
-    port::{ApplyPort, WritePort},
+    executors::{ApplyPort, WritePort},
     running::{Parts, RunningNode},
-    slow_turns::SlowTurns,
+    stall_detector::SlowTurns,
+    validate::{check_descriptors, check_message_size, check_storage_is_not_lost},
 };
 use crate::{
     consensus::{Config, StorageWriter},
-    group::GroupId,
-    state_machine::StateMachine,
-    transport::Transport,
-};
-use crate::{
     env::thread::ThreadId,
+    group::GroupId,
     runtime::{
-        clients::handle::Handle,
+        clock::{Clock as _, SystemClock},
         driver::{Driver, applier::AnyApplier, writer::Writer},
         error::StartError,
+        handle::Handle,
         host::Host,
         main_loop::{
             MainLoop,
-            clock::{Clock as _, SystemClock},
             mailbox::{Control, LoopSender, Senders, measured_channels},
         },
         options::{ApplyOn, Options},
-        watch::seats::Registration,
-        workers::{LoopWaker, Runnable},
+        quiesce::registry::Registration,
+        scheduler::{LoopWaker, Runnable},
     },
+    state_machine::StateMachine,
+    transport::Transport,
+    util::latch::{Alive, Ended},
 };
 
 /// See [`Host::start`].
-pub(crate) fn start<S: StateMachine>(
+fn start<S: StateMachine>(
     host: &Host,
     config: Config,
     options: &Arc<Options>,
@@ -135,4 +133,32 @@ fn take_seat(
 fn time_to_end(options: &Options) -> Duration {
     let hand_over = options.tick.saturating_mul(options.stop_transfer_ticks);
     hand_over.saturating_add(options.stop_timeout.saturating_mul(2))
+}
+
+impl Host {
+    /// Starts a node with the state that is in `storage`.
+    ///
+    /// The transport must pass messages from peers to the node's [`Handle`](crate::Handle). Until it does, the node
+    /// receives nothing.
+    ///
+    /// # Errors
+    /// [`StartError`] if the node cannot be started. No thread is left running then.
+    ///
+    /// # Panics
+    /// If the state machine panics while it is restored.
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "what a node is started with is given away; a logger is a handle, given as `RawNode::new` takes it"
+    )]
+    pub fn start<S: StateMachine>(
+        &self,
+        config: Config,
+        options: Options,
+        state_machine: S,
+        storage: impl StorageWriter + 'static,
+        transport: impl Transport + 'static,
+        logger: Logger,
+    ) -> Result<Node<S>, StartError> {
+        start(self, config, &self.share(options), state_machine, storage, transport, &logger)
+    }
 }

@@ -2,10 +2,12 @@
 
 use std::{io, iter, time::Duration};
 
-use super::end::{Alive, Ended};
-use crate::env::{
-    channel::{Receiver, Sender, unbounded},
-    thread,
+use crate::{
+    env::{
+        channel::{Receiver, Sender, unbounded},
+        thread,
+    },
+    util::latch::{Alive, Ended},
 };
 
 /// A thread of a node.

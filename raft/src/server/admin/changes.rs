@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::{Admin, AskedServer, PATIENCE, PAUSE, not_understood, unreachable};
 use crate::{
-    back_off::Backoff,
     env::{Instant, random_u64, thread},
     group::GroupId,
     runtime::Outcome,
@@ -18,6 +17,7 @@ use crate::{
     },
     sessions::{Session, SessionOptions},
     typed::CallError,
+    util::backoff::Backoff,
 };
 
 impl Admin {

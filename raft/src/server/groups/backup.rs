@@ -13,7 +13,6 @@ use std::{
 
 use super::Groups;
 use crate::{
-    back_off::Backoff,
     backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, GroupSummary, RecordError, Stream},
     env::{Instant, thread, unix_millis},
     group::GroupId,
@@ -25,6 +24,7 @@ use crate::{
         reception::Pending,
         surroundings::block_on,
     },
+    util::backoff::Backoff,
 };
 
 /// The backup fails if a group has no leader for this time.

@@ -11,7 +11,6 @@ use slog::{info, warn};
 
 use super::Groups;
 use crate::{
-    alarm::Alarm,
     consensus::{Membership, NodeId, RoleKind, Status},
     group::{GroupId, server_of},
     runtime::{Clock as _, Outcome, SystemClock, Ticket},
@@ -22,6 +21,7 @@ use crate::{
         surroundings::block_on,
         versions::{Agreement, Rollout},
     },
+    util::alarm::Alarm,
 };
 
 /// The maximum number of groups whose members are changed at the same time. Each change may have to send the whole

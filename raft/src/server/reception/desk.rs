@@ -16,10 +16,10 @@ use super::{
     connection::{Connection, Next},
 };
 use crate::{
-    alarm::Alarm,
     env::{Instant, net::Poller, sync::Mutex},
     runtime::simulated::panic_message,
     transport::tcp::ClientConnection,
+    util::alarm::Alarm,
 };
 
 /// The maximum number of bytes that are read from one connection at a time.

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::FileExt as _};
 
 use super::*;
-use crate::storage::{Damage, LocalFileSystem, OpenMode, scan::Scan, segment::Segment};
+use crate::storage::{Damage, LocalFileSystem, OpenMode, recovery::scan::Scan, segment::Segment};
 
 /// Returns the offsets of the frames in a segment, followed by the end of the last valid one. Omits the frame that
 /// creates the group.

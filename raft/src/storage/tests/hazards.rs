@@ -3,7 +3,7 @@
 use std::{fs, io};
 
 use super::{files::*, *};
-use crate::storage::codec::PAGE;
+use crate::storage::format::codec::PAGE;
 
 #[test]
 fn hazard_01_a_torn_write_is_dropped_as_a_whole() {

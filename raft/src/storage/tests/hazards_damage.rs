@@ -7,8 +7,10 @@ use rand::{Rng as _, SeedableRng as _};
 use super::{files::*, *};
 use crate::storage::{
     LocalFileSystem, OpenMode,
-    codec::checksum,
-    frame::{FramePurpose, FrameWriter, Head, Saying},
+    format::{
+        codec::checksum,
+        frame::{FramePurpose, FrameWriter, Head, Saying},
+    },
     segment::Segment,
 };
 

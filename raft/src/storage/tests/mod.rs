@@ -21,12 +21,14 @@ use std::{
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 
-use super::{DiskLog, DiskOptions, DiskStorage, OpenError, names::Name};
-use crate::consensus::{
-    Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, SnapshotWriter,
-    Storage as _, StorageError, StorageWriter as _, Term,
+use super::{DiskLog, DiskOptions, DiskStorage, OpenError, format::file_names::Name};
+use crate::{
+    consensus::{
+        Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, SnapshotWriter,
+        Storage as _, StorageError, StorageWriter as _, Term,
+    },
+    group::GroupId,
 };
-use crate::group::GroupId;
 use observed::Observed;
 
 fn logger() -> Logger {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::*;
-use crate::storage::codec::{checksum, seed};
+use crate::storage::format::codec::{checksum, seed};
 
 /// Returns a snapshot with more than two chunks, all of them different.
 fn large(index: u64) -> Snapshot {

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{statistics::ConnectionRefusal, time::Stopwatch};
-use crate::{alarm::Alarm, consensus::NodeId, env::sync::Mutex};
+use super::{deadline::Stopwatch, statistics::ConnectionRefusal};
+use crate::{consensus::NodeId, env::sync::Mutex, util::alarm::Alarm};
 
 /// How long a peer may be unreachable, or refused, before there is a warning. Before that, one of the two nodes may
 /// just be starting.

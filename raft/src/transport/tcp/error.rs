@@ -57,3 +57,5 @@ pub enum TcpError {
         source: io::Error,
     },
 }
+
+quorate_consensus::debug_as_display!(TcpError);

@@ -138,6 +138,8 @@ pub enum FrameError {
     Misplaced(Kind),
 }
 
+quorate_consensus::debug_as_display!(FrameError);
+
 /// Reads frames from a connection.
 pub struct FrameReader<R> {
     reader: BufReader<R>,

@@ -1,7 +1,14 @@
 //! Exports the transport's statistics as metrics.
 
-use super::statistics::{ConnectionRefusal, Dropped, PeerStatistics, TcpStatistics, TransportStatistics};
-use crate::metrics::{MetricSource, Page};
+use super::{
+    state::Shared,
+    statistics::{ConnectionRefusal, Dropped, PeerStatistics, TransportStatistics, read},
+};
+use crate::{
+    consensus::NodeId,
+    metrics::{MetricSource, Page},
+};
+use std::{fmt, sync::Arc};
 
 impl MetricSource for TcpStatistics {
     fn describe(&self, page: &mut Page<'_>) {
@@ -16,7 +23,7 @@ impl MetricSource for TcpStatistics {
 fn each<'p>(
     peers: &'p [PeerStatistics],
     number: impl Fn(&PeerStatistics) -> u64 + 'p,
-) -> impl Iterator<Item = (crate::NodeId, u64)> + 'p {
+) -> impl Iterator<Item = (NodeId, u64)> + 'p {
     peers.iter().map(move |peer| (peer.node, number(peer)))
 }
 
@@ -88,4 +95,54 @@ fn describe_transport(transport: &TransportStatistics, page: &mut Page<'_>) {
     let help = "Connections that were closed because of invalid data";
     page.counter("quorate_tcp_malformed", help, transport.malformed);
     page.counter("quorate_tcp_panics", "Panics in the transport's threads", transport.panics);
+}
+
+/// The statistics of a transport. Clones refer to the same counters. Reading them is cheap, and does not block the
+/// transport. The statistics do not keep the transport running.
+#[derive(Clone)]
+pub struct TcpStatistics {
+    shared: Arc<Shared>,
+}
+
+impl TcpStatistics {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+
+    /// Returns the statistics of all peers, ordered by id.
+    #[must_use]
+    pub fn peers(&self) -> Vec<PeerStatistics> {
+        self.shared.peers.read().values().map(|peer| peer.statistics()).collect()
+    }
+
+    /// Returns the statistics of one peer, or `None` if the node is not a peer.
+    #[must_use]
+    pub fn peer(&self, node: NodeId) -> Option<PeerStatistics> {
+        self.shared.peers.read().get(&node).map(|peer| peer.statistics())
+    }
+
+    /// Returns the statistics of the whole transport.
+    #[must_use]
+    pub fn transport(&self) -> TransportStatistics {
+        let counters = &self.shared.counters;
+        TransportStatistics {
+            accepted: read(&counters.accepted),
+            connections: self.shared.incoming.len(),
+            unauthenticated: self.shared.strangers.len(),
+            unauthenticated_closed: read(&counters.unauthenticated_closed),
+            connections_refused: read(&counters.connections_refused),
+            unattached: read(&counters.unattached),
+            unaddressed: read(&counters.unaddressed),
+            malformed: read(&counters.malformed),
+            panics: read(&self.shared.threads.panics),
+            refused: std::array::from_fn(|at| counters.refused.count(ConnectionRefusal::ALL[at].word())),
+        }
+    }
+}
+
+impl fmt::Debug for TcpStatistics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (transport, peers) = (self.transport(), self.peers());
+        f.debug_struct("TcpStatistics").field("transport", &transport).field("peers", &peers).finish()
+    }
 }

@@ -112,48 +112,25 @@
 //! ```
 
 mod alarms;
-mod arrivals;
-mod channel;
+mod client;
+mod deadline;
 mod dial;
 mod error;
-mod exposure;
 pub(crate) mod frame;
-mod frame_buffer;
-mod greeting;
 mod handshake;
-mod identity;
-mod inboxes;
-mod incarnations;
-mod incoming;
-mod listener;
-mod message_receiver;
-mod message_sender;
+mod hello;
+pub(crate) mod inbound;
 mod metrics;
 mod options;
-mod outlet;
-mod pace;
+pub(crate) mod outbound;
 mod peer;
-mod queue;
-mod queued;
-mod records;
-mod secret;
-mod secured;
-mod shared;
-mod shared_entries;
-mod snapshot_prefix;
-mod snapshot_receiver;
-mod snapshot_sender;
-mod snapshot_source;
+mod security;
+mod sender;
+pub(crate) mod snapshot;
 mod sockets;
-mod spool;
+mod state;
 mod statistics;
-mod tcp_sender;
 mod threads;
-mod time;
-#[cfg(feature = "tls")]
-mod tls;
-mod twins;
-mod visit;
 
 use std::{
     fmt,
@@ -168,30 +145,36 @@ use std::{
 use slog::{Logger, info, o, warn};
 
 #[cfg(feature = "tls")]
-pub use self::tls::{Tls, TlsError};
+pub use self::security::tls::{Tls, TlsError};
 use self::{
-    alarms::Alarms, arrivals::Arrivals, inboxes::Inboxes, incarnations::Incarnations,
-    incoming::IncomingConnections, shared::Shared, sockets::Sockets, spool::Spools, statistics::Counters,
-    threads::Threads, time::Deadline, twins::PeerProcesses,
+    alarms::Alarms,
+    deadline::Deadline,
+    handshake::{duplicate_nodes::PeerProcesses, incarnations::Incarnations},
+    snapshot::{partial::Arrivals, spool::Spools},
+    sockets::Sockets,
+    state::{Shared, connections::IncomingConnections, inboxes::Inboxes},
+    statistics::Counters,
+    threads::Threads,
 };
 pub(crate) use self::{
-    channel::{Reading, Writing},
+    client::{ClientAcceptor, ClientConnection, ServerConnection, connect_to_server},
     dial::DialError,
-    handshake::HandshakeError,
+    hello::error::HandshakeError,
+    security::{Codec, Reading, Writing},
     sockets::Socket,
-    visit::{ClientAcceptor, ClientConnection, Codec, ServerConnection, connect_to_server},
 };
 pub use self::{
     error::TcpError,
-    identity::Identity,
+    hello::identity::Identity,
+    metrics::TcpStatistics,
     options::{TcpOptions, TcpOptionsError},
-    secret::{Secret, SecretError},
-    statistics::{ConnectionRefusal, Dropped, PeerStatistics, TcpStatistics, TransportStatistics},
-    tcp_sender::TcpSender,
+    security::secret::{Secret, SecretError},
+    sender::TcpSender,
+    statistics::{ConnectionRefusal, Dropped, PeerStatistics, TransportStatistics},
 };
 use super::{
     Inbox,
-    beat::{HeartbeatInbox, ServerHeartbeat},
+    heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
 };
 use crate::{
     consensus::NodeId,
@@ -268,7 +251,7 @@ impl TcpTransport {
             );
         }
         let listen: Vec<SocketAddr> = listen.to_socket_addrs().map_err(TcpError::Listen)?.collect();
-        exposure::check(&listen, &options, &logger)?;
+        inbound::exposure::check(&listen, &options, &logger)?;
         let incarnations = Incarnations::open(options.incarnations.clone())?;
         let spools = options.snapshot_directory.clone();
         let spools = Spools::open(spools).map_err(|source| TcpError::SnapshotDirectory {
@@ -310,7 +293,7 @@ impl TcpTransport {
         });
         let own = Arc::clone(&shared);
         let (name, back_off) = (shared.thread_name("listen"), shared.back_off(0));
-        let listen = move || listener::run(&own, &listener);
+        let listen = move || inbound::listener::run(&own, &listener);
         shared.threads.supervise(name, back_off, listen).map_err(TcpError::Thread)?;
         if identity.node != NodeId(0) {
             info!(shared.logger, "listening at {local_address}");
@@ -388,21 +371,6 @@ impl TcpTransport {
         self.running.0.inboxes.detach(group);
     }
 
-    /// Returns the random number that tells this process apart from others with the same data.
-    pub(crate) fn life(&self) -> u64 {
-        self.running.0.life
-    }
-
-    /// Delivers the beats of other servers to `inbox`.
-    pub(crate) fn receive_server_heartbeats(&self, inbox: Arc<dyn HeartbeatInbox>) {
-        *self.running.0.beats.write() = Some(inbox);
-    }
-
-    /// Sends a beat to another server. The beat is dropped if there is no connection.
-    pub(crate) fn send_server_heartbeat(&self, to: NodeId, beat: ServerHeartbeat) {
-        self.running.0.send_server_heartbeat(to, beat);
-    }
-
     /// Accepts callers that are not nodes, and passes them to `client_acceptor`.
     pub(crate) fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>) {
         *self.running.0.client_acceptor.write() = Some(client_acceptor);
@@ -446,7 +414,7 @@ impl Shared {
         let deadline = Deadline::after(self.options.connect_timeout.saturating_mul(2));
         let mut left = usize::MAX;
         while left > 0 && !deadline.has_passed() {
-            listener::wake(self.local_address);
+            inbound::listener::wake(self.local_address);
             left = self.threads.wait((self.options.connect_timeout / 10).min(Duration::from_secs(1)));
         }
         if is_news && left > 0 {
@@ -468,5 +436,19 @@ impl fmt::Debug for TcpTransport {
             .field("identity", &shared.identity)
             .field("local_address", &shared.local_address)
             .finish_non_exhaustive()
+    }
+}
+
+impl HeartbeatTransport for TcpTransport {
+    fn life(&self) -> u64 {
+        self.running.0.life
+    }
+
+    fn receive_server_heartbeats(&self, inbox: Arc<dyn HeartbeatInbox>) {
+        *self.running.0.beats.write() = Some(inbox);
+    }
+
+    fn send_server_heartbeat(&self, to: NodeId, beat: ServerHeartbeat) {
+        self.running.0.send_server_heartbeat(to, beat);
     }
 }

@@ -2,9 +2,9 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use super::secret::Secret;
+use super::security::secret::Secret;
 #[cfg(feature = "tls")]
-use super::tls::Tls;
+use super::security::tls::Tls;
 
 /// The options of a TCP transport. The defaults work for most clusters, but a transport that you
 /// [bind](super::TcpTransport::bind) yourself also needs a file for [`incarnations`](Self::incarnations).
@@ -163,6 +163,8 @@ pub struct TcpOptionsError {
     name: &'static str,
     problem: &'static str,
 }
+
+quorate_consensus::debug_as_display!(TcpOptionsError);
 
 /// The file descriptors for the listening socket, and for one message connection and one snapshot connection to each of
 /// 15 peers.

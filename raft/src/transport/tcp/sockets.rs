@@ -101,7 +101,7 @@ struct OpenSockets {
 }
 
 /// A socket in the set. Dropping it closes the socket and removes it from the set.
-pub(super) struct OpenSocket {
+pub(crate) struct OpenSocket {
     set: Sockets,
     number: u64,
 }
@@ -169,4 +169,9 @@ impl Drop for OpenSocket {
             set.open.remove(at).1.shut();
         }
     }
+}
+
+/// Returns whether the error is a timeout. Operating systems report it with two different kinds.
+pub(super) fn is_timeout(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }

@@ -1,15 +1,10 @@
 //! The statistics of the transport.
 
 use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
-use super::shared::Shared;
 use crate::consensus::NodeId;
 
 /// Defines an enum of reasons, with a number for counting and a label for metrics.
@@ -154,7 +149,7 @@ impl Tally {
         self.0.get(usize::from(word)).map_or(0, |count| count.fetch_add(more, Ordering::Relaxed) + more)
     }
 
-    fn count(&self, word: u8) -> u64 {
+    pub(super) fn count(&self, word: u8) -> u64 {
         self.0.get(usize::from(word)).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 }
@@ -194,15 +189,8 @@ pub(super) fn add(counter: &AtomicU64, more: usize) {
     counter.fetch_add(more as u64, Ordering::Relaxed);
 }
 
-fn read(counter: &AtomicU64) -> u64 {
+pub(super) fn read(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
-}
-
-/// The statistics of a transport. Clones refer to the same counters. Reading them is cheap, and does not block the
-/// transport. The statistics do not keep the transport running.
-#[derive(Clone)]
-pub struct TcpStatistics {
-    shared: Arc<Shared>,
 }
 
 /// The current statistics of one peer. Counting starts when the peer is set.
@@ -286,49 +274,6 @@ impl TransportStatistics {
     #[must_use]
     pub const fn refused(&self, reason: ConnectionRefusal) -> u64 {
         self.refused[reason as usize]
-    }
-}
-
-impl TcpStatistics {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
-    }
-
-    /// Returns the statistics of all peers, ordered by id.
-    #[must_use]
-    pub fn peers(&self) -> Vec<PeerStatistics> {
-        self.shared.peers.read().values().map(|peer| peer.statistics()).collect()
-    }
-
-    /// Returns the statistics of one peer, or `None` if the node is not a peer.
-    #[must_use]
-    pub fn peer(&self, node: NodeId) -> Option<PeerStatistics> {
-        self.shared.peers.read().get(&node).map(|peer| peer.statistics())
-    }
-
-    /// Returns the statistics of the whole transport.
-    #[must_use]
-    pub fn transport(&self) -> TransportStatistics {
-        let counters = &self.shared.counters;
-        TransportStatistics {
-            accepted: read(&counters.accepted),
-            connections: self.shared.incoming.len(),
-            unauthenticated: self.shared.strangers.len(),
-            unauthenticated_closed: read(&counters.unauthenticated_closed),
-            connections_refused: read(&counters.connections_refused),
-            unattached: read(&counters.unattached),
-            unaddressed: read(&counters.unaddressed),
-            malformed: read(&counters.malformed),
-            panics: read(&self.shared.threads.panics),
-            refused: std::array::from_fn(|at| counters.refused.count(ConnectionRefusal::ALL[at].word())),
-        }
-    }
-}
-
-impl fmt::Debug for TcpStatistics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (transport, peers) = (self.transport(), self.peers());
-        f.debug_struct("TcpStatistics").field("transport", &transport).field("peers", &peers).finish()
     }
 }
 

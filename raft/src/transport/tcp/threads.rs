@@ -12,13 +12,13 @@ use std::{
 
 use slog::{Logger, error};
 
-use super::time::Deadline;
+use super::deadline::Deadline;
 use crate::{
-    back_off::Backoff,
     env::{
         sync::{Condvar, Mutex},
         thread::{self, ThreadId},
     },
+    util::backoff::Backoff,
 };
 
 /// All threads of one transport.

@@ -6,6 +6,7 @@
 mod administration;
 mod cluster;
 mod empty_storage;
+mod errors;
 mod host;
 mod leadership;
 mod pipeline;

@@ -20,7 +20,7 @@ use crate::{
     consensus::{
         Entries, Entry, EntryId, MemStorage, Membership, SnapshotData, SnapshotWriter, StorageWriter as _,
     },
-    runtime::{Outcome, Ticket, UnknownReason, driver::compaction::Compaction},
+    runtime::{Outcome, Ticket, UnknownReason, driver::snapshot::compaction::Compaction},
     state_machine::{ApplyError, RestoreError, UnknownCommand},
 };
 

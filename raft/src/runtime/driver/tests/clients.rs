@@ -1,7 +1,7 @@
 //! The outcomes that clients get when their leader steps down or their node stops.
 
 use super::*;
-use crate::runtime::host::budget::Budget;
+use crate::runtime::driver::memory_budget::Budget;
 
 #[test]
 fn a_deposed_leader_tells_what_surely_was_not_done() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::{FencingToken, runtime::leadership::guard::SharedGuard};
+use crate::{FencingToken, runtime::guard::SharedGuard};
 
 /// An election timeout in ticks, as configured by default.
 const ELECTION: u32 = 10;

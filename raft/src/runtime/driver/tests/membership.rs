@@ -5,7 +5,7 @@ use crate::{
     consensus::{
         ChangeError, ChangeStep, ConfChange, ConfChangeError, Membership, SnapshotStatus, Transition,
     },
-    runtime::{MembershipError, driver::membership_goal::MembershipGoal},
+    runtime::{MembershipError, driver::membership::goal::MembershipGoal},
 };
 
 impl Cluster {

@@ -5,7 +5,7 @@ use super::{
     snapshots::short_log,
     *,
 };
-use crate::{consensus::EntryKind, runtime::driver::membership_goal::MembershipGoal};
+use crate::{consensus::EntryKind, runtime::driver::membership::goal::MembershipGoal};
 
 /// In another library, a snapshot contained a change of membership that came after it in the log. Another leader
 /// replaced that change, but after a restart the node still used it.

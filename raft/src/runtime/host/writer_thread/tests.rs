@@ -12,7 +12,7 @@ use crate::{
     runtime::{
         error::StopReason,
         main_loop::channel::{Receiver as Mail, channel},
-        workers::LoopWaker,
+        scheduler::LoopWaker,
     },
 };
 

@@ -10,24 +10,24 @@ use super::*;
 use crate::{
     consensus::{Config, Envelope, LogIndex, MemStorage, Message, NodeId, Term},
     runtime::{
-        clients::{
+        driver::{Driver, jobs::Questions},
+        main_loop::mailbox::{Control, PeerEvent, Request, Senders, channels},
+        node::{
+            executors::{ApplyPort, WritePort},
+            stall_detector::SlowTurns,
+        },
+        options::Options,
+        request::{
             completion::Completion,
             consistency::Consistency,
             outcome::{Outcome, RefusalReason},
         },
-        driver::{Driver, jobs::Questions},
-        journal::Journal,
-        main_loop::mailbox::{Control, PeerEvent, Request, Senders, channels},
-        node::{
-            end::Alive,
-            port::{ApplyPort, WritePort},
-            slow_turns::SlowTurns,
-        },
-        options::Options,
+        scheduler::LoopWaker,
         status::NodeStatus,
-        workers::LoopWaker,
+        test_state_machine::Journal,
     },
     transport::Transport,
+    util::latch::Alive,
 };
 
 mod leases;

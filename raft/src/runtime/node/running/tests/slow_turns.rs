@@ -5,7 +5,7 @@ use std::thread;
 use slog::{Drain, Never, OwnedKVList, Record};
 
 use super::*;
-use crate::runtime::node::slow_turns::Call;
+use crate::runtime::driver::call_times::Call;
 
 /// Collects the logged messages. This uses a mutex of the standard library because a drain must be unwind safe.
 #[derive(Clone, Default)]

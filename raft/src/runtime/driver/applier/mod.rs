@@ -1,0 +1,345 @@
+//! Carries out jobs with the state machine: applies batches, answers queries, and begins snapshots.
+
+use std::{
+    any::Any,
+    collections::VecDeque,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use super::{
+    jobs::{ApplyJob, ApplyReport, CommittedEntries, TypedQuestions},
+    requests::{
+        exports::{Export, ExportPlan},
+        queries::Asked,
+    },
+    snapshot::{
+        SnapshotPlan, SnapshotTask,
+        checkpoint::{self, checkpoint_marker},
+    },
+};
+use crate::{
+    consensus::{EntryId, EntryKind, LogIndex, SnapshotWriter, StorageError},
+    env::sync::Mutex,
+    runtime::{
+        clock::{Clock as _, SystemClock},
+        driver::call_times::Call,
+        error::{Part, StopReason},
+        request::{
+            completion::{Completion, ReplySender},
+            outcome::Outcome,
+            ticket::WakeUp,
+        },
+    },
+    state_machine::StateMachine,
+    util::resource_errors::wait_out,
+};
+
+/// Owns the state machine, and carries out the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
+pub struct Applier<S: StateMachine> {
+    state_machine: S,
+    clients: Arc<Clients>,
+    /// The responses of the current batch to commands for which clients wait.
+    responses: Vec<S::Response>,
+    /// The index of the command that is being applied.
+    applying: Option<LogIndex>,
+    /// If the state machine stores its state itself, the last entry that it contained at the start. Entries up to here
+    /// may come again, and are skipped.
+    contains: EntryId,
+    /// The index of the last entry that was applied. It is updated before the clients get their answers.
+    reached: Arc<AtomicU64>,
+    /// Whether entries were applied since the end of the last batch.
+    is_in_batch: bool,
+    failure: Option<StopReason>,
+}
+
+/// The clients of the job that is being carried out. Other threads can access them, to answer them if the state machine
+/// hangs.
+#[derive(Default)]
+pub(crate) struct Clients {
+    responses: Mutex<VecDeque<ReplySender>>,
+    answers: Mutex<VecDeque<ReplySender>>,
+    export: Mutex<Option<Completion<Export>>>,
+}
+
+/// An [`Applier`] with a state machine of any type.
+pub(crate) trait AnyApplier: Send {
+    /// See [`Applier::run`].
+    fn run(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason>;
+
+    fn clients(&self) -> Arc<Clients>;
+}
+
+impl<S: StateMachine> Applier<S> {
+    pub(crate) fn new(state_machine: S) -> Self {
+        Self {
+            state_machine,
+            clients: Arc::default(),
+            responses: Vec::new(),
+            applying: None,
+            contains: EntryId::default(),
+            reached: Arc::default(),
+            is_in_batch: false,
+            failure: None,
+        }
+    }
+
+    /// Sets the last entry that the state machine already contains.
+    pub(crate) fn containing(self, last: EntryId) -> Self {
+        Self { contains: last, ..self }
+    }
+
+    /// Returns the index of the last entry that the state machine has applied, even if it has failed since then.
+    #[must_use]
+    pub fn reached(&self) -> LogIndex {
+        LogIndex(self.reached.load(Ordering::Relaxed))
+    }
+
+    /// Keeps the index of the last applied entry in `reached` from now on.
+    pub(crate) fn telling(self, reached: Arc<AtomicU64>) -> Self {
+        reached.fetch_max(self.contains.index.0, Ordering::Relaxed);
+        Self { reached, ..self }
+    }
+
+    /// Returns the state machine in its current state.
+    #[must_use]
+    pub fn state_machine(&self) -> &S {
+        &self.state_machine
+    }
+
+    pub(crate) fn clients(&self) -> Arc<Clients> {
+        Arc::clone(&self.clients)
+    }
+
+    /// Carries out `jobs`, in the order in which the driver created them. Entries of adjacent jobs form one batch.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the state machine could not be restored, does not know a command, or panicked. It is never
+    /// called again after that: all further calls return the same error. The clients of these jobs get an unknown
+    /// outcome.
+    pub fn run(&mut self, jobs: impl IntoIterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason> {
+        self.run_all(&mut jobs.into_iter())
+    }
+
+    fn run_all(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason> {
+        if let Some(reason) = &self.failure {
+            return Err(reason.clone());
+        }
+        let mut report = ApplyReport::default();
+        let end = catch_unwind(AssertUnwindSafe(|| {
+            for job in jobs {
+                self.carry_out(job, &mut report)?;
+            }
+            self.end_batch(&mut report);
+            report.epoch = self.state_machine.epoch();
+            if report.applied.is_some() {
+                (report.next_deadline, report.key_usage) =
+                    (self.state_machine.next_deadline(), self.state_machine.key_usage());
+            }
+            Ok(())
+        }));
+        let panicked = |payload: Box<dyn Any + Send>| match self.applying {
+            Some(index) => StopReason::command_panicked(index, &*payload),
+            None => StopReason::panicked(Part::StateMachine, &*payload),
+        };
+        match end.unwrap_or_else(|payload| Err(panicked(payload))) {
+            Ok(()) => Ok(report),
+            Err(reason) => {
+                self.clients.give_up();
+                self.failure = Some(reason.clone());
+                Err(reason)
+            }
+        }
+    }
+
+    fn carry_out(&mut self, job: ApplyJob, report: &mut ApplyReport) -> Result<(), StopReason> {
+        if !matches!(job, ApplyJob::Apply(_)) {
+            self.end_batch(report);
+        }
+        let call = match &job {
+            // The time for applying is the total time without that of the other jobs. So the usual case, in which there
+            // are only entries to apply, needs no clock here.
+            ApplyJob::Apply(_) => None,
+            ApplyJob::Answer(_) => Some(Call::Query),
+            ApplyJob::Restore { .. } => Some(Call::Restore),
+            ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => Some(Call::Snapshot),
+        };
+        let timed = call.map(|call| (call, SystemClock::new()));
+        match job {
+            ApplyJob::Apply(batch) => self.apply(batch, report)?,
+            ApplyJob::Answer(queries) => self.answer(queries, report),
+            ApplyJob::Restore { last, data } => {
+                let mut contents = wait_out(|| data.open()).map_err(StorageError::Io)?;
+                self.state_machine.restore(&mut *contents)?;
+                self.contains = last;
+                self.commit(last)?;
+                report.applied = Some(last.index);
+                self.reached.fetch_max(last.index.0, Ordering::Relaxed);
+                report.restored += 1;
+            }
+            ApplyJob::BeginSnapshot(plan) => {
+                let write = self.begin_snapshot(&plan)?;
+                report.snapshot_task = Some(Box::new(SnapshotTask::new(plan, write)));
+            }
+            ApplyJob::Export(ExportPlan { last, membership, completion }) => {
+                *self.clients.export.lock() = Some(completion);
+                let export = Export { last, membership, write: self.copy_with(last, S::export)? };
+                let completion = self.clients.export.lock().take();
+                if let Some(completion) = completion {
+                    completion.complete(Outcome::Applied(export));
+                }
+            }
+        }
+        if let Some((call, clock)) = timed {
+            report.times.add(call, clock.now());
+        }
+        Ok(())
+    }
+
+    /// If the state machine stores its state itself, has it commit what was applied, which is the log up to `last`.
+    fn commit(&mut self, last: EntryId) -> Result<(), StopReason> {
+        if self.state_machine.is_durable() {
+            checkpoint::commit(&mut self.state_machine, last.max(self.contains))?;
+        }
+        Ok(())
+    }
+
+    /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
+    /// the log only needs a receipt.
+    fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
+        if self.state_machine.is_durable() && !plan.is_copy() {
+            self.commit(plan.last)?;
+            // If the log has lost entries, the state may be ahead of `plan.last`, and so is the data for the receipt.
+            let is_ahead = plan.last < self.contains;
+            let rest: SnapshotWriter =
+                if is_ahead { Box::new(|_| Ok(())) } else { self.state_machine.checkpoint_marker() };
+            return Ok(checkpoint_marker(rest));
+        }
+        self.copy(plan.last)
+    }
+
+    /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores its state
+    /// itself, it commits first, because it can copy only what is committed.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the state machine could not commit. It must not be used after that.
+    pub fn copy(&mut self, last: EntryId) -> Result<SnapshotWriter, StopReason> {
+        self.copy_with(last, S::snapshot)
+    }
+
+    fn copy_with(
+        &mut self,
+        last: EntryId,
+        begin: fn(&S) -> SnapshotWriter,
+    ) -> Result<SnapshotWriter, StopReason> {
+        if last < self.contains {
+            // The log has lost entries, and has not received them again yet.
+            return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
+        }
+        self.commit(last)?;
+        Ok(begin(&self.state_machine))
+    }
+
+    fn apply(&mut self, batch: CommittedEntries, report: &mut ApplyReport) -> Result<(), StopReason> {
+        self.is_in_batch = true;
+        self.clients.responses.lock().extend(batch.clients);
+        let awaited = batch.awaited.into_iter().flat_map(|range| range.start.0..range.end.0);
+        let mut awaited = awaited.map(LogIndex).peekable();
+        for entry in batch.runs.iter().flat_map(|run| run.iter()) {
+            if entry.kind() == EntryKind::Normal && entry.id > self.contains {
+                self.applying = Some(entry.id.index);
+                let applied = self.state_machine.try_apply(entry.id.index, entry.data());
+                let response = applied.map_err(|error| StopReason::not_applied(entry.id.index, error))?;
+                if awaited.next_if_eq(&entry.id.index).is_some() {
+                    self.responses.push(response);
+                }
+            }
+            report.applied = Some(entry.id.index);
+            report.entries += 1;
+        }
+        self.applying = None;
+        if let Some(LogIndex(index)) = report.applied {
+            // Before anybody is answered.
+            self.reached.fetch_max(index, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Ends the batch, and then passes the responses to the clients.
+    fn end_batch(&mut self, report: &mut ApplyReport) {
+        if !std::mem::take(&mut self.is_in_batch) {
+            return;
+        }
+        self.state_machine.end_batch();
+        report.batches += 1;
+        report.responses += self.responses.len();
+        // Release the lock before the clients are told, because a callback may take long.
+        let mut clients = std::mem::take(&mut *self.clients.responses.lock());
+        let (moment, mut responses) = (SystemClock::new(), self.responses.drain(..));
+        let wakes = clients.drain(..).map(|client| client.expecting().respond(&mut responses, &moment));
+        // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
+        // and does not compete with this thread for the processor after each one.
+        drop(wakes.filter(WakeUp::is_due).collect::<Vec<_>>());
+        self.clients.keep_memory_of(clients);
+    }
+
+    fn answer(&mut self, queries: Asked, report: &mut ApplyReport) {
+        let (questions, clients): (Vec<_>, Vec<_>) = queries.into_iter().unzip();
+        self.clients.answers.lock().extend(clients);
+        let (mut answers, mut wakes) = (Vec::new(), Vec::new());
+        for questions in questions {
+            match questions.into_typed() {
+                Some(TypedQuestions::One(query)) => answers.push(self.state_machine.query(query)),
+                Some(TypedQuestions::Many(queries)) => {
+                    answers.extend(queries.into_iter().map(|query| self.state_machine.query(query)));
+                }
+                None => debug_assert!(false, "the queries are of another type than the state machine's"),
+            }
+            report.answers += answers.len();
+            let mut answers = answers.drain(..);
+            let client = self.clients.answers.lock().pop_front();
+            if let Some(client) = client {
+                let wake = client.expecting().respond(&mut answers, &SystemClock::new());
+                wakes.extend(Some(wake).filter(WakeUp::is_due));
+            }
+        }
+        // As with responses, fill all tickets before any thread is woken.
+        drop(wakes);
+    }
+}
+
+impl<S: StateMachine> AnyApplier for Applier<S> {
+    fn run(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason> {
+        self.run_all(jobs)
+    }
+
+    fn clients(&self) -> Arc<Clients> {
+        self.clients()
+    }
+}
+
+impl Clients {
+    /// Gives all clients an unknown outcome, by dropping them.
+    pub(crate) fn give_up(&self) {
+        let responses = std::mem::take(&mut *self.responses.lock());
+        let answers = std::mem::take(&mut *self.answers.lock());
+        let export = self.export.lock().take();
+        // Drop these after the locks are released, because this calls the clients' callbacks.
+        drop((responses, answers, export));
+    }
+
+    /// Keeps the allocated memory for the next batch.
+    fn keep_memory_of(&self, empty: VecDeque<ReplySender>) {
+        let mut responses = self.responses.lock();
+        if responses.is_empty() {
+            *responses = empty;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

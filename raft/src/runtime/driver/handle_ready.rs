@@ -1,0 +1,209 @@
+//! Turns a [`Ready`] into messages and jobs, in the required order.
+
+use slog::{debug, info};
+
+use super::{
+    Driver,
+    jobs::{ApplyJob, CommittedEntries, WriteJob},
+    writer::pending::PendingWrite,
+};
+use crate::{
+    consensus::{Entries, Entry, EntryId, EntryKind, Envelope, Ready, SnapshotData},
+    runtime::request::completion::ReplySender,
+    util::push_exact::PushExact as _,
+};
+
+impl Driver {
+    /// Sends the messages that may leave at once, creates jobs for the writer and the applier, and keeps what has to
+    /// wait for them.
+    pub(crate) fn hand_out(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
+        self.counters.readys += 1;
+        self.administration.ready = ready.number;
+        let (leader, now) = (self.raw.leader(), self.counters.ticks);
+        if let Some(leadership) = ready.leadership {
+            self.guards.end();
+            self.hearing.on_leadership(now);
+            self.counters.leader_changes += u64::from(leadership.leader.is_some());
+            self.waiters.on_leadership(leadership, now);
+            self.administration.changes.on_leadership(leadership, now);
+        }
+        outbox.append(&mut ready.messages);
+
+        // Do this before the entries are given to the applier, because one of them may be the entry of a forwarded
+        // proposal.
+        for forward in ready.forwards.drain(..) {
+            self.waiters.on_forward(forward, leader, now);
+        }
+        // These entries are durable already, so they need not wait for the writes of this `Ready`.
+        self.hand_out_committed(std::mem::take(&mut ready.committed));
+        if let Some(leadership) = ready.leadership {
+            self.note_leadership(leadership);
+        }
+        for transfer in ready.transfers.drain(..) {
+            self.on_transfer(transfer);
+        }
+        for read in ready.reads.drain(..) {
+            self.guards.on_read(read, self.applied);
+            self.queries.on_read(read);
+            self.exports.on_read(read);
+        }
+        self.hand_out_queries();
+        self.hand_out_write(ready, outbox);
+        self.hand_out_exports();
+        self.begin_snapshot_if_due();
+    }
+
+    /// Creates a job that applies the committed entries and answers their clients. Also applies the changes of
+    /// membership among them.
+    fn hand_out_committed(&mut self, runs: Vec<Entries>) {
+        if runs.is_empty() {
+            return;
+        }
+        let mut batch = CommittedEntries::EMPTY;
+        let (leader, now) = (self.raw.leader(), self.counters.ticks);
+        for run in &runs {
+            self.waiters.on_committed(run, leader, now, |entries, client| {
+                // Only commands have responses. If a client waits for another kind of entry, a peer has sent wrong
+                // information. The client then gets an unknown outcome.
+                if entries.iter().all(|entry| entry.kind() == EntryKind::Normal) {
+                    self.unanswered.commands += entries.len();
+                    batch.add_client(entries, client);
+                }
+            });
+            self.hand_out_changes(run);
+        }
+        self.compaction.on_handed_out(runs.iter().map(|run| run.bytes()).sum());
+        batch.runs = runs;
+        self.apply_jobs.push_exact(ApplyJob::Apply(batch));
+    }
+
+    /// Applies the changes of membership in `run`, in the order of the log.
+    fn hand_out_changes(&mut self, run: &Entries) {
+        let now = self.counters.ticks;
+        if !run.may_hold_change() {
+            self.administration.changes.on_committed(run, self.raw.leader(), now, |_, _| {});
+            self.handed_out = run.last_id().unwrap_or(self.handed_out);
+            return;
+        }
+        for entry in run {
+            self.handed_out = entry.id;
+            let (leader, mut waiter) = (self.raw.leader(), None);
+            let found = |_: &[Entry], client| waiter = Some(client);
+            self.administration.changes.on_committed(std::slice::from_ref(entry), leader, now, found);
+            if entry.kind() == EntryKind::ConfChange {
+                self.put_in_force(entry, waiter.map(ReplySender::expecting));
+            }
+        }
+    }
+
+    /// Creates a job for the queries that can be answered. The entries that they must see are in earlier jobs.
+    pub(crate) fn hand_out_queries(&mut self) {
+        let queries = self.queries.take_answerable(self.handed_out.index);
+        if !queries.is_empty() {
+            self.unanswered.queries += queries.iter().map(|(_, client)| client.count()).sum::<usize>();
+            self.apply_jobs.push(ApplyJob::Answer(queries));
+        }
+    }
+
+    /// Creates a job for the writes of this `Ready`, and keeps what has to wait until they are durable.
+    fn hand_out_write(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
+        let restore = ready.snapshot.as_ref().map(|snapshot| (snapshot.last, snapshot.data.clone()));
+        if let Some((last, _)) = &restore {
+            self.compaction.on_snapshot_from_leader(last.index);
+        }
+        let (number, must_sync) = (ready.number, ready.must_sync);
+        let messages = std::mem::take(&mut ready.messages_after_write);
+        self.pending_writes.push(PendingWrite { number, must_sync, messages, restore });
+        let hard_state = ready.hard_state.or(self.unwritten.take());
+        if must_sync || (hard_state.is_some() && !self.spares_writes) {
+            ready.hard_state = hard_state;
+            self.write_jobs.push_exact(WriteJob::Write(ready));
+        } else {
+            // This commit index need not be durable, so it can wait for the next write that must be.
+            self.unwritten = hard_state;
+        }
+        // If there is nothing to wait for, finish at once.
+        self.finish_writes(0, outbox);
+    }
+
+    /// Writes the latest commit index if it was postponed. It must be durable before the snapshot that follows.
+    pub(crate) fn write_unwritten(&mut self) {
+        if let Some(hard_state) = self.unwritten.take() {
+            let ready = Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() };
+            self.write_jobs.push(WriteJob::Write(Box::new(ready)));
+        }
+    }
+
+    /// Handles that all `Ready`s up to `written` are durable: sends the messages that had to wait for that, and
+    /// restores the state machine if there was a snapshot.
+    pub(crate) fn finish_writes(&mut self, written: u64, outbox: &mut Vec<Envelope>) {
+        let mut last = None;
+        while let Some(mut write) = self.pending_writes.take_done(written) {
+            last = Some(write.number);
+            outbox.append(&mut write.messages);
+            if let Some((last, data)) = write.restore {
+                self.hand_out_snapshot(last, data);
+            }
+        }
+        if let Some(number) = last {
+            self.raw.on_written(number);
+            self.administration.written = number;
+            self.settle_administration();
+        }
+    }
+
+    /// Has the applier restore a snapshot from the leader, which is durable now.
+    fn hand_out_snapshot(&mut self, last: EntryId, data: SnapshotData) {
+        info!(
+            self.logger,
+            "received a snapshot from the leader with the state up to entry {last}, restoring it"
+        );
+        self.handed_out = last;
+        let (leader, now) = (self.raw.leader(), self.counters.ticks);
+        self.waiters.on_restored(last, leader, now);
+        self.administration.changes.on_restored(last, leader, now);
+        self.apply_jobs.push(ApplyJob::Restore { last, data });
+        // Do this here, because there may be no further `Ready` for a long time.
+        self.hand_out_queries();
+        self.hand_out_exports();
+    }
+
+    /// Begins a snapshot now, unless the last one is still up to date. It allows the storage to free a part of the log.
+    pub(crate) fn hurry_snapshot(&mut self) {
+        self.compaction.hurry();
+        self.begin_snapshot_if_due();
+    }
+
+    /// Begins a snapshot if the log has grown enough since the last one.
+    fn begin_snapshot_if_due(&mut self) {
+        if !self.knows_members() || !self.compaction.take_due(self.handed_out.index) {
+            return;
+        }
+        let last = self.handed_out;
+        debug!(self.logger, "the log has grown enough -> make a snapshot"; "last" => %last);
+        // Changes of membership are applied when their entries are given to the applier. So this is the membership as
+        // of entry `last`.
+        let request = self.compaction.request(last, self.raw.status().membership);
+        self.apply_jobs.push(ApplyJob::BeginSnapshot(request));
+    }
+
+    /// A node that has joined with empty storage does not know the members until it applies the first change. A snapshot
+    /// from that time would have no voters, and no follower would accept it if this node became the leader.
+    fn knows_members(&self) -> bool {
+        !self.raw.membership().voters.incoming.nodes().is_empty()
+    }
+
+    /// Begins a copy of the state if a follower needs a snapshot and the storage has none to send.
+    pub(crate) fn begin_copy_if_wanted(&mut self) {
+        if self.compaction.is_under_way() || !self.copies.take_wanted() {
+            return;
+        }
+        let (last, membership) = (self.handed_out, self.raw.status().membership);
+        debug!(self.logger, "a follower needs a snapshot, and the storage has none -> copy the state"; "last" => %last);
+        let copy = self.compaction.request_copy(last, membership);
+        self.apply_jobs.extend(copy.map(ApplyJob::BeginSnapshot));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! Transfers leadership: when an operator asks for it, and before a leader stops (thesis §3.10).
+
+use slog::{debug, info};
+
+use super::Driver;
+use crate::{
+    consensus::{LogIndex, NodeId, RoleKind, Transfer, TransferError, TransferOutcome},
+    runtime::request::{
+        completion::Completion,
+        outcome::{Outcome, Refusal, RefusalReason},
+    },
+};
+
+impl Driver {
+    /// Transfers leadership to `to` for a client: see
+    /// [`Handle::transfer_leader`](crate::runtime::Handle::transfer_leader).
+    pub fn transfer_leader(&mut self, to: NodeId, mut completion: Completion<()>) {
+        let leader = self.raw.leader();
+        if leader == Some(to) {
+            if self.raw.role() == RoleKind::Leader && self.raw.transfer_leader(to).is_ok() {
+                debug!(self.logger, "asked to stay the leader -> cancel the transfer of leadership");
+            }
+            return completion.complete(Outcome::Applied(()));
+        }
+        // A follower could forward the request to the leader, but would never learn the result. So it refuses.
+        let begun = if self.raw.role() == RoleKind::Leader {
+            self.raw.transfer_leader(to)
+        } else {
+            Err(TransferError::NotLeader { leader })
+        };
+        match begun {
+            Ok(()) => {
+                completion.mark_in_doubt();
+                self.administration.transfers.push((to, completion));
+            }
+            Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_transfer(error, leader))),
+        }
+    }
+
+    /// Handles the end of a transfer.
+    pub(crate) fn on_transfer(&mut self, transfer: Transfer) {
+        let leader = self.raw.leader();
+        // If this node is stopping, it does not wait any longer. A cancelled transfer does not count, because
+        // `begin_stop` may have replaced it with a transfer to another node.
+        if self.administration.stop_deadline.is_some() && transfer.outcome != TransferOutcome::Cancelled {
+            self.administration.stop_deadline = Some(self.counters.ticks);
+        }
+        // If there are several transfers to the same target, the oldest one has ended.
+        let transfers = &mut self.administration.transfers;
+        let ended =
+            transfers.iter().position(|(to, _)| *to == transfer.to).map(|index| transfers.remove(index));
+        if let Some((_, completion)) = ended {
+            completion.complete(match transfer.outcome {
+                TransferOutcome::Done => Outcome::Applied(()),
+                outcome @ (TransferOutcome::TimedOut
+                | TransferOutcome::NotVoter
+                | TransferOutcome::OtherLeader(_)
+                | TransferOutcome::Cancelled) => {
+                    Outcome::refused(RefusalReason::NotTransferred(outcome), leader)
+                }
+            });
+        }
+    }
+
+    /// Prepares to stop. A leader begins to transfer its leadership to the voter that has most of its log. Continue to
+    /// drive the node until [`may_stop`](Self::may_stop) returns `true`.
+    pub fn begin_stop(&mut self) {
+        if self.administration.stop_deadline.is_some() {
+            return;
+        }
+        let mut patience = 0;
+        if let Some(to) = self.successor().filter(|_| self.options.stop_transfer_ticks > 0) {
+            match self.raw.transfer_leader(to) {
+                Ok(()) | Err(TransferError::InProgress { .. }) => {
+                    info!(self.logger, # "election", "transferring leadership to {to} before this node stops");
+                    patience = u64::from(self.options.stop_transfer_ticks);
+                }
+                Err(error) => debug!(self.logger, "{error} -> stop without transferring leadership"),
+            }
+        }
+        self.administration.stop_deadline = Some(self.counters.ticks + patience);
+    }
+
+    /// Returns whether the node can stop now, after [`begin_stop`](Self::begin_stop).
+    #[must_use]
+    pub fn may_stop(&self) -> bool {
+        self.administration.stop_deadline.is_some_and(|deadline| self.counters.ticks >= deadline)
+    }
+
+    /// Returns the voter with most of this leader's log, if there is another voter that is reachable.
+    fn successor(&self) -> Option<NodeId> {
+        self.successors().into_iter().max_by_key(|(_, matched)| *matched).map(|(node, _)| node)
+    }
+
+    /// Returns the other voters that have answered this leader recently, and how much of its log each of them has.
+    pub(crate) fn successors(&self) -> Vec<(NodeId, LogIndex)> {
+        let status = self.raw.status();
+        let voters = status.progress.iter().filter(|(node, progress)| {
+            status.membership.voters.incoming.contains(*node) && progress.recent_active
+        });
+        voters.map(|(node, progress)| (*node, progress.matched)).collect()
+    }
+}

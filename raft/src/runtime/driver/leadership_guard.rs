@@ -1,0 +1,135 @@
+//! Decides when this node holds a leadership guard, and for how long.
+//!
+//! The module [`leadership`](crate::runtime::leadership) explains why no two nodes hold a guard at the same time.
+//! Points 1 and 2 of that explanation are implemented here.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use super::Driver;
+use crate::{
+    consensus::{Config, LogIndex, Read, ReadId, ReadOutcome, RoleKind, Term},
+    runtime::{guard::SharedGuard, leadership::FencingToken, options::Options},
+};
+
+/// Decides when this node holds a guard.
+pub(crate) struct GuardKeeper {
+    /// The epoch of the fencing tokens. It never decreases.
+    epoch: u64,
+    /// The duration of a guard, from the time when the leader asks its followers whether it still is the leader: ¾ of
+    /// an election timeout.
+    lasts: Duration,
+    /// The number of ticks for which a new leader waits before it asks for the first time, so that the guards of
+    /// earlier leaders have expired. This is an election timeout.
+    patience: u64,
+    /// `None` while this node is not the leader, or if the program uses no guards. Boxed, because that is usual.
+    leading: Option<Box<Leading>>,
+    guard: Option<Arc<SharedGuard>>,
+    /// Whether a guard has begun since the last call of [`take_begun`](Self::take_begun).
+    has_begun: bool,
+}
+
+/// The current leadership of this node.
+struct Leading {
+    term: Term,
+    /// The tick in which this node noticed that it is the leader.
+    since: u64,
+    /// The questions to the followers that are not answered yet, each with the time before it was sent.
+    asked: VecDeque<(ReadId, Duration)>,
+    /// The first guard begins when the state machine has applied this entry, which was committed when the followers
+    /// first answered. The epoch is part of the state, and earlier leaders may have changed it.
+    must_apply: Option<LogIndex>,
+}
+
+impl GuardKeeper {
+    /// `epoch` is the epoch of the state machine at the start.
+    pub(crate) fn new(options: &Options, config: &Config, epoch: u64) -> Self {
+        Self {
+            epoch: options.epoch.max(epoch),
+            lasts: options.tick.saturating_mul(config.election_ticks) / 4 * 3,
+            patience: config.election_ticks.into(),
+            leading: None,
+            guard: None,
+            has_begun: false,
+        }
+    }
+
+    /// Updates the epoch from the state machine. If it has become greater, the next answer of the followers begins a
+    /// guard with a greater token.
+    pub(crate) fn learn_epoch(&mut self, epoch: u64) {
+        self.epoch = self.epoch.max(epoch);
+    }
+
+    /// Returns whether this node has been the leader for long enough to ask for a guard. `term` is the term that it
+    /// leads, if it is the leader.
+    fn may_ask(&mut self, term: Option<Term>, tick: u64) -> bool {
+        if self.leading.as_ref().map(|leading| leading.term) != term {
+            let leading = |term| Leading { term, since: tick, asked: VecDeque::new(), must_apply: None };
+            self.leading = term.map(leading).map(Box::new);
+        }
+        // The first tick may have come directly after the election. So one more tick than `patience` must pass.
+        self.leading.as_ref().is_some_and(|leading| tick > leading.since + self.patience)
+    }
+
+    /// Handles the followers' answer to the question whether this node is still the leader, or a timeout. The state
+    /// machine contains all entries up to `applied`.
+    pub(crate) fn on_read(&mut self, read: Read, applied: LogIndex) {
+        let Some(leading) = &mut self.leading else { return };
+        let Some(position) = leading.asked.iter().position(|(id, _)| *id == read.id) else { return };
+        let Some((_, asked_at)) = leading.asked.remove(position) else { return };
+        let ReadOutcome::At(committed) = read.outcome else { return };
+        if applied < *leading.must_apply.get_or_insert(committed) {
+            return;
+        }
+        let token = FencingToken { epoch: self.epoch, term: leading.term };
+        let until = asked_at.saturating_add(self.lasts);
+        if self.guard.as_ref().is_some_and(|guard| guard.token() == token && guard.renew(until)) {
+            return;
+        }
+        if let Some(before) = self.guard.replace(Arc::new(SharedGuard::new(token, until))) {
+            before.end();
+        }
+        self.has_begun = true;
+    }
+
+    /// Returns whether a guard has begun since the last call.
+    pub(crate) fn take_begun(&mut self) -> bool {
+        std::mem::take(&mut self.has_begun)
+    }
+
+    /// Ends the guard, because this node is not the leader any more, or leads another term.
+    pub(crate) fn end(&mut self) {
+        self.leading = None;
+        if let Some(guard) = self.guard.take() {
+            guard.end();
+        }
+    }
+}
+
+impl Driver {
+    /// If this node is the leader, asks the followers with the next heartbeats whether it still is. If a program uses
+    /// leadership guards, call this before each [tick](Self::on_tick), with the time before the tick.
+    pub fn keep_guard(&mut self, now: Duration) {
+        let term = (self.raw.role() == RoleKind::Leader).then(|| self.raw.hard_state().term);
+        // If this fails, too many reads are waiting. The next tick tries again.
+        if self.guards.may_ask(term, self.counters.ticks)
+            && let Ok(id) = self.raw.read_index()
+            && let Some(leading) = &mut self.guards.leading
+        {
+            leading.asked.push_back((id, now));
+        }
+    }
+
+    /// If this node is the leader, makes it confirm that with a round of heartbeats, as for a linearizable read.
+    pub fn confirm_leadership(&mut self) {
+        if self.raw.role() == RoleKind::Leader {
+            // This fails if too many reads are waiting. Each of them confirms the leadership too.
+            let _refused = self.raw.read_index();
+        }
+    }
+
+    /// Returns the latest leadership guard of this node. It may have expired.
+    #[must_use]
+    pub fn guard(&self) -> Option<&Arc<SharedGuard>> {
+        self.guards.guard.as_ref()
+    }
+}

@@ -1,0 +1,316 @@
+//! Changes the membership of the cluster for operators.
+//!
+//! A change is active as soon as its entry is given to the applier. The driver reports it as done when the state
+//! machine has applied that entry and the change is [settled](crate::RawNode::settled). From then on, any majority of
+//! the new voters can elect a leader.
+
+pub(crate) mod goal;
+pub(crate) mod operation;
+
+use std::collections::VecDeque;
+
+use slog::{debug, info, warn};
+
+use super::{Driver, requests::pending_proposals::Waiters};
+use crate::{
+    consensus::{
+        ChangeError, ConfChange, ConfChangeError, Entry, EntryId, EntryKind, Leadership, LogIndex,
+        Membership, NodeId, RawNode, RoleKind, Storage, StorageError,
+    },
+    runtime::{
+        MembershipError,
+        request::{
+            completion::Completion,
+            outcome::{Outcome, Refusal, RefusalReason, UnknownReason},
+        },
+    },
+    util::push_exact::PushExact as _,
+};
+use goal::MembershipGoal;
+use operation::{Limits, MembershipOperation, Next};
+
+/// Requests of operators that are not finished yet.
+pub(crate) struct Administration {
+    /// The clients that wait for changes of membership.
+    pub(crate) changes: Waiters,
+    operation: Option<Box<(MembershipOperation, Completion<Membership>)>>,
+    pub(crate) transfers: Vec<(NodeId, Completion<()>)>,
+    /// Results that have to wait before they are reported.
+    after_apply: VecDeque<(Due, AfterApply)>,
+    /// The number of the `Ready` that is being processed.
+    pub(crate) ready: u64,
+    /// Everything up to this Ready is durable.
+    pub(crate) written: u64,
+    /// If the node is stopping: the tick in which it stops trying to transfer leadership.
+    pub(crate) stop_deadline: Option<u64>,
+}
+
+/// The conditions for reporting a result. All of them must be true.
+#[derive(Clone, Copy)]
+struct Due {
+    /// The state machine has applied this entry.
+    applied: LogIndex,
+    /// This `Ready` is durable. A node that was removed may be shut down as soon as the operator is told. If this node
+    /// then forgot the change in a crash, it would still count on the removed node.
+    written: u64,
+    /// The changes of membership up to this entry are settled.
+    settled: LogIndex,
+}
+
+enum AfterApply {
+    /// The result of the change of membership at this entry, and the client that waits for it.
+    Change(EntryId, Result<Membership, ChangeError>, Option<Completion<Membership>>),
+    Leadership(Leadership),
+    /// The membership was as requested before anything was done.
+    Unchanged(Membership, Completion<Membership>),
+}
+
+impl Administration {
+    pub(crate) fn new(changes: Waiters) -> Self {
+        Self {
+            changes,
+            operation: None,
+            transfers: Vec::new(),
+            after_apply: VecDeque::new(),
+            ready: 0,
+            written: 0,
+            stop_deadline: None,
+        }
+    }
+
+    /// Returns whether results are waiting for entries to be applied.
+    pub(crate) fn awaits_applied(&self) -> bool {
+        !self.after_apply.is_empty()
+    }
+
+    /// Returns whether there are no open requests.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.operation.is_none()
+            && self.transfers.is_empty()
+            && self.after_apply.is_empty()
+            && self.changes.len() == 0
+            && self.stop_deadline.is_none()
+    }
+
+    /// Frees the memory that is reserved for future requests.
+    pub(crate) fn shrink(&mut self) {
+        self.after_apply.shrink_to_fit();
+    }
+
+    /// Drops all requests because the node stops. Dropping a [`Completion`] tells its client.
+    pub(crate) fn end_all(&mut self) {
+        self.changes.end_all();
+        self.operation = None;
+        self.transfers.clear();
+        self.after_apply.clear();
+    }
+
+    /// Performs the next step of the operation. If this is a proposal, returns it to the caller.
+    fn settle_operation(&mut self, next: Next, leader: Option<NodeId>) -> Option<ConfChange> {
+        match next {
+            Next::Wait => None,
+            Next::Propose(change) => Some(change),
+            Next::End(outcome) => {
+                if let Some((_, completion)) = self.operation.take().map(|operation| *operation) {
+                    completion.complete(outcome.or_leader(leader));
+                }
+                None
+            }
+        }
+    }
+}
+
+impl Driver {
+    /// Proposes a change of membership for a client: see
+    /// [`Handle::change_membership`](crate::runtime::Handle::change_membership).
+    pub fn change_membership(&mut self, change: &ConfChange, mut completion: Completion<Membership>) {
+        let leader = self.raw.leader();
+        if self.administration.operation.is_some() {
+            let reason = RefusalReason::Membership(MembershipError::InProgress);
+            return completion.complete(Outcome::refused(reason, leader));
+        }
+        match self.raw.propose_conf_change(change) {
+            Ok(id) => {
+                completion.mark_in_doubt();
+                self.administration.changes.wait_for_entries(id, completion.into(), self.counters.ticks);
+            }
+            Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_conf_change(error, leader))),
+        }
+    }
+
+    /// Begins an operation on the membership for a client: see
+    /// [`Handle::add_voter`](crate::runtime::Handle::add_voter).
+    pub fn operate(&mut self, goal: &MembershipGoal, mut completion: Completion<Membership>) {
+        let (leader, now) = (self.raw.leader(), self.counters.ticks);
+        if self.raw.role() != RoleKind::Leader {
+            let refusal = Refusal::of_conf_change(ConfChangeError::NotLeader { leader }, leader);
+            return completion.complete(Outcome::NotAccepted(refusal));
+        }
+        let under_way = self.administration.operation.as_deref();
+        let end_before = |(operation, _): &(MembershipOperation, _)| {
+            operation.end_before(goal, &self.raw.status().membership, now)
+        };
+        if let Some(end) = under_way.and_then(end_before) {
+            self.administration.settle_operation(end, leader);
+        }
+        if self.administration.operation.is_some() {
+            let reason = RefusalReason::Membership(MembershipError::InProgress);
+            return completion.complete(Outcome::refused(reason, leader));
+        }
+        let status = self.raw.status();
+        let limits = Limits::new(&self.options, self.election_ticks());
+        match MembershipOperation::plan(goal, &status, limits, now) {
+            Err(reason) => completion.complete(Outcome::refused(reason, leader)),
+            Ok(None) => {
+                completion.mark_in_doubt();
+                let due = Due { applied: LogIndex::ZERO, written: 0, settled: self.handed_out.index };
+                let told = AfterApply::Unchanged(status.membership, completion);
+                self.administration.after_apply.push_exact((due, told));
+                self.settle_administration();
+            }
+            Ok(Some(operation)) => {
+                completion.mark_in_doubt();
+                self.administration.operation = Some(Box::new((operation, completion)));
+                self.advance_operation();
+            }
+        }
+    }
+
+    /// Processes one tick for all open requests.
+    pub(crate) fn tick_administration(&mut self) {
+        let (now, patience) = (self.counters.ticks, u64::from(self.options.unknown_after_ticks));
+        self.administration.changes.on_tick(now, patience);
+        self.advance_operation();
+    }
+
+    fn advance_operation(&mut self) {
+        let (leader, now) = (self.raw.leader(), self.counters.ticks);
+        let Some((operation, _)) = self.administration.operation.as_deref_mut() else { return };
+        let next = operation.on_tick(&self.raw.status(), now);
+        let Some(change) = self.administration.settle_operation(next, leader) else { return };
+        let proposed = self.raw.propose_conf_change(&change);
+        if let Err(error) = &proposed {
+            debug!(self.logger, "{error} -> the operation on the membership has to wait");
+        }
+        let Some((operation, _)) = self.administration.operation.as_deref_mut() else { return };
+        let next = operation.on_proposed(proposed, now);
+        self.administration.settle_operation(next, leader);
+    }
+
+    /// Applies a committed change of membership. All nodes come to the same result, because they apply the changes in
+    /// the same order.
+    pub(crate) fn put_in_force(&mut self, entry: &Entry, waiter: Option<Completion<Membership>>) {
+        let Some(change) = ConfChange::from_data(entry.data()) else {
+            warn!(
+                self.logger,
+                "ignored entry {}, which should contain a change of the membership but does not: run the same version on \
+                 all servers",
+                entry.id
+            );
+            return;
+        };
+        let result = self.raw.apply_conf_change(&change);
+        // After a restart, old changes are applied again. Do not log them again.
+        if entry.id.index > self.known_before {
+            match &result {
+                Ok(membership) => {
+                    info!(self.logger, # "membership", "the members of the cluster are now {membership}");
+                }
+                Err(error) => {
+                    info!(self.logger, "refused a change of the membership: {error}"; "change" => %entry.id);
+                }
+            }
+        }
+        // A refused change has not changed anything, so there is nothing to settle.
+        let settled = if result.is_ok() { entry.id.index } else { LogIndex::ZERO };
+        let told = AfterApply::Change(entry.id, result, waiter);
+        let due = Due { applied: entry.id.index, written: self.administration.ready, settled };
+        self.administration.after_apply.push_exact((due, told));
+    }
+
+    /// Ends the current operation if this node has lost its leadership, because an operation belongs to one leader. But
+    /// first reports the results of all entries that the applier was given before.
+    pub(crate) fn note_leadership(&mut self, leadership: Leadership) {
+        let told = AfterApply::Leadership(leadership);
+        let due = Due { applied: self.handed_out.index, written: 0, settled: LogIndex::ZERO };
+        self.administration.after_apply.push_exact((due, told));
+        self.settle_administration();
+    }
+
+    /// Reports all results whose conditions are true now.
+    pub(crate) fn settle_administration(&mut self) {
+        let (applied, written, settled) = (self.applied, self.administration.written, self.raw.settled());
+        // Only the leader learns whether a change is settled. So another node need not wait for that.
+        let leads = self.raw.role() == RoleKind::Leader;
+        let is_due = |(due, _): &(Due, AfterApply)| {
+            due.applied <= applied && due.written <= written && (due.settled <= settled || !leads)
+        };
+        while self.administration.after_apply.front().is_some_and(is_due)
+            && let Some((due, told)) = self.administration.after_apply.pop_front()
+        {
+            let is_settled = due.settled <= settled;
+            match told {
+                AfterApply::Change(id, result, waiter) if is_settled => {
+                    self.on_change_applied(id, &result, waiter);
+                }
+                AfterApply::Unchanged(membership, completion) if is_settled => {
+                    completion.complete(Outcome::Applied(membership));
+                }
+                AfterApply::Change(_, _, Some(completion)) | AfterApply::Unchanged(_, completion) => {
+                    completion.complete(Outcome::Unknown(UnknownReason::LeadershipLost));
+                }
+                // If this change belongs to an operation, that ends with the change of leadership that follows.
+                AfterApply::Change(_, _, None) => {}
+                AfterApply::Leadership(leadership) => self.on_leadership_after_apply(leadership),
+            }
+        }
+    }
+
+    fn on_change_applied(
+        &mut self,
+        id: EntryId,
+        result: &Result<Membership, ChangeError>,
+        waiter: Option<Completion<Membership>>,
+    ) {
+        let (leader, now) = (self.raw.leader(), self.counters.ticks);
+        if let Some(completion) = waiter {
+            completion.complete(match result {
+                Ok(membership) => Outcome::Applied(membership.clone()),
+                Err(error) => Outcome::refused(RefusalReason::ConfChange((*error).into()), leader),
+            });
+        }
+        let Some((operation, _)) = self.administration.operation.as_deref_mut() else { return };
+        let next = operation.on_change_applied(id, result, now);
+        self.administration.settle_operation(next, leader);
+    }
+
+    fn on_leadership_after_apply(&mut self, leadership: Leadership) {
+        let Some((operation, _)) = self.administration.operation.as_deref() else { return };
+        let next = operation.on_leadership(leadership);
+        self.administration.settle_operation(next, leadership.leader);
+    }
+}
+
+/// Applies the changes of membership between the snapshot and the last applied entry again. The storage only knows the
+/// membership as of the snapshot, which ends at `kept`. A state machine that stores its state itself may be further.
+pub(crate) fn replay_changes(
+    raw: &mut RawNode,
+    reader: &impl Storage,
+    kept: LogIndex,
+) -> Result<(), StorageError> {
+    const BATCH_BYTES: usize = 1 << 20;
+    let applied = raw.status().applied;
+    let mut next = kept.next();
+    while next <= applied {
+        let entries = reader.entries(next, applied, BATCH_BYTES)?;
+        let Some(last) = entries.last_id() else { break };
+        for entry in entries.iter().filter(|entry| entry.kind() == EntryKind::ConfChange) {
+            if let Some(change) = ConfChange::from_data(entry.data()) {
+                // If this fails, the change was refused before too, and has no effect.
+                let _refused = raw.apply_conf_change(&change);
+            }
+        }
+        next = last.index.next();
+    }
+    Ok(())
+}

@@ -1,0 +1,302 @@
+//! Log compaction: decides when the next snapshot is due, and how much of the log must stay.
+//!
+//! A follower that receives a snapshot also needs the entries after it. If the snapshot is large and the link is slow,
+//! the leader makes newer snapshots meanwhile. If it compacted the log completely each time, the follower could never
+//! continue after the snapshot that it gets. So the leader keeps the entries that its followers still need, up to a
+//! limit: see [`Options::catch_up_log_bytes`].
+
+use std::{collections::VecDeque, sync::Arc};
+
+use rand::{Rng as _, SeedableRng as _};
+use rand_pcg::Pcg64;
+
+use super::{SharedSaver, SnapshotPlan};
+use crate::{
+    consensus::{EntryId, LogIndex, Membership, NodeId, Progress, Snapshot, SnapshotSaver},
+    env::sync::Mutex,
+    runtime::options::Options,
+};
+
+/// Decides when the next snapshot of the state machine is due. Only one is made at a time.
+pub(crate) struct Compaction {
+    after_bytes: u64,
+    /// Random numbers, so that the nodes make their snapshots at different times: see
+    /// [`draw_due_after`](Self::draw_due_after).
+    chance: Pcg64,
+    /// The size of the entries, in bytes, that must be applied before the next snapshot is due.
+    due_after: u64,
+    /// The size of all entries that the applier was given since the start, in bytes.
+    handed_out_bytes: u64,
+    /// The indexes up to which the log may be compacted: the end of each snapshot that was begun, oldest first. There
+    /// is always at least one.
+    cuts: VecDeque<Cut>,
+    /// The index of the last entry in the stored snapshot, or in one from the leader that is being written.
+    kept: LogIndex,
+    is_under_way: bool,
+    /// Whether the next snapshot is due even if the log has not grown enough.
+    is_urgent: bool,
+    saver: SharedSaver,
+}
+
+/// An index up to which the log may be compacted.
+struct Cut {
+    /// The last entry that may be deleted.
+    index: LogIndex,
+    /// The value of [`Compaction::handed_out_bytes`] at this entry.
+    handed_out_bytes: u64,
+}
+
+impl Compaction {
+    /// `seed` must be different on each node of a cluster. `kept` is the last entry in the stored snapshot, and
+    /// `applied` the last entry that the state machine contains.
+    pub(crate) fn new(
+        after_bytes: usize,
+        seed: u64,
+        kept: LogIndex,
+        applied: LogIndex,
+        saver: Box<dyn SnapshotSaver>,
+    ) -> Self {
+        let mut compaction = Self {
+            after_bytes: after_bytes as u64,
+            chance: Pcg64::seed_from_u64(seed),
+            due_after: 0,
+            handed_out_bytes: 0,
+            cuts: VecDeque::from([Cut { index: applied, handed_out_bytes: 0 }]),
+            kept,
+            is_under_way: false,
+            is_urgent: false,
+            saver: Arc::new(Mutex::new(saver)),
+        };
+        compaction.draw_due_after();
+        compaction
+    }
+
+    /// Draws when the next snapshot is due, at random between three and five quarters of `after_bytes`. All nodes apply
+    /// the same entries. With the same limit, they would all make their snapshots at the same time, and clients would
+    /// notice the load.
+    fn draw_due_after(&mut self) {
+        let quarter = self.after_bytes / 4;
+        let least = self.after_bytes - quarter;
+        self.due_after = least.saturating_add(self.chance.random_range(0..=2 * quarter));
+    }
+
+    /// Adds the size of entries that the applier was given.
+    pub(crate) fn on_handed_out(&mut self, bytes: usize) {
+        self.handed_out_bytes += bytes as u64;
+    }
+
+    /// Returns the size of the entries since `cut`.
+    fn bytes_since(&self, cut: &Cut) -> u64 {
+        self.handed_out_bytes - cut.handed_out_bytes
+    }
+
+    /// Handles a snapshot from the leader, which replaces the log up to `last`.
+    pub(crate) fn on_snapshot_from_leader(&mut self, last: LogIndex) {
+        self.kept = last;
+        self.cuts.clear();
+        self.cuts.push_back(Cut { index: last, handed_out_bytes: self.handed_out_bytes });
+    }
+
+    /// Returns whether a snapshot from the leader is still being written. `handed_out` is the last entry that the
+    /// applier was given.
+    pub(crate) fn awaits_restore(&self, handed_out: LogIndex) -> bool {
+        self.kept > handed_out
+    }
+
+    /// Returns whether a snapshot up to `handed_out` is due. If so, the caller must begin it.
+    pub(crate) fn take_due(&mut self, handed_out: LogIndex) -> bool {
+        let bytes = self.cuts.back().map_or(0, |cut| self.bytes_since(cut));
+        let has_grown = bytes > self.due_after || self.is_urgent;
+        let is_due = !self.is_under_way && has_grown && handed_out > self.kept;
+        if is_due {
+            (self.is_under_way, self.is_urgent) = (true, false);
+            self.cuts.push_back(Cut { index: handed_out, handed_out_bytes: self.handed_out_bytes });
+            self.draw_due_after();
+        }
+        is_due
+    }
+
+    /// Makes the next snapshot due at once.
+    pub(crate) fn hurry(&mut self) {
+        // The largest possible `after_bytes` means that the node never makes snapshots.
+        self.is_urgent = self.after_bytes < usize::MAX as u64;
+    }
+
+    /// Returns how many of the entries in `snapshot` stay in the log: at least [`Options::keep_entries`], and those
+    /// that the followers still need, within the limits. Also returns a follower that receives its snapshot more slowly
+    /// than the log grows, if there is one. It will need another snapshot.
+    pub(crate) fn entries_to_keep(
+        &mut self,
+        snapshot: &Snapshot,
+        followers: &[(NodeId, Progress)],
+        options: &Options,
+    ) -> (u64, Option<NodeId>) {
+        let last = snapshot.last.index;
+        // The snapshot may only be a small receipt. So also consider the sizes of the snapshots that were sent.
+        let sent = followers.iter().filter_map(|(_, progress)| progress.snapshot.as_ref());
+        let largest = sent.map(|sent| sent.data.size()).fold(snapshot.data.size(), u64::max);
+        // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than clients
+        // write, the entries that it lacks after a snapshot are never more than the size of that snapshot. The factor
+        // of 2 leaves time to install it.
+        let worth_keeping = 2 * largest.max(self.after_bytes);
+        let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
+        while self.cuts.len() > 1 && self.bytes_since(&self.cuts[0]) > max_bytes {
+            self.cuts.pop_front();
+        }
+        let usual = LogIndex(last.0.saturating_sub(options.keep_entries));
+        // The last entry that is deleted.
+        let mut base = usual;
+        let mut outrun = None;
+        for (node, progress) in followers.iter().filter(|(_, progress)| progress.covered() < usual) {
+            match self.cuts.iter().rev().find(|cut| cut.index <= progress.covered()) {
+                Some(cut) => base = base.min(cut.index),
+                None if progress.snapshot.is_some() => outrun = Some(*node),
+                None => {}
+            }
+        }
+        while self.cuts.len() > 1 && self.cuts[0].index < base {
+            self.cuts.pop_front();
+        }
+        (last.0 - base.0, outrun)
+    }
+
+    /// Plans a snapshot up to `last`. `membership` is the cluster's membership as of that entry.
+    pub(crate) fn request(&self, last: EntryId, membership: Membership) -> SnapshotPlan {
+        SnapshotPlan { last, membership, saver: Some(Arc::clone(&self.saver)) }
+    }
+
+    /// Plans a snapshot that is only sent to a follower, unless another one is being made.
+    pub(crate) fn request_copy(&mut self, last: EntryId, membership: Membership) -> Option<SnapshotPlan> {
+        let is_free = !std::mem::replace(&mut self.is_under_way, true);
+        is_free.then_some(SnapshotPlan { last, membership, saver: None })
+    }
+
+    /// Returns whether a snapshot is being made or installed.
+    pub(crate) const fn is_under_way(&self) -> bool {
+        self.is_under_way
+    }
+
+    /// Notes that the current snapshot has finished or failed.
+    pub(crate) fn on_ended(&mut self) {
+        self.is_under_way = false;
+    }
+
+    /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may have
+    /// replaced that meanwhile.
+    pub(crate) fn is_news(&self, last: LogIndex) -> bool {
+        last > self.kept
+    }
+
+    pub(crate) fn on_kept(&mut self, last: LogIndex) {
+        self.kept = last;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::{MemStorage, StorageWriter};
+
+    fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
+        Compaction::new(after_bytes, 1, kept, kept, MemStorage::with_voters([]).snapshot_saver())
+    }
+
+    #[test]
+    fn a_snapshot_is_due_after_so_many_bytes_and_one_at_a_time() {
+        let mut compaction = compaction(100, LogIndex(5));
+        compaction.on_handed_out(75);
+        assert!(!compaction.take_due(LogIndex(9)));
+        compaction.on_handed_out(51);
+        assert!(!compaction.take_due(LogIndex(5)), "the one in storage contains as much");
+        assert!(compaction.take_due(LogIndex(9)));
+        compaction.on_handed_out(500);
+        assert!(!compaction.take_due(LogIndex(12)));
+        compaction.on_ended();
+        assert!(compaction.take_due(LogIndex(12)));
+    }
+
+    #[test]
+    fn nodes_that_apply_the_same_make_their_snapshots_at_different_moments() {
+        let moments = |seed| {
+            let saver = MemStorage::with_voters([]).snapshot_saver();
+            let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO, LogIndex::ZERO, saver);
+            let mut is_due = |index: &u64| {
+                compaction.on_handed_out(100);
+                let is_due = compaction.take_due(LogIndex(*index));
+                compaction.on_ended();
+                is_due
+            };
+            (1..=100_000).filter(&mut is_due).collect::<Vec<u64>>()
+        };
+        let [one, two, three] = [1, 2, 3].map(moments);
+        assert!((7..=13).contains(&one.len()), "{} snapshots of ten times the limit", one.len());
+        let all: std::collections::BTreeSet<_> = one.iter().chain(&two).chain(&three).collect();
+        assert_eq!(all.len(), one.len() + two.len() + three.len(), "{one:?} {two:?} {three:?}");
+        assert_eq!(moments(1), one, "the seed decides");
+    }
+
+    #[test]
+    fn a_snapshot_from_the_leader_overtakes_the_one_under_way() {
+        let mut compaction = compaction(0, LogIndex(0));
+        compaction.on_handed_out(1);
+        assert!(compaction.take_due(LogIndex(3)));
+        compaction.on_snapshot_from_leader(LogIndex(8));
+        assert!(!compaction.is_news(LogIndex(3)));
+    }
+
+    /// Creates snapshots that end at 10, 20, … 100, with 100 bytes between each two.
+    fn with_cuts() -> Compaction {
+        let mut compaction = compaction(0, LogIndex(0));
+        for index in 1..=10 {
+            compaction.on_handed_out(100);
+            assert!(compaction.take_due(LogIndex(10 * index)));
+            compaction.on_ended();
+        }
+        compaction
+    }
+
+    /// Returns a follower that has everything up to `matched`.
+    fn follower(matched: u64) -> (NodeId, Progress) {
+        let mut progress = Progress::new(LogIndex(matched + 1));
+        progress.matched = LogIndex(matched);
+        (NodeId(2), progress)
+    }
+
+    /// Returns how many entries stay in the log before a snapshot of 1,000 bytes that ends at 100.
+    fn entries_to_keep(matched: &[u64], catch_up_log_bytes: u64) -> u64 {
+        let snapshot = Snapshot {
+            last: EntryId::new(1, 100),
+            membership: Membership::default(),
+            data: vec![0; 1000].into(),
+        };
+        let followers: Vec<_> = matched.iter().map(|index| follower(*index)).collect();
+        let options = Options { keep_entries: 5, catch_up_log_bytes, ..Options::default() };
+        with_cuts().entries_to_keep(&snapshot, &followers, &options).0
+    }
+
+    #[test]
+    fn the_log_keeps_what_followers_lack_up_to_a_limit() {
+        assert_eq!(entries_to_keep(&[], 1000), 5);
+        assert_eq!(entries_to_keep(&[100, 97], 1000), 5, "that much is kept in any case");
+        assert_eq!(entries_to_keep(&[100, 57], 1000), 50, "it is cut where a snapshot ended");
+        assert_eq!(entries_to_keep(&[57, 31], 1000), 70);
+        assert_eq!(entries_to_keep(&[57, 31], 600), 50, "who lacks more than the limit is sent a snapshot");
+        assert_eq!(entries_to_keep(&[31], 600), 5);
+        assert_eq!(entries_to_keep(&[31], 0), 5);
+    }
+
+    #[test]
+    fn the_log_keeps_no_more_than_a_new_snapshot_is_worth() {
+        let mut compaction = with_cuts();
+        compaction.on_handed_out(1500);
+        let snapshot = |bytes: usize| Snapshot {
+            last: EntryId::new(1, 100),
+            membership: Membership::default(),
+            data: vec![0; bytes].into(),
+        };
+        let follower = [follower(80)];
+        let options = Options { keep_entries: 0, ..Options::default() };
+        assert_eq!(compaction.entries_to_keep(&snapshot(900), &follower, &options), (20, None));
+        assert_eq!(compaction.entries_to_keep(&snapshot(800), &follower, &options), (0, None));
+    }
+}

@@ -1,0 +1,232 @@
+//! Carries out jobs with the storage: writes several `Ready`s with one sync (group commit).
+//!
+//! A full storage is not an error. Writes then wait here, in their order, until there is room. They are not reported as
+//! durable, so no entry is acknowledged too early. Installing a snapshot does not have to wait: it contains only data
+//! that are durable already, and it allows the storage to delete old entries and so make room.
+
+pub(crate) mod disk_full;
+pub(crate) mod pending;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::jobs::{WriteJob, WriteReport};
+use crate::{
+    consensus::{Ready, Snapshot, StorageError, StorageWriter},
+    runtime::error::{Part, StopReason},
+};
+
+/// Owns the storage, and carries out the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
+pub struct Writer<W: StorageWriter> {
+    storage: W,
+    /// Jobs that wait for room, oldest first.
+    waiting: Vec<WriteJob>,
+    /// Writes that were staged and are not durable yet.
+    staged: Staged,
+    /// Whether the next [`sync`](Self::sync) has something to do.
+    wants_sync: bool,
+    /// The work since the last report.
+    report: WriteReport,
+    /// If the storage is full, the reason. Then only [`WriteJob::LookForRoom`] tries again, because an attempt may be
+    /// expensive.
+    shortage: Option<String>,
+    failure: Option<StopReason>,
+}
+
+/// The writes that the next sync makes durable.
+#[derive(Default)]
+struct Staged {
+    number: u64,
+    readys: u64,
+    entries: u64,
+    must_sync: bool,
+}
+
+impl<W: StorageWriter> Writer<W> {
+    pub(crate) fn new(storage: W) -> Self {
+        Self {
+            storage,
+            waiting: Vec::new(),
+            staged: Staged::default(),
+            wants_sync: false,
+            report: WriteReport::default(),
+            shortage: None,
+            failure: None,
+        }
+    }
+
+    /// Returns the storage, for tests and the simulator.
+    pub fn storage(&self) -> &W {
+        &self.storage
+    }
+
+    /// See [`StorageWriter::on_compaction_needed`].
+    pub(crate) fn on_compaction_needed(&mut self, call: impl Fn() + Send + Sync + 'static) {
+        self.storage.on_compaction_needed(Box::new(call));
+    }
+
+    /// Returns whether [`run`](Self::run) waits for a device, so that the writer should have its own thread.
+    #[must_use]
+    pub fn waits_for_device(&self) -> bool {
+        self.storage.waits_for_device()
+    }
+
+    /// Carries out `jobs`, in the order in which the driver created them, with one sync for all (group commit).
+    ///
+    /// If the storage is full, the report says so, and covers only what was written. The other jobs are kept until a
+    /// later call.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the storage failed or panicked. It is then unknown what is durable, so the storage is never
+    /// used again: all further calls return the same error.
+    pub fn run(&mut self, jobs: impl IntoIterator<Item = WriteJob>) -> Result<WriteReport, StopReason> {
+        self.stage(jobs)?;
+        self.sync()
+    }
+
+    /// The first half of [`run`](Self::run): passes the writes to the storage. A thread that writes for several nodes
+    /// does this for all of them before the first [`sync`](Self::sync), because their storages may share one log.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    pub fn stage(&mut self, jobs: impl IntoIterator<Item = WriteJob>) -> Result<(), StopReason> {
+        self.guard(|writer| writer.carry_out(jobs.into_iter()))
+    }
+
+    /// The second half of [`run`](Self::run): makes the staged writes durable, and returns a report of all work since
+    /// the last one.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    pub fn sync(&mut self) -> Result<WriteReport, StopReason> {
+        self.guard(|writer| {
+            if std::mem::take(&mut writer.wants_sync) {
+                writer.make_durable()?;
+            }
+            writer.report.shortage = match &writer.shortage {
+                Some(shortage) => Some(shortage.clone()),
+                None => shortage_of(writer.storage.check_space())?,
+            };
+            Ok(std::mem::take(&mut writer.report))
+        })
+    }
+
+    /// Catches panics of the storage, and remembers that it has failed.
+    fn guard<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StopReason>) -> Result<T, StopReason> {
+        if let Some(reason) = &self.failure {
+            return Err(reason.clone());
+        }
+        let result = catch_unwind(AssertUnwindSafe(|| work(self)))
+            .unwrap_or_else(|payload| Err(StopReason::panicked(Part::Storage, &*payload)));
+        self.failure = result.as_ref().err().cloned();
+        result
+    }
+
+    fn carry_out(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
+        if self.shortage.is_none() {
+            self.write_all(jobs)?;
+        } else if self.put_aside(jobs) {
+            self.storage.reclaim_space();
+            let waiting = std::mem::take(&mut self.waiting);
+            self.write_all(waiting.into_iter())?;
+        }
+        Ok(())
+    }
+
+    /// Stages jobs until the storage is full, and keeps the rest for later.
+    fn write_all(&mut self, mut jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
+        self.shortage = None;
+        self.wants_sync = true;
+        while let Some(job) = jobs.next() {
+            self.write(job)?;
+            if self.shortage.is_some() {
+                self.put_aside(jobs);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, job: WriteJob) -> Result<(), StopReason> {
+        match job {
+            WriteJob::Write(ready) => {
+                self.shortage = shortage_of(self.storage.stage(&ready))?;
+                if self.shortage.is_some() {
+                    self.waiting.push(WriteJob::Write(ready));
+                } else {
+                    self.staged.add(&ready);
+                }
+            }
+            WriteJob::Compact { snapshot, keep } => {
+                // The entries that the snapshot contains must be durable before the log is compacted.
+                self.make_durable()?;
+                self.compact(*snapshot, keep);
+            }
+            WriteJob::LookForRoom => self.storage.reclaim_space(),
+        }
+        Ok(())
+    }
+
+    /// Keeps writes until there is room. Returns whether the storage should look for room now.
+    fn put_aside(&mut self, jobs: impl Iterator<Item = WriteJob>) -> bool {
+        let mut is_worth_while = false;
+        for job in jobs {
+            match job {
+                WriteJob::Write(_) => self.waiting.push(job),
+                WriteJob::Compact { snapshot, keep } => {
+                    is_worth_while |= self.compact(*snapshot, keep);
+                }
+                WriteJob::LookForRoom => is_worth_while = true,
+            }
+        }
+        is_worth_while
+    }
+
+    /// Installs a snapshot. Returns whether this has succeeded.
+    fn compact(&mut self, snapshot: Snapshot, keep: u64) -> bool {
+        let last = snapshot.last.index;
+        let compacted = self.storage.compact(snapshot, keep);
+        self.report.compacted.insert(compacted.map(|()| last)).is_ok()
+    }
+
+    /// Makes the staged writes durable, unless the storage is full.
+    fn make_durable(&mut self) -> Result<(), StopReason> {
+        if self.staged.must_sync {
+            if let Some(shortage) = shortage_of(self.storage.sync())? {
+                self.shortage = Some(shortage);
+                return Ok(());
+            }
+            self.report.syncs += 1;
+        }
+        self.report.add(&std::mem::take(&mut self.staged));
+        Ok(())
+    }
+}
+
+/// Returns the reason if the storage is full. All other errors stop the node.
+fn shortage_of(result: Result<(), StorageError>) -> Result<Option<String>, StopReason> {
+    match result {
+        Ok(()) => Ok(None),
+        Err(StorageError::Full(error)) => Ok(Some(error.to_string())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Staged {
+    fn add(&mut self, ready: &Ready) {
+        self.number = self.number.max(ready.number);
+        self.readys += 1;
+        self.entries += ready.entries.iter().map(|run| run.len() as u64).sum::<u64>();
+        self.must_sync |= ready.must_sync;
+    }
+}
+
+impl WriteReport {
+    fn add(&mut self, written: &Staged) {
+        self.number = self.number.max(written.number);
+        self.readys += written.readys;
+        self.entries += written.entries;
+    }
+}
+
+#[cfg(test)]
+mod tests;

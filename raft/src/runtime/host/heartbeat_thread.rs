@@ -1,0 +1,101 @@
+//! Runs the watch of a server: sends its beats, and passes on those that arrive.
+
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use crate::{
+    consensus::NodeId,
+    env::{
+        channel::{Receiver, RecvTimeoutError, Sender, bounded},
+        thread,
+    },
+    runtime::{
+        clock::{Clock as _, SystemClock},
+        main_loop::mailbox::{Control, LoopSender},
+        quiesce::{
+            FailureDetector, QuiesceSignal,
+            registry::{Registry, ToNode},
+        },
+    },
+    transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
+};
+
+/// Watches other servers for the nodes of this one. The thread ends when this is dropped.
+pub(crate) struct HeartbeatThread {
+    seats: Arc<Registry<LoopSender<Control>>>,
+    clock: SystemClock,
+    /// Closed when this is dropped, which ends the thread.
+    _alive: Sender<Infallible>,
+}
+
+impl HeartbeatThread {
+    /// Starts a watch. If there is a `transport`, it exchanges beats with the servers that this reaches, one in every
+    /// `interval`. A server is considered dead after `patience` without a beat.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread.
+    pub(crate) fn start(
+        transport: Option<&impl HeartbeatTransport>,
+        clock: SystemClock,
+        interval: Duration,
+        patience: Duration,
+    ) -> io::Result<Arc<Self>> {
+        let (alive, end) = bounded(0);
+        let watch =
+            FailureDetector::new(transport.map_or(0, HeartbeatTransport::life), patience, clock.now());
+        let lookout = Arc::new(Self { seats: Registry::new(watch), clock, _alive: alive });
+        let (own, transport) = (Arc::downgrade(&lookout), transport.cloned());
+        if let Some(transport) = &transport {
+            transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
+        }
+        let run = move || run(&own, transport.as_ref(), interval, &end);
+        thread::Builder::new().name("quorate-watch".to_owned()).spawn(run)?;
+        Ok(lookout)
+    }
+
+    /// Returns the place where nodes register.
+    pub(crate) fn seats(&self) -> &Arc<Registry<LoopSender<Control>>> {
+        &self.seats
+    }
+
+    /// Wakes the nodes whose time has come, and sends the next beats.
+    fn turn(&self, transport: Option<&impl HeartbeatTransport>) {
+        let now = self.clock.now();
+        let beats = self.seats.change(|watch, calls| watch.turn(now, calls));
+        if let Some(transport) = transport {
+            beats.into_iter().for_each(|(server, beat)| transport.send_server_heartbeat(server, beat));
+        }
+    }
+}
+
+impl ToNode for LoopSender<Control> {
+    fn call(&self, call: QuiesceSignal) {
+        // If this fails, the node has stopped, and will end its registration soon.
+        let _stopped = self.send(Control::Quiesce(call));
+    }
+}
+
+/// Takes a turn in every interval, until the lookout is dropped.
+fn run(
+    lookout: &Weak<HeartbeatThread>,
+    transport: Option<&impl HeartbeatTransport>,
+    interval: Duration,
+    end: &Receiver<Infallible>,
+) {
+    while let Err(RecvTimeoutError::Timeout) = end.recv_timeout(interval) {
+        let Some(lookout) = lookout.upgrade() else { return };
+        lookout.turn(transport);
+    }
+}
+
+impl HeartbeatInbox for Weak<HeartbeatThread> {
+    fn hear(&self, from: NodeId, beat: ServerHeartbeat) {
+        let Some(lookout) = self.upgrade() else { return };
+        let now = lookout.clock.now();
+        lookout.seats.change(|watch, calls| watch.on_server_heartbeat(from, &beat, now, calls));
+    }
+}

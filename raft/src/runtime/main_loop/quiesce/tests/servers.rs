@@ -1,0 +1,298 @@
+//! Three servers with one group, in one thread and in simulated time. They consist of main loops, watches, and a
+//! network between them.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+use slog::{Discard, Logger, o};
+
+use crate::{
+    consensus::{Config, Envelope, MemStorage, NodeId, RoleKind},
+    group::GroupId,
+    runtime::{
+        driver::{Driver, applier::Applier, jobs::Questions, snapshot::SnapshotTask, writer::Writer},
+        error::StopReason,
+        main_loop::{
+            Effects, MainLoop,
+            mailbox::{Control, PeerEvent, Request, Senders, channels},
+        },
+        options::Options,
+        quiesce::{FailureDetector, QuiesceSignals},
+        request::{completion::Completion, consistency::Consistency, outcome::Outcome, ticket::Ticket},
+        scheduler::LoopWaker,
+        test_state_machine::Journal,
+    },
+    transport::heartbeat::ServerHeartbeat,
+};
+
+pub(super) const GROUP: GroupId = GroupId(7);
+pub(super) const TICK: Duration = Duration::from_millis(50);
+pub(super) const ELECTION_TICKS: usize = 10;
+/// The number of simulated steps in a tick.
+const STEPS: u32 = 5;
+
+pub(super) enum Packet {
+    Message(Envelope),
+    ServerHeartbeat(ServerHeartbeat),
+}
+
+/// A process of a server.
+pub(super) struct Process {
+    pub(super) main_loop: MainLoop,
+    pub(super) senders: Senders,
+    parts: Parts,
+}
+
+/// The parts of a process that the loop's side effects change.
+struct Parts {
+    now: Duration,
+    writer: Writer<MemStorage>,
+    applier: Applier<Journal>,
+    watch: FailureDetector,
+    sent: Vec<Envelope>,
+}
+
+impl Effects for Parts {
+    type Halt = StopReason;
+
+    fn now(&self) -> Duration {
+        self.now
+    }
+
+    fn send(&mut self, messages: &mut Vec<Envelope>) -> Result<(), StopReason> {
+        self.sent.append(messages);
+        Ok(())
+    }
+
+    fn carry_out(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), StopReason> {
+        let written = self.writer.run(driver.take_write_jobs())?;
+        driver.on_written(written, outbox);
+        let applied = self.applier.run(driver.take_apply_jobs())?;
+        driver.on_applied(applied);
+        Ok(())
+    }
+
+    fn make_snapshot(&mut self, _task: SnapshotTask) {}
+
+    fn with_failure_detector<T>(
+        &mut self,
+        ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
+    ) -> Option<T> {
+        Some(ask(GROUP, &mut self.watch))
+    }
+}
+
+pub(super) struct Servers {
+    config: fn(&mut Config),
+    storages: Vec<MemStorage>,
+    pub(super) processes: Vec<Option<Process>>,
+    pub(super) now: Duration,
+    /// Packets in the network, each with its sender and its receiver.
+    on_the_way: VecDeque<(usize, usize, Packet)>,
+    /// Pairs of sender and receiver between which all packets are lost. Servers are counted from 0.
+    pub(super) cuts: Vec<(usize, usize)>,
+    /// Suspended processes.
+    pub(super) paused: Vec<usize>,
+    lives: u64,
+}
+
+impl Servers {
+    pub(super) fn new(config: fn(&mut Config)) -> Self {
+        Self::with_seed(config, 0)
+    }
+
+    /// Creates the servers. Each seed results in other election timeouts.
+    pub(super) fn with_seed(config: fn(&mut Config), seed: u64) -> Self {
+        let mut servers = Self {
+            config,
+            storages: (0..3).map(|_| MemStorage::with_voters([1, 2, 3].map(NodeId))).collect(),
+            processes: (0..3).map(|_| None).collect(),
+            now: Duration::ZERO,
+            on_the_way: VecDeque::new(),
+            cuts: Vec::new(),
+            paused: Vec::new(),
+            lives: seed << 32,
+        };
+        (0..3).for_each(|server| servers.start(server));
+        servers
+    }
+
+    /// Starts a process with the storage of the server. This may replace a running process.
+    pub(super) fn start(&mut self, server: usize) {
+        self.lives += 1;
+        let mut config = Config::new(NodeId(server as u64 + 1), self.lives);
+        (self.config)(&mut config);
+        let options = Options { tick: TICK, ..Options::default() };
+        let (logger, storage) = (Logger::root(Discard, o!()), self.storages[server].clone());
+        let (driver, writer, applier) =
+            Driver::open(config, options, Journal::default(), storage, logger).unwrap();
+        let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
+        let watch = FailureDetector::new(self.lives, TICK * 10, self.now);
+        let parts = Parts { now: self.now, writer, applier, watch, sent: Vec::new() };
+        let main_loop = MainLoop::new(driver, mailbox, self.now);
+        self.processes[server] = Some(Process { main_loop, senders, parts });
+    }
+
+    pub(super) fn kill(&mut self, server: usize) {
+        self.processes[server] = None;
+    }
+
+    pub(super) fn process(&self, server: usize) -> &Process {
+        self.processes[server].as_ref().unwrap()
+    }
+
+    pub(super) fn is_quiesced(&self, server: usize) -> bool {
+        self.process(server).main_loop.is_quiesced()
+    }
+
+    /// Returns the total number of ticks that all nodes have counted.
+    pub(super) fn ticks(&self) -> u64 {
+        self.processes.iter().flatten().map(|process| process.main_loop.driver().counters.ticks).sum()
+    }
+
+    /// Returns the leader of the latest term.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let leads = |server: &usize| {
+            let process = self.processes[*server].as_ref();
+            process.is_some_and(|process| process.main_loop.driver().raw().role() == RoleKind::Leader)
+        };
+        let term = |server: &usize| self.process(*server).main_loop.driver().raw().hard_state().term;
+        (0..3).filter(leads).max_by_key(term)
+    }
+
+    /// Lets `ticks` ticks pass.
+    pub(super) fn pass(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            (0..STEPS).for_each(|_| self.step());
+            self.beat();
+        }
+    }
+
+    /// Lets a fraction of a tick pass, in which each message reaches its receiver.
+    pub(super) fn step(&mut self) {
+        self.now += TICK / STEPS;
+        self.deliver();
+        self.take_turns();
+    }
+
+    /// Waits until `look` returns `true`, and returns the number of ticks that this took.
+    pub(super) fn until(&mut self, what: &str, mut look: impl FnMut(&Self) -> bool) -> usize {
+        for ticks in 0..1000 {
+            if look(self) {
+                return ticks;
+            }
+            self.pass(1);
+        }
+        panic!("this does not happen: {what}")
+    }
+
+    /// Waits until all running nodes are asleep.
+    pub(super) fn until_asleep(&mut self) -> usize {
+        self.until("all sleep", |servers| {
+            (0..3).all(|server| servers.processes[server].is_none() || servers.is_quiesced(server))
+        })
+    }
+
+    fn beat(&mut self) {
+        for server in 0..3 {
+            let now = self.now;
+            let Some(process) = self.processes[server].as_mut().filter(|_| !self.paused.contains(&server))
+            else {
+                continue;
+            };
+            let mut calls = QuiesceSignals::new();
+            let beats = process.parts.watch.turn(now, &mut calls);
+            process.call(&calls);
+            let to = |id: NodeId| usize::try_from(id.0 - 1).unwrap();
+            self.on_the_way
+                .extend(beats.into_iter().map(|(id, beat)| (server, to(id), Packet::ServerHeartbeat(beat))));
+        }
+    }
+
+    /// Delivers all packets. A suspended process receives them when it continues.
+    fn deliver(&mut self) {
+        for (from, to, packet) in std::mem::take(&mut self.on_the_way) {
+            if self.paused.contains(&to) {
+                self.on_the_way.push_back((from, to, packet));
+            } else if let Some(process) = &mut self.processes[to]
+                && !self.cuts.contains(&(from, to))
+            {
+                process.hear(from, packet, self.now);
+            }
+        }
+    }
+
+    fn take_turns(&mut self) {
+        for server in (0..3).filter(|server| !self.paused.contains(server)) {
+            let Some(process) = &mut self.processes[server] else { continue };
+            process.take_turns(self.now);
+            let to = |envelope: &Envelope| usize::try_from(envelope.to.0 - 1).unwrap();
+            let sent = process.parts.sent.drain(..);
+            self.on_the_way.extend(sent.map(|envelope| (server, to(&envelope), Packet::Message(envelope))));
+        }
+    }
+
+    pub(super) fn propose(&self, server: usize, command: &str) -> Ticket<usize> {
+        let (completion, ticket) = Completion::ticket();
+        let command = Bytes::copy_from_slice(command.as_bytes());
+        let request = Request::Propose { command, client: completion.into() };
+        assert!(self.process(server).senders.requests.send(request).is_ok());
+        ticket
+    }
+
+    pub(super) fn query(&self, server: usize, consistency: Consistency) -> Ticket<Vec<String>> {
+        let (completion, ticket) = Completion::ticket();
+        let request =
+            Request::Query { questions: Questions::one(()), consistency, client: completion.into() };
+        assert!(self.process(server).senders.requests.send(request).is_ok());
+        ticket
+    }
+
+    /// Waits until a command is applied, and proposes it again if necessary.
+    pub(super) fn apply(&mut self, command: &str) -> usize {
+        let mut ticket: Option<Ticket<usize>> = None;
+        self.until("a command is applied", |servers| {
+            match ticket.as_mut().map(Ticket::try_take) {
+                Some(Some(Outcome::Applied(_))) => return true,
+                Some(None) => {}
+                Some(Some(_)) | None => {
+                    let runs = |server: &usize| servers.processes[*server].is_some();
+                    let at = servers.leader().or_else(|| (0..3).find(runs));
+                    ticket = at.map(|server| servers.propose(server, command));
+                }
+            }
+            false
+        })
+    }
+}
+
+impl Process {
+    fn call(&self, calls: &QuiesceSignals) {
+        for (group, call) in calls {
+            assert_eq!(*group, GROUP);
+            self.senders.control.send(Control::Quiesce(*call)).unwrap();
+        }
+    }
+
+    fn hear(&mut self, from: usize, packet: Packet, now: Duration) {
+        match packet {
+            Packet::Message(envelope) => self.senders.peers.send(PeerEvent::Message(envelope)).unwrap(),
+            Packet::ServerHeartbeat(beat) => {
+                let mut calls = QuiesceSignals::new();
+                self.parts.watch.on_server_heartbeat(NodeId(from as u64 + 1), &beat, now, &mut calls);
+                self.call(&calls);
+            }
+        }
+    }
+
+    fn take_turns(&mut self, now: Duration) {
+        self.parts.now = now;
+        let is_tick = !self.main_loop.is_quiesced() && self.main_loop.until_next_tick(now).is_zero();
+        let mut is_due = is_tick || self.main_loop.has_work();
+        while is_due {
+            self.main_loop.turn(&mut self.parts).unwrap();
+            self.main_loop.send_notices(&mut self.parts).unwrap();
+            is_due = self.main_loop.has_work();
+        }
+    }
+}

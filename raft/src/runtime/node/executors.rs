@@ -1,0 +1,127 @@
+//! Decides where the driver's jobs are carried out: in line, or on a thread outside the loop.
+
+use std::{io, sync::Arc};
+
+use super::threads::{ClosedWorker, Worker};
+use crate::{
+    consensus::{NodeId, StorageWriter},
+    env::thread::ThreadId,
+    runtime::{
+        driver::{applier::AnyApplier, jobs::ApplyJob, writer::Writer},
+        host::writer_thread::{ClosedLane, LaneSender, WriterThread},
+        main_loop::{
+            mailbox::{Control, LoopSender, Senders},
+            reporter::Reporter,
+        },
+        metrics::Measurements,
+        options::ApplyOn,
+    },
+};
+
+/// The place where write jobs are carried out.
+pub(crate) enum WritePort<W: StorageWriter> {
+    /// The loop itself carries them out, before it continues.
+    InLine(Box<Writer<W>>),
+    /// The writer thread, which writes for all nodes of the host and reports to the loop.
+    Thread(LaneSender),
+}
+
+/// The place where the state machine's jobs are carried out.
+pub(crate) enum ApplyPort {
+    /// The loop itself carries them out, before it continues.
+    InLine(Box<dyn AnyApplier>),
+    /// A separate thread, which reports to the loop.
+    Thread(Worker<ApplyJob>),
+}
+
+impl<W: StorageWriter + 'static> WritePort<W> {
+    /// Uses the writer thread only if the storage waits for a device. Otherwise, waking the thread would take longer
+    /// than the write itself.
+    pub(crate) fn start(
+        writer: Writer<W>,
+        thread: &WriterThread,
+        measurements: Arc<Measurements>,
+        to_loop: LoopSender<Control>,
+    ) -> io::Result<Self> {
+        if !writer.waits_for_device() {
+            return Ok(Self::InLine(Box::new(writer)));
+        }
+        Ok(Self::Thread(thread.add(writer, measurements, to_loop)?))
+    }
+
+    /// Closes the port to new jobs. Returns the thread's remaining work, if there is a thread, so that the caller can
+    /// wait for it.
+    pub(crate) fn close(self) -> Option<ClosedLane> {
+        match self {
+            Self::InLine(_) => None,
+            Self::Thread(lane) => Some(lane.close()),
+        }
+    }
+}
+
+impl ApplyPort {
+    pub(crate) fn start(
+        mut applier: Box<dyn AnyApplier>,
+        apply_on: ApplyOn,
+        node: NodeId,
+        senders: &Senders,
+    ) -> io::Result<Self> {
+        if apply_on != ApplyOn::OwnThread {
+            return Ok(Self::InLine(applier));
+        }
+        let (measurements, reports) =
+            (Arc::clone(&senders.shared.measurements), Arc::clone(&senders.applied));
+        let reporter = Reporter::new(senders.control.clone());
+        let work = move |jobs: &mut dyn Iterator<Item = ApplyJob>| {
+            let result = measurements.apply(&mut *applier, jobs);
+            match result {
+                Ok(report) => !reports.put(report) || reporter.tell(Control::Applied),
+                Err(reason) => reporter.fail(reason),
+            }
+        };
+        Ok(Self::Thread(Worker::spawn(format!("quorate-{node}-applier"), work)?))
+    }
+
+    pub(crate) fn thread_id(&self) -> Option<ThreadId> {
+        match self {
+            Self::InLine(_) => None,
+            Self::Thread(worker) => Some(worker.thread_id()),
+        }
+    }
+
+    /// Closes the port to new jobs. Returns the thread's remaining work, if there is a thread, so that the caller can
+    /// wait for it.
+    pub(crate) fn close(self) -> Option<ClosedWorker<ApplyJob>> {
+        match self {
+            Self::InLine(_) => None,
+            Self::Thread(worker) => Some(worker.close()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::runtime::{
+        error::{Part, StopReason},
+        main_loop::channel::channel,
+        scheduler::LoopWaker,
+    };
+
+    #[test]
+    fn i3_a_thread_that_dies_of_our_own_mistake_is_heard_of() {
+        let (to_loop, mut control) = channel();
+        let reporter = Reporter::new(LoopSender::new(to_loop, &LoopWaker::NOOP));
+        let work = move |jobs: &mut dyn Iterator<Item = u32>| {
+            assert_eq!(jobs.next(), Some(0), "that was the mistake");
+            reporter.tell(Control::Applied)
+        };
+        let worker = Worker::spawn("test".to_owned(), work).unwrap();
+        worker.send(0..2);
+        assert!(worker.close().join(Duration::from_secs(60)));
+        let last = std::iter::from_fn(|| control.take()).last();
+        assert!(matches!(last, Some(Control::Failed(StopReason::Panicked { part: Part::Core, .. }))));
+    }
+}

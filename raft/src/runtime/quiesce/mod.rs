@@ -1,0 +1,319 @@
+//! Watches other servers for all groups together, so that idle groups can sleep.
+//!
+//! A server may have thousands of groups, and most of them are idle most of the time. If each of them had its own ticks
+//! and heartbeats, these would keep a processor busy. So an idle group **sleeps**: its nodes get no ticks, and send
+//! nothing.
+//!
+//! Instead of heartbeats for each group, the servers exchange one signal for all groups: every two servers that share a
+//! group send each other a [`ServerHeartbeat`] in every heartbeat interval. The [`FailureDetector`] of each server creates and processes
+//! these. It uses no clock, thread or network, so the simulator can run it too.
+//!
+//! # Falling asleep
+//!
+//! 1. A leader that has been idle for an election timeout gives up its lease and sleeps. With the next beat, its server
+//!    tells the followers' servers about that, with a [`QuiesceNotice`].
+//! 2. A follower whose server receives the lull sleeps too, if it is in the same term and has the same log, and all of
+//!    that is committed. Otherwise it stays awake.
+//!
+//! # Waking up
+//!
+//! A sleeping node wakes up when it receives anything that it cannot handle at once: a command, a read, or a message
+//! from another node. Its server also wakes it when
+//!
+//! - **the server of a member dies or comes back**, if the node is the leader. For a follower, only the leader's server
+//!   counts. A server is considered dead when no beat has arrived for an election timeout. If its process was
+//!   restarted, or if a beat was lost, it is considered dead and back again at once, because some news may have been
+//!   lost;
+//! - **the leader's server reports that the leader has woken up**. It always does that after a lull;
+//! - **a follower's server reports that the follower is awake and receives no heartbeats**. A follower reports this
+//!   after a few ticks without heartbeats, long before it starts an election. The leader then wakes up and sends
+//!   heartbeats;
+//! - **the log needs a timestamp**, if the node is the leader and its state waits for a time.
+//!
+//! # Why no group sleeps when it is needed
+//!
+//! A follower sleeps only while its leader's server is alive and the last news from it about the group is a lull. If
+//! any news is lost, the follower's server notices the missing beat, and wakes all nodes that rely on the other server.
+//! So if the leader wakes up, stops, or dies, each follower wakes up too. If it then hears nothing, it starts an
+//! election.
+//!
+//! In all other cases, at least one node of the group is awake, and it wakes the others. A follower that is awake and
+//! hears nothing reports that to the leader's server, or to all servers if it knows no leader. A candidate asks for
+//! votes. A new leader sends heartbeats.
+//!
+//! # Why it is safe
+//!
+//! For a node, sleeping is the same as a pause in which its process is suspended. The guarantees of Raft do not depend
+//! on time, except for lease reads. A leader gives up its lease before it sleeps. After it has woken up, it answers
+//! lease reads only when a quorum has answered a new heartbeat. When the leader has died, a follower catches up on
+//! ticks that it has slept through, so that it can vote sooner. It never gets more ticks than the time that has really
+//! passed, so it keeps the promise on which leases rely.
+//!
+//! If a program uses leadership guards, the leader does not sleep, because guards need heartbeats.
+
+mod peer;
+pub(crate) mod registry;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use peer::Server;
+
+use crate::{
+    consensus::{LogIndex, NodeId, Term},
+    group::GroupId,
+    transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
+};
+
+/// The maximum number of groups whose lulls are remembered. Further groups stay awake. So a faulty server cannot fill
+/// the memory of the others.
+const GROUPS_MAX: usize = 1 << 18;
+
+/// The information of one server about the others, and about its own sleeping nodes.
+pub struct FailureDetector {
+    /// A random number that distinguishes this process from earlier ones on the same server.
+    life: u64,
+    /// The time without a beat after which a server is considered dead.
+    patience: Duration,
+    servers: BTreeMap<NodeId, Server>,
+    groups: BTreeMap<GroupId, Group>,
+    /// The sleeping leaders that must wake up at a certain time, the earliest first.
+    timers: BTreeSet<(Duration, GroupId)>,
+    /// The time of the last turn.
+    now: Duration,
+}
+
+/// The state of a group whose node on this server is asleep or may fall asleep.
+#[derive(Default)]
+struct Group {
+    /// The lull, if the latest news from a leader's server is that the leader is asleep.
+    lull: Option<(NodeId, QuiesceNotice)>,
+    sleeper: Option<Sleeper>,
+}
+
+/// A sleeping node, and the servers on which it relies.
+enum Sleeper {
+    /// A leader, with the servers of all other members, and the time at which it must wake up.
+    Leader { members: Box<[NodeId]>, wake_at: Option<Duration> },
+    /// A follower, with the server of its leader.
+    Follower(NodeId),
+}
+
+/// The reason why the watch calls a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QuiesceSignal {
+    /// The node must wake up.
+    WakeUp,
+    /// The node's leader is asleep, so the node may fall asleep too.
+    MayQuiesce,
+}
+
+/// The nodes that must be called, by their groups.
+pub type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
+
+/// What a follower must do if it hears nothing from its leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SilenceAction {
+    /// Sleep too, because the leader is asleep.
+    Sleep,
+    /// Stay awake. The leader was asked to wake up.
+    Wait,
+    /// Stay awake. The leader's server is dead.
+    LeaderIsDead,
+}
+
+impl FailureDetector {
+    /// Creates the watch of a server that starts at `now`. `life` must be a random number.
+    #[must_use]
+    pub fn new(life: u64, patience: Duration, now: Duration) -> Self {
+        Self {
+            life,
+            patience,
+            servers: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            now,
+        }
+    }
+
+    /// Must be called in every heartbeat interval. Returns a beat for each server that shares a group with this one.
+    /// Adds the nodes that must wake up to `calls`.
+    pub fn turn(&mut self, now: Duration, calls: &mut QuiesceSignals) -> Vec<(NodeId, ServerHeartbeat)> {
+        // If this process was suspended, the other servers have probably considered it dead, and their nodes may have
+        // elected other leaders.
+        let stood_still = now.saturating_sub(self.now) >= self.patience;
+        self.now = now;
+        let (life, patience) = (self.life, self.patience);
+        let mut dead = Vec::new();
+        let mut beats = Vec::with_capacity(self.servers.len());
+        for (id, server) in &mut self.servers {
+            if server.dies(now, patience, stood_still) {
+                dead.push(*id);
+            }
+            beats.push((*id, server.next_beat(life)));
+        }
+        dead.into_iter().for_each(|server| self.wake_who_relies_on(server, calls));
+        while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
+            calls.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
+        }
+        beats
+    }
+
+    /// Processes a beat from another server. Adds the nodes that it concerns to `calls`.
+    pub fn on_server_heartbeat(
+        &mut self,
+        from: NodeId,
+        beat: &ServerHeartbeat,
+        now: Duration,
+        calls: &mut QuiesceSignals,
+    ) {
+        let server = self.servers.entry(from).or_insert_with(|| Server::new(self.now));
+        if server.is_old(beat) {
+            return;
+        }
+        if server.hear(beat, now) {
+            self.wake_who_relies_on(from, calls);
+        }
+        for group in &beat.awake {
+            self.on_awake(from, *group, calls);
+        }
+        for lull in &beat.asleep {
+            self.on_lull(from, *lull, calls);
+        }
+    }
+
+    /// Asks for the idle leader of `lull.group` on this server whether it may sleep. If it may, its followers are told.
+    ///
+    /// `members` are the servers of all other members. The flag says whether the leader relies on that member. It does
+    /// not rely on members that do not answer. The leader is woken after about `wake_after` at the latest.
+    pub fn may_leader_quiesce(
+        &mut self,
+        lull: QuiesceNotice,
+        members: &[(NodeId, bool)],
+        wake_after: Option<Duration>,
+    ) -> bool {
+        let mut may_sleep = true;
+        for (member, is_relied_on) in members {
+            may_sleep &= self.server(*member).is_alive() || !is_relied_on;
+        }
+        if may_sleep {
+            let members: Box<[NodeId]> = members.iter().map(|(member, _)| *member).collect();
+            members.iter().for_each(|member| self.server(*member).say_asleep(lull));
+            let wake_at = wake_after.map(|after| self.now.saturating_add(after));
+            self.timers.extend(wake_at.map(|wake_at| (wake_at, lull.group)));
+            self.groups.entry(lull.group).or_default().sleeper = Some(Sleeper::Leader { members, wake_at });
+        }
+        may_sleep
+    }
+
+    /// Asks for an idle follower on this server whether it may sleep. `leader` is the server of its leader. `at`
+    /// contains the follower's term and the last entry of its log, all of which is committed.
+    pub fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
+        let is_alive = self.servers.get(&leader).is_some_and(Server::is_alive);
+        let Some(group) = self.groups.get_mut(&at.group) else { return false };
+        let may_sleep = is_alive && group.lull == Some((leader, at));
+        if may_sleep {
+            group.sleeper = Some(Sleeper::Follower(leader));
+        }
+        may_sleep
+    }
+
+    /// Handles that a node on this server is awake and hears nothing from its leader. `leader` is the leader's server,
+    /// if it is known. `at` is the node's term and last index, if it is idle. `members` are the servers of all other
+    /// members.
+    pub fn on_silence(
+        &mut self,
+        group: GroupId,
+        leader: Option<NodeId>,
+        at: Option<(Term, LogIndex)>,
+        members: impl Iterator<Item = NodeId>,
+    ) -> SilenceAction {
+        let Some(leader) = leader else {
+            members.for_each(|member| self.server(member).say_awake(group));
+            return SilenceAction::Wait;
+        };
+        if at.is_some_and(|(term, last)| {
+            self.may_follower_quiesce(leader, QuiesceNotice { group, term, last })
+        }) {
+            return SilenceAction::Sleep;
+        }
+        let server = self.server(leader);
+        server.say_awake(group);
+        if server.is_dead() { SilenceAction::LeaderIsDead } else { SilenceAction::Wait }
+    }
+
+    /// Notes that the node on this server has woken up or stopped. If it is a sleeping leader, its followers are told.
+    pub fn wake_up(&mut self, group: GroupId) {
+        let Some(known) = self.groups.get_mut(&group) else { return };
+        let sleeper = known.sleeper.take();
+        if known.lull.is_none() {
+            self.groups.remove(&group);
+        }
+        if let Some(Sleeper::Leader { members, wake_at }) = sleeper {
+            if let Some(wake_at) = wake_at {
+                self.timers.remove(&(wake_at, group));
+            }
+            members.iter().for_each(|member| self.server(*member).say_awake(group));
+        }
+    }
+
+    /// Forgets the node on this server, which has stopped. Another one may replace it.
+    pub fn leave(&mut self, group: GroupId) {
+        self.wake_up(group);
+        self.groups.remove(&group);
+    }
+
+    /// Returns the number of sleeping nodes.
+    #[must_use]
+    pub fn sleepers(&self) -> usize {
+        self.groups.values().filter(|group| group.sleeper.is_some()).count()
+    }
+
+    /// Returns the other server. If it is new, the two servers exchange beats from now on.
+    fn server(&mut self, id: NodeId) -> &mut Server {
+        self.servers.entry(id).or_insert_with(|| Server::new(self.now))
+    }
+
+    fn on_awake(&mut self, from: NodeId, id: GroupId, calls: &mut QuiesceSignals) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        group.lull.take_if(|(leader, _)| *leader == from);
+        if group.sleeper.is_some() {
+            calls.push((id, QuiesceSignal::WakeUp));
+        } else if group.lull.is_none() {
+            self.groups.remove(&id);
+        }
+    }
+
+    fn on_lull(&mut self, from: NodeId, lull: QuiesceNotice, calls: &mut QuiesceSignals) {
+        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&lull.group) {
+            return;
+        }
+        let group = self.groups.entry(lull.group).or_default();
+        // Ignore a lull from an older term. That leader may not know yet that it was replaced.
+        if group.lull.is_none_or(|(_, known)| known.term <= lull.term) {
+            group.lull = Some((from, lull));
+            calls.push((lull.group, QuiesceSignal::MayQuiesce));
+        }
+    }
+
+    /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a beat from it was
+    /// lost.
+    fn wake_who_relies_on(&mut self, server: NodeId, calls: &mut QuiesceSignals) {
+        for (id, group) in &mut self.groups {
+            group.lull.take_if(|(leader, _)| *leader == server);
+            let relies = match &group.sleeper {
+                Some(Sleeper::Leader { members, .. }) => members.contains(&server),
+                Some(Sleeper::Follower(leader)) => *leader == server,
+                None => false,
+            };
+            if relies {
+                calls.push((*id, QuiesceSignal::WakeUp));
+            }
+        }
+        self.groups.retain(|_, group| group.sleeper.is_some() || group.lull.is_some());
+    }
+}

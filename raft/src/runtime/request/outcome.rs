@@ -1,0 +1,373 @@
+//! The outcome of a command or a query, as the client sees it.
+
+use std::fmt;
+
+use crate::consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome};
+
+/// The outcome of a command or a query. Each request gets exactly one, even if the node fails.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[must_use = "a command may have been refused"]
+pub enum Outcome<T> {
+    /// The command was applied on this node, and this is the state machine's response. For a query, this is the answer.
+    Applied(T),
+    /// The request has not taken effect and never will. It is safe to try again.
+    NotAccepted(Refusal),
+    /// The command may have taken effect, may still take effect, or may never do so. If the client tries again, the
+    /// command may be applied twice, unless it is made so that this does no harm.
+    Unknown(UnknownReason),
+}
+
+/// Why a request was not accepted, and which node to ask instead.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Refusal {
+    /// The reason.
+    pub reason: RefusalReason,
+    /// The leader, as far as this node knows.
+    pub leader: Option<NodeId>,
+}
+
+quorate_consensus::debug_as_display!(Refusal);
+
+/// The reason why a request was not accepted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum RefusalReason {
+    /// No leader is known. Try again after an election timeout.
+    NoLeader,
+    /// Another node is the leader, and this one does not forward commands to it
+    /// ([`Config::forward_proposals`](crate::Config::forward_proposals)). Changes of the membership and transfers of
+    /// leadership are never forwarded.
+    NotLeader,
+    /// This node is not the leader of the term that was given with the command
+    /// ([`Handle::propose_in_term`](crate::runtime::Handle::propose_in_term)).
+    TermNotLed {
+        /// The term that was given.
+        term: Term,
+    },
+    /// The command is larger than [`Config::max_entry_bytes`](crate::Config::max_entry_bytes).
+    TooLarge {
+        /// Its size as a log entry, in bytes.
+        size: usize,
+        /// The maximum size.
+        max: usize,
+    },
+    /// This version of the state machine does not know the command
+    /// ([`StateMachine::check`](crate::StateMachine::check)).
+    UnknownCommand,
+    /// Too many requests are waiting already. Send fewer.
+    Busy,
+    /// The leader's disk is full, or its process has no file descriptors left. Until that changes, every command is
+    /// refused. Queries are still answered.
+    StorageFull,
+    /// The leader is transferring its leadership. Try again in a moment.
+    TransferringLeadership,
+    /// The entry of another leader was committed at the command's index in the log.
+    Overwritten,
+    /// This node forwarded the command, and the leader refused it. The leader may be busy, or run a version that does
+    /// not know the command.
+    RefusedByLeader,
+    /// No leader has confirmed in time that the answer is current
+    /// ([`Options::read_timeout_ticks`](crate::runtime::Options::read_timeout_ticks)). Only queries are refused with
+    /// this reason.
+    ReadTimeout,
+    /// This change of membership is not possible, or not possible at the moment.
+    ConfChange(ConfChangeError),
+    /// The operation on the membership ended without reaching its goal.
+    Membership(MembershipError),
+    /// This transfer of leadership is not possible.
+    Transfer(TransferError),
+    /// The transfer of leadership has failed. The target may still win an election later.
+    NotTransferred(TransferOutcome),
+    /// The node has stopped. [`Handle::stop_reason`](crate::runtime::Handle::stop_reason) returns the reason.
+    Stopped,
+    /// This process runs no node itself, and could not connect to a server. Nothing was sent.
+    Unreachable,
+    /// All servers that the client knows belong to another cluster, which is not a successor of the client's. Nothing
+    /// was sent to them.
+    OtherCluster {
+        /// The id of the client's cluster.
+        expected: u64,
+        /// The id of the servers' cluster.
+        found: u64,
+    },
+    /// The [group](crate::server::Group) was removed, together with its state.
+    GroupRemoved,
+    /// The command belongs to a newer version of the state, which the cluster does not use yet
+    /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
+    VersionPending,
+}
+
+/// The reason why it is not known whether a command took effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum UnknownReason {
+    /// The command was in the log when its leader stepped down or stopped making progress, and its outcome was not
+    /// decided in time ([`Options::unknown_after_ticks`](crate::runtime::Options::unknown_after_ticks)).
+    Undecided,
+    /// This node has received a snapshot from the leader instead of the entry at the command's index. So it does not
+    /// know which entry was committed there.
+    PassedBySnapshot,
+    /// This node lost its leadership before the operation on the membership had finished. The new leader does not
+    /// continue the operation, but a change that is already in the log may still be committed. Look at the membership,
+    /// and ask again if necessary.
+    LeadershipLost,
+    /// Only some of the commands that were [proposed together](crate::runtime::Handle::propose_all) were applied. The
+    /// others never will be. If they were proposed on the leader, the applied ones are the first ones.
+    PartlyApplied {
+        /// The number of commands that were applied.
+        applied: usize,
+    },
+    /// This node forwarded the command to the leader, and got no answer.
+    ForwardUnanswered,
+    /// The node stopped while the command was in its log.
+    Stopped,
+    /// This process runs no node itself, and lost its connection to a server before the server had answered.
+    Disconnected,
+    /// The client sent the command to its cluster and got no answer. Now all servers that it knows belong to another
+    /// cluster, to which the command was not sent.
+    OtherCluster {
+        /// The id of the client's cluster.
+        expected: u64,
+        /// The id of the servers' cluster.
+        found: u64,
+    },
+}
+
+impl<T> Outcome<T> {
+    /// Returns the response or the answer, if there is one.
+    pub fn applied(self) -> Option<T> {
+        match self {
+            Self::Applied(response) => Some(response),
+            Self::NotAccepted(_) | Self::Unknown(_) => None,
+        }
+    }
+
+    /// Applies `change` to the response, if there is one.
+    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
+        self.and_then(|response| Outcome::Applied(change(response)))
+    }
+
+    /// Returns what `next` makes of the response, if there is one. Otherwise returns the refusal or the unknown
+    /// outcome.
+    pub(crate) fn and_then<U>(self, next: impl FnOnce(T) -> Outcome<U>) -> Outcome<U> {
+        match self {
+            Self::Applied(response) => next(response),
+            Self::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
+            Self::Unknown(reason) => Outcome::Unknown(reason),
+        }
+    }
+
+    /// Adds `leader` to a refusal that does not name a leader.
+    pub(crate) fn or_leader(mut self, leader: Option<NodeId>) -> Self {
+        if let Self::NotAccepted(refusal) = &mut self {
+            refusal.leader = refusal.leader.or(leader);
+        }
+        self
+    }
+
+    pub(crate) const fn refused(reason: RefusalReason, leader: Option<NodeId>) -> Self {
+        Self::NotAccepted(Refusal { reason, leader })
+    }
+}
+
+impl Refusal {
+    /// Converts the error of a proposal. `leader` is the leader that the node knows.
+    pub(crate) const fn of_proposal(error: ProposeError, leader: Option<NodeId>) -> Self {
+        let reason = match error {
+            ProposeError::NoLeader => RefusalReason::NoLeader,
+            ProposeError::NotLeader { .. } => RefusalReason::NotLeader,
+            ProposeError::TermNotLed { term } => RefusalReason::TermNotLed { term },
+            ProposeError::TooLarge { size, max } => RefusalReason::TooLarge { size, max },
+            ProposeError::Busy { .. } => RefusalReason::Busy,
+            ProposeError::StorageFull => RefusalReason::StorageFull,
+            ProposeError::TransferringLeadership { .. } => RefusalReason::TransferringLeadership,
+        };
+        Self { reason, leader }
+    }
+
+    /// Converts the error of a change of membership. `leader` is the leader that the node knows.
+    pub(crate) const fn of_conf_change(error: ConfChangeError, leader: Option<NodeId>) -> Self {
+        let reason = match error {
+            ConfChangeError::NotLeader { leader: None } => RefusalReason::NoLeader,
+            ConfChangeError::NotLeader { leader: Some(_) } => RefusalReason::NotLeader,
+            ConfChangeError::TransferringLeadership { .. } => RefusalReason::TransferringLeadership,
+            ConfChangeError::InFlight { .. }
+            | ConfChangeError::TermNotCommitted
+            | ConfChangeError::Change(_) => RefusalReason::ConfChange(error),
+        };
+        Self { reason, leader }
+    }
+
+    /// Converts the error of a transfer of leadership. `leader` is the leader that the node knows.
+    pub(crate) const fn of_transfer(error: TransferError, leader: Option<NodeId>) -> Self {
+        let reason = match error {
+            TransferError::NotLeader { leader: None } => RefusalReason::NoLeader,
+            TransferError::NotLeader { leader: Some(_) } => RefusalReason::NotLeader,
+            TransferError::AlreadyLeader
+            | TransferError::NotVoter { .. }
+            | TransferError::InProgress { .. } => RefusalReason::Transfer(error),
+        };
+        Self { reason, leader }
+    }
+}
+
+impl RefusalReason {
+    /// Returns whether the same node may accept the same command or query a little later.
+    pub(crate) fn is_retryable(self) -> bool {
+        match self {
+            Self::NoLeader
+            | Self::Busy
+            | Self::TransferringLeadership
+            | Self::Overwritten
+            | Self::RefusedByLeader
+            | Self::VersionPending
+            | Self::Unreachable
+            | Self::ReadTimeout => true,
+            // For these, the user has to do something first: ask another node, make room on a disk, or change the
+            // command.
+            Self::NotLeader
+            | Self::TermNotLed { .. }
+            | Self::StorageFull
+            | Self::TooLarge { .. }
+            | Self::UnknownCommand
+            | Self::Stopped
+            | Self::GroupRemoved
+            | Self::OtherCluster { .. }
+            // Neither commands nor queries are refused with these reasons.
+            | Self::ConfChange(_)
+            | Self::Membership(_)
+            | Self::Transfer(_)
+            | Self::NotTransferred(_) => false,
+        }
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "not accepted: {}", self.reason)?;
+        match self.leader {
+            Some(leader) => write!(f, " ({leader} leads)"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for RefusalReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoLeader => f.write_str("no leader is known: try again after an election timeout"),
+            Self::NotLeader => f.write_str("another node is the leader: ask there"),
+            Self::TermNotLed { term } => {
+                write!(
+                    f,
+                    "this node does not lead term {term}: read the state again, and propose a new command"
+                )
+            }
+            Self::TooLarge { size, max } => {
+                write!(f, "the command has {size} bytes, more than the {max} that max_entry_bytes allows")
+            }
+            Self::UnknownCommand => f.write_str(
+                "this node's state machine does not know such a command: update the servers before their clients",
+            ),
+            Self::Busy => f.write_str("too many requests are waiting already: send fewer"),
+            Self::StorageFull => {
+                f.write_str("the leader's disk is full: free some room there, and try again")
+            }
+            Self::TransferringLeadership => {
+                f.write_str("leadership is being transferred: try again in a moment")
+            }
+            Self::Overwritten => f.write_str("another leader's entry has replaced it in the log: try again"),
+            Self::RefusedByLeader => {
+                f.write_str("the leader refused it: send fewer commands, or update the leader if it runs an older version")
+            }
+            Self::ReadTimeout => f.write_str(
+                "no leader confirmed the read in time: check that a majority of the voters is running",
+            ),
+            Self::ConfChange(error) => error.fmt(f),
+            Self::Membership(error) => error.fmt(f),
+            Self::Transfer(error) => error.fmt(f),
+            Self::NotTransferred(outcome) => write!(f, "leadership was not transferred: {outcome}"),
+            Self::Stopped => f.write_str("this node has stopped: ask another"),
+            Self::Unreachable => {
+                f.write_str("cannot reach any server: check that one is running, and that its address is right")
+            }
+            Self::OtherCluster { expected, found } => write!(
+                f,
+                "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
+                 addresses, or create a new client if the cluster was replaced on purpose"
+            ),
+            Self::VersionPending => f.write_str(
+                "the command belongs to a version of the state that is not in use yet: update the program on all \
+                 servers",
+            ),
+            Self::GroupRemoved => {
+                f.write_str("the group was removed, with its state: start it again to have a new one")
+            }
+        }
+    }
+}
+
+impl fmt::Display for UnknownReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::PartlyApplied { applied } => {
+                return write!(
+                    f,
+                    "only {applied} of the commands were applied, and the others never will be"
+                );
+            }
+            &Self::OtherCluster { expected, found } => {
+                return write!(
+                    f,
+                    "it got no answer, and now {}",
+                    RefusalReason::OtherCluster { expected, found }
+                );
+            }
+            Self::Undecided => "the outcome was not decided in time: the command may be applied or not",
+            Self::PassedBySnapshot => {
+                "a snapshot has replaced its part of the log: the command was applied or not"
+            }
+            Self::LeadershipLost => {
+                "this node lost its leadership meanwhile: check the membership, and ask the new leader"
+            }
+            Self::ForwardUnanswered => "the leader did not answer in time: the command may be applied or not",
+            Self::Stopped => "the node stopped while the command was in its log: it may be applied or not",
+            Self::Disconnected => "the connection to the server was lost: the command may be applied or not",
+        })
+    }
+}
+
+/// Why an operation on the membership has failed.
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MembershipError {
+    /// Another operation is still running. There can be only one at a time.
+    #[error("another operation on the membership is still running: wait for its outcome")]
+    InProgress,
+    /// While this operation waited for new voters to catch up, it was replaced by another one that includes its goal.
+    #[error("another operation that includes this one has replaced it: wait for that one")]
+    Included,
+    /// The node that should be replaced is not a member of the cluster.
+    #[error("{node} is not a member: there is nothing to replace")]
+    NotMember {
+        /// The node in question.
+        node: NodeId,
+    },
+    /// A new voter was added as a learner, and did not catch up in time. It stays a learner. The same operation can be
+    /// started again, and then continues from there.
+    #[error(
+        "{node} did not catch up in {ticks} ticks and {rounds} rounds: check that it is running, then try again"
+    )]
+    NotCaughtUp {
+        /// The node in question.
+        node: NodeId,
+        /// The number of rounds that were begun.
+        rounds: u32,
+        /// The duration of all rounds together, in ticks.
+        ticks: u64,
+    },
+}
+
+quorate_consensus::debug_as_display!(MembershipError);

@@ -1,0 +1,150 @@
+//! The status of a running node.
+
+pub(crate) mod metrics;
+pub(crate) mod table;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{error::StopReason, guard::SharedGuard};
+use crate::{
+    consensus::{Membership, NodeId, RoleKind, Status},
+    state_machine::KeyUsage,
+};
+
+/// The status of a node at one moment. It prints as a table of the cluster's members, followed by a list of problems:
+///
+/// ```text
+/// n1 (leader, term 7): log up to 1210, committed 1204, applied 1204
+///   member  address        role    matched  behind  last heard  state
+///   n1      10.0.0.1:7000  leader     1210       0           -  this node
+///   n2      10.0.0.2:7000  voter      1204       6       0.0 s  replicating
+///   n3      10.0.0.3:7000  voter       310     900      12.5 s  silent
+///   ! n3 does not answer: check that it is running, and that it and this node can reach each other
+/// ```
+///
+/// Only a leader knows the progress of the other members. A follower only hears from its leader. So ask the leader for
+/// the status of the cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The status of the consensus algorithm; at most a tick old.
+    pub core: Status,
+    /// The number of commands and queries in the node's queue.
+    pub queued_requests: usize,
+    /// The number of messages from peers in the node's queue.
+    pub queued_messages: usize,
+    /// The number of commands that wait for their outcome; at most a tick old.
+    pub waiting_proposals: usize,
+    /// The number of queries that wait for their answer; at most a tick old.
+    pub waiting_queries: usize,
+    /// The number of [`Ready`](crate::Ready)s that storage is writing; at most a tick old.
+    pub readys_being_written: usize,
+    /// The number of committed entries that the state machine was given and has not applied yet; at most a tick old.
+    pub entries_being_applied: u64,
+    /// Whether the storage is full. A leader then refuses commands. At most a tick old.
+    pub is_storage_full: bool,
+    /// How many keys of `call_once` the state machine remembers, if it has [sessions](crate::sessions); at most a tick
+    /// old.
+    pub key_usage: Option<KeyUsage>,
+    /// Counts of events since the node was started; at most a tick old.
+    pub counters: Counters,
+    /// Whether the node is asleep because its group is idle. The rest of the status is then from the time when it fell
+    /// asleep.
+    pub is_quiesced: bool,
+    /// The time since the node last received a message from each other member, in whole ticks. A member from which it
+    /// has never received one is missing.
+    pub last_heard: Vec<(NodeId, Duration)>,
+    /// The members from which this leader has received nothing for two election timeouts. Empty if the node is not the
+    /// leader.
+    pub silent_members: Vec<NodeId>,
+    /// The addresses of the members. Only a [`Server`](crate::Server) knows them. For a node that was started by
+    /// itself, this is empty.
+    pub addresses: BTreeMap<NodeId, String>,
+    /// The latest leadership guard of this node. It may have expired.
+    pub(crate) guard: Option<Arc<SharedGuard>>,
+    /// The reason why the node has stopped, or `None` while it is running.
+    pub stopped: Option<StopReason>,
+}
+
+/// Counts of events since the node was started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Counters {
+    /// The ticks of the node's clock.
+    pub ticks: u64,
+    /// The `Ready`s that the consensus algorithm has produced.
+    pub readys: u64,
+    /// The `Ready`s that had something to write, and were written.
+    pub readys_written: u64,
+    /// Log entries written.
+    pub entries_written: u64,
+    /// The number of syncs of the storage.
+    pub syncs: u64,
+    /// Batches of entries applied.
+    pub batches_applied: u64,
+    /// How often this node has learned of a leader: a new one, or the same one after a time without a leader.
+    pub leader_changes: u64,
+    /// Messages from peers that were processed.
+    pub messages: u64,
+    /// Messages that were rejected because no correct peer sends them. Usually two nodes have the same id, or an
+    /// address is wrong.
+    pub messages_rejected: u64,
+    /// Messages from peers that were dropped because the queue was full
+    /// ([`Options::max_pending_messages`](super::Options::max_pending_messages)).
+    pub messages_dropped: u64,
+    /// Commands and queries that were refused because the queue was full
+    /// ([`Options::max_pending_requests`](super::Options::max_pending_requests)).
+    pub requests_refused: u64,
+    /// Log entries applied.
+    pub entries_applied: u64,
+    /// Snapshots of the state machine that were made and saved.
+    pub snapshots_made: u64,
+    /// Snapshots that could not be made or saved. The log then goes on growing.
+    pub snapshots_failed: u64,
+    /// Snapshots from a leader that were restored into the state machine.
+    pub snapshots_restored: u64,
+}
+
+/// A member of a cluster, as one of its nodes sees it. [`NodeStatus::members`] returns these.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct MemberReport {
+    /// The member's id, for example 3 for `n3`.
+    pub node: u64,
+    /// The member's address. Empty if it is not known.
+    pub address: String,
+    /// `leader`, `voter`, `learner`, or `leaving` for a voter that is being removed.
+    pub role: String,
+    /// The index up to which the member's log is known to be equal to the leader's. Only a leader knows it.
+    pub matched: Option<u64>,
+    /// How many entries the member is behind. Only a leader knows it.
+    pub behind: Option<u64>,
+    /// The time since the node last received a message from this member, in milliseconds. `None` for the node itself,
+    /// and if there never was a message.
+    pub last_heard_ms: Option<u64>,
+    /// What the leader is doing for this member: `replicating`, `probing`, or `receiving a snapshot`. It is `silent` if
+    /// the member does not answer, and `this node` for the node itself. Otherwise it is empty.
+    pub state: String,
+}
+
+impl NodeStatus {
+    /// Returns whether anything has changed since `before` that [`Handle::status_changes`](super::Handle::status_changes) reports.
+    pub(super) fn differs_from(&self, before: &Self) -> bool {
+        self.watched() != before.watched()
+    }
+
+    fn watched(&self) -> (Option<NodeId>, RoleKind, &Membership, &[NodeId], bool, bool) {
+        let core = &self.core;
+        let (is_full, has_stopped) = (self.is_storage_full, self.stopped.is_some());
+        (core.leader, core.role, &core.membership, &self.silent_members, is_full, has_stopped)
+    }
+
+    /// Returns whether to wake the threads that wait for changes of the status, or for a leadership guard.
+    pub(super) fn is_news_after(&self, before: &Self) -> bool {
+        let guard = |status: &Self| status.guard.as_ref().map(Arc::as_ptr);
+        self.differs_from(before) || guard(self) != guard(before)
+    }
+}

@@ -1,0 +1,111 @@
+//! The names of the files in a log's directory.
+
+use std::path::{Path, PathBuf};
+
+use crate::{consensus::EntryId, group::GroupId};
+
+/// The file that is locked while a process uses the log.
+pub(crate) const LOCK: &str = "lock";
+
+/// The type of a file in a log's directory, which its name tells.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Name {
+    /// A segment with this number.
+    Segment(u64),
+    /// A spare file, which can become a segment. No other spare file has the same number.
+    Spare(u64),
+    /// A snapshot of a group's state machine, and the last entry that it contains.
+    Snapshot(GroupId, EntryId),
+    /// A file that was not finished when the process ended. It can be removed.
+    Unfinished,
+}
+
+impl Name {
+    /// Returns the type of the file at `path`. Returns `None` for the lock, and for files that are not part of the log.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let name = path.file_name()?.to_str()?;
+        if let Some(stem) = name.strip_suffix(".tmp") {
+            let stem = stem.split_once('.').map_or(stem, |(stem, _)| stem);
+            return Self::parse(stem).map(|_| Self::Unfinished);
+        }
+        Self::parse(name)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let (kind, numbers) = name.split_once('-')?;
+        match kind {
+            "segment" => Some(Self::Segment(number(numbers)?)),
+            "spare" => Some(Self::Spare(number(numbers)?)),
+            "snapshot" => {
+                let numbers: Vec<_> = numbers.split('-').collect();
+                let (group, index, term) = match numbers[..] {
+                    [index, term] => (GroupId::MAIN, index, term),
+                    [group, index, term] => (GroupId(number(group)?.try_into().ok()?), index, term),
+                    _ => return None,
+                };
+                Some(Self::Snapshot(group, EntryId::new(number(term)?, number(index)?)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the path of the file.
+    pub(crate) fn path(self, directory: &Path) -> PathBuf {
+        directory.join(match self {
+            Self::Segment(sequence) => format!("segment-{sequence:016}"),
+            Self::Spare(number) => format!("spare-{number:016}"),
+            Self::Snapshot(GroupId::MAIN, EntryId { index, term }) => {
+                format!("snapshot-{:020}-{:020}", index.0, term.0)
+            }
+            Self::Snapshot(group, EntryId { index, term }) => {
+                format!("snapshot-{:010}-{:020}-{:020}", group.0, index.0, term.0)
+            }
+            Self::Unfinished => "unfinished.tmp".to_owned(),
+        })
+    }
+}
+
+fn number(digits: &str) -> Option<u64> {
+    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
+}
+
+/// Returns the temporary path of a file that will be renamed to `path` when it is complete.
+pub(crate) fn unfinished(path: &Path) -> PathBuf {
+    path.with_extension("tmp")
+}
+
+/// Does the same as [`unfinished`], for files of which several may be made at the same time. Each needs its own
+/// `number`.
+pub(crate) fn unfinished_copy(path: &Path, number: u64) -> PathBuf {
+    path.with_extension(format!("{number}.tmp"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_read_back_as_what_it_was() {
+        let directory = Path::new("log");
+        let last = EntryId::new(3, 1 << 60);
+        let snapshots = [GroupId::MAIN, GroupId(u32::MAX)].map(|group| Name::Snapshot(group, last));
+        for name in [Name::Segment(7), Name::Spare(u64::MAX)].into_iter().chain(snapshots) {
+            let path = name.path(directory);
+            assert_eq!(Name::of(&path), Some(name));
+            assert_eq!(Name::of(&unfinished(&path)), Some(Name::Unfinished));
+            assert_eq!(Name::of(&unfinished_copy(&path, 3)), Some(Name::Unfinished));
+        }
+        for other in [
+            "lock",
+            "segment-",
+            "segment-+1",
+            "segment-99999999999999999999",
+            "notes.tmp",
+            "a-1-2",
+            "snapshot-1",
+            "snapshot-1-2-3-4",
+        ] {
+            assert_eq!(Name::of(Path::new(other)), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Opens a log: creates a new one, or recovers an existing one after a crash.
+
+use std::{
+    collections::VecDeque,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::AtomicBool},
+};
+
+use slog::{Logger, debug, info};
+
+use super::{
+    DiskStorage,
+    disk_log::DiskLog,
+    error::{Damage, Naming, OpenError},
+    format::{
+        file_names::{LOCK, Name, unfinished},
+        segment_header::Header,
+    },
+    groups::Groups,
+    options::DiskOptions,
+    recovery::{self, FIRST_SEQUENCE, Listing, Recovered, Tail},
+    segment::{Prepared, Segment, remove_if_there},
+    shared::Shared,
+    writer::{
+        LogWriter,
+        background::{Housekeeper, spares_max},
+        open_log::OpenLog,
+        segment_gc::Upkeep,
+        staged_frames::StagedFrames,
+    },
+};
+use crate::{
+    consensus::{Membership, StorageWriter as _},
+    env::{FileSystem, OpenMode, file_system, random_u64, sync_directories_above},
+    group::GroupId,
+};
+
+impl DiskLog {
+    /// Opens the log in `directory`, or creates one if there is none.
+    ///
+    /// The log keeps some file descriptors in reserve, so that it can continue when the rest of the process has used up
+    /// all others.
+    ///
+    /// # Errors
+    /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the server must not start with the remaining data.
+    pub fn open(
+        directory: impl Into<PathBuf>,
+        options: DiskOptions,
+        logger: Logger,
+    ) -> Result<Self, OpenError> {
+        Self::open_in(file_system(), directory, options, logger)
+    }
+
+    /// Does the same as [`open`](Self::open), in the given file system.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`open`](Self::open).
+    pub fn open_in(
+        files: Arc<dyn FileSystem>,
+        directory: impl Into<PathBuf>,
+        options: DiskOptions,
+        logger: Logger,
+    ) -> Result<Self, OpenError> {
+        let (directory, bytes, min) =
+            (directory.into(), options.segment_bytes, DiskOptions::SEGMENT_BYTES_MIN);
+        if bytes < min {
+            return Err(OpenError::SegmentTooSmall { bytes, min });
+        }
+        files.create_directories(&directory).naming("create", &directory)?;
+        let lock = files.lock(&directory.join(LOCK)).map_err(|source| {
+            if source.kind() == io::ErrorKind::WouldBlock {
+                return OpenError::InUse(directory.clone());
+            }
+            OpenError::Io { action: "lock", path: directory.join(LOCK), source }
+        })?;
+        let mut listing = Listing::read(&*files, &directory)?;
+        if listing.segments.is_empty() && listing.snapshots.is_empty() {
+            sync_directories_above(&*files, &directory).map_err(|(path, source)| OpenError::Io {
+                action: "flush directory",
+                path,
+                source,
+            })?;
+            create(&*files, &directory, options)?;
+            listing = Listing::read(&*files, &directory)?;
+        }
+        let writer = recover(files, directory, &listing, options, logger)?;
+        Ok(Self { open: Arc::new(OpenLog::new(writer, lock)) })
+    }
+}
+
+impl DiskStorage {
+    /// Opens the log of a node in `directory`, or creates one if there is none. `founders` is the membership with which
+    /// the cluster was created. All founding members, and all nodes that join later, must be given the same one,
+    /// because the log contains only the changes since then. If a log already exists, `founders` is ignored.
+    ///
+    /// This is the [`DiskLog`] of a server with only one group, [`GroupId::MAIN`].
+    ///
+    /// # Errors
+    /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the node must not start with the remaining data.
+    pub fn open(
+        directory: impl Into<PathBuf>,
+        founders: Membership,
+        options: DiskOptions,
+        logger: Logger,
+    ) -> Result<Self, OpenError> {
+        Self::open_in(file_system(), directory, founders, options, logger)
+    }
+
+    /// Does the same as [`open`](Self::open), in the given file system.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`open`](Self::open).
+    pub fn open_in(
+        files: Arc<dyn FileSystem>,
+        directory: impl Into<PathBuf>,
+        founders: Membership,
+        options: DiskOptions,
+        logger: Logger,
+    ) -> Result<Self, OpenError> {
+        let log = DiskLog::open_in(files, directory, options, logger)?;
+        let mut storage = log.open_group(GroupId::MAIN, None, founders)?;
+        // If the group was just created, make that durable.
+        let synced = storage.sync();
+        synced.map_err(|error| OpenError::from_storage(&log.open.shared.directory, error))?;
+        Ok(storage)
+    }
+}
+
+/// Recovers an existing log: reads it, repairs its end after a crash, and removes files that are no longer needed.
+fn recover(
+    files: Arc<dyn FileSystem>,
+    directory: PathBuf,
+    listing: &Listing,
+    options: DiskOptions,
+    logger: Logger,
+) -> Result<LogWriter, OpenError> {
+    let Recovered { log, groups, segments, tail, unneeded } =
+        recovery::recover(&*files, &directory, listing, OpenMode::ReadWrite)?;
+    let Some(segment) = segments.back().map(Arc::clone) else {
+        return Err(Damage::new(&directory, 0, "the segments of the log are missing").into());
+    };
+    mend(&segment, &tail)?;
+    clear_away(&*files, &directory, listing, &unneeded, &groups)?;
+    files.sync_directory(&directory).naming("flush directory", &directory)?;
+    // Renaming the only segment is safe here. If the server crashes between the two renames, the directory contains no
+    // segment, and the next opening creates a new log.
+    if segment.sequence == FIRST_SEQUENCE && tail.end == segment.start {
+        name_again(&*files, &segment.path)?;
+        files.sync_directory(&directory).naming("flush directory", &directory)?;
+    }
+    tell(&logger, &directory, &groups);
+    let (spares, next_number) = reusable_spares(&*files, &directory, listing, options.segment_bytes);
+    let staged = StagedFrames::new(segment, tail.end);
+    let shared = Shared::new(files, directory, log, logger);
+    let (bytes, background) = (options.segment_bytes, options.background);
+    let housekeeper = Housekeeper::new(Arc::clone(&shared), bytes, background, spares, next_number)?;
+    if staged.is_half_full() {
+        housekeeper.order_spare();
+    }
+    Ok(LogWriter {
+        shared,
+        housekeeper,
+        staged,
+        groups,
+        segments,
+        upkeep: Upkeep::default(),
+        is_closed: tail.is_closed,
+    })
+}
+
+fn tell(logger: &Logger, directory: &Path, groups: &Groups) {
+    let path = directory.display();
+    let count = groups.iter().count();
+    let main = groups.get(GroupId::MAIN).map(|log| {
+        let state = log.state.read();
+        (state.hard_state, state.base().index.next(), state.last_id())
+    });
+    match main {
+        None if count == 0 => debug!(logger, "created a log in {path}"),
+        None => info!(logger, "opened the log in {path}, which contains {count} groups"),
+        Some((hard_state, first, last)) => {
+            info!(logger, "opened the log in {path}, which ends with entry {last}"; "first" => %first,
+                "term" => %hard_state.term, "commit" => %hard_state.commit, "groups" => count);
+        }
+    }
+}
+
+/// Creates a log.
+fn create(files: &dyn FileSystem, directory: &Path, options: DiskOptions) -> Result<(), OpenError> {
+    let log = match options.seed {
+        Some(seed) => seed,
+        None => random_u64(),
+    };
+    let (sequence, size) = (FIRST_SEQUENCE, options.segment_bytes);
+    let header = Header { log, sequence, size, previous_end: 0 };
+    let prepared = Prepared::new(files, directory, 0, size, &AtomicBool::new(false))?;
+    prepared.write_header(&header)?;
+    prepared.sync()?;
+    prepared.rename(files, directory, sequence)?;
+    files.sync_directory(directory).naming("flush directory", directory)
+}
+
+/// Renames a file and then renames it back. If an earlier process failed to make the name durable, a flush of the
+/// directory alone might report success without writing it. After the renames, the flush really has to write the name.
+fn name_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
+    // The file contains no frame yet. If the server crashes before it has its name again, the file is removed at the
+    // next opening, and a new log is created.
+    let other = unfinished(path);
+    files.rename(path, &other).naming("rename", path)?;
+    files.rename(&other, path).naming("rename", &other)
+}
+
+/// Makes the recovered data durable, and overwrites the remains of a write that was cut off.
+fn mend(segment: &Segment, tail: &Tail) -> Result<(), OpenError> {
+    let (file, path) = (&*segment.file, &*segment.path);
+    let start = tail.end.saturating_sub(tail.doubtful.len() as u64);
+    file.write_all_at(&tail.doubtful, start).naming("write to", path)?;
+    if tail.torn_end > tail.end {
+        let zeros = vec![0; usize::try_from(tail.torn_end - tail.end).unwrap_or_default()];
+        file.write_all_at(&zeros, tail.end).naming("write zeros to", path)?;
+    }
+    file.sync_all().naming("flush", path)
+}
+
+/// Removes files that nothing refers to.
+fn clear_away(
+    files: &dyn FileSystem,
+    directory: &Path,
+    listing: &Listing,
+    unneeded: &[u64],
+    groups: &Groups,
+) -> Result<(), OpenError> {
+    for path in &listing.unfinished {
+        remove_if_there(files, path)?;
+    }
+    for &sequence in unneeded {
+        remove_if_there(files, &Name::Segment(sequence).path(directory))?;
+    }
+    for &(group, last) in &listing.snapshots {
+        let log = groups.get(group);
+        let in_force = log.map(|log| log.state.read().mark.snapshot).unwrap_or_default();
+        match log {
+            Some(log) if last.index < in_force.index || last == in_force => log.add_snapshot(last),
+            // This snapshot was saved but never became the current one, or its group was removed.
+            _ => remove_if_there(files, &Name::Snapshot(group, last).path(directory))?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the spare files from before that can be used, and a number that no file has. The other spare files are
+/// removed, if possible.
+fn reusable_spares(
+    files: &dyn FileSystem,
+    directory: &Path,
+    listing: &Listing,
+    segment_bytes: u64,
+) -> (VecDeque<Prepared>, u64) {
+    let mut spares = VecDeque::new();
+    for &number in &listing.spares {
+        let path = Name::Spare(number).path(directory);
+        let opened = files.open(&path, OpenMode::ReadWrite).and_then(|file| Ok((file.size()?, file)));
+        match opened {
+            Ok((size, file)) if size == segment_bytes && spares.len() < spares_max(segment_bytes) => {
+                spares.push_back(Prepared { path, file, size });
+            }
+            _ => drop(files.remove(&path)),
+        }
+    }
+    (spares, listing.spares.last().map_or(1, |number| number.saturating_add(1)))
+}

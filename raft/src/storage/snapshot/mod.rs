@@ -1,0 +1,105 @@
+//! Saves, opens and removes the snapshots of a log.
+//!
+//! The file of a snapshot gets its final name when all of it is durable. It becomes the current snapshot when a frame
+//! of the log refers to it.
+
+pub(crate) mod file;
+
+use std::{
+    io::{self, Write},
+    sync::{Arc, atomic::Ordering},
+};
+
+use super::{
+    error::{Naming, OpenError},
+    format::file_names::{Name, unfinished_copy},
+    groups::GroupLog,
+    segment::remove_if_there,
+    shared::Shared,
+};
+use crate::{
+    consensus::{EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotWriter, StorageError},
+    env::OpenMode,
+    group::GroupId,
+};
+use file::{Owner, SnapshotFile, SnapshotFileWriter};
+
+/// Copies a snapshot to a file in the log's directory, piece by piece, and makes it durable.
+pub(super) fn save_copy(shared: &Shared, group: &GroupLog, snapshot: &Snapshot) -> Result<(), OpenError> {
+    save(shared, group, snapshot.last, &snapshot.membership, |output| {
+        io::copy(&mut *snapshot.data.open()?, output).map(|_| ())
+    })
+}
+
+/// Creates the file of a snapshot, whose contents `write` writes, and makes it durable.
+fn save(
+    shared: &Shared,
+    group: &GroupLog,
+    last: EntryId,
+    membership: &Membership,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> Result<(), OpenError> {
+    let path = Name::Snapshot(group.id, last).path(&shared.directory);
+    let number = shared.snapshots_begun.fetch_add(1, Ordering::Relaxed);
+    let temporary = unfinished_copy(&path, number);
+    let files = &*shared.files;
+    let file = files.open(&temporary, OpenMode::CreateNew).naming("create", &temporary)?;
+    let mut output =
+        SnapshotFileWriter::new(&*file, Owner { log: shared.log, group: group.id }, last, membership);
+    let written = write(&mut output).and_then(|()| output.finish()).naming("write", &temporary);
+    let named = written.and_then(|()| files.rename(&temporary, &path).naming("rename", &temporary));
+    if let Err(error) = named {
+        // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
+        let _ = files.remove(&temporary);
+        return Err(error);
+    }
+    shared.sync_directory()?;
+    group.add_snapshot(last);
+    Ok(())
+}
+
+/// Returns the current snapshot. Its contents stay readable after a newer one has replaced it.
+pub(super) fn current(shared: &Shared, group: &GroupLog) -> Result<Option<Snapshot>, StorageError> {
+    loop {
+        let mark = group.state.read().mark;
+        let Some(last) = mark.snapshot() else { return Ok(None) };
+        match open(shared, group.id, last) {
+            Ok(snapshot) => return Ok(Some(snapshot)),
+            // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
+            // current one.
+            Err(_) if group.state.read().mark.snapshot != last => {}
+            Err(error) => return Err(error.without_harm()),
+        }
+    }
+}
+
+fn open(shared: &Shared, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
+    let path = Name::Snapshot(group, last).path(&shared.directory);
+    let file = SnapshotFile::open(&*shared.files, &path, Owner { log: shared.log, group }, last)?;
+    Ok(Snapshot { last, membership: file.membership.clone(), data: SnapshotData::from_source(file) })
+}
+
+/// Removes snapshots of a group.
+pub(super) fn remove(shared: &Shared, group: GroupId, snapshots: &[EntryId]) -> Result<(), OpenError> {
+    for &last in snapshots {
+        remove_if_there(&*shared.files, &Name::Snapshot(group, last).path(&shared.directory))?;
+    }
+    shared.sync_directory()
+}
+
+/// Saves snapshots while the log is being written.
+pub(super) struct DiskSaver(pub(super) Arc<Shared>, pub(super) Arc<GroupLog>);
+
+impl SnapshotSaver for DiskSaver {
+    fn save(
+        &self,
+        last: EntryId,
+        membership: Membership,
+        write: SnapshotWriter,
+    ) -> Result<Snapshot, StorageError> {
+        let Self(shared, group) = self;
+        shared.check()?;
+        save(shared, group, last, &membership, write).map_err(OpenError::without_harm)?;
+        open(shared, group.id, last).map_err(OpenError::without_harm)
+    }
+}

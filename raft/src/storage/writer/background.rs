@@ -1,0 +1,284 @@
+//! Work that must not delay commits: preparing the next segment, and removing files that are no longer needed.
+//!
+//! When the current segment is half full, the housekeeper makes sure that a spare file is ready to become the next one.
+//! If the disk is full, making the spare file fails at this point, while the current segment still has room. The
+//! housekeeper does not start earlier, because filling a whole new file with zeros is expensive. Until then, an old
+//! segment may become free, which can be reused without that.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use slog::debug;
+
+use super::free_space::FreeSpace;
+use crate::{
+    consensus::EntryId,
+    env::{
+        channel::{Sender, unbounded},
+        sync::{Condvar, Mutex},
+        thread::{self, JoinHandle},
+    },
+    group::GroupId,
+    storage::{
+        error::{Naming, OpenError},
+        format::file_names::Name,
+        options::DiskOptions,
+        segment::{Prepared, Segment},
+        shared::Shared,
+        snapshot,
+    },
+};
+
+/// Keeps a spare file ready and removes old files, either on a background thread or during the call.
+pub(crate) struct Housekeeper {
+    desk: Arc<Desk>,
+    /// The queue of the background thread, or `None` if there is no thread.
+    orders: Option<Sender<Order>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// A task of the housekeeper.
+enum Order {
+    /// Make a spare file.
+    Prepare,
+    /// Reuse or remove these segments, which are no longer needed.
+    Retire(Vec<Arc<Segment>>),
+    /// Removes snapshots of a group, which are no longer needed.
+    RemoveSnapshots(GroupId, Vec<EntryId>),
+}
+
+struct Desk {
+    shared: Arc<Shared>,
+    segment_bytes: u64,
+    spares: Mutex<Spares>,
+    changed: Condvar,
+    /// Whether the log is being closed. In that case, making a spare file can be abandoned.
+    is_closing: AtomicBool,
+    free_space: FreeSpace,
+}
+
+struct Spares {
+    ready: VecDeque<Prepared>,
+    under_way: bool,
+    /// Why the last attempt to make a spare file failed. Reset when one is ready.
+    failure: Option<String>,
+    /// The number in the name of the next spare file.
+    next_number: u64,
+}
+
+impl Housekeeper {
+    /// Creates the housekeeper. `ready` are the spare files that were found when the log was opened. `next_number` is a
+    /// number that no existing file has.
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        segment_bytes: u64,
+        background: bool,
+        ready: VecDeque<Prepared>,
+        next_number: u64,
+    ) -> Result<Self, OpenError> {
+        let spares = Mutex::new(Spares { ready, under_way: false, failure: None, next_number });
+        let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
+        let free_space = FreeSpace::new();
+        free_space.look(&shared, segment_bytes);
+        let desk = Arc::new(Desk { shared, segment_bytes, spares, changed, is_closing, free_space });
+        if !background {
+            return Ok(Self { desk, orders: None, thread: None });
+        }
+        let (orders, receiver) = unbounded();
+        let working = Working(Arc::clone(&desk));
+        let work = move || receiver.iter().for_each(|order| working.0.carry_out(order));
+        let spawned = thread::Builder::new().name("log housekeeping".to_owned()).spawn(work);
+        let thread = spawned.naming("start a thread for", &desk.shared.directory)?;
+        Ok(Self { desk, orders: Some(orders), thread: Some(thread) })
+    }
+
+    /// Orders a spare file, because the current segment is half full. If making it fails, the log continues in the
+    /// current segment, and this function can be called again.
+    pub(crate) fn order_spare(&self) {
+        {
+            let mut spares = self.desk.spares.lock();
+            if spares.under_way || !spares.ready.is_empty() {
+                return;
+            }
+            spares.under_way = true;
+        }
+        self.give(Order::Prepare);
+    }
+
+    /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it. If there
+    /// is none, makes one.
+    ///
+    /// # Errors
+    /// Returns [`OpenError::Io`] if the disk is full. In that case, the log has not changed.
+    pub(crate) fn take_spare(&self, size: u64) -> Result<Prepared, OpenError> {
+        let mut spares = self.desk.spares.lock();
+        if size <= self.desk.segment_bytes {
+            while spares.ready.is_empty() && spares.under_way {
+                self.desk.changed.wait(&mut spares);
+            }
+            if let Some(spare) = spares.ready.pop_front() {
+                spares.failure = None;
+                return Ok(spare);
+            }
+        }
+        let number = spares.take_number();
+        drop(spares);
+        self.desk.prepare(number, size.max(self.desk.segment_bytes))
+    }
+
+    /// Returns a spare file that was not used to the list.
+    pub(crate) fn give_back(&self, spare: Prepared) {
+        self.desk.spares.lock().ready.push_front(spare);
+    }
+
+    /// Returns why no spare file could be made, if none is ready.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let spares = self.desk.spares.lock();
+        spares.failure.clone().filter(|_| spares.ready.is_empty())
+    }
+
+    /// Reuses or removes segments that are no longer needed.
+    pub(crate) fn retire(&self, segments: Vec<Arc<Segment>>) {
+        if !segments.is_empty() {
+            self.give(Order::Retire(segments));
+        }
+    }
+
+    /// Removes snapshots of a group, which are no longer needed.
+    pub(crate) fn remove_snapshots(&self, group: GroupId, snapshots: Vec<EntryId>) {
+        if !snapshots.is_empty() {
+            self.give(Order::RemoveSnapshots(group, snapshots));
+        }
+    }
+
+    fn give(&self, order: Order) {
+        match &self.orders {
+            None => self.desk.carry_out(order),
+            Some(orders) => {
+                if orders.send(order).is_err() {
+                    // The background thread has panicked. From now on, segments are made by the calls that need them,
+                    // and old ones are not removed.
+                    self.desk.spares.lock().under_way = false;
+                }
+            }
+        }
+    }
+}
+
+/// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread waits for
+/// it.
+struct Working(Arc<Desk>);
+
+impl Drop for Working {
+    fn drop(&mut self) {
+        self.0.spares.lock().under_way = false;
+        self.0.changed.notify_all();
+    }
+}
+
+impl Drop for Housekeeper {
+    fn drop(&mut self) {
+        self.desk.is_closing.store(true, Ordering::Relaxed);
+        self.orders = None;
+        if let Some(thread) = self.thread.take() {
+            // The panic was already reported when it happened, and the log does not depend on this thread.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Returns the maximum number of spare files. Only one is made at a time, so there are more only if old segments are
+/// reused.
+///
+/// When segments are small, a new snapshot may free several of them at once. Keeping them saves the time to fill new
+/// files with zeros. Together, they need no more space than two segments of the default size.
+pub(crate) fn spares_max(segment_bytes: u64) -> usize {
+    let usual = DiskOptions::default().segment_bytes;
+    usize::try_from((2 * usual / segment_bytes).clamp(2, 8)).unwrap_or(2)
+}
+
+impl Spares {
+    fn take_number(&mut self) -> u64 {
+        self.next_number += 1;
+        self.next_number - 1
+    }
+}
+
+impl Desk {
+    fn carry_out(&self, order: Order) {
+        match order {
+            Order::Prepare => self.prepare_spare(),
+            Order::Retire(segments) => {
+                for segment in segments {
+                    self.retire(segment);
+                }
+            }
+            Order::RemoveSnapshots(group, snapshots) => {
+                if let Err(error) = snapshot::remove(&self.shared, group, &snapshots) {
+                    self.free_space.note_leftover(&self.shared, &error);
+                }
+            }
+        }
+        self.free_space.look(&self.shared, self.segment_bytes);
+    }
+
+    fn prepare_spare(&self) {
+        let number = self.spares.lock().take_number();
+        let prepared = self.prepare(number, self.segment_bytes);
+        let mut spares = self.spares.lock();
+        spares.under_way = false;
+        match prepared {
+            Ok(spare) => spares.ready.push_back(spare),
+            Err(error) => {
+                debug!(self.shared.logger, "cannot prepare the next segment: {error}");
+            }
+        }
+        self.changed.notify_all();
+    }
+
+    fn prepare(&self, number: u64, size: u64) -> Result<Prepared, OpenError> {
+        let (files, directory) = (&*self.shared.files, &*self.shared.directory);
+        let prepared = Prepared::new(files, directory, number, size, &self.is_closing);
+        self.spares.lock().failure = prepared.as_ref().err().map(ToString::to_string);
+        prepared
+    }
+
+    /// Makes an old segment a spare file, or removes it. If that fails, the file remains until the log is opened again.
+    fn retire(&self, segment: Arc<Segment>) {
+        let sequence = segment.sequence;
+        let has_room = self.spares.lock().ready.len() < spares_max(self.segment_bytes);
+        // Only reuse the file if no reader uses this segment any more, because readers must not see the new contents.
+        let retired = match Arc::try_unwrap(segment) {
+            Ok(segment) if has_room && segment.size == self.segment_bytes => self.reuse(segment),
+            Ok(segment) => self.remove(&segment),
+            Err(held) => self.remove(&held),
+        };
+        match retired {
+            Ok(()) => debug!(self.shared.logger, "segment {sequence} is no longer needed -> free it"),
+            Err(error) => self.free_space.note_leftover(&self.shared, &error),
+        }
+    }
+
+    fn reuse(&self, segment: Segment) -> Result<(), OpenError> {
+        let (files, directory) = (&*self.shared.files, &*self.shared.directory);
+        // Rename the file before changing it. A file with the name of a segment must never contain anything else.
+        let number = self.spares.lock().take_number();
+        let path = Name::Spare(number).path(directory);
+        files.rename(&segment.path, &path).naming("rename", &segment.path)?;
+        self.shared.sync_directory()?;
+        let mut spares = self.spares.lock();
+        spares.ready.push_back(Prepared { path, file: segment.file, size: segment.size });
+        self.changed.notify_all();
+        Ok(())
+    }
+
+    fn remove(&self, segment: &Segment) -> Result<(), OpenError> {
+        self.shared.files.remove(&segment.path).naming("remove", &segment.path)?;
+        self.shared.sync_directory()
+    }
+}

@@ -1,0 +1,214 @@
+//! Writes the log for all groups, with one buffer, one write and one flush.
+
+pub(crate) mod background;
+pub(crate) mod free_space;
+pub(crate) mod open_log;
+pub(crate) mod segment_gc;
+pub(crate) mod staged_frames;
+
+use std::{collections::VecDeque, path::PathBuf, sync::Arc};
+
+use slog::{debug, warn};
+
+use super::{
+    error::OpenError,
+    format::{
+        codec::{PAGE, round_up},
+        frame::{self, FramePurpose},
+        frame_metadata::Note,
+        segment_header::{Header, Mark},
+    },
+    groups::Groups,
+    segment::{Prepared, Segment},
+    shared::Shared,
+};
+use crate::{
+    consensus::{HardState, StorageError},
+    group::GroupId,
+};
+use background::Housekeeper;
+use segment_gc::Upkeep;
+use staged_frames::StagedFrames;
+
+/// Space at the end of a segment that entries do not use. When the disk is full, votes can still be written there.
+pub(super) const RESERVE_BYTES: u64 = 4096;
+/// The part of the reserve that is kept for the frame that closes or seals the segment.
+pub(super) const SEAL_BYTES: u64 = 2 * frame::Head::BYTES as u64;
+
+/// Writes the staged data of all groups.
+pub(super) struct LogWriter {
+    pub(super) shared: Arc<Shared>,
+    pub(super) housekeeper: Housekeeper,
+    pub(super) staged: StagedFrames,
+    pub(super) groups: Groups,
+    /// The segments, oldest first. The last one is being written.
+    pub(super) segments: VecDeque<Arc<Segment>>,
+    pub(super) upkeep: Upkeep,
+    /// Whether the last frame records that the log was closed.
+    pub(super) is_closed: bool,
+}
+
+impl LogWriter {
+    /// Makes sure that a frame of `bytes` fits into the current segment and leaves `reserve` bytes free. If it does not
+    /// fit, changes to the next segment.
+    ///
+    /// # Errors
+    /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, the log has not
+    /// changed.
+    pub(super) fn make_room(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
+        if self.staged.has_room(bytes, reserve) { Ok(()) } else { self.go_on(bytes) }
+    }
+
+    /// Changes to another segment that has room for a frame of `bytes`.
+    fn go_on(&mut self, bytes: u64) -> Result<(), StorageError> {
+        let header = self.staged.segment().start;
+        let size = header.saturating_add(bytes).saturating_add(RESERVE_BYTES);
+        let prepared =
+            self.housekeeper.take_spare(round_up(size, PAGE as u64)).map_err(OpenError::without_harm)?;
+        if let Err(error) = self.flush() {
+            self.housekeeper.give_back(prepared);
+            return Err(error);
+        }
+        self.rotate(prepared)
+    }
+
+    /// Changes to another segment. All data in the current one must be durable.
+    fn rotate(&mut self, prepared: Prepared) -> Result<(), StorageError> {
+        let (old, previous_end) = (Arc::clone(self.staged.segment()), self.staged.end());
+        let header = Header {
+            log: self.shared.log,
+            sequence: old.sequence.saturating_add(1),
+            size: prepared.size,
+            previous_end,
+        };
+        let path = match self.put_in_use(&prepared, &header) {
+            Ok(path) => path,
+            Err(error) => {
+                self.housekeeper.give_back(prepared);
+                return Err(error);
+            }
+        };
+        let segment = Arc::new(prepared.into_segment(&header, path));
+        self.seal(StagedFrames::new(old, previous_end))?;
+        self.segments.push_back(Arc::clone(&segment));
+        self.staged.go_on_in(segment);
+        self.survey();
+        Ok(())
+    }
+
+    /// Turns a spare file into the next segment, and returns its new path. The segment and its name are durable when
+    /// this function returns.
+    fn put_in_use(&self, spare: &Prepared, header: &Header) -> Result<PathBuf, StorageError> {
+        let Shared { files, directory, .. } = &*self.shared;
+        let postpone_or_fail = |error| self.shared.postpone_or_fail(error);
+        spare.write_header(header).map_err(postpone_or_fail)?;
+        spare.sync().map_err(|error| self.shared.fail(error))?;
+        let path = spare.rename(&**files, directory, header.sequence).map_err(postpone_or_fail)?;
+        self.shared.sync_directory()?;
+        Ok(path)
+    }
+
+    /// Records in the old segment that another one follows. From now on, recovery treats it as damage if the next
+    /// segment is missing.
+    fn seal(&self, mut old: StagedFrames) -> Result<(), StorageError> {
+        if !old.has_room(frame::Head::BYTES as u64, 0) {
+            return Ok(());
+        }
+        old.put_alone(GroupId::MAIN, self.main_hard_state(), FramePurpose::Seal, None);
+        match old.write() {
+            // The log is complete without the seal. Only a loss of the next segment could go unnoticed.
+            Err(error) if error.is_shortage() => {
+                debug!(self.shared.logger, "cannot seal the old segment: {error}");
+                Ok(())
+            }
+            written => Ok(written.and_then(|()| old.sync()).map_err(|error| self.shared.fail(error))?),
+        }
+    }
+
+    /// Returns the main group's hard state, which frames without a group repeat.
+    fn main_hard_state(&self) -> HardState {
+        self.groups.get(GroupId::MAIN).map(|log| log.state.read().hard_state).unwrap_or_default()
+    }
+
+    /// Writes the staged frames, makes them durable, and publishes them to readers.
+    ///
+    /// # Errors
+    /// Returns [`StorageError::Full`] if the disk had no room for the whole buffer. The buffer is kept, and the next
+    /// flush writes it to the same place again. After any other error, the log has failed for good.
+    pub(super) fn flush(&mut self) -> Result<(), StorageError> {
+        if self.staged.is_empty() {
+            return Ok(());
+        }
+        self.is_closed = false;
+        let was_half_full = self.staged.is_half_full();
+        self.staged.write().map_err(|error| self.shared.postpone_or_fail(error))?;
+        let published = self.staged.sync().and_then(|()| self.staged.publish(&mut self.groups));
+        let cut = published.map_err(|error| self.shared.fail(error))?;
+        self.retire_segments();
+        for log in cut.into_iter().filter_map(|group| self.groups.get(group)) {
+            let in_force = log.state.read().mark.snapshot.index;
+            self.housekeeper.remove_snapshots(log.id, log.take_older_snapshots(in_force));
+        }
+        if self.staged.is_half_full() && !was_half_full {
+            self.housekeeper.order_spare();
+        }
+        Ok(())
+    }
+
+    /// Hands the segments that the log no longer needs to the housekeeper.
+    fn retire_segments(&mut self) {
+        let first = self.groups.first_segment();
+        let needed = self.segments.iter().position(|segment| segment.sequence >= first);
+        let count = needed.unwrap_or(self.segments.len().saturating_sub(1));
+        if count > 0 {
+            self.housekeeper.retire(self.segments.drain(..count).collect());
+        }
+    }
+
+    /// Writes a single frame and makes it durable.
+    ///
+    /// # Errors
+    /// Returns [`StorageError::Full`] if the disk is full. In that case, the log has not changed. After any other
+    /// error, it has failed for good.
+    pub(super) fn write_alone(
+        &mut self,
+        group: GroupId,
+        hard_state: HardState,
+        note: Note,
+        purpose: impl FnOnce(&Self) -> FramePurpose,
+    ) -> Result<(), StorageError> {
+        self.flush()?;
+        let bytes =
+            frame::frame_bytes(FramePurpose::Ledger(Mark::default()), Some(&note), std::iter::empty());
+        self.make_room(bytes.unwrap_or(u64::MAX), SEAL_BYTES)?;
+        let purpose = purpose(self);
+        self.staged.put_alone(group, hard_state, purpose, Some(note));
+        let flushed = self.flush();
+        if let Err(StorageError::Full(_)) = flushed {
+            // This is the only frame of which a part may be in the file. The next frame overwrites its head, so the
+            // rest has no effect.
+            self.staged.forget();
+        }
+        flushed
+    }
+}
+
+impl Drop for LogWriter {
+    /// Records that the log was closed cleanly. Without this record, recovery could not tell damage to the last write
+    /// from a write that was cut off by a crash.
+    fn drop(&mut self) {
+        if self.is_closed || self.shared.has_failed() || self.staged.is_half_written() {
+            return;
+        }
+        self.staged.forget();
+        if self.staged.has_room(frame::Head::BYTES as u64, frame::Head::BYTES as u64) {
+            self.staged.put_alone(GroupId::MAIN, self.main_hard_state(), FramePurpose::Close, None);
+            if let Err(error) = self.staged.write().and_then(|()| self.staged.sync()) {
+                warn!(
+                    self.shared.logger,
+                    "the log could not be closed cleanly, so the next start will check it as after a crash: {error}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The frames of all groups that are staged for the next flush, with the changes to publish when they are durable.
+
+use std::{ops::Range, sync::Arc};
+
+use crate::{
+    consensus::{Entry, HardState, LogIndex, Term},
+    group::GroupId,
+    storage::{
+        error::{Damage, Naming, OpenError},
+        format::{
+            codec::{PAGE, ZEROS, round_up},
+            frame::{FramePurpose, FrameWriter, Saying, entry_bytes},
+            frame_metadata::Note,
+        },
+        groups::{DurableFrame, Groups},
+        log_state::{Placed, Position},
+        segment::Segment,
+    },
+};
+
+/// Frames of one segment that are not durable yet.
+pub(crate) struct StagedFrames {
+    segment: Arc<Segment>,
+    /// The end of the segment's durable frames, where the staged ones will be written.
+    end: u64,
+    buffer: Vec<u8>,
+    /// A buffer for the checksums of a frame, kept to avoid allocations.
+    sums: Vec<u8>,
+    frames: Vec<StagedFrame>,
+    entries: Vec<Placed>,
+    is_half_written: bool,
+}
+
+/// The changes that a staged frame contains.
+struct StagedFrame {
+    group: GroupId,
+    hard_state: HardState,
+    purpose: FramePurpose,
+    note: Option<Note>,
+    entries: Range<usize>,
+}
+/// If the buffer is larger than this after a write, its memory is freed.
+const BUFFER_BYTES_KEPT: usize = 4 << 20;
+
+impl StagedFrames {
+    /// Creates an empty buffer. The next frame will be written at `end`.
+    pub(crate) fn new(segment: Arc<Segment>, end: u64) -> Self {
+        let (buffer, sums, frames, entries) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        Self { segment, end, buffer, sums, frames, entries, is_half_written: false }
+    }
+
+    pub(crate) const fn segment(&self) -> &Arc<Segment> {
+        &self.segment
+    }
+
+    /// Returns the end of the segment's durable frames.
+    pub(crate) const fn end(&self) -> u64 {
+        self.end
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.buffer.is_empty()
+    }
+
+    /// Returns whether durable frames fill at least half of the segment.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.end >= self.segment.size / 2
+    }
+
+    /// Returns whether a frame of `bytes` fits and leaves `reserve` bytes free.
+    pub(crate) fn has_room(&self, bytes: u64, reserve: u64) -> bool {
+        let end = self.end + self.buffer.len() as u64;
+        end.checked_add(bytes)
+            .and_then(|end| end.checked_add(reserve))
+            .is_some_and(|end| end <= self.segment.size)
+    }
+
+    /// Returns whether frames of this group are staged.
+    pub(crate) fn has(&self, group: GroupId) -> bool {
+        self.frames.iter().any(|frame| frame.group == group)
+    }
+
+    /// Returns the term of the group's entry at `index`, if it is staged and no later frame replaces it.
+    pub(crate) fn term(&self, group: GroupId, index: LogIndex) -> Option<Term> {
+        for frame in self.frames.iter().rev().filter(|frame| frame.group == group) {
+            // Search from the newest entry back to the first one that is not after `index`. If that one is before
+            // `index`, the entry is not staged.
+            let entries = self.entries.get(frame.entries.clone()).unwrap_or_default();
+            if let Some(newest) = entries.iter().rev().find(|placed| placed.id.index <= index) {
+                return Some(newest.id).filter(|id| id.index == index).map(|id| id.term);
+            }
+            if let FramePurpose::Install(mark) = frame.purpose {
+                return Some(mark.base).filter(|base| base.index == index).map(|base| base.term);
+            }
+        }
+        None
+    }
+
+    /// Allocates memory for a frame of `bytes`.
+    pub(crate) fn reserve(&mut self, bytes: u64) {
+        self.buffer.reserve(usize::try_from(bytes).unwrap_or_default());
+    }
+
+    /// Stages a frame without entries.
+    pub(crate) fn put_alone(
+        &mut self,
+        group: GroupId,
+        hard_state: HardState,
+        purpose: FramePurpose,
+        note: Option<Note>,
+    ) {
+        self.put(group, hard_state, purpose, note, std::iter::empty());
+    }
+
+    /// Stages a frame. The caller has already made room for it in the segment.
+    pub(crate) fn put<'a>(
+        &mut self,
+        group: GroupId,
+        hard_state: HardState,
+        purpose: FramePurpose,
+        note: Option<Note>,
+        entries: impl Iterator<Item = &'a Entry>,
+    ) {
+        let first = self.entries.len();
+        let (seed, sequence, durable) = (self.segment.seed, self.segment.sequence, self.end);
+        let Self { buffer, sums, entries: placed, .. } = self;
+        let mut writer = FrameWriter { buffer, sums, seed, sequence, durable };
+        let saying = Saying { group, hard_state, purpose, note: note.as_ref() };
+        writer.put(saying, entries, |entry, offset| {
+            let position = entry_bytes(entry).and_then(|size| Position::new(durable + offset as u64, size));
+            // These conversions cannot fail, because the sizes were checked when room was made for the frame.
+            placed.extend(position.map(|position| Placed { id: entry.id, position }));
+        });
+        let entries = first..self.entries.len();
+        self.frames.push(StagedFrame { group, hard_state, purpose, note, entries });
+    }
+
+    /// Writes the frames to the segment. If the disk is full, the same bytes must be written to the same place again
+    /// before anything else.
+    ///
+    /// The last page is filled up with zeros. If it were written only in part, the kernel would have to read the rest
+    /// of it from disk first, because a file that was prepared long ago is no longer in its cache.
+    pub(crate) fn write(&mut self) -> Result<(), OpenError> {
+        let frames = self.buffer.len();
+        let end = self.end + frames as u64;
+        let padding = round_up(end, PAGE as u64).min(self.segment.size).saturating_sub(end);
+        self.buffer.extend_from_slice(&ZEROS[..usize::try_from(padding).unwrap_or_default()]);
+        let written = self.segment.file.write_all_at(&self.buffer, self.end);
+        self.buffer.truncate(frames);
+        self.is_half_written = written.is_err();
+        written.naming("write to", &self.segment.path)
+    }
+
+    /// Makes the written frames durable.
+    pub(crate) fn sync(&self) -> Result<(), OpenError> {
+        self.segment.file.sync_data().naming("flush", &self.segment.path)
+    }
+
+    /// Returns whether only some of the frames may be in the file. Writing other frames in their place would not be
+    /// safe, because the frames after them could become part of the log.
+    pub(crate) const fn is_half_written(&self) -> bool {
+        self.is_half_written
+    }
+
+    /// Applies the written frames to `groups`, and prepares for the next ones. Returns the groups whose logs have a new
+    /// beginning.
+    pub(crate) fn publish(&mut self, groups: &mut Groups) -> Result<Vec<GroupId>, OpenError> {
+        let mut cut = Vec::new();
+        for StagedFrame { group, hard_state, purpose, note, entries } in self.frames.drain(..) {
+            let entries = self.entries.get(entries).unwrap_or_default();
+            let frame = DurableFrame { group, hard_state, purpose, note, entries };
+            let applied = groups.apply(frame, &self.segment);
+            applied.map_err(|what| Damage::new(&self.segment.path, self.end, what))?;
+            if purpose.mark().is_some() {
+                cut.push(group);
+            }
+        }
+        self.end += self.buffer.len() as u64;
+        self.forget();
+        Ok(cut)
+    }
+
+    /// Discards the staged frames.
+    pub(crate) fn forget(&mut self) {
+        self.is_half_written = false;
+        self.frames.clear();
+        self.entries.clear();
+        self.buffer.clear();
+        self.buffer.shrink_to(BUFFER_BYTES_KEPT);
+    }
+
+    /// Changes to `segment` for the next frames.
+    pub(crate) fn go_on_in(&mut self, segment: Arc<Segment>) {
+        debug_assert!(self.is_empty(), "a segment is left when all of it is durable");
+        self.end = segment.start;
+        self.segment = segment;
+    }
+}

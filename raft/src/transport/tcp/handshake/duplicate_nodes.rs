@@ -1,0 +1,94 @@
+//! Detects peers that run twice: two processes with the same id and the same data. This happens, for example, when a
+//! copy of a node's directory is started on another machine.
+//!
+//! The two processes do not know of each other, and together they can vote twice in the same term. Each process chooses
+//! a random number when it starts, and sends it in its greetings. After a restart, a node has a new number, and the old
+//! one is never used again. So if two numbers alternate, there are two processes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{consensus::NodeId, env::sync::Mutex, transport::tcp::deadline::Deadline};
+
+/// How often an earlier process must have returned. A single return may be a delayed greeting from before a restart.
+const RETURNS: u32 = 3;
+/// The maximum number of processes that are remembered for a node.
+const PROCESSES_MAX: usize = 4;
+
+/// The processes of each peer that have connected recently.
+pub(crate) struct PeerProcesses {
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// How long a process is considered running after its last greeting. This is longer than the time between two of
+    /// its attempts to connect.
+    memory: Duration,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The processes, latest first, and until when each is considered running.
+    processes: Vec<(u64, Deadline)>,
+    /// How often a process has returned after another one.
+    returns: u32,
+}
+
+impl PeerProcesses {
+    pub(crate) fn new(memory: Duration) -> Self {
+        Self { peers: Mutex::default(), memory }
+    }
+
+    /// Records a greeting of a process of `node`. Returns whether another process of that node is running too.
+    pub(crate) fn are_twins(&self, node: NodeId, life: u64) -> bool {
+        self.peers.lock().entry(node).or_default().hear(life, Deadline::after(self.memory))
+    }
+}
+
+impl Peer {
+    fn hear(&mut self, life: u64, until: Deadline) -> bool {
+        self.processes.retain(|(other, until)| *other == life || !until.has_passed());
+        if self.processes.iter().all(|(other, _)| *other == life) {
+            // There is only one process, or the other one was stopped.
+            self.returns = 0;
+        }
+        let before = self.processes.iter().position(|(other, _)| *other == life);
+        self.returns += u32::from(before.is_some_and(|before| before > 0));
+        before.map(|before| self.processes.remove(before));
+        self.processes.insert(0, (life, until));
+        self.processes.truncate(PROCESSES_MAX);
+        self.returns >= RETURNS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(2);
+    const LONG: Duration = Duration::from_secs(3600);
+
+    fn told(processes: &PeerProcesses, heard: &[u64]) -> Vec<bool> {
+        heard.iter().map(|life| processes.are_twins(NODE, *life)).collect()
+    }
+
+    #[test]
+    fn a_node_that_is_restarted_again_and_again_runs_once() {
+        let processes = PeerProcesses::new(LONG);
+        assert_eq!(told(&processes, &[1, 1, 2, 2, 3, 4, 5, 6, 6, 7]), [false; 10]);
+    }
+
+    #[test]
+    fn a_greeting_that_comes_late_makes_no_twins() {
+        assert_eq!(told(&PeerProcesses::new(LONG), &[1, 2, 1, 2, 2, 2]), [false; 6]);
+    }
+
+    #[test]
+    fn two_processes_that_are_heard_in_turns_are_twins() {
+        let processes = PeerProcesses::new(LONG);
+        assert_eq!(told(&processes, &[1, 2, 1, 2, 1, 2, 1]), [false, false, false, false, true, true, true]);
+        assert!(!processes.are_twins(NodeId(3), 1), "another node is another matter");
+    }
+
+    #[test]
+    fn when_one_has_fallen_silent_the_other_is_heard_again() {
+        let processes = PeerProcesses::new(Duration::ZERO);
+        assert_eq!(told(&processes, &[1, 2, 1, 2, 1, 2, 1]), [false; 7]);
+    }
+}

@@ -1,0 +1,314 @@
+//! The handshake: both sides introduce themselves and check each other before they send anything else.
+//!
+//! The caller sends its greeting first, and the other side answers with its own. Each side closes the connection if it
+//! does not accept the other.
+
+pub(crate) mod duplicate_nodes;
+pub(crate) mod incarnations;
+
+use std::{
+    collections::BTreeSet,
+    io::{self, Write as _},
+    time::Duration,
+};
+
+use super::{
+    deadline::Deadline,
+    hello::{
+        Hello, InvalidHello, Protection, Purpose, VERSION, error::HandshakeError, identity::Identity,
+        read_first_bytes,
+    },
+    options::TcpOptions,
+    security::{Channel, noise::Secured},
+    sockets::Socket,
+    statistics::ConnectionRefusal,
+};
+use crate::{consensus::NodeId, env::sync::RwLock};
+use duplicate_nodes::PeerProcesses;
+use incarnations::{Incarnations, Stranger};
+
+const WELCOME: u8 = 0;
+
+/// One side of a handshake.
+pub(super) struct Introduction<'a> {
+    pub(super) own: Identity,
+    /// The random number of this process.
+    pub(super) life: u64,
+    pub(super) incarnations: &'a Incarnations,
+    pub(super) processes: &'a PeerProcesses,
+    /// Nodes that are refused.
+    pub(super) removed: &'a RwLock<BTreeSet<NodeId>>,
+    /// Clusters that have ended, and whose state this node's cluster has taken over.
+    pub(super) predecessors: &'a RwLock<BTreeSet<u64>>,
+    /// Whether `predecessors` is complete. A server learns them from its log, some time after its start.
+    pub(super) knows_predecessors: bool,
+    /// Whether callers that are not nodes are accepted.
+    pub(super) accepts_clients: bool,
+    /// The maximum size of a message that this node accepts.
+    pub(super) max_message_bytes: u32,
+    /// How long this node waits for data before it considers the connection broken.
+    pub(super) idle: Duration,
+    pub(super) deadline: Deadline,
+}
+
+/// The caller, and the purpose of the connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Caller {
+    pub(super) node: NodeId,
+    pub(super) purpose: Purpose,
+}
+
+/// The limits of the other side.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Terms {
+    /// The maximum size of a message.
+    pub(super) max_message_bytes: usize,
+    /// How long the other side waits for data before it considers the connection broken.
+    pub(super) idle: Duration,
+}
+
+impl Terms {
+    fn of(answer: &Hello) -> Self {
+        let max_message_bytes = usize::try_from(answer.max_message_bytes).unwrap_or(usize::MAX);
+        Self { max_message_bytes, idle: Duration::from_millis(answer.idle_millis.into()) }
+    }
+}
+
+impl Introduction<'_> {
+    /// Performs the handshake as the caller of the node `expected`.
+    pub(super) fn call(
+        &self,
+        channel: &mut dyn Channel,
+        expected: NodeId,
+        purpose: Purpose,
+    ) -> Result<Terms, HandshakeError> {
+        self.say(channel, purpose.word(), expected)?;
+        let answer = self.hear(channel)?;
+        if answer.own.node == NodeId(0) {
+            // The server has no node yet, so there is no identity to check.
+            return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(answer.word)));
+        }
+        check_version(&answer)?;
+        if ConnectionRefusal::of(answer.word) == ConnectionRefusal::Predecessor {
+            return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::Predecessor));
+        }
+        // Check the identity before the answer, because a wrong identity explains more than the reason for a refusal.
+        self.check_cluster(&answer)?;
+        self.check_node(answer.own.node, expected)?;
+        self.check_proof(&answer.own, channel)?;
+        self.check_incarnation(&answer, true)?;
+        match answer.word {
+            WELCOME => Ok(Terms::of(&answer)),
+            reason => Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(reason))),
+        }
+    }
+
+    /// Performs the handshake as a caller that is not a node. Also returns the server's cluster, if it has one.
+    pub(super) fn connect_as_client(
+        &self,
+        channel: &mut dyn Channel,
+    ) -> Result<(Terms, Option<u64>), HandshakeError> {
+        self.say(channel, Purpose::Client.word(), NodeId(0))?;
+        let answer = self.hear(channel)?;
+        check_version(&answer)?;
+        let (expected, found) = (self.own.cluster, answer.own.cluster);
+        if answer.word == WELCOME {
+            return Ok((Terms::of(&answer), Some(found).filter(|found| *found != 0)));
+        }
+        let refusal = ConnectionRefusal::of(answer.word);
+        Err(if refusal == ConnectionRefusal::Cluster {
+            HandshakeError::OtherCluster { expected, found }
+        } else if refusal == ConnectionRefusal::NotReady && expected != 0 && found != 0 && found != expected {
+            HandshakeError::PredecessorsUnknown { expected, found }
+        } else {
+            HandshakeError::RefusedByPeer(refusal)
+        })
+    }
+
+    /// Performs the handshake with a caller. `is_ours` returns whether a node is one of the peers.
+    pub(super) fn answer(
+        &self,
+        channel: &mut dyn Channel,
+        is_ours: impl FnOnce(NodeId) -> bool,
+    ) -> Result<Caller, HandshakeError> {
+        let call = self.hear(channel).inspect_err(|error| {
+            // A node that uses a secret or TLS can read enough of this answer to report the reason.
+            if let HandshakeError::Protection { .. } = error {
+                let _told = self.say(channel, error.refusal().word(), NodeId(0));
+            }
+        })?;
+        let checked = self.check_call(&call, channel, is_ours);
+        let answer = checked.as_ref().map_or_else(|error| error.refusal().word(), |_| WELCOME);
+        let said = self.say(channel, answer, call.own.node);
+        // Report the reason for the refusal before an error of sending it. The caller may already have closed the
+        // connection.
+        let caller = checked?;
+        said?;
+        Ok(caller)
+    }
+
+    fn check_call(
+        &self,
+        call: &Hello,
+        channel: &dyn Channel,
+        is_ours: impl FnOnce(NodeId) -> bool,
+    ) -> Result<Caller, HandshakeError> {
+        check_version(call)?;
+        let (node, purpose) = (call.own.node, Purpose::of(call.word));
+        if purpose == Some(Purpose::Client) {
+            self.check_client(call.own.cluster)?;
+            return Ok(Caller { node: NodeId(0), purpose: Purpose::Client });
+        }
+        if self.own.node == NodeId(0) {
+            return Err(HandshakeError::NotReady { cluster: call.own.cluster });
+        }
+        if self.predecessors.read().contains(&call.own.cluster) {
+            return Err(HandshakeError::Predecessor(node));
+        }
+        self.check_cluster(call)?;
+        self.check_node(call.other, self.own.node)?;
+        if node == self.own.node || node == NodeId(0) {
+            return Err(HandshakeError::OtherNode { found: node, expected: call.other });
+        }
+        self.check_proof(&call.own, channel)?;
+        if self.removed.read().contains(&node) {
+            return Err(HandshakeError::Removed(node));
+        }
+        self.check_incarnation(call, is_ours(node))?;
+        match purpose {
+            Some(purpose @ (Purpose::Messages | Purpose::Snapshot)) => Ok(Caller { node, purpose }),
+            Some(Purpose::Client) | None => Err(HandshakeError::Foreign),
+        }
+    }
+
+    /// Checks a visitor that expects the cluster `theirs`, or any cluster if that is 0.
+    fn check_client(&self, theirs: u64) -> Result<(), HandshakeError> {
+        let ours = self.own.cluster;
+        let is_ours =
+            theirs == 0 || ours == 0 || theirs == ours || self.predecessors.read().contains(&theirs);
+        match (self.accepts_clients, is_ours) {
+            (true, true) => Ok(()),
+            (true, false) if self.knows_predecessors => Err(HandshakeError::Cluster { theirs, ours }),
+            // A server that is still starting may accept this visitor a moment later.
+            _ => Err(HandshakeError::NotReady { cluster: 0 }),
+        }
+    }
+
+    fn check_cluster(&self, theirs: &Hello) -> Result<(), HandshakeError> {
+        let ours = self.own.cluster;
+        if theirs.own.cluster != ours {
+            return Err(HandshakeError::Cluster { theirs: theirs.own.cluster, ours });
+        }
+        Ok(())
+    }
+
+    fn check_node(&self, found: NodeId, expected: NodeId) -> Result<(), HandshakeError> {
+        if found == expected { Ok(()) } else { Err(HandshakeError::OtherNode { found, expected }) }
+    }
+
+    fn check_proof(&self, theirs: &Identity, channel: &dyn Channel) -> Result<(), HandshakeError> {
+        if channel.proves(theirs) { Ok(()) } else { Err(HandshakeError::Unproved(*theirs)) }
+    }
+
+    fn check_incarnation(&self, theirs: &Hello, is_ours: bool) -> Result<(), HandshakeError> {
+        let Identity { node, incarnation, .. } = theirs.own;
+        self.incarnations.check(node, incarnation, is_ours).map_err(|stranger| match stranger {
+            Stranger::Changed { known } => HandshakeError::Incarnation { node, theirs: incarnation, known },
+            Stranger::IncarnationNotSaved(source) => HandshakeError::IncarnationNotSaved { node, source },
+        })?;
+        if is_ours && self.processes.are_twins(node, theirs.life) {
+            return Err(HandshakeError::DuplicateNode(node));
+        }
+        Ok(())
+    }
+
+    fn say(&self, channel: &mut dyn Channel, word: u8, other: NodeId) -> io::Result<()> {
+        let (max_message_bytes, idle) = (self.max_message_bytes, self.idle.as_millis());
+        let idle_millis = u32::try_from(idle).unwrap_or(u32::MAX);
+        let greeting = Hello {
+            version: VERSION,
+            word,
+            own: self.own,
+            other,
+            max_message_bytes,
+            idle_millis,
+            life: self.life,
+        };
+        let mut channel = channel.before(self.deadline);
+        channel.write_all(&greeting.to_bytes())?;
+        channel.flush()
+    }
+
+    fn hear(&self, channel: &mut dyn Channel) -> Result<Hello, HandshakeError> {
+        // Inside an encrypted connection, the greeting has the same format.
+        let bytes = read_first_bytes(&mut *channel.before(self.deadline), Protection::Nothing)?;
+        Hello::from_bytes(&bytes).map_err(|no_greeting| match no_greeting {
+            InvalidHello::Foreign => HandshakeError::Foreign,
+            InvalidHello::Damaged => HandshakeError::Damaged,
+        })
+    }
+}
+
+fn check_version(theirs: &Hello) -> Result<(), HandshakeError> {
+    if theirs.version == VERSION { Ok(()) } else { Err(HandshakeError::Version(theirs.version)) }
+}
+
+/// Creates the channel for an outgoing connection to `peer`.
+#[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only TLS asks who is called"))]
+pub(super) fn secure_outbound(
+    options: &TcpOptions,
+    socket: Socket,
+    cluster: u64,
+    peer: NodeId,
+    deadline: Deadline,
+) -> Result<Box<dyn Channel>, HandshakeError> {
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &options.tls {
+        return Ok(Box::new(tls.call(socket, cluster, peer, deadline)?));
+    }
+    if let Some(secret) = &options.secret {
+        return Ok(Box::new(Secured::call(secret, socket, deadline)?));
+    }
+    Ok(Box::new(socket))
+}
+
+/// Creates the channel for an incoming connection.
+pub(super) fn secure_inbound(
+    options: &TcpOptions,
+    socket: Socket,
+    deadline: Deadline,
+) -> Result<Box<dyn Channel>, HandshakeError> {
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &options.tls {
+        return Ok(Box::new(tls.answer(socket, deadline)?));
+    }
+    if let Some(secret) = &options.secret {
+        return Ok(Box::new(Secured::answer(secret, socket, deadline)?));
+    }
+    Ok(Box::new(socket))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whoever_refuses_a_node_that_lost_its_data_and_the_node_itself_are_told_the_way_out() {
+        let refused = HandshakeError::Incarnation { node: NodeId(2), theirs: 9, known: 7 };
+        let told = HandshakeError::RefusedByPeer(ConnectionRefusal::of(refused.refusal().word()));
+        for message in [refused.to_string(), told.to_string()] {
+            assert!(
+                message.to_lowercase().contains("remove it from the cluster, and add it under a new id"),
+                "{message}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_reason_survives_its_way_and_an_unknown_one_is_told_as_such() {
+        for reason in ConnectionRefusal::ALL {
+            assert_eq!(ConnectionRefusal::of(reason.word()), *reason);
+        }
+        assert_eq!(ConnectionRefusal::of(200), ConnectionRefusal::Unknown);
+    }
+}

@@ -1,0 +1,81 @@
+//! The thread that accepts connections.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use slog::{info, warn};
+
+use super::messages;
+use crate::{
+    env::{
+        is_out_of_descriptors,
+        net::{TcpListener, TcpStream},
+    },
+    transport::tcp::{alarms::Trouble, sockets::Socket, state::Shared, statistics::add},
+};
+
+/// How long to wait for the connection that wakes the listening thread.
+const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Accepts connections until the transport stops.
+pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
+    let mut back_off = shared.back_off(0);
+    while !shared.threads.are_stopping() {
+        match listener.accept().and_then(|(socket, _)| take(shared, socket)) {
+            Ok(()) => {
+                back_off.reset();
+                if let Some(lasted) = shared.alarms.clear(|trouble| trouble == Trouble::Listening) {
+                    info!(shared.logger, # "resolved", "other nodes can connect to this one again, after {lasted:.0?}");
+                }
+            }
+            // The caller has already closed the connection. This does not affect later ones.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            Err(error) => {
+                if is_out_of_descriptors(&error) {
+                    // Close connections whose caller has not introduced itself, because a peer may need their file
+                    // descriptors.
+                    let closed = shared.strangers.close_oldest_beyond(shared.strangers.len() / 2);
+                    add(&shared.counters.unauthenticated_closed, closed);
+                }
+                if shared.alarms.raise(Trouble::Listening) {
+                    warn!(
+                        shared.logger,
+                        "other nodes cannot connect to this one: {error}; raise the limits of this process (`ulimit -n`, `ulimit -u`)"
+                    );
+                }
+                shared.threads.sleep(back_off.next());
+            }
+        }
+    }
+}
+
+/// Starts a thread for an incoming connection.
+fn take(shared: &Arc<Shared>, socket: TcpStream) -> io::Result<()> {
+    if shared.threads.are_stopping() {
+        return Ok(());
+    }
+    add(&shared.counters.accepted, 1);
+    let socket = Socket::new(socket);
+    let stranger = shared.strangers.add(&socket)?;
+    // Close the oldest ones first. A real node has introduced itself by then, and new callers still get a chance.
+    let closed = shared.strangers.close_oldest_beyond(shared.options.max_unauthenticated);
+    add(&shared.counters.unauthenticated_closed, closed);
+    let own = Arc::clone(shared);
+    let name = shared.thread_name("caller");
+    shared.threads.spawn(name, move || messages::run(&own, &socket, stranger))
+}
+
+/// Wakes the listening thread by connecting to it.
+pub(crate) fn wake(listens_at: SocketAddr) {
+    let ip = match listens_at.ip() {
+        ip if !ip.is_unspecified() => ip,
+        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+    };
+    // This fails if the thread has already ended, which is fine.
+    let _woken = TcpStream::connect_timeout(&SocketAddr::new(ip, listens_at.port()), WAKE_TIMEOUT);
+}

@@ -1,0 +1,245 @@
+//! The thread that receives messages from one caller.
+
+use std::{
+    cell::OnceCell,
+    io::{self, Read, Write as _},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use slog::{debug, warn};
+
+use super::snapshots;
+use crate::{
+    consensus::{Envelope, NodeId},
+    group::GroupId,
+    transport::{
+        heartbeat::ServerHeartbeat,
+        tcp::{
+            alarms::Trouble,
+            client::ClientConnection,
+            deadline::Deadline,
+            frame::{self, FrameError, FrameReader, Kind},
+            handshake::{Caller, secure_inbound},
+            hello::{Purpose, error::HandshakeError},
+            peer::Peer,
+            security::{Reading, Writing},
+            sockets::{OpenSocket, Socket},
+            state::Shared,
+            statistics::add,
+        },
+    },
+    util::deferred::Steps,
+    wire::{self, WireError},
+};
+
+/// Performs the handshake with a caller, and then receives what it sends.
+pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, stranger: OpenSocket) {
+    match accept(shared, socket) {
+        Ok(Some((caller, reading, writing))) => serve(shared, caller, socket, stranger, reading, writing),
+        Ok(None) => stranger.release(),
+        Err(error) => refuse(shared, socket, &error),
+    }
+}
+
+/// Performs the handshake. Returns `None` for a visitor, which the reception serves from then on.
+fn accept(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, Writing)>, HandshakeError> {
+    socket.set_nodelay(true)?;
+    let introduction = shared.introduction();
+    let mut channel = secure_inbound(&shared.options, socket.clone(), introduction.deadline)?;
+    let is_ours = |node| shared.peer(node).is_some();
+    let caller = introduction.answer(&mut *channel, is_ours)?;
+    if caller.is_client() {
+        if let Some(client_acceptor) = shared.client_acceptor() {
+            client_acceptor.accept(ClientConnection::new(channel)?);
+        }
+        return Ok(None);
+    }
+    let (reading, writing) = channel.split(shared.options.idle_timeout)?;
+    Ok(Some((caller, reading, writing)))
+}
+
+/// Records that a caller was refused.
+fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
+    if let HandshakeError::DuplicateNode(node) = error {
+        // Also close the connection of the process that was accepted before the other one called.
+        shared.incoming.close_of(*node);
+    }
+    let count = shared.counters.refused.add(error.refusal().word(), 1);
+    if let HandshakeError::NotReady { cluster } = error {
+        // Callers will try again, so this needs no warning.
+        return shared.note_claim(*cluster);
+    }
+    if !shared.threads.are_stopping() && shared.alarms.raise(Trouble::Caller(error.refusal())) {
+        let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
+        warn!(shared.logger, "refused a connection from {from}: {error}"; "times" => count);
+    }
+}
+
+fn serve(
+    shared: &Arc<Shared>,
+    caller: Caller,
+    socket: &Socket,
+    stranger: OpenSocket,
+    reading: Reading,
+    writing: Writing,
+) {
+    let node = caller.node;
+    let (is_ours, max) = (shared.peer(node).is_some(), shared.options.max_connections);
+    let Some(entered) = shared.incoming.enter(caller, socket, is_ours, max) else {
+        return add(&shared.counters.connections_refused, 1);
+    };
+    if shared.removed.read().contains(&node) {
+        // `refuse_peer` was called for this node during the handshake.
+        return;
+    }
+    stranger.release();
+    let hearing = Hearing { shared, node, peer: OnceCell::new() };
+    // The peer is running, so connect to it now instead of waiting for the next attempt.
+    if let Some(peer) = hearing.peer().filter(|peer| !peer.is_connected()) {
+        peer.queue.hurry();
+    }
+    debug!(shared.logger, "{node} has connected to this node -> receive its messages"; "peer" => %node, "purpose" => ?caller.purpose);
+    let end = match caller.purpose {
+        Purpose::Messages => hearing.messages(reading, writing),
+        Purpose::Snapshot => snapshots::receive(&hearing, socket, reading, writing),
+        Purpose::Client => Ok(()),
+    };
+    hearing.note_end(caller.purpose, end);
+    drop(entered);
+}
+
+/// Reads from a caller, and sends it an empty pong if bytes arrive for a while without a ping among them. On a slow
+/// link, pings wait behind large messages. The caller would close the connection, and such a message would never arrive.
+struct KeepAliveReader {
+    reading: Reading,
+    writing: Writing,
+    interval: Duration,
+    next_pong: Deadline,
+}
+
+impl KeepAliveReader {
+    fn pong(&mut self, body: &[u8]) -> io::Result<()> {
+        self.next_pong = Deadline::after(self.interval);
+        let mut pong = BytesMut::new();
+        frame::put(&mut pong, Kind::Pong, body);
+        self.writing.write_all(&pong)?;
+        self.writing.flush()
+    }
+}
+
+impl Read for KeepAliveReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.next_pong.has_passed() {
+            self.pong(&[])?;
+        }
+        self.reading.read(buffer)
+    }
+}
+
+/// An accepted caller.
+pub(crate) struct Hearing<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) node: NodeId,
+    peer: OnceCell<Arc<Peer>>,
+}
+
+/// Why the connection of an accepted caller was closed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HearingError {
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error("it sent an invalid message: {0}")]
+    Message(#[from] WireError),
+    #[error("it sent a message from {from} to {to}, which it must not send")]
+    Forged { from: NodeId, to: NodeId },
+    #[error("a snapshot of {bytes} bytes is above the {max} allowed: raise max_snapshot_bytes")]
+    SnapshotTooLarge { bytes: u64, max: u64 },
+    #[error("an arriving snapshot cannot be stored: {0}; check the free space in snapshot_directory")]
+    Spool(io::Error),
+    #[error(
+        "the checksum of a snapshot does not match: the received data is dropped, and the snapshot is sent again"
+    )]
+    SnapshotDamaged,
+}
+
+impl From<io::Error> for HearingError {
+    fn from(error: io::Error) -> Self {
+        Self::Frame(FrameError::Broken(error))
+    }
+}
+
+impl Hearing<'_> {
+    /// Returns the peer with its statistics, if the caller is one of the peers. The caller may become one while it is
+    /// connected.
+    pub(crate) fn peer(&self) -> Option<&Peer> {
+        if self.peer.get().is_none()
+            && let Some(peer) = self.shared.peer(self.node)
+        {
+            // Setting this cannot fail, because it was just empty, and only this thread uses it.
+            let _set = self.peer.set(peer);
+        }
+        self.peer.get().map(|peer| &**peer)
+    }
+
+    /// Delivers messages to the node and answers pings, until the connection fails.
+    fn messages(&self, reading: Reading, writing: Writing) -> Result<(), HearingError> {
+        let interval = self.shared.options.idle_timeout / 2;
+        let connection = KeepAliveReader { reading, writing, interval, next_pong: Deadline::after(interval) };
+        let mut frames = FrameReader::new(connection, self.shared.options.max_message_bytes);
+        let steps = Steps::new();
+        loop {
+            let mut frame = frames.read_next()?;
+            steps.begin(frames.has_next());
+            self.count_bytes(frame.body.len());
+            if let Some(group) = frame::take_group(&mut frame, Kind::Message) {
+                let envelope = self.checked(group, wire::decode(frame.body)?)?;
+                if let Some(peer) = self.peer() {
+                    add(&peer.counters.messages_received, 1);
+                }
+                self.shared.deliver(group, envelope);
+            } else if frame.kind == Kind::Ping {
+                // The answer may have to wait for the connection.
+                steps.carry_out();
+                frames.connection().pong(&frame.body)?;
+            } else if frame.kind == Kind::ServerHeartbeat {
+                let beat = ServerHeartbeat::decode(&frame.body).ok_or(FrameError::Misplaced(frame.kind))?;
+                self.shared.hear_beat(self.node, beat);
+            } else if frame.kind == Kind::Address {
+                self.shared.learn_address(self.node, &frame.body);
+            } else {
+                return Err(FrameError::Misplaced(frame.kind).into());
+            }
+            steps.end(frames.has_next());
+        }
+    }
+
+    /// Returns the message if its sender is on the calling server and its receiver on this one.
+    pub(crate) fn checked(&self, group: GroupId, envelope: Envelope) -> Result<Envelope, HearingError> {
+        let Envelope { from, to, .. } = envelope;
+        let is_honest =
+            group.server_of(from) == self.node && group.server_of(to) == self.shared.identity.node;
+        if is_honest { Ok(envelope) } else { Err(HearingError::Forged { from, to }) }
+    }
+
+    pub(crate) fn count_bytes(&self, body: usize) {
+        if let Some(peer) = self.peer() {
+            add(&peer.counters.bytes_received, frame::HEADER_LENGTH + body);
+        }
+    }
+
+    fn note_end(&self, purpose: Purpose, end: Result<(), HearingError>) {
+        let Err(error) = end else { return };
+        let logger = &self.shared.logger;
+        let is_broken = |cause: &io::Error| cause.kind() != io::ErrorKind::InvalidData;
+        if matches!(&error, HearingError::Frame(FrameError::Broken(cause)) if is_broken(cause)) {
+            return debug!(logger, "{error} -> wait until the peer connects again"; "peer" => %self.node);
+        }
+        let count = self.shared.counters.malformed.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.shared.alarms.raise(Trouble::Malformed) {
+            warn!(logger, "closed a connection from {}: {error}", self.node; "peer" => %self.node, "purpose" => ?purpose,
+                "times" => count);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The thread that sends messages to one peer.
+//!
+//! The thread connects to the peer, and connects again when the connection breaks. It writes the messages that the
+//! node's event loop could not write without blocking, and sends pings. A second thread reads the answers while the
+//! connection is open, so that a broken connection is noticed at once, and not only with the next message.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use slog::{debug, info};
+
+use crate::{
+    env::thread,
+    group::GroupId,
+    transport::tcp::{
+        deadline::{Deadline, Stopwatch},
+        frame::{FrameReader, Kind},
+        handshake::Terms,
+        hello::Purpose,
+        outbound::{Connection, dial},
+        peer::{Peer, queue::Woken, writer::Outlet},
+        security::Reading,
+        state::Shared,
+    },
+    util::backoff::Backoff,
+};
+
+/// The size of the answer to a ping.
+const PONG_BYTES: usize = 8;
+
+/// Sends messages to `peer` until it is closed.
+pub(crate) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>) {
+    let mut back_off = shared.back_off(peer.id.0);
+    while !peer.is_closed() {
+        peer.set_connected(false);
+        attempt(shared, peer, &mut back_off);
+        peer.set_connected(false);
+        // The waiting messages are old, and Raft will send them again. Drop them, so that the next connection starts
+        // with new ones.
+        let mut dropped = peer.drop_waiting();
+        if !peer.is_closed() {
+            // The main group always gets a report. Other groups get one only if they had messages to send, because
+            // there may be thousands of them.
+            dropped.retain(|queued| queued.group() != Some(GroupId::MAIN));
+            shared.report_lost(dropped);
+            shared.report_unreachable(GroupId::MAIN, peer.id);
+            peer.queue.pause(back_off.next());
+        }
+    }
+}
+
+/// Connects to the peer, and sends messages until the connection breaks.
+fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, back_off: &mut Backoff) {
+    match dial(shared, peer, Purpose::Messages) {
+        Ok(connection) => {
+            peer.queue.settle();
+            peer.note_connected();
+            let link = Link { shared: Arc::clone(shared), peer: Arc::clone(peer), since: Stopwatch::start() };
+            let end = link.carry(connection);
+            if !peer.is_closed() {
+                info!(
+                    peer.logger,
+                    "lost the connection to {} at {}, connecting again: {end}",
+                    peer.id,
+                    peer.address()
+                );
+            }
+            // A successful handshake does not prove that the connection works. Reset the waiting time only if the
+            // connection has lasted.
+            if link.since.elapsed() >= shared.options.max_backoff {
+                back_off.reset();
+            }
+        }
+        Err(error) if !peer.is_closed() => {
+            peer.note_failure(error.refusal(), &error);
+            peer.try_other_address();
+        }
+        Err(_) => {}
+    }
+}
+
+/// An open connection to a peer.
+#[derive(Clone)]
+struct Link {
+    shared: Arc<Shared>,
+    peer: Arc<Peer>,
+    since: Stopwatch,
+}
+
+impl Link {
+    /// Sends messages and reads answers until one of them fails. Returns the error.
+    fn carry(&self, connection: Connection) -> io::Error {
+        let Connection { reading, writing, terms, open } = connection;
+        let mut outlet = Outlet::new(writing, terms.max_message_bytes);
+        if let Some(address) = &self.shared.options.address {
+            outlet.introduce(address);
+        }
+        *self.peer.outlet.lock() = Some(outlet);
+        let open = Arc::new(open);
+        let (link, socket) = (self.clone(), Arc::clone(&open));
+        let hear = move || {
+            link.shared.threads.catch("ear", || link.hear(reading));
+            // Wake the other thread, which may be waiting for messages or blocked in a write.
+            link.peer.queue.interrupt();
+            socket.shut();
+        };
+        let name = self.shared.thread_name(&format!("ear-{}", self.peer.id));
+        let end = match thread::Builder::new().name(name).spawn(hear).map(thread::JoinGuard::new) {
+            Ok(_reader) => {
+                let end = self.speak(terms);
+                open.shut();
+                end
+            }
+            Err(error) => error,
+        };
+        open.shut();
+        *self.peer.outlet.lock() = None;
+        end
+    }
+
+    /// Writes messages, and sends three pings within the idle timeout of either side.
+    fn speak(&self, terms: Terms) -> io::Error {
+        let ping_interval = self.shared.options.idle_timeout.min(terms.idle) / 3;
+        let mut next_ping = Deadline::after(Duration::ZERO);
+        loop {
+            let is_time = next_ping.has_passed();
+            if is_time {
+                self.shared.arrivals.drop_old();
+                self.shared.tell_what_is_over();
+                next_ping = Deadline::after(ping_interval);
+            } else {
+                match self.peer.queue.wait(next_ping) {
+                    Woken::Messages => {}
+                    Woken::Time => continue,
+                    Woken::Interruption => return io::Error::other("the peer is gone, or has moved"),
+                }
+            }
+            let mut outlet = self.peer.outlet.lock();
+            let written = match &mut *outlet {
+                Some(outlet) if is_time => outlet.ask(&self.peer, self.since.micros().to_be_bytes()),
+                Some(outlet) => outlet.write(&self.peer),
+                None => return io::Error::other("the connection is closed"),
+            };
+            if let Err(error) = written {
+                return error;
+            }
+        }
+    }
+
+    /// Reads answers until the connection ends.
+    fn hear(&self, reading: Reading) {
+        let mut frames = FrameReader::new(reading, PONG_BYTES);
+        loop {
+            match frames.read_next() {
+                Ok(frame) if frame.kind == Kind::Pong && frame.body.len() == PONG_BYTES => {
+                    let asked = frame.body.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+                    let round_trip = self.since.micros().saturating_sub(asked).max(1);
+                    self.peer.counters.round_trip.store(round_trip, Ordering::Relaxed);
+                }
+                // The peer is receiving a large frame, behind which the pings have to wait.
+                Ok(frame) if frame.kind == Kind::Pong && frame.body.is_empty() => {}
+                Ok(frame) => return debug!(self.peer.logger, "unexpected {:?} -> closing", frame.kind),
+                Err(error) => return debug!(self.peer.logger, "no answers: {error} -> closing"),
+            }
+        }
+    }
+}

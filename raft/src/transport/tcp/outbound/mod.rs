@@ -1,0 +1,101 @@
+//! The threads that connect to a peer, and send messages and snapshots to it.
+
+pub(crate) mod messages;
+pub(crate) mod snapshots;
+
+use std::{io, sync::Arc};
+
+use slog::{info, warn};
+
+use super::{
+    alarms::Trouble,
+    dial::{DialError, reach},
+    handshake::{Terms, secure_outbound},
+    hello::{Purpose, error::HandshakeError},
+    peer::Peer,
+    security::{Reading, Writing},
+    sockets::{OpenSocket, Socket},
+    state::Shared,
+};
+use crate::consensus::NodeId;
+
+/// The maximum number of peers up to which this node adds a peer that it knows only from an incoming connection.
+/// Without this limit, a caller that invents node ids could start any number of threads here.
+const MAX_LEARNED_PEERS: usize = 32;
+
+/// A connection to a peer whose handshake was successful.
+pub(super) struct Connection {
+    pub(super) reading: Reading,
+    pub(super) writing: Writing,
+    pub(super) terms: Terms,
+    /// Dropping it closes the connection.
+    pub(super) open: OpenSocket,
+}
+
+/// Connects to `peer`. The address is resolved each time.
+pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Connection, DialError> {
+    let is_stopping = || shared.threads.are_stopping();
+    let (socket, open) = loop {
+        let address = peer.address();
+        let socket = Socket::new(reach(&address, shared.options.connect_timeout, is_stopping)?);
+        if let Some(open) = peer.add_socket(&socket, &address).map_err(HandshakeError::from)? {
+            break (socket, open);
+        }
+    };
+    // The sender already combines messages, so the delay of Nagle's algorithm would only cost time.
+    socket.set_nodelay(true).map_err(HandshakeError::from)?;
+    let introduction = shared.introduction();
+    let (cluster, deadline) = (shared.identity.cluster, introduction.deadline);
+    let mut channel = secure_outbound(&shared.options, socket, cluster, peer.id, deadline)?;
+    let terms = introduction.call(&mut *channel, peer.id, purpose)?;
+    let (reading, writing) = channel.split(shared.options.idle_timeout).map_err(HandshakeError::from)?;
+    Ok(Connection { reading, writing, terms, open })
+}
+
+impl Shared {
+    /// Sets the address of `node`, and starts its threads if it is new.
+    pub(super) fn set_peer(self: &Arc<Self>, node: NodeId, address: String) {
+        let _starting = self.starting.lock();
+        if node == self.identity.node || self.threads.are_stopping() {
+            return;
+        }
+        self.removed.write().remove(&node);
+        if self.alarms.clear(|trouble| trouble == Trouble::Unaddressed(node)).is_some() {
+            info!(self.logger, # "resolved", "the address of {node} is known now: {address}"; "peer" => %node);
+        }
+        if let Some(peer) = self.peer(node) {
+            return peer.move_to(address);
+        }
+        let peer = Arc::new(Peer::new(node, address, &self.options, &self.logger));
+        match self.start_peer(&peer) {
+            Ok(()) => drop(self.peers.write().insert(node, peer)),
+            Err(error) => {
+                warn!(self.logger, "cannot send messages to {node}, because no thread can be started for it: \
+                    {error}; raise the limit on threads, and restart this node"; "peer" => %node);
+                peer.close();
+            }
+        }
+    }
+
+    /// Sets the address that a node has announced for itself. It replaces the known one, because the node knows its own
+    /// address best.
+    pub(super) fn learn_address(self: &Arc<Self>, node: NodeId, address: &[u8]) {
+        let has_room = self.peers.read().len() < MAX_LEARNED_PEERS;
+        let Ok(address) = str::from_utf8(address) else { return };
+        if self.peer(node).is_some() || has_room {
+            self.set_peer(node, address.to_owned());
+        }
+        if let Some(peer) = self.peer(node) {
+            peer.note_announced(address.to_owned());
+        }
+    }
+
+    fn start_peer(self: &Arc<Self>, peer: &Arc<Peer>) -> io::Result<()> {
+        let (shared, own) = (Arc::clone(self), Arc::clone(peer));
+        let name = self.thread_name(&format!("to-{}", peer.id));
+        self.threads.supervise(name, self.back_off(peer.id.0), move || messages::run(&shared, &own))?;
+        let (shared, own) = (Arc::clone(self), Arc::clone(peer));
+        let name = self.thread_name(&format!("snap-{}", peer.id));
+        self.threads.supervise(name, self.back_off(peer.id.0), move || snapshots::run(&shared, &own))
+    }
+}

@@ -1,0 +1,313 @@
+//! A node to which this one sends messages.
+
+pub(crate) mod encoded_entries;
+pub(crate) mod message;
+pub(crate) mod queue;
+pub(crate) mod write_buffer;
+pub(crate) mod writer;
+
+use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
+
+use slog::{Logger, debug, info, o, warn};
+
+use super::{
+    alarms::{Alarms, Trouble},
+    options::TcpOptions,
+    sockets::{OpenSocket, Socket, Sockets},
+    statistics::{ConnectionRefusal, Dropped, PeerCounters, PeerStatistics, add},
+};
+use crate::{
+    consensus::NodeId,
+    env::sync::{Condvar, Mutex},
+};
+use message::{GroupMessage, Queued};
+use queue::Queue;
+use writer::Outlet;
+
+/// A node to which this one sends messages, with its address, its queue and its statistics.
+pub(crate) struct Peer {
+    pub(super) id: NodeId,
+    addresses: Mutex<Addresses>,
+    pub(super) queue: Queue<Queued>,
+    /// The open connection, or `None`. A thread that writes holds the lock.
+    pub(super) outlet: Mutex<Option<Outlet>>,
+    pub(super) snapshot: SnapshotSlot,
+    /// The open connections to the peer.
+    pub(super) sockets: Sockets,
+    pub(super) counters: PeerCounters,
+    pub(super) alarms: Alarms,
+    /// The maximum time until the next attempt to connect.
+    max_backoff: Duration,
+    pub(super) logger: Logger,
+}
+
+/// The addresses at which a peer may be reached. They differ if this node learns of two moves in the wrong order: first
+/// the peer connects and announces its latest address, and then the directory contains the one before.
+struct Addresses {
+    /// The address that was [set](Peer::move_to).
+    set: String,
+    /// The latest address that the peer has announced itself.
+    announced: Option<String>,
+    /// Whether the announced address is used, and not the one that was set.
+    uses_announced: bool,
+}
+
+impl Addresses {
+    fn current(&self) -> &String {
+        self.announced.as_ref().filter(|_| self.uses_announced).unwrap_or(&self.set)
+    }
+}
+
+/// The snapshot that is being sent, and the waiting ones, at most one for each group.
+#[derive(Default)]
+pub(super) struct SnapshotSlot {
+    state: Mutex<SlotState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct SlotState {
+    waiting: VecDeque<GroupMessage>,
+    under_way: Option<GroupMessage>,
+    is_closed: bool,
+}
+
+impl Peer {
+    pub(super) fn new(id: NodeId, address: String, options: &TcpOptions, logger: &Logger) -> Self {
+        Self {
+            id,
+            addresses: Mutex::new(Addresses { set: address, announced: None, uses_announced: false }),
+            queue: Queue::new(options.max_queue_messages, options.max_queue_bytes),
+            outlet: Mutex::default(),
+            snapshot: SnapshotSlot::default(),
+            sockets: Sockets::default(),
+            counters: PeerCounters::default(),
+            alarms: Alarms::new(),
+            max_backoff: options.max_backoff,
+            logger: logger.new(o!("peer" => id.to_string())),
+        }
+    }
+
+    pub(super) fn address(&self) -> String {
+        self.addresses.lock().current().clone()
+    }
+
+    /// Changes the address of the peer, and closes the connections to the old one.
+    pub(super) fn move_to(&self, address: String) {
+        {
+            let mut addresses = self.addresses.lock();
+            let is_unchanged = *addresses.current() == address;
+            addresses.set = address;
+            addresses.uses_announced = false;
+            if is_unchanged {
+                return;
+            }
+        }
+        self.sockets.close_all();
+        self.queue.hurry();
+    }
+
+    /// Notes the address that the peer has announced itself. It is tried too if the peer is not reached at another one.
+    pub(super) fn note_announced(&self, address: String) {
+        self.addresses.lock().announced = Some(address);
+    }
+
+    /// Has the next attempt to connect use the other address, if there is one, because this attempt has failed.
+    pub(super) fn try_other_address(&self) {
+        let mut addresses = self.addresses.lock();
+        addresses.uses_announced = !addresses.uses_announced && addresses.announced.is_some();
+    }
+
+    /// Adds a socket that was connected to `address`. Returns `None` if the peer has [moved](Self::move_to) since then,
+    /// because `move_to` closes only the sockets that were added before.
+    ///
+    /// # Errors
+    /// Returns an error if the peer is closed.
+    pub(super) fn add_socket(&self, socket: &Socket, address: &str) -> io::Result<Option<OpenSocket>> {
+        let open = self.sockets.add(socket)?;
+        let is_current = self.addresses.lock().current() == address;
+        Ok(is_current.then_some(open))
+    }
+
+    /// Queues a message for [`send_queued`](Self::send_queued). Returns the messages that were dropped to make room.
+    pub(super) fn enqueue(&self, queued: Queued) -> Vec<Queued> {
+        let dropped = self.queue.push(queued);
+        self.drop_messages(Dropped::QueueFull, dropped.len());
+        dropped
+    }
+
+    /// Sends the queued messages without blocking. If the connection does not accept them, or another thread is
+    /// writing, the peer's thread sends them.
+    pub(super) fn send_queued(&self) {
+        self.queue.send(&self.outlet, |outlet| outlet.write_at_once(self));
+    }
+
+    /// Sends a snapshot, unless one of the same group is already being sent.
+    pub(super) fn send_snapshot(&self, snapshot: GroupMessage) {
+        if self.snapshot.put(snapshot) {
+            self.drop_messages(Dropped::Superseded, 1);
+        }
+    }
+
+    /// Removes the waiting messages and snapshots, because there is no connection, and returns them.
+    pub(super) fn drop_waiting(&self) -> VecDeque<Queued> {
+        let dropped = self.queue.clear();
+        self.drop_messages(Dropped::Disconnected, dropped.len());
+        dropped
+    }
+
+    pub(super) fn drop_messages(&self, reason: Dropped, count: usize) {
+        if count > 0 {
+            self.counters.dropped.add(reason.word(), count as u64);
+        }
+    }
+
+    /// Records a failed attempt to connect.
+    pub(super) fn note_failure(&self, reason: ConnectionRefusal, error: &dyn std::error::Error) {
+        add(&self.counters.failed_attempts, 1);
+        self.counters.refused.add(reason.word(), 1);
+        if self.alarms.raise(Trouble::Disconnected(reason)) {
+            let (peer, address, interval) = (self.id, self.address(), self.max_backoff);
+            warn!(
+                self.logger,
+                "cannot connect to {peer} at {address}, retrying every {interval:.0?}: {error}"
+            );
+        }
+    }
+
+    /// Records a successful attempt to connect.
+    pub(super) fn note_connected(&self) {
+        let is_first = self.counters.connections.fetch_add(1, Ordering::Relaxed) == 0;
+        self.set_connected(true);
+        let (peer, address) = (self.id, self.address());
+        match self.alarms.clear(|trouble| matches!(trouble, Trouble::Disconnected(_))) {
+            Some(lasted) => {
+                info!(self.logger, # "resolved", "connected to {peer} at {address}, after {lasted:.0?} without success");
+            }
+            // In a healthy cluster, every server connects to every other, so the first connection is not worth a
+            // message at a higher level.
+            None if is_first => debug!(self.logger, "connected to {peer} at {address}"),
+            None => info!(self.logger, # "resolved", "connected to {peer} at {address} again"),
+        }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.queue.is_closed()
+    }
+
+    /// Stops sending to the peer, and ends its threads.
+    pub(super) fn close(&self) {
+        self.queue.close();
+        self.snapshot.close();
+        self.sockets.close();
+    }
+
+    pub(super) fn statistics(&self) -> PeerStatistics {
+        self.counters.statistics(self.id, self.queue.length())
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.counters.is_connected.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_connected(&self, is_connected: bool) {
+        self.counters.is_connected.store(is_connected, Ordering::Relaxed);
+    }
+}
+
+impl SnapshotSlot {
+    /// Adds a snapshot, unless one of its group is being sent. If a newer one replaced it, the transfer would have to
+    /// start again, and might never finish. When the current transfer ends, the transport reports that to the node,
+    /// which then offers another snapshot if the peer still needs one.
+    ///
+    /// Returns whether the new snapshot replaces one that is being sent. This happens if that one is from an earlier
+    /// term, because the receiver would ignore it.
+    fn put(&self, snapshot: GroupMessage) -> bool {
+        let mut state = self.state.lock();
+        let under_way = state.under_way.as_ref().filter(|other| other.group == snapshot.group);
+        if state.is_closed || under_way.is_some_and(|other| other.envelope.term >= snapshot.envelope.term) {
+            return false;
+        }
+        let mut superseded = under_way.is_some();
+        if let Some(other) = state.waiting.iter_mut().find(|other| other.group == snapshot.group) {
+            *other = snapshot;
+            superseded = true;
+        } else {
+            state.waiting.push_back(snapshot);
+        }
+        self.changed.notify_all();
+        superseded
+    }
+
+    /// Waits for the next snapshot to send. Returns `None` when the peer is closed.
+    pub(super) fn take(&self) -> Option<GroupMessage> {
+        let mut state = self.state.lock();
+        while state.waiting.is_empty() && !state.is_closed {
+            self.changed.wait(&mut state);
+        }
+        state.under_way = if state.is_closed { None } else { state.waiting.pop_front() };
+        state.under_way.clone()
+    }
+
+    /// Returns whether the snapshot that is being sent is obsolete.
+    pub(super) fn is_superseded(&self) -> bool {
+        let state = self.state.lock();
+        let is_of_group = |other: &GroupMessage| {
+            state.under_way.as_ref().is_some_and(|under_way| under_way.group == other.group)
+        };
+        state.is_closed || state.waiting.iter().any(is_of_group)
+    }
+
+    /// Ends the current transfer, whether it was successful or not. Returns its snapshot, if there was one.
+    pub(super) fn finish(&self) -> Option<GroupMessage> {
+        self.state.lock().under_way.take()
+    }
+
+    fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.changed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::env::net::{TcpListener, TcpStream};
+
+    use slog::Discard;
+
+    use super::*;
+    use crate::{
+        consensus::{Envelope, Message, Term},
+        group::GroupId,
+    };
+
+    #[test]
+    fn the_snapshots_that_wait_for_a_removed_peer_are_not_sent() {
+        let snapshots = SnapshotSlot::default();
+        for group in [GroupId(1), GroupId(2)] {
+            let (from, to, term) = (NodeId(1), NodeId(2), Term(1));
+            snapshots.put(GroupMessage {
+                group,
+                envelope: Envelope { from, to, term, message: Message::TimeoutNow },
+            });
+        }
+        assert!(snapshots.take().is_some());
+        snapshots.close();
+        assert!(snapshots.take().is_none());
+    }
+
+    #[test]
+    fn a_connection_to_the_old_address_is_not_used_if_the_peer_has_moved_meanwhile() {
+        let logger = Logger::root(Discard, o!());
+        let peer = Peer::new(NodeId(2), "old".to_owned(), &TcpOptions::default(), &logger);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = Socket::new(
+            TcpStream::connect_timeout(&listener.local_addr().unwrap(), std::time::Duration::from_secs(60))
+                .unwrap(),
+        );
+        assert!(peer.add_socket(&socket, "old").unwrap().is_some());
+        peer.move_to("new".to_owned());
+        assert!(peer.add_socket(&socket, "old").unwrap().is_none());
+        assert_eq!(peer.sockets.len(), 0);
+    }
+}

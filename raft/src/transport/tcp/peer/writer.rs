@@ -1,0 +1,231 @@
+//! Writes messages to the connection of a peer.
+//!
+//! The thread that holds the outlet writes to the connection. Usually this is the node's event loop, which avoids
+//! waking another thread. If the connection does not accept all messages without blocking, the peer's thread writes the
+//! rest. Only the thread that holds the outlet takes messages from the queue, so they are sent in order.
+
+use std::io;
+
+use slog::warn;
+
+use super::{
+    Peer,
+    message::{Content, GroupMessage, Queued},
+    write_buffer::{FrameBuffer, TooLarge},
+};
+use crate::transport::tcp::{
+    alarms::Trouble,
+    frame::Kind,
+    security::Writing,
+    statistics::{Dropped, add},
+};
+
+/// The maximum size of the messages that are encoded for one write.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// The maximum size of the messages that the node's event loop encodes and writes itself. More would delay its other
+/// work.
+const MAX_BYTES_AT_ONCE: usize = 64 << 10;
+
+/// The sending direction of a connection to a peer, with its buffers.
+pub(crate) struct Outlet {
+    writing: Writing,
+    /// The messages that are being encoded. The vector is empty between calls, and kept to avoid allocations.
+    taken: Vec<Queued>,
+    /// The encoded messages that are not written yet.
+    frames: FrameBuffer,
+    max_message_bytes: usize,
+}
+
+impl Outlet {
+    pub(crate) fn new(writing: Writing, max_message_bytes: usize) -> Self {
+        Self { writing, taken: Vec::new(), frames: FrameBuffer::default(), max_message_bytes }
+    }
+
+    /// Tells the peer the address of this node. Called before anything else is sent.
+    pub(crate) fn introduce(&mut self, address: &str) {
+        self.frames.frame(Kind::Address, address.as_bytes());
+    }
+
+    /// Writes the waiting messages, up to about [`MAX_BATCH_BYTES`]. Blocks until the connection accepts them.
+    pub(crate) fn write(&mut self, peer: &Peer) -> io::Result<()> {
+        self.encode(peer, MAX_BATCH_BYTES);
+        add(&peer.counters.bytes_sent, self.frames.write_to(&mut self.writing)?);
+        Ok(())
+    }
+
+    /// Writes a ping.
+    pub(crate) fn ask(&mut self, peer: &Peer, question: [u8; 8]) -> io::Result<()> {
+        self.frames.frame(Kind::Ping, &question);
+        add(&peer.counters.bytes_sent, self.frames.write_to(&mut self.writing)?);
+        Ok(())
+    }
+
+    /// Writes the waiting messages as far as possible without blocking. Returns whether everything was written. If not,
+    /// the peer's thread has to continue, and to handle the error if the connection has failed.
+    pub(crate) fn write_at_once(&mut self, peer: &Peer) -> bool {
+        let (_, bytes) = peer.queue.length();
+        if !self.writing.takes_at_once() || !self.frames.is_empty() || bytes > MAX_BYTES_AT_ONCE {
+            return false;
+        }
+        self.encode(peer, MAX_BYTES_AT_ONCE);
+        let (written, _) = self.frames.write_at_once(&mut *self.writing);
+        add(&peer.counters.bytes_sent, written);
+        self.frames.is_empty() && self.writing.takes_at_once()
+    }
+
+    fn encode(&mut self, peer: &Peer, max_bytes: usize) {
+        let mut sent = 0;
+        peer.queue.take(&mut self.taken, max_bytes);
+        for queued in self.taken.drain(..) {
+            match queued.content {
+                Content::Message(message, run) => {
+                    match self.frames.message(&message, run.as_deref(), self.max_message_bytes) {
+                        Ok(()) => sent += 1,
+                        Err(error) => note_too_large(peer, &message, &error),
+                    }
+                }
+                // Drop a beat that is too large. The peer notices that one is missing, and keeps its groups awake.
+                Content::ServerHeartbeat(beat) if beat.encoded_len() > self.max_message_bytes => {}
+                Content::ServerHeartbeat(beat) => self.frames.beat(&beat),
+            }
+        }
+        add(&peer.counters.messages_sent, sent);
+    }
+}
+
+fn note_too_large(peer: &Peer, message: &GroupMessage, error: &TooLarge) {
+    let count = peer.counters.dropped.add(Dropped::TooLarge.word(), 1);
+    if peer.alarms.raise(Trouble::TooLarge) {
+        let message = message.envelope.message.name();
+        warn!(peer.logger, "cannot send a message to {}: {error}", peer.id; "times" => count, "message" => message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{IoSlice, Write},
+        time::Duration,
+    };
+
+    use slog::{Discard, Logger, o};
+
+    use super::*;
+    use crate::{
+        TcpOptions,
+        consensus::{Envelope, Message, NodeId, Term},
+        group::GroupId,
+        transport::tcp::{deadline::Deadline, peer::queue::Woken, security::Outgoing},
+    };
+
+    /// A connection that accepts a limited number of bytes.
+    struct Narrow(usize);
+
+    impl Write for Narrow {
+        fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+            Ok(buffer.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    impl Outgoing for Narrow {
+        fn takes_at_once(&self) -> bool {
+            true
+        }
+
+        fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+            let taken = slices.iter().map(|slice| slice.len()).sum::<usize>().min(self.0);
+            self.0 -= taken;
+            if taken == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(taken) }
+        }
+    }
+
+    fn peer(room: usize) -> Peer {
+        let logger = Logger::root(Discard, o!());
+        let peer = Peer::new(NodeId(2), String::new(), &TcpOptions::default(), &logger);
+        *peer.outlet.lock() = Some(Outlet::new(Box::new(Narrow(room)), 1 << 20));
+        peer
+    }
+
+    fn enqueue(peer: &Peer) {
+        let (from, to, term) = (NodeId(1), NodeId(2), Term(1));
+        let envelope = Envelope { from, to, term, message: Message::TimeoutNow };
+        let message = GroupMessage { group: GroupId::MAIN, envelope };
+        assert!(peer.enqueue(Queued::message(message, None)).is_empty());
+    }
+
+    /// Returns whether the peer's thread was woken to continue.
+    fn is_handed_over(peer: &Peer) -> bool {
+        peer.queue.wait(Deadline::after(Duration::ZERO)) == Woken::Messages
+    }
+
+    #[test]
+    fn what_is_not_taken_at_once_is_handed_over() {
+        for (room, expected) in [(1 << 20, false), (10, true), (0, true)] {
+            let peer = peer(room);
+            enqueue(&peer);
+            peer.send_queued();
+            assert_eq!(is_handed_over(&peer), expected, "there is room for {room}");
+            assert_eq!(peer.queue.length().0, 0, "it was taken");
+            let mut outlet = peer.outlet.lock().take().unwrap();
+            outlet.write(&peer).unwrap();
+            assert!(outlet.frames.is_empty());
+        }
+    }
+
+    /// A connection that accepts all bytes but has to send them later, like an encrypted one whose socket is full.
+    struct Holding {
+        holds: bool,
+    }
+
+    impl Write for Holding {
+        fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+            Ok(buffer.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            self.holds = false;
+            Ok(())
+        }
+    }
+
+    impl Outgoing for Holding {
+        fn takes_at_once(&self) -> bool {
+            !self.holds
+        }
+
+        fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+            self.holds = true;
+            Ok(slices.iter().map(|slice| slice.len()).sum())
+        }
+    }
+
+    #[test]
+    fn what_was_taken_and_is_not_sent_yet_is_handed_over() {
+        let peer = peer(0);
+        *peer.outlet.lock() = Some(Outlet::new(Box::new(Holding { holds: false }), 1 << 20));
+        enqueue(&peer);
+        peer.send_queued();
+        assert!(is_handed_over(&peer));
+        let mut outlet = peer.outlet.lock().take().unwrap();
+        outlet.write(&peer).unwrap();
+        assert!(outlet.writing.takes_at_once(), "the rest was sent");
+    }
+
+    #[test]
+    fn what_is_sent_while_somebody_writes_or_nobody_is_connected_is_handed_over() {
+        let peer = peer(1 << 20);
+        let mut outlet = peer.outlet.lock();
+        enqueue(&peer);
+        peer.send_queued();
+        assert!(is_handed_over(&peer));
+        *outlet = None;
+        drop(outlet);
+        peer.send_queued();
+        assert!(is_handed_over(&peer));
+        assert_eq!(peer.queue.length().0, 1);
+    }
+}

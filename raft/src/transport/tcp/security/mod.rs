@@ -1,0 +1,148 @@
+//! The channel of a connection: a plain socket, or an encrypted one.
+
+pub(crate) mod noise;
+pub(crate) mod noise_records;
+pub(crate) mod secret;
+#[cfg(feature = "tls")]
+pub(crate) mod tls;
+
+use std::{
+    io::{self, IoSlice, Read, Write},
+    time::Duration,
+};
+
+use super::{deadline::Deadline, hello::identity::Identity, sockets::Socket};
+use crate::env::net::TcpStream;
+
+/// The receiving direction of a connection.
+pub(crate) type Reading = Box<dyn Read + Send>;
+/// The sending direction of a connection.
+pub(crate) type Writing = Box<dyn Outgoing>;
+
+/// The sending direction of a connection. It can be used by a thread that may wait, and by one that may not.
+pub(crate) trait Outgoing: Write + Send {
+    /// Returns whether [`write_at_once`](Self::write_at_once) can send anything. It cannot while earlier bytes still
+    /// have to be sent with [`flush`](Write::flush).
+    fn takes_at_once(&self) -> bool {
+        false
+    }
+
+    /// Writes as many bytes as possible without blocking. Returns [`WouldBlock`](io::ErrorKind::WouldBlock) if it
+    /// cannot write any.
+    fn write_at_once(&mut self, _slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+}
+
+/// A connection whose handshake is not finished.
+pub(super) trait Channel {
+    /// Returns a stream whose reads and writes fail after the deadline. The deadline applies to the whole handshake, so
+    /// a peer cannot delay it by sending single bytes.
+    fn before(&mut self, deadline: Deadline) -> Box<dyn Conversation + '_>;
+
+    /// Splits the connection into its two directions, which different threads can use. A read or a write fails if the
+    /// other side does nothing for `idle`.
+    fn split(self: Box<Self>, idle: Duration) -> io::Result<(Reading, Writing)>;
+
+    /// Returns the socket and the codec that encrypts its data, for callers that must never block.
+    fn into_codec(self: Box<Self>) -> (Socket, Box<dyn Codec>);
+
+    /// Returns whether the other side has proved that it is `claimed`. Always true if the channel does not require a
+    /// proof.
+    fn proves(&self, claimed: &Identity) -> bool;
+}
+
+/// Both directions of a connection.
+pub(super) trait Conversation: Read + Write {}
+
+impl<T: Read + Write> Conversation for T {}
+
+/// Without encryption.
+impl Channel for Socket {
+    fn before(&mut self, deadline: Deadline) -> Box<dyn Conversation + '_> {
+        Box::new(Bounded { socket: self, deadline })
+    }
+
+    fn split(self: Box<Self>, idle: Duration) -> io::Result<(Reading, Writing)> {
+        limit_waits(&self, idle)?;
+        Ok((Box::new(Self::clone(&self)), self))
+    }
+
+    fn into_codec(self: Box<Self>) -> (Socket, Box<dyn Codec>) {
+        (*self, Box::new(PlainCodec))
+    }
+
+    fn proves(&self, _claimed: &Identity) -> bool {
+        true
+    }
+}
+
+impl Outgoing for Socket {
+    fn takes_at_once(&self) -> bool {
+        self.supports_try_write()
+    }
+
+    fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.try_write_vectored(slices)
+    }
+}
+
+/// A socket whose reads and writes fail after a deadline.
+pub(super) struct Bounded<'a> {
+    pub(super) socket: &'a TcpStream,
+    pub(super) deadline: Deadline,
+}
+
+impl Bounded<'_> {
+    fn remaining(&self) -> io::Result<Option<Duration>> {
+        self.deadline.remaining().map(Some).ok_or_else(|| io::ErrorKind::TimedOut.into())
+    }
+}
+
+impl Read for Bounded<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.socket.set_read_timeout(self.remaining()?)?;
+        self.socket.read(buffer)
+    }
+}
+
+impl Write for Bounded<'_> {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        self.socket.set_write_timeout(self.remaining()?)?;
+        self.socket.write(buffer)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.socket.flush()
+    }
+}
+
+/// Makes reads and writes fail after they have waited for `idle`.
+pub(super) fn limit_waits(socket: &TcpStream, idle: Duration) -> io::Result<()> {
+    socket.set_read_timeout(Some(idle))?;
+    socket.set_write_timeout(Some(idle))
+}
+
+/// Encrypts and decrypts the bytes of a socket, for a thread that reads and writes the socket itself.
+pub(crate) trait Codec: Send {
+    /// Removes the complete records from the front of `raw`, and appends their contents to `plain`.
+    fn open(&mut self, raw: &mut Vec<u8>, plain: &mut Vec<u8>) -> io::Result<()>;
+
+    /// Encrypts `plain`, and appends the result to `raw`.
+    fn seal(&mut self, plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()>;
+}
+
+/// Without encryption.
+pub(super) struct PlainCodec;
+
+impl Codec for PlainCodec {
+    fn open(&mut self, raw: &mut Vec<u8>, plain: &mut Vec<u8>) -> io::Result<()> {
+        plain.append(raw);
+        Ok(())
+    }
+
+    fn seal(&mut self, plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()> {
+        raw.extend_from_slice(plain);
+        Ok(())
+    }
+}

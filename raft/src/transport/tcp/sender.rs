@@ -1,0 +1,105 @@
+//! The sender that a node's event loop uses.
+
+use std::{fmt, sync::Arc};
+
+use super::{
+    peer::{
+        encoded_entries::SharedEntries,
+        message::{GroupMessage, Queued},
+    },
+    state::Shared,
+};
+use crate::{
+    consensus::{Envelope, Message, NodeId, SnapshotStatus},
+    group::GroupId,
+    transport::Transport,
+    util::deferred::{Work, put_off},
+};
+
+/// The sender of a [`TcpTransport`](super::TcpTransport), with which a node is started.
+///
+/// Sending never blocks. Messages that a connection does not accept at once are queued, and threads of the transport
+/// send them. After the transport has stopped, messages are dropped.
+pub struct TcpSender {
+    shared: Arc<Shared>,
+    group: GroupId,
+}
+
+impl TcpSender {
+    pub(super) fn new(shared: Arc<Shared>, group: GroupId) -> Self {
+        Self { shared, group }
+    }
+}
+
+impl Transport for TcpSender {
+    fn send(&mut self, messages: &mut Vec<Envelope>) {
+        if messages.is_empty() {
+            return;
+        }
+        // Messages that were dropped because a queue was full. At the end, each sender gets one report.
+        let mut full: Vec<Queued> = Vec::new();
+        let mut run = None;
+        let peers = self.shared.peers.read();
+        for envelope in messages.drain(..) {
+            let server = self.group.server_of(envelope.to);
+            let message = GroupMessage { group: self.group, envelope };
+            let Some(peer) = peers.get(&server) else {
+                lose(&self.shared, server, &message);
+                continue;
+            };
+            if let Message::SnapshotRequest { .. } = &message.envelope.message {
+                peer.send_snapshot(message);
+                continue;
+            }
+            let mut own = None;
+            if let Message::AppendRequest { entries, .. } = &message.envelope.message {
+                own = SharedEntries::of(entries, run.as_ref());
+                run = own.clone().or(run);
+            }
+            full.extend(peer.enqueue(Queued::message(message, own)));
+        }
+        drop(peers);
+        // Send only after all messages are queued. So one write contains all messages for a peer, also those of several
+        // groups.
+        if !put_off(&self.shared) {
+            self.shared.carry_out();
+        }
+        self.shared.report_lost(full);
+    }
+
+    fn max_message_bytes(&self) -> usize {
+        self.shared.options.max_message_bytes
+    }
+
+    fn group(&self) -> GroupId {
+        self.group
+    }
+
+    fn max_descriptors(&self) -> usize {
+        self.shared.options.max_descriptors()
+    }
+}
+
+/// Sends the queued messages.
+impl Work for Shared {
+    fn carry_out(&self) {
+        self.peers.read().values().for_each(|peer| peer.send_queued());
+    }
+}
+
+/// Drops a message whose receiver has no known address.
+fn lose(shared: &Shared, server: NodeId, message: &GroupMessage) {
+    shared.note_unaddressed(server);
+    if matches!(message.envelope.message, Message::SnapshotRequest { .. }) {
+        shared.report_snapshot(message, SnapshotStatus::Lost);
+    }
+}
+
+impl fmt::Debug for TcpSender {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TcpSender")
+            .field("node", &self.shared.identity.node)
+            .field("group", &self.group)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,80 @@
+//! Keeps partly received snapshots when their connection breaks, so that the transfer can be resumed.
+//!
+//! Only leaders send snapshots, and a follower needs one at a time. So a server receives at most one snapshot for each
+//! group. A new connection with a snapshot for the same group closes the older connection, even if it comes from
+//! another server. If both carry the same snapshot, the new connection continues where the old one stopped.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use super::spool::Spool;
+use crate::{
+    consensus::{EntryId, NodeId},
+    env::sync::Mutex,
+    group::GroupId,
+    transport::tcp::{
+        deadline::Deadline,
+        sockets::{Socket, WeakSocket},
+    },
+};
+
+/// The partly received snapshots, one for each group.
+#[derive(Default)]
+pub(crate) struct Arrivals {
+    places: Mutex<BTreeMap<GroupId, Place>>,
+}
+
+#[derive(Default)]
+struct Place {
+    unfinished: Unfinished,
+    /// The connection that receives the snapshot, or that received it last.
+    socket: WeakSocket,
+}
+
+/// The partly received snapshot of a group. The thread that receives it holds the lock.
+pub(crate) type Unfinished = Arc<Mutex<Option<Arrival>>>;
+
+/// A partly received snapshot.
+pub(crate) struct Arrival {
+    pub(crate) origin: Origin,
+    pub(crate) spool: Spool,
+    /// When the snapshot is dropped, unless its sender continues before.
+    deadline: Deadline,
+}
+
+/// The identity of a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Origin {
+    pub(crate) sender: NodeId,
+    /// The last entry that the snapshot contains.
+    pub(crate) last: EntryId,
+    /// The size of its data, in bytes.
+    pub(crate) size: u64,
+}
+
+impl Arrivals {
+    /// Returns the partly received snapshot of a group, for the thread that receives one on `socket`. Closes the
+    /// connection that received it before, so that the thread of that connection ends.
+    pub(crate) fn enter(&self, group: GroupId, socket: &Socket) -> Unfinished {
+        let mut places = self.places.lock();
+        let place = places.entry(group).or_default();
+        place.socket.shut();
+        place.socket = socket.downgrade();
+        Arc::clone(&place.unfinished)
+    }
+
+    /// Drops the snapshots that no sender has continued in time.
+    pub(crate) fn drop_old(&self) {
+        self.places.lock().retain(|_, place| {
+            let is_used = Arc::strong_count(&place.unfinished) > 1;
+            let is_kept = |arrival: &Arrival| !arrival.deadline.has_passed();
+            is_used || place.unfinished.lock().as_ref().is_some_and(is_kept)
+        });
+    }
+}
+
+impl Arrival {
+    /// Creates a snapshot whose data is stored in `spool`. If the connection breaks, the data is kept for `time`.
+    pub(crate) fn new(origin: Origin, spool: Spool, time: Duration) -> Self {
+        Self { origin, spool, deadline: Deadline::after(time) }
+    }
+}

@@ -1,0 +1,56 @@
+//! Describes how much of a snapshot's data was read by the sender, or has arrived at the receiver.
+
+use bytes::{Buf as _, BufMut as _};
+use crc32fast::Hasher;
+
+/// The size and the checksum of the first part of a snapshot's data.
+///
+/// The receiver sends the prefix that it already has. If the sender's data begins with the same bytes, it continues
+/// from there.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Prefix {
+    pub(crate) bytes: u64,
+    pub(crate) checksum: u32,
+}
+
+/// Computes a prefix piece by piece.
+#[derive(Clone, Default)]
+pub(crate) struct GrowingPrefix {
+    bytes: u64,
+    hasher: Hasher,
+}
+
+impl Prefix {
+    /// The size of an encoded prefix.
+    pub(crate) const ENCODED_BYTES: usize = 12;
+
+    pub(crate) fn encode(self) -> [u8; Self::ENCODED_BYTES] {
+        let mut encoded = [0; Self::ENCODED_BYTES];
+        let mut fields = &mut encoded[..];
+        fields.put_u64(self.bytes);
+        fields.put_u32(self.checksum);
+        encoded
+    }
+
+    /// Decodes a prefix, or returns `None` if the size of `encoded` is wrong.
+    pub(crate) fn decode(mut encoded: &[u8]) -> Option<Self> {
+        let is_prefix = encoded.len() == Self::ENCODED_BYTES;
+        is_prefix.then(|| Self { bytes: encoded.get_u64(), checksum: encoded.get_u32() })
+    }
+}
+
+impl GrowingPrefix {
+    pub(crate) fn push(&mut self, piece: &[u8]) {
+        self.bytes += piece.len() as u64;
+        self.hasher.update(piece);
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the current prefix.
+    pub(crate) fn now(&self) -> Prefix {
+        Prefix { bytes: self.bytes, checksum: self.hasher.clone().finalize() }
+    }
+}

@@ -1,0 +1,52 @@
+//! Reads the data of a snapshot in order to send it.
+
+use std::io::{self, Read};
+
+use super::prefix::{GrowingPrefix, Prefix};
+use crate::consensus::SnapshotData;
+
+/// Reads the data of a snapshot once, from the beginning to the end.
+pub(crate) struct Source {
+    reader: Box<dyn Read + Send>,
+    size: u64,
+    read: GrowingPrefix,
+}
+
+impl Source {
+    pub(crate) fn open(data: &SnapshotData) -> io::Result<Self> {
+        Ok(Self { reader: data.open()?, size: data.size(), read: GrowingPrefix::default() })
+    }
+
+    pub(crate) const fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Returns the number of bytes that were read.
+    pub(crate) const fn position(&self) -> u64 {
+        self.read.bytes()
+    }
+
+    /// Returns the number of bytes that are left.
+    pub(crate) const fn left(&self) -> u64 {
+        self.size - self.position()
+    }
+
+    /// Fills `buffer`, which must not be larger than the rest of the data.
+    ///
+    /// # Errors
+    /// Returns an error if the data cannot be read, or if its size is not the announced one.
+    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        self.reader.read_exact(buffer)?;
+        self.read.push(buffer);
+        // Some sources report damage only at their end. So read up to the end before the last piece is sent.
+        if self.left() == 0 && self.reader.read(&mut [0])? > 0 {
+            return Err(io::Error::other("it is longer than announced"));
+        }
+        Ok(())
+    }
+
+    /// Returns the size and the checksum of the data that was read.
+    pub(crate) fn prefix(&self) -> Prefix {
+        self.read.now()
+    }
+}

@@ -1,0 +1,250 @@
+//! Stores a snapshot while it arrives, in memory or in a file.
+//!
+//! The file is removed when the last reference to the snapshot is dropped. Files that remain after a crash are removed
+//! at the next start. The file is not synced, because the node saves the snapshot to its own storage. Its contents are
+//! still verified when they are read, in case the disk has changed them.
+
+use std::{
+    io::{self, BufWriter, Read, Write as _},
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use super::prefix::{GrowingPrefix, Prefix};
+use crate::{
+    consensus::{SnapshotData, SnapshotSource},
+    env::{file_system, fs::File},
+};
+
+const SUFFIX: &str = ".arriving";
+
+/// Creates the storage for arriving snapshots.
+pub(crate) struct Spools {
+    directory: Option<PathBuf>,
+    next: AtomicU64,
+}
+
+/// The received part of a snapshot.
+pub(crate) struct Spool {
+    contents: Contents,
+    arrived: GrowingPrefix,
+}
+
+enum Contents {
+    Memory { data: Vec<u8>, announced: usize },
+    File { file: BufWriter<File>, place: Place },
+}
+
+/// A file that is removed when it is dropped.
+pub(crate) struct Place(PathBuf);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        // This fails if the file no longer exists, which is fine. After any other error, the next start removes the
+        // file.
+        let _removed = file_system().remove(&self.0);
+    }
+}
+
+impl Spools {
+    /// Removes the files that an earlier process has left in the directory.
+    pub(crate) fn open(directory: Option<PathBuf>) -> io::Result<Self> {
+        if let Some(directory) = &directory {
+            remove_what_is_left(directory)?;
+        }
+        Ok(Self { directory, next: AtomicU64::new(0) })
+    }
+
+    /// Creates the storage for a snapshot of `announced` bytes.
+    pub(crate) fn spool(&self, announced: u64) -> io::Result<Spool> {
+        let contents = if let Some(directory) = &self.directory {
+            let number = self.next.fetch_add(1, Ordering::Relaxed);
+            let path = directory.join(format!("{number}{SUFFIX}"));
+            Contents::File { file: BufWriter::new(File::create(&path)?), place: Place(path) }
+        } else {
+            let announced = usize::try_from(announced).map_err(|_| io::ErrorKind::OutOfMemory)?;
+            Contents::Memory { data: Vec::new(), announced }
+        };
+        Ok(Spool { contents, arrived: GrowingPrefix::default() })
+    }
+}
+
+fn remove_what_is_left(directory: &Path) -> io::Result<()> {
+    let files = file_system();
+    for name in files.list(directory)? {
+        let path = directory.join(name);
+        if path.to_str().is_some_and(|path| path.ends_with(SUFFIX)) {
+            files.remove(&path)?;
+        }
+    }
+    Ok(())
+}
+
+impl Spool {
+    /// Adds the next piece. Memory is allocated as the data arrives, not for the announced size at once.
+    pub(crate) fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.arrived.push(chunk);
+        match &mut self.contents {
+            Contents::Memory { data, announced } => {
+                if data.capacity() - data.len() < chunk.len() {
+                    // Double the capacity, but do not exceed the announced size.
+                    let missing = announced.saturating_sub(data.len());
+                    data.reserve_exact(missing.min(data.len()).max(chunk.len()));
+                }
+                data.extend_from_slice(chunk);
+                Ok(())
+            }
+            Contents::File { file, .. } => file.write_all(chunk),
+        }
+    }
+
+    /// Returns the size and the checksum of the received data.
+    pub(crate) fn arrived(&self) -> Prefix {
+        self.arrived.now()
+    }
+
+    /// Returns the snapshot's data, after all of it was received.
+    pub(crate) fn finish(self) -> io::Result<SnapshotData> {
+        match self.contents {
+            Contents::Memory { data, .. } => Ok(data.into()),
+            Contents::File { file, place } => {
+                file.into_inner().map_err(io::IntoInnerError::into_error)?;
+                Ok(SnapshotData::from_source(Spooled { place, whole: self.arrived.now() }))
+            }
+        }
+    }
+}
+
+/// A snapshot in a file.
+struct Spooled {
+    place: Place,
+    whole: Prefix,
+}
+
+impl SnapshotSource for Spooled {
+    fn size(&self) -> u64 {
+        self.whole.bytes
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        let file = File::open(&self.place.0)?;
+        Ok(Box::new(Checked { file, read: GrowingPrefix::default(), whole: self.whole }))
+    }
+}
+
+/// Reads a file, and returns an error at its end if the contents have changed since they were written.
+struct Checked {
+    file: File,
+    read: GrowingPrefix,
+    whole: Prefix,
+}
+
+impl Read for Checked {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.whole.bytes - self.read.bytes();
+        let count = Read::by_ref(&mut self.file).take(left).read(buffer)?;
+        self.read.push(&buffer[..count]);
+        let has_ended = count as u64 == left || (count == 0 && !buffer.is_empty());
+        if has_ended && self.read.now() != self.whole {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "an arriving snapshot was damaged on this node's disk",
+            ));
+        }
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    struct Folder(PathBuf);
+
+    impl Folder {
+        fn new(name: &str) -> Self {
+            let path = std::env::temp_dir().join(format!("quorate-spool-{}-{name}", std::process::id()));
+            fs::create_dir_all(&path).unwrap();
+            Self(path)
+        }
+
+        fn files(&self) -> usize {
+            fs::read_dir(&self.0).unwrap().count()
+        }
+
+        fn spools(&self) -> Spools {
+            Spools::open(Some(self.0.clone())).unwrap()
+        }
+    }
+
+    impl Drop for Folder {
+        fn drop(&mut self) {
+            fs::remove_dir_all(&self.0).unwrap();
+        }
+    }
+
+    fn arrived(spools: &Spools) -> SnapshotData {
+        let mut spool = spools.spool(10).unwrap();
+        spool.push(b"0123").unwrap();
+        spool.push(b"456789").unwrap();
+        spool.finish().unwrap()
+    }
+
+    #[test]
+    fn what_arrives_can_be_read_again_and_again_in_memory_or_from_a_file() {
+        let folder = Folder::new("read");
+        for spools in [Spools::open(None).unwrap(), folder.spools()] {
+            let data = arrived(&spools);
+            assert_eq!(data.size(), 10);
+            for _ in 0..2 {
+                assert_eq!(&*data.to_bytes().unwrap(), b"0123456789");
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_is_removed_with_the_last_handle_on_it() {
+        let folder = Folder::new("removed");
+        let spools = folder.spools();
+        let data = arrived(&spools);
+        let other = data.clone();
+        drop(data);
+        assert_eq!(folder.files(), 1);
+        drop(other);
+        drop(spools.spool(10).unwrap());
+        assert_eq!(folder.files(), 0);
+    }
+
+    #[test]
+    fn what_an_earlier_life_left_is_removed_and_nothing_else() {
+        let folder = Folder::new("left");
+        std::mem::forget(arrived(&folder.spools()));
+        fs::write(folder.0.join("other"), "").unwrap();
+        assert_eq!(folder.files(), 2);
+        folder.spools();
+        assert_eq!(folder.files(), 1);
+    }
+
+    #[test]
+    fn a_file_that_the_disk_has_changed_is_no_snapshot() {
+        let folder = Folder::new("changed");
+        let data = arrived(&folder.spools());
+        let path = fs::read_dir(&folder.0).unwrap().next().unwrap().unwrap().path();
+        for damaged in [&b"0123x56789"[..], b"012345678", b""] {
+            fs::write(&path, damaged).unwrap();
+            assert!(data.to_bytes().is_err(), "{damaged:?}");
+        }
+    }
+
+    #[test]
+    fn memory_grows_with_what_has_come() {
+        let mut spool = Spools::open(None).unwrap().spool(1 << 40).unwrap();
+        spool.push(&[0; 100]).unwrap();
+        let Contents::Memory { data, .. } = spool.contents else {
+            panic!("without a directory it is in memory")
+        };
+        assert!(data.capacity() <= 200, "{}", data.capacity());
+    }
+}

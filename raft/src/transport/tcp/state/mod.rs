@@ -1,0 +1,235 @@
+//! The state that all threads of a transport share.
+
+pub(crate) mod connections;
+pub(crate) mod inboxes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use slog::{Logger, info, warn};
+
+use super::{
+    alarms::{Alarms, Trouble},
+    client::ClientAcceptor,
+    deadline::Deadline,
+    handshake::{Introduction, duplicate_nodes::PeerProcesses, incarnations::Incarnations},
+    hello::identity::Identity,
+    options::TcpOptions,
+    peer::{
+        Peer,
+        message::{Content, GroupMessage, Queued},
+    },
+    snapshot::{partial::Arrivals, spool::Spools},
+    sockets::Sockets,
+    statistics::Counters,
+    threads::Threads,
+};
+use crate::{
+    consensus::{Envelope, NodeId, SnapshotStatus},
+    env::sync::{Mutex, RwLock},
+    group::GroupId,
+    transport::heartbeat::{HeartbeatInbox, ServerHeartbeat},
+    util::backoff::Backoff,
+};
+use connections::IncomingConnections;
+use inboxes::Inboxes;
+
+/// The state that all threads of a transport share.
+pub(crate) struct Shared {
+    pub(super) identity: Identity,
+    pub(super) options: TcpOptions,
+    pub(super) logger: Logger,
+    pub(super) local_address: SocketAddr,
+    pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
+    pub(super) inboxes: Inboxes,
+    pub(super) client_acceptor: RwLock<Option<Arc<dyn ClientAcceptor>>>,
+    pub(super) beats: RwLock<Option<Arc<dyn HeartbeatInbox>>>,
+    pub(super) incarnations: Incarnations,
+    /// A random number that tells this process apart from others with the same data.
+    pub(super) life: u64,
+    pub(super) processes: PeerProcesses,
+    /// Nodes that are refused.
+    pub(super) removed: RwLock<BTreeSet<NodeId>>,
+    /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
+    pub(super) predecessors: RwLock<BTreeSet<u64>>,
+    /// The cluster whose node has called this server although the server belongs to no cluster, or 0.
+    pub(super) claimed_by: AtomicU64,
+    /// Connections whose caller has not introduced itself yet.
+    pub(super) strangers: Sockets,
+    /// Connections from peers.
+    pub(super) incoming: IncomingConnections,
+    /// Stores arriving snapshots.
+    pub(super) spools: Spools,
+    /// The partly received snapshots.
+    pub(super) arrivals: Arrivals,
+    pub(super) counters: Counters,
+    pub(super) alarms: Alarms,
+    pub(super) threads: Arc<Threads>,
+    /// Locked while the threads of a peer are started, so that none is started after the transport has stopped.
+    pub(super) starting: Mutex<()>,
+}
+
+impl Shared {
+    /// Returns the reception that serves visitors, if there is one.
+    pub(super) fn client_acceptor(&self) -> Option<Arc<dyn ClientAcceptor>> {
+        self.client_acceptor.read().clone()
+    }
+
+    /// Delivers a message to its receiver.
+    pub(super) fn deliver(&self, group: GroupId, envelope: Envelope) {
+        match self.inboxes.of_replica(group, envelope.to) {
+            Some(inbox) => inbox.deliver(envelope),
+            None => self.note_unattached(group, envelope.from),
+        }
+    }
+
+    /// Passes a beat to the server's watch, if there is one. Beats from unknown nodes are ignored.
+    pub(super) fn hear_beat(&self, from: NodeId, beat: ServerHeartbeat) {
+        let watch = self.beats.read().clone();
+        if let Some(watch) = watch.filter(|_| self.peer(from).is_some()) {
+            watch.hear(from, beat);
+        }
+    }
+
+    /// Sends a beat to another server if there is a connection. Otherwise the beat is dropped, and the receiver will
+    /// notice that one is missing.
+    pub(super) fn send_server_heartbeat(&self, to: NodeId, beat: ServerHeartbeat) {
+        if let Some(peer) = self.peer(to).filter(|peer| peer.is_connected()) {
+            self.report_lost(peer.enqueue(Queued::beat(beat)));
+            peer.send_queued();
+        }
+    }
+
+    /// Records that a message was dropped because no node is attached.
+    fn note_unattached(&self, group: GroupId, from: NodeId) {
+        let count = self.counters.unattached.fetch_add(1, Ordering::Relaxed) + 1;
+        // Do not warn about other groups. They are created and removed at run time, so messages for missing groups are
+        // normal.
+        if group == GroupId::MAIN && self.alarms.raise(Trouble::Unattached) {
+            warn!(self.logger, "received messages are dropped, because no node is attached: pass the handle of the \
+                node to `TcpTransport::attach`";
+                "from" => %from, "dropped" => count);
+        }
+    }
+
+    /// Records that a node of `cluster` has called this server, which belongs to no cluster. `cluster` is 0 if the
+    /// caller was not a node.
+    pub(super) fn note_claim(&self, cluster: u64) {
+        if cluster != 0 {
+            self.claimed_by.store(cluster, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends the warnings about missing nodes, because a node was attached.
+    pub(super) fn note_attached(&self) {
+        if self.alarms.clear(|trouble| trouble == Trouble::Unattached).is_some() {
+            info!(self.logger, # "resolved", "the node was attached, and gets the messages that come");
+        }
+    }
+
+    /// Ends the warnings about callers if there was no such event for a minute. Called from time to time.
+    pub(super) fn tell_what_is_over(&self) {
+        if self.alarms.clear_quiet(|trouble| matches!(trouble, Trouble::Caller(_) | Trouble::Malformed)) {
+            info!(
+                self.logger,
+                # "resolved",
+                "the problems with connections to this node seem to be solved: there was none for a minute"
+            );
+        }
+    }
+
+    /// Records that a message was dropped because the address of its receiver is not known.
+    pub(super) fn note_unaddressed(&self, node: NodeId) {
+        let count = self.counters.unaddressed.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.alarms.raise(Trouble::Unaddressed(node)) {
+            warn!(self.logger, "cannot send messages to {node}, because its address is not known: pass it to \
+                `TcpTransport::set_peer`";
+                "peer" => %node, "dropped" => count);
+        }
+    }
+
+    /// Reports to the group's replica on this server that messages to `node` do not arrive.
+    pub(super) fn report_unreachable(&self, group: GroupId, node: NodeId) {
+        if let Some(inbox) = self.inboxes.of(group) {
+            inbox.report_unreachable(node);
+        }
+    }
+
+    /// Reports dropped messages to their senders, once for each receiver.
+    pub(super) fn report_lost(&self, messages: impl IntoIterator<Item = Queued>) {
+        let receiver = |queued: Queued| match queued.content {
+            Content::Message(message, _) => Some((message.group, message.envelope.to)),
+            Content::ServerHeartbeat(_) => None,
+        };
+        let receivers: BTreeSet<_> = messages.into_iter().filter_map(receiver).collect();
+        receivers.into_iter().for_each(|(group, node)| self.report_unreachable(group, node));
+    }
+
+    /// Reports the state of a snapshot to the node that has sent it.
+    pub(super) fn report_snapshot(&self, snapshot: &GroupMessage, status: SnapshotStatus) {
+        if let Some(inbox) = self.inboxes.of_replica(snapshot.group, snapshot.envelope.from) {
+            inbox.report_snapshot(snapshot.envelope.to, status);
+        }
+    }
+
+    pub(super) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
+        self.peers.read().get(&node).cloned()
+    }
+
+    /// Returns the data that this node needs for a handshake.
+    pub(super) fn introduction(&self) -> Introduction<'_> {
+        let client_acceptor = self.client_acceptor();
+        Introduction {
+            own: self.identity,
+            life: self.life,
+            incarnations: &self.incarnations,
+            processes: &self.processes,
+            removed: &self.removed,
+            predecessors: &self.predecessors,
+            knows_predecessors: client_acceptor
+                .as_ref()
+                .is_some_and(|client_acceptor| client_acceptor.knows_predecessors()),
+            accepts_clients: client_acceptor.is_some(),
+            max_message_bytes: u32::try_from(self.options.max_message_bytes).unwrap_or(u32::MAX),
+            idle: self.options.idle_timeout,
+            deadline: Deadline::after(self.options.handshake_timeout),
+        }
+    }
+
+    /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that they do not
+    /// wait in step.
+    pub(super) fn back_off(&self, what: u64) -> Backoff {
+        let Identity { node, incarnation, .. } = self.identity;
+        let seed = self.options.seed ^ incarnation ^ node.0.rotate_left(32) ^ what.rotate_left(16);
+        Backoff::new(self.options.min_backoff, self.options.max_backoff, seed)
+    }
+
+    /// Returns the name of a thread, which begins with the node's.
+    pub(super) fn thread_name(&self, what: &str) -> String {
+        format!("{}-{what}", self.identity.node)
+    }
+
+    /// Stops sending to `node`, and closes its connections.
+    pub(super) fn remove_peer(&self, node: NodeId) {
+        if let Some(peer) = self.peers.write().remove(&node) {
+            peer.close();
+        }
+        // Do not warn about missing addresses for this node. It may not know yet that it was removed, and this node
+        // then tries to answer its vote requests.
+        self.alarms.mute(Trouble::Unaddressed(node));
+        self.incoming.close_of(node);
+    }
+
+    /// Removes a peer like [`remove_peer`](Self::remove_peer), and refuses its connections from now on.
+    pub(super) fn refuse_peer(&self, node: NodeId) {
+        // Do this first. Then a connection whose handshake is in progress is either refused or closed below.
+        self.removed.write().insert(node);
+        self.remove_peer(node);
+    }
+}

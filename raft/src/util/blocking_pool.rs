@@ -1,0 +1,146 @@
+//! Threads for rare work of the nodes that may take long: making snapshots, and waiting for the end of a node.
+
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+
+use crate::{
+    env::{sync::Mutex, thread},
+    util::latch::{Alive, Ended},
+};
+
+/// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
+/// would be too many.
+pub(crate) struct BlockingPool {
+    /// The name of the threads.
+    name: String,
+    max_threads: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Waiting>,
+    threads: usize,
+    /// The number of tasks so far.
+    count: u64,
+}
+
+struct Waiting {
+    number: u64,
+    errand: Task,
+    alive: Alive,
+}
+
+/// A task that was passed to the threads.
+pub(crate) struct TaskHandle {
+    errands: Arc<BlockingPool>,
+    number: u64,
+    ended: Ended,
+}
+
+type Task = Box<dyn FnOnce() + Send>;
+
+impl BlockingPool {
+    pub(crate) fn new(name: String, max_threads: usize) -> Arc<Self> {
+        Arc::new(Self { name, max_threads, state: Mutex::default() })
+    }
+
+    /// Runs a task. If all threads are busy, it has to wait for earlier ones. The caller can wait for its end.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread. The task is then not run.
+    pub(crate) fn run(self: &Arc<Self>, errand: Task) -> io::Result<TaskHandle> {
+        let (alive, ended) = Alive::new();
+        let mut state = self.state.lock();
+        if state.threads < self.max_threads {
+            let own = Arc::clone(self);
+            let started = thread::Builder::new().name(self.name.clone()).spawn(move || own.work());
+            match started {
+                Ok(_) => state.threads += 1,
+                // One of the running threads will take the task.
+                Err(_) if state.threads > 0 => {}
+                Err(error) => return Err(error),
+            }
+        }
+        state.count += 1;
+        let number = state.count;
+        state.waiting.push_back(Waiting { number, errand, alive });
+        Ok(TaskHandle { errands: Arc::clone(self), number, ended })
+    }
+
+    fn work(&self) {
+        loop {
+            let mut state = self.state.lock();
+            let Some(Waiting { errand, alive, .. }) = state.waiting.pop_front() else {
+                state.threads -= 1;
+                return;
+            };
+            drop(state);
+            // Tasks catch panics of the user's code themselves. So this catches only panics of the library.
+            let _panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(errand));
+            drop(alive);
+        }
+    }
+}
+
+impl TaskHandle {
+    /// Cancels the task, unless it has begun.
+    pub(crate) fn cancel(&self) {
+        let mut state = self.errands.state.lock();
+        let position = state.waiting.iter().position(|waiting| waiting.number == self.number);
+        let called_off = position.and_then(|position| state.waiting.remove(position));
+        drop(state);
+        // Drop this after the lock is released.
+        drop(called_off);
+    }
+
+    /// Waits for the end of the task, at most for `timeout`. Returns whether it has ended.
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
+        self.ended.wait(timeout)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use crossbeam_channel::bounded;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn everything_is_done_by_a_few_threads_that_go_in_the_end() {
+        let errands = BlockingPool::new("test".to_owned(), 2);
+        let [running, most, done] = [0; 3].map(|_| Arc::new(AtomicUsize::new(0)));
+        let errand = |number: usize| {
+            let [running, most, done] = [&running, &most, &done].map(Arc::clone);
+            errands.run(Box::new(move || {
+                most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                thread::sleep(Duration::from_micros(100));
+                running.fetch_sub(1, Ordering::SeqCst);
+                done.fetch_add(1, Ordering::SeqCst);
+                assert!(!number.is_multiple_of(10), "a mistake ends only itself");
+            }))
+        };
+        let ends: Vec<_> = (0..100).map(|number| errand(number).unwrap()).collect();
+        assert!(ends.iter().all(|end| end.wait(PATIENCE)));
+        assert_eq!(done.load(Ordering::SeqCst), 100);
+        assert!(most.load(Ordering::SeqCst) <= 2);
+        while errands.state.lock().threads > 0 {
+            thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn what_is_called_off_before_it_has_begun_ends_at_once() {
+        let errands = BlockingPool::new("test".to_owned(), 1);
+        let (go_on, may_go_on) = bounded::<()>(0);
+        let first = errands.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
+        let second = errands.run(Box::new(|| panic!("it was cancelled"))).unwrap();
+        second.cancel();
+        assert!(second.wait(Duration::ZERO) && !first.wait(Duration::ZERO));
+        drop(go_on);
+        assert!(first.wait(PATIENCE));
+    }
+}
