@@ -46,7 +46,7 @@ pub(crate) struct Ticker {
 impl Ticker {
     /// Creates a ticker whose first tick is after `now`.
     pub(crate) fn new(tick: Duration, now: Duration) -> Self {
-        Self { tick, next: next_beat(tick, now) }
+        Self { tick, next: next_tick_at(tick, now) }
     }
 
     /// Returns the time until the next tick.
@@ -55,7 +55,7 @@ impl Ticker {
     }
 
     /// Returns whether at least one tick was missed, so that more time has passed than the ticks show.
-    pub(crate) fn has_let_out(&self, now: Duration) -> bool {
+    pub(crate) fn has_missed_tick(&self, now: Duration) -> bool {
         now >= self.next.saturating_add(self.tick)
     }
 
@@ -65,15 +65,15 @@ impl Ticker {
             return false;
         }
         // After a pause, a whole tick passes before the next one.
-        let is_late = self.has_let_out(now);
+        let is_late = self.has_missed_tick(now);
         let passed = if is_late { now + self.tick - Duration::from_nanos(1) } else { now };
-        self.next = next_beat(self.tick, passed);
+        self.next = next_tick_at(self.tick, passed);
         true
     }
 }
 
 /// Returns the first multiple of `tick` after `now`.
-pub(crate) fn next_beat(tick: Duration, now: Duration) -> Duration {
+pub(crate) fn next_tick_at(tick: Duration, now: Duration) -> Duration {
     let tick = tick.as_nanos().max(1);
     let next = (now.as_nanos() / tick + 1) * tick;
     Duration::from_nanos(u64::try_from(next).unwrap_or(u64::MAX))
@@ -100,9 +100,9 @@ mod tests {
     fn after_a_long_pause_one_tick_is_due_and_no_burst() {
         let mut ticker = Ticker::new(PERIOD, Duration::ZERO);
         let woken = Duration::from_secs(60);
-        assert!(ticker.has_let_out(woken));
+        assert!(ticker.has_missed_tick(woken));
         assert!(ticker.take_due(woken));
-        assert!(!ticker.has_let_out(woken));
+        assert!(!ticker.has_missed_tick(woken));
         assert!(!ticker.take_due(woken));
         assert_eq!(ticker.until_next(woken), PERIOD);
     }

@@ -8,12 +8,12 @@ use super::{
     clock::{Clock, SystemClock},
     driver::{
         applier::AnyApplier,
-        call_times::Call,
+        call_times::TimedCall,
         jobs::{ApplyJob, ApplyReport, WriteJob, WriteReport},
         writer::Writer,
     },
     error::StopReason,
-    request::metrics::RequestMeasurements,
+    request::metrics::RequestMetrics,
 };
 use crate::{
     consensus::StorageWriter,
@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// All measurements of a node. Several threads update them at the same time, with atomic operations only.
-pub(crate) struct Measurements {
-    pub(super) commands: Arc<RequestMeasurements>,
-    pub(super) queries: Arc<RequestMeasurements>,
+pub(crate) struct NodeMetrics {
+    pub(super) commands: Arc<RequestMetrics>,
+    pub(super) queries: Arc<RequestMetrics>,
     turn: Histogram,
     write: Histogram,
     write_entries: Histogram,
@@ -65,11 +65,11 @@ pub struct Totals {
     pub write_times: Durations,
 }
 
-impl Measurements {
+impl NodeMetrics {
     pub(super) fn new() -> Self {
         Self {
-            commands: Arc::new(RequestMeasurements::new()),
-            queries: Arc::new(RequestMeasurements::new()),
+            commands: Arc::new(RequestMetrics::new()),
+            queries: Arc::new(RequestMetrics::new()),
             turn: Histogram::of_durations(),
             write: Histogram::of_durations(),
             write_entries: Histogram::of_counts(),
@@ -123,7 +123,7 @@ impl Measurements {
         // Jobs that only contain queries do not count as a batch.
         if report.batches > 0 {
             let took = clock.now();
-            report.times.add(Call::Apply, took.saturating_sub(report.times.sum()));
+            report.times.add(TimedCall::Apply, took.saturating_sub(report.times.sum()));
             self.apply.observe_duration(took);
             self.apply_entries.observe_count(report.entries);
         }

@@ -7,7 +7,7 @@ use super::{
     error::OpenError,
     format::{
         frame::{self, FramePurpose},
-        frame_metadata::{Description, Note},
+        frame_metadata::{FrameMetadata, GroupDescription},
         segment_header::Mark,
     },
     groups::GroupLog,
@@ -32,9 +32,9 @@ use crate::{
 /// # let directory = std::env::temp_dir().join(format!("disk_log_example-{}", std::process::id()));
 /// let log = DiskLog::open(&directory, DiskOptions::default(), logging::discard())?;
 /// let members = Membership::of_voters([1, 2, 3].map(NodeId));
-/// let orders = log.group(GroupId(1), NodeId(1), members.clone())?;
+/// let tasks = log.group(GroupId(1), NodeId(1), members.clone())?;
 /// let payments = log.group(GroupId(2), NodeId(1), members)?;
-/// # drop((orders, payments, log));
+/// # drop((tasks, payments, log));
 /// # std::fs::remove_dir_all(&directory)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -128,7 +128,7 @@ impl DiskLog {
                 log
             }
             None => {
-                let description = Description { replica, membership: founders };
+                let description = GroupDescription { replica, membership: founders };
                 begin(&mut writer, group, description).map_err(failed)?
             }
         };
@@ -182,23 +182,24 @@ fn is_same_server(group: GroupId, one: NodeId, other: NodeId) -> bool {
 fn begin(
     writer: &mut LogWriter,
     group: GroupId,
-    description: Description,
+    description: GroupDescription,
 ) -> Result<Arc<GroupLog>, StorageError> {
     let mark = Mark { first_segment: writer.groups.first_segment(), ..Mark::default() };
-    let (purpose, note) = (FramePurpose::Install(mark), Note::Description(description.clone()));
-    let bytes = frame::frame_bytes(purpose, Some(&note), std::iter::empty());
-    writer.make_room_and_tidy(bytes.unwrap_or(u64::MAX), RESERVE_BYTES)?;
-    writer.staged.put_alone(group, HardState::default(), purpose, Some(note));
+    let (purpose, metadata) =
+        (FramePurpose::Install(mark), FrameMetadata::GroupDescription(description.clone()));
+    let bytes = frame::frame_bytes(purpose, Some(&metadata), std::iter::empty());
+    writer.reserve_space_and_collect(bytes.unwrap_or(u64::MAX), RESERVE_BYTES)?;
+    writer.staged.put_without_entries(group, HardState::default(), purpose, Some(metadata));
     Ok(writer.groups.insert(group, LogState::new(description)))
 }
 
 /// Removes a replica and all earlier ones. The removal is durable when this function returns.
 fn remove(writer: &mut LogWriter, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
     let log = writer.groups.get(group).map(Arc::clone);
-    let note = Note::Removed(vec![(group, replica)]);
-    writer.write_alone(group, HardState::default(), note, |_| FramePurpose::Remove)?;
+    let metadata = FrameMetadata::Removed(vec![(group, replica)]);
+    writer.write_single_frame(group, HardState::default(), metadata, |_| FramePurpose::Remove)?;
     if let Some(log) = log {
-        writer.housekeeper.remove_snapshots(group, log.take_snapshots());
+        writer.background.remove_snapshots(group, log.take_snapshots());
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ pub struct DiskReader {
 }
 
 /// Entries of one segment that lie close together, so that one system call can read all of them.
-struct Stretch {
+struct ReadRange {
     segment: Arc<Segment>,
     first: LogIndex,
     positions: Vec<Position>,
@@ -46,11 +46,11 @@ impl Storage for DiskReader {
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
-        let stretches = stretches(&self.group.state.read(), first, last, max_bytes)?;
-        // The files are read without holding the lock. This is safe, because a segment that a `Stretch` refers to may
+        let read_ranges = read_ranges(&self.group.state.read(), first, last, max_bytes)?;
+        // The files are read without holding the lock. This is safe, because a segment that a `ReadRange` refers to may
         // be deleted, but is not reused for new data.
         let mut entries = Vec::new();
-        for stretch in &stretches {
+        for stretch in &read_ranges {
             stretch.read(&mut entries)?;
         }
         Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
@@ -80,12 +80,12 @@ impl Storage for DiskReader {
 
 /// Returns where to read the entries from `first` to `last`. Stops before the total size exceeds `max_bytes`, but
 /// always includes one entry.
-fn stretches(
+fn read_ranges(
     state: &LogState,
     first: LogIndex,
     last: LogIndex,
     max_bytes: usize,
-) -> Result<Vec<Stretch>, StorageError> {
+) -> Result<Vec<ReadRange>, StorageError> {
     if first <= state.base().index {
         return Err(StorageError::Compacted(first));
     }
@@ -94,28 +94,28 @@ fn stretches(
     }
     let last = last.min(state.last_id().index);
     let (mut next, mut bytes) = (first, 0_usize);
-    let mut stretches: Vec<Stretch> = Vec::new();
+    let mut read_ranges: Vec<ReadRange> = Vec::new();
     while next <= last {
         let Some((segment, positions)) = state.positions(next) else { break };
         let wanted = usize::try_from(last.0 - next.0).unwrap_or(usize::MAX).saturating_add(1);
-        let mut stretch = Stretch { segment: Arc::clone(segment), first: next, positions: Vec::new() };
+        let mut stretch = ReadRange { segment: Arc::clone(segment), first: next, positions: Vec::new() };
         for &position in positions.iter().take(wanted) {
             bytes = bytes.saturating_add(weight(position));
             let is_first = next == first;
             if bytes > max_bytes && !is_first {
-                stretches.push(stretch);
-                return Ok(stretches);
+                read_ranges.push(stretch);
+                return Ok(read_ranges);
             }
             if !stretch.reaches(position) {
-                let new = Stretch { segment: Arc::clone(segment), first: next, positions: Vec::new() };
-                stretches.push(std::mem::replace(&mut stretch, new));
+                let new = ReadRange { segment: Arc::clone(segment), first: next, positions: Vec::new() };
+                read_ranges.push(std::mem::replace(&mut stretch, new));
             }
             stretch.positions.push(position);
             next = next.next();
         }
-        stretches.push(stretch);
+        read_ranges.push(stretch);
     }
-    Ok(stretches)
+    Ok(read_ranges)
 }
 
 /// Returns the size of an entry, as it is counted for limits in bytes.
@@ -123,7 +123,7 @@ const fn weight(position: Position) -> usize {
     position.size() as usize - EntryHead::BYTES + Entry::OVERHEAD
 }
 
-impl Stretch {
+impl ReadRange {
     /// The maximum distance between two entries of a stretch. If the gap is larger, a second read is cheaper than
     /// reading the data in between.
     const GAP_BYTES_MAX: u64 = 4 << 10;

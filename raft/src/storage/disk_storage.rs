@@ -7,7 +7,7 @@ use super::{
     error::OpenError,
     format::{
         frame::{self, FramePurpose},
-        frame_metadata::{Description, Note},
+        frame_metadata::{FrameMetadata, GroupDescription},
         segment_header::Mark,
     },
     groups::GroupLog,
@@ -29,7 +29,7 @@ pub struct DiskStorage {
     /// The hard state after the last staged `Ready`.
     hard_state: HardState,
     /// Whether `hard_state` still has to be staged.
-    is_hard_state_unsaid: bool,
+    is_hard_state_dirty: bool,
     /// The id of the last entry, whether it is durable or only staged.
     last: EntryId,
 }
@@ -42,7 +42,7 @@ impl DiskStorage {
             let state = group.state.read();
             (state.hard_state, state.last_id())
         };
-        Self { log, group, hard_state, is_hard_state_unsaid: false, last }
+        Self { log, group, hard_state, is_hard_state_dirty: false, last }
     }
 
     /// Returns the id of the log, a random number that was chosen when the log was created. If a server's log has a
@@ -87,27 +87,27 @@ impl DiskStorage {
         }
         let entries = || ready.entries.iter().flat_map(|run| run.iter());
         let mark = Mark { snapshot: base, base, first_segment: 0 };
-        let (mut purpose, note) = match &ready.snapshot {
+        let (mut purpose, metadata) = match &ready.snapshot {
             Some(snapshot) => (FramePurpose::Install(mark), Some(self.describe(&snapshot.membership))),
             None => (FramePurpose::Write, None),
         };
         let too_large = || invalid("an entry is larger than 4 GiB".to_owned());
-        let bytes = frame::frame_bytes(purpose, note.as_ref(), entries()).ok_or_else(too_large)?;
+        let bytes = frame::frame_bytes(purpose, metadata.as_ref(), entries()).ok_or_else(too_large)?;
         let mut writer = self.log.writer()?;
-        writer.make_room_and_tidy(bytes, RESERVE_BYTES)?;
+        writer.reserve_space_and_collect(bytes, RESERVE_BYTES)?;
         if let FramePurpose::Install(mark) = &mut purpose {
             let present = writer.staged.segment().sequence;
             mark.first_segment = writer.groups.first_needed_with(&self.group, present);
         }
         writer.staged.reserve(bytes);
-        writer.staged.put(self.group.id, hard_state, purpose, note, entries());
+        writer.staged.put(self.group.id, hard_state, purpose, metadata, entries());
         Ok(())
     }
 
     /// Returns the description of the group with the given membership.
-    fn describe(&self, membership: &Membership) -> Note {
+    fn describe(&self, membership: &Membership) -> FrameMetadata {
         let replica = self.group.state.read().description.replica;
-        Note::Description(Description { replica, membership: membership.clone() })
+        FrameMetadata::GroupDescription(GroupDescription { replica, membership: membership.clone() })
     }
 
     /// Saves a snapshot to a file, unless this log already has it.
@@ -115,7 +115,7 @@ impl DiskStorage {
         if self.group.has_snapshot(snapshot.last) {
             return Ok(());
         }
-        snapshot::save_copy(&self.log.shared, &self.group, snapshot).map_err(OpenError::without_harm)
+        snapshot::save_copy(&self.log.shared, &self.group, snapshot).map_err(OpenError::into_retryable)
     }
 
     /// Returns where the log begins after a compaction to `snapshot` that keeps the `keep` entries before the
@@ -152,10 +152,10 @@ impl StorageWriter for DiskStorage {
         check_commit(hard_state.commit, last.unwrap_or(self.last))?;
         if let Some(last) = last {
             self.stage_entries(ready, hard_state)?;
-            self.is_hard_state_unsaid = false;
+            self.is_hard_state_dirty = false;
             self.last = last;
         } else if hard_state != self.hard_state {
-            self.is_hard_state_unsaid = true;
+            self.is_hard_state_dirty = true;
         }
         self.hard_state = hard_state;
         Ok(())
@@ -165,10 +165,10 @@ impl StorageWriter for DiskStorage {
     /// the disk.
     fn sync(&mut self) -> Result<(), StorageError> {
         let mut writer = self.log.writer()?;
-        if self.is_hard_state_unsaid {
-            writer.make_room_and_tidy(frame::Head::BYTES as u64, SEAL_BYTES)?;
-            writer.staged.put_alone(self.group.id, self.hard_state, FramePurpose::Write, None);
-            self.is_hard_state_unsaid = false;
+        if self.is_hard_state_dirty {
+            writer.reserve_space_and_collect(frame::Head::BYTES as u64, SEAL_BYTES)?;
+            writer.staged.put_without_entries(self.group.id, self.hard_state, FramePurpose::Write, None);
+            self.is_hard_state_dirty = false;
         }
         writer.flush()
     }
@@ -181,7 +181,7 @@ impl StorageWriter for DiskStorage {
         if !writer.staged.is_half_full() {
             return Ok(());
         }
-        match writer.housekeeper.failure() {
+        match writer.background.failure() {
             Some(failure) => Err(StorageError::Full(io::Error::new(io::ErrorKind::StorageFull, failure))),
             None => Ok(()),
         }
@@ -191,7 +191,7 @@ impl StorageWriter for DiskStorage {
         if let Ok(writer) = self.log.writer()
             && writer.staged.is_half_full()
         {
-            writer.housekeeper.order_spare();
+            writer.background.request_spare();
         }
     }
 
@@ -208,8 +208,8 @@ impl StorageWriter for DiskStorage {
         let mark = self.new_mark(snapshot.last, keep)?;
         self.save_copy(&snapshot)?;
         let mut writer = self.log.writer()?;
-        let note = self.describe(&snapshot.membership);
-        writer.write_alone(self.group.id, self.hard_state, note, |writer| {
+        let metadata = self.describe(&snapshot.membership);
+        writer.write_single_frame(self.group.id, self.hard_state, metadata, |writer| {
             let (base, need) = {
                 let state = self.group.state.read();
                 // The upkeep may have rewritten the group in the meantime, and moved the beginning of its log further

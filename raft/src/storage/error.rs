@@ -104,7 +104,7 @@ impl OpenError {
 
     /// Converts the error of a call that has changed nothing in the log. After a shortage, the result is
     /// [`StorageError::Full`], which tells the caller that it may try again.
-    pub(super) fn without_harm(self) -> StorageError {
+    pub(super) fn into_retryable(self) -> StorageError {
         if self.is_shortage() { StorageError::Full(self.into_io()) } else { self.into() }
     }
 
@@ -171,12 +171,12 @@ impl From<Damage> for io::Error {
 }
 
 /// Adds the operation and the file to an [`io::Error`].
-pub(super) trait Naming<T> {
-    fn naming(self, action: &'static str, path: &Path) -> Result<T, OpenError>;
+pub(super) trait IoContext<T> {
+    fn context(self, action: &'static str, path: &Path) -> Result<T, OpenError>;
 }
 
-impl<T> Naming<T> for io::Result<T> {
-    fn naming(self, action: &'static str, path: &Path) -> Result<T, OpenError> {
+impl<T> IoContext<T> for io::Result<T> {
+    fn context(self, action: &'static str, path: &Path) -> Result<T, OpenError> {
         self.map_err(|source| OpenError::Io { action, path: path.to_owned(), source })
     }
 }

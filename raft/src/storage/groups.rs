@@ -12,8 +12,8 @@ use std::{
 };
 
 use super::{
-    format::{frame::FramePurpose, frame_metadata::Note},
-    log_state::{Contents, LogState, Placed},
+    format::{frame::FramePurpose, frame_metadata::FrameMetadata},
+    log_state::{Contents, EntryLocation, LogState},
     segment::Segment,
 };
 use crate::{
@@ -96,8 +96,8 @@ pub(super) struct DurableFrame<'a> {
     pub(super) group: GroupId,
     pub(super) hard_state: HardState,
     pub(super) purpose: FramePurpose,
-    pub(super) note: Option<Note>,
-    pub(super) entries: &'a [Placed],
+    pub(super) metadata: Option<FrameMetadata>,
+    pub(super) entries: &'a [EntryLocation],
 }
 
 /// The durable state of all groups.
@@ -157,14 +157,14 @@ impl Groups {
 
     /// Adds a group.
     pub(super) fn insert(&mut self, group: GroupId, state: LogState) -> Arc<GroupLog> {
-        self.note_need(None, state.first_segment());
+        self.record_need(None, state.first_segment());
         let log = GroupLog::new(group, state);
         self.logs.insert(group, Arc::clone(&log));
         log
     }
 
     /// Updates `needs` when the oldest segment that a group needs has changed.
-    fn note_need(&mut self, before: Option<u64>, now: Option<u64>) {
+    fn record_need(&mut self, before: Option<u64>, now: Option<u64>) {
         if before == now {
             return;
         }
@@ -194,26 +194,26 @@ impl Groups {
     /// # Errors
     /// Returns a description of the problem if the frame does not fit the current state.
     pub(super) fn apply(&mut self, frame: DurableFrame<'_>, segment: &Arc<Segment>) -> Result<(), String> {
-        let DurableFrame { group, hard_state, purpose, note, entries } = frame;
-        match (purpose, note) {
+        let DurableFrame { group, hard_state, purpose, metadata, entries } = frame;
+        match (purpose, metadata) {
             // These frames only repeat the main group's hard state.
             (FramePurpose::Close | FramePurpose::Seal, _) => {}
-            (FramePurpose::Remove, Some(Note::Removed(replicas))) => {
+            (FramePurpose::Remove, Some(FrameMetadata::Removed(replicas))) => {
                 self.forget(group);
                 self.removed.extend(replicas);
                 self.removed_in.get_or_insert(segment.sequence);
             }
-            (FramePurpose::Ledger(mark), note) => {
-                if let Some(Note::Removed(replicas)) = note {
+            (FramePurpose::Gc(mark), metadata) => {
+                if let Some(FrameMetadata::Removed(replicas)) = metadata {
                     self.removed.extend(replicas);
                     self.removed_in = Some(segment.sequence);
                 }
                 self.first_segment = self.first_segment.max(mark.first_segment);
             }
-            (_, Some(Note::Removed(_))) | (FramePurpose::Remove, _) => {
+            (_, Some(FrameMetadata::Removed(_))) | (FramePurpose::Remove, _) => {
                 return Err("a frame has the wrong kind of note".to_owned());
             }
-            (_, Some(Note::Description(description))) => {
+            (_, Some(FrameMetadata::GroupDescription(description))) => {
                 let contents = Contents { hard_state, purpose, description: Some(description), entries };
                 self.apply_to_group(group, contents, segment)?;
             }
@@ -239,7 +239,7 @@ impl Groups {
         if let Some(mark) = mark {
             let now = state.first_segment();
             drop(state);
-            self.note_need(before, now);
+            self.record_need(before, now);
             self.first_segment = self.first_segment.max(mark.first_segment);
         }
         Ok(())
@@ -253,7 +253,7 @@ impl Groups {
             // Clear the state, so that remaining readers do not keep segments alive.
             *state = LogState::unknown();
             drop(state);
-            self.note_need(before, None);
+            self.record_need(before, None);
         }
     }
 }

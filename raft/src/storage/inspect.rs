@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    error::{Damage, Naming, OpenError},
-    format::{file_names::Name, frame::FramePurpose},
+    error::{Damage, IoContext, OpenError},
+    format::{file_names::FileName, frame::FramePurpose},
     recovery::{self, Listing, Recovered, scan::Scan},
     segment::Segment,
     snapshot::file::{Owner, SnapshotFile},
@@ -155,20 +155,20 @@ fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, 
         .snapshots
         .iter()
         .map(|&(group, last)| {
-            let path = Name::Snapshot(group, last).path(directory);
+            let path = FileName::Snapshot(group, last).path(directory);
             let owner = Owner { log: id.unwrap_or_default(), group };
             let bytes = SnapshotFile::open(files, &path, owner, last).and_then(|file| file.check());
             SnapshotReport { path, group, last, bytes }
         })
         .collect();
-    let spares = listing.spares.iter().map(|&number| Name::Spare(number).path(directory));
+    let spares = listing.spares.iter().map(|&number| FileName::Spare(number).path(directory));
     let others = spares.chain(listing.unfinished.iter().cloned()).collect();
     Ok(Inspection { segments, snapshots, others, log })
 }
 
 fn inspect_segment(files: &dyn FileSystem, directory: &Path, sequence: u64) -> SegmentReport {
     let mut report = SegmentReport {
-        path: Name::Segment(sequence).path(directory),
+        path: FileName::Segment(sequence).path(directory),
         frames: 0,
         end: 0,
         runs: Vec::new(),
@@ -202,15 +202,15 @@ impl SegmentReport {
     fn scan(&mut self, segment: &Segment) -> Result<SegmentCondition, OpenError> {
         let mut scan = Scan::new(segment);
         let mut last = None;
-        while let Some(head) = scan.next(segment.size).naming("read", &self.path)? {
+        while let Some(head) = scan.next(segment.size).context("read", &self.path)? {
             self.frames += 1;
             for entry in scan.entries() {
-                self.note(head.group, entry.id);
+                self.metadata(head.group, entry.id);
             }
             last = Some(head.purpose);
         }
         self.end = scan.offset();
-        let remains = scan.remains().naming("read", &self.path)?;
+        let remains = scan.remains().context("read", &self.path)?;
         if remains.durable > self.end {
             let what = format!("acknowledged data up to offset {} is missing", remains.durable);
             return Err(Damage::new(&self.path, self.end, what).into());
@@ -223,7 +223,7 @@ impl SegmentReport {
         })
     }
 
-    fn note(&mut self, group: GroupId, id: EntryId) {
+    fn metadata(&mut self, group: GroupId, id: EntryId) {
         // The frames of different groups are mixed, so search some of the earlier runs too.
         let run = self.runs.iter_mut().rev().take(GROUPS_APART).find(|(of, ..)| *of == group);
         match run {

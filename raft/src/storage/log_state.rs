@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{
-    format::{frame::FramePurpose, frame_metadata::Description, segment_header::Mark},
+    format::{frame::FramePurpose, frame_metadata::GroupDescription, segment_header::Mark},
     segment::Segment,
 };
 use crate::{
@@ -46,7 +46,7 @@ impl Position {
 
 /// The id of an entry, and its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Placed {
+pub(super) struct EntryLocation {
     pub(super) id: EntryId,
     pub(super) position: Position,
 }
@@ -55,15 +55,15 @@ pub(super) struct Placed {
 pub(super) struct Contents<'a> {
     pub(super) hard_state: HardState,
     pub(super) purpose: FramePurpose,
-    pub(super) description: Option<Description>,
-    pub(super) entries: &'a [Placed],
+    pub(super) description: Option<GroupDescription>,
+    pub(super) entries: &'a [EntryLocation],
 }
 
 /// The durable state of a group.
 pub(super) struct LogState {
     pub(super) hard_state: HardState,
     pub(super) mark: Mark,
-    pub(super) description: Description,
+    pub(super) description: GroupDescription,
     /// The entry before the first one in the log.
     base: EntryId,
     /// Whether `base` is known. This is false only during a replay that starts in the middle of the group's frames,
@@ -97,7 +97,7 @@ impl Part {
 
 impl LogState {
     /// Returns the state of a new group.
-    pub(super) fn new(description: Description) -> Self {
+    pub(super) fn new(description: GroupDescription) -> Self {
         Self { description, is_base_known: true, ..Self::unknown() }
     }
 
@@ -107,7 +107,7 @@ impl LogState {
         Self {
             hard_state: HardState::default(),
             mark: Mark::default(),
-            description: Description::default(),
+            description: GroupDescription::default(),
             base: EntryId::ZERO,
             is_base_known: false,
             first_segment: None,
@@ -134,7 +134,7 @@ impl LogState {
             | FramePurpose::Close
             | FramePurpose::Seal
             | FramePurpose::Remove
-            | FramePurpose::Ledger(_) => {}
+            | FramePurpose::Gc(_) => {}
         }
         if let Some(description) = contents.description {
             self.description = description;
@@ -147,7 +147,7 @@ impl LogState {
         Ok(())
     }
 
-    fn append(&mut self, entries: &[Placed], segment: &Arc<Segment>) -> Result<(), String> {
+    fn append(&mut self, entries: &[EntryLocation], segment: &Arc<Segment>) -> Result<(), String> {
         let Some(first) = entries.first() else { return Ok(()) };
         let index = first.id.index;
         if !self.is_base_known {
@@ -162,7 +162,7 @@ impl LogState {
         }
         self.truncate(index);
         let (mut last, mut term) = (self.last_id(), self.terms.back().map(|run| run.term));
-        for &Placed { id, .. } in entries {
+        for &EntryLocation { id, .. } in entries {
             if id.index != last.index.next() || id.term < last.term {
                 return Err(format!("entry {id} follows entry {last}"));
             }

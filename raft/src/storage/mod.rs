@@ -78,7 +78,7 @@
 //! whole files, oldest first. The previous snapshot is kept as well.
 //!
 //! A group with few writes could keep old segments alive for a few entries or a single vote. When little else in the
-//! old segments is needed, `upkeep` copies the data of such groups to the end of the log.
+//! old segments is needed, `segment_gc` copies the data of such groups to the end of the log.
 //!
 //! # Recovery
 //!

@@ -12,21 +12,21 @@ use slog::{Logger, debug, info};
 use super::{
     DiskStorage,
     disk_log::DiskLog,
-    error::{Damage, Naming, OpenError},
+    error::{Damage, IoContext, OpenError},
     format::{
-        file_names::{LOCK, Name, unfinished},
+        file_names::{FileName, LOCK, unfinished},
         segment_header::Header,
     },
     groups::Groups,
     options::DiskOptions,
     recovery::{self, FIRST_SEQUENCE, Listing, Recovered, Tail},
-    segment::{Prepared, Segment, remove_if_there},
+    segment::{Segment, SpareFile, remove_if_there},
     shared::Shared,
     writer::{
         LogWriter,
-        background::{Housekeeper, spares_max},
+        background::{BackgroundWorker, spares_max},
         open_log::OpenLog,
-        segment_gc::Upkeep,
+        segment_gc::SegmentGc,
         staged_frames::StagedFrames,
     },
 };
@@ -67,7 +67,7 @@ impl DiskLog {
         if bytes < min {
             return Err(OpenError::SegmentTooSmall { bytes, min });
         }
-        files.create_directories(&directory).naming("create", &directory)?;
+        files.create_directories(&directory).context("create", &directory)?;
         let lock = files.lock(&directory.join(LOCK)).map_err(|source| {
             if source.kind() == io::ErrorKind::WouldBlock {
                 return OpenError::InUse(directory.clone());
@@ -140,36 +140,36 @@ fn recover(
     let Some(segment) = segments.back().map(Arc::clone) else {
         return Err(Damage::new(&directory, 0, "the segments of the log are missing").into());
     };
-    mend(&segment, &tail)?;
-    clear_away(&*files, &directory, listing, &unneeded, &groups)?;
-    files.sync_directory(&directory).naming("flush directory", &directory)?;
+    repair_tail(&segment, &tail)?;
+    remove_leftovers(&*files, &directory, listing, &unneeded, &groups)?;
+    files.sync_directory(&directory).context("flush directory", &directory)?;
     // Renaming the only segment is safe here. If the server crashes between the two renames, the directory contains no
     // segment, and the next opening creates a new log.
     if segment.sequence == FIRST_SEQUENCE && tail.end == segment.start {
-        name_again(&*files, &segment.path)?;
-        files.sync_directory(&directory).naming("flush directory", &directory)?;
+        rename_again(&*files, &segment.path)?;
+        files.sync_directory(&directory).context("flush directory", &directory)?;
     }
-    tell(&logger, &directory, &groups);
+    log_recovery(&logger, &directory, &groups);
     let (spares, next_number) = reusable_spares(&*files, &directory, listing, options.segment_bytes);
     let staged = StagedFrames::new(segment, tail.end);
     let shared = Shared::new(files, directory, log, logger);
     let (bytes, background) = (options.segment_bytes, options.background);
-    let housekeeper = Housekeeper::new(Arc::clone(&shared), bytes, background, spares, next_number)?;
+    let background = BackgroundWorker::new(Arc::clone(&shared), bytes, background, spares, next_number)?;
     if staged.is_half_full() {
-        housekeeper.order_spare();
+        background.request_spare();
     }
     Ok(LogWriter {
         shared,
-        housekeeper,
+        background,
         staged,
         groups,
         segments,
-        upkeep: Upkeep::default(),
+        segment_gc: SegmentGc::default(),
         is_closed: tail.is_closed,
     })
 }
 
-fn tell(logger: &Logger, directory: &Path, groups: &Groups) {
+fn log_recovery(logger: &Logger, directory: &Path, groups: &Groups) {
     let path = directory.display();
     let count = groups.iter().count();
     let main = groups.get(GroupId::MAIN).map(|log| {
@@ -194,37 +194,37 @@ fn create(files: &dyn FileSystem, directory: &Path, options: DiskOptions) -> Res
     };
     let (sequence, size) = (FIRST_SEQUENCE, options.segment_bytes);
     let header = Header { log, sequence, size, previous_end: 0 };
-    let prepared = Prepared::new(files, directory, 0, size, &AtomicBool::new(false))?;
+    let prepared = SpareFile::new(files, directory, 0, size, &AtomicBool::new(false))?;
     prepared.write_header(&header)?;
     prepared.sync()?;
     prepared.rename(files, directory, sequence)?;
-    files.sync_directory(directory).naming("flush directory", directory)
+    files.sync_directory(directory).context("flush directory", directory)
 }
 
 /// Renames a file and then renames it back. If an earlier process failed to make the name durable, a flush of the
 /// directory alone might report success without writing it. After the renames, the flush really has to write the name.
-fn name_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
+fn rename_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
     // The file contains no frame yet. If the server crashes before it has its name again, the file is removed at the
     // next opening, and a new log is created.
     let other = unfinished(path);
-    files.rename(path, &other).naming("rename", path)?;
-    files.rename(&other, path).naming("rename", &other)
+    files.rename(path, &other).context("rename", path)?;
+    files.rename(&other, path).context("rename", &other)
 }
 
 /// Makes the recovered data durable, and overwrites the remains of a write that was cut off.
-fn mend(segment: &Segment, tail: &Tail) -> Result<(), OpenError> {
+fn repair_tail(segment: &Segment, tail: &Tail) -> Result<(), OpenError> {
     let (file, path) = (&*segment.file, &*segment.path);
-    let start = tail.end.saturating_sub(tail.doubtful.len() as u64);
-    file.write_all_at(&tail.doubtful, start).naming("write to", path)?;
+    let start = tail.end.saturating_sub(tail.unsynced.len() as u64);
+    file.write_all_at(&tail.unsynced, start).context("write to", path)?;
     if tail.torn_end > tail.end {
         let zeros = vec![0; usize::try_from(tail.torn_end - tail.end).unwrap_or_default()];
-        file.write_all_at(&zeros, tail.end).naming("write zeros to", path)?;
+        file.write_all_at(&zeros, tail.end).context("write zeros to", path)?;
     }
-    file.sync_all().naming("flush", path)
+    file.sync_all().context("flush", path)
 }
 
 /// Removes files that nothing refers to.
-fn clear_away(
+fn remove_leftovers(
     files: &dyn FileSystem,
     directory: &Path,
     listing: &Listing,
@@ -235,15 +235,15 @@ fn clear_away(
         remove_if_there(files, path)?;
     }
     for &sequence in unneeded {
-        remove_if_there(files, &Name::Segment(sequence).path(directory))?;
+        remove_if_there(files, &FileName::Segment(sequence).path(directory))?;
     }
     for &(group, last) in &listing.snapshots {
         let log = groups.get(group);
-        let in_force = log.map(|log| log.state.read().mark.snapshot).unwrap_or_default();
+        let current = log.map(|log| log.state.read().mark.snapshot).unwrap_or_default();
         match log {
-            Some(log) if last.index < in_force.index || last == in_force => log.add_snapshot(last),
+            Some(log) if last.index < current.index || last == current => log.add_snapshot(last),
             // This snapshot was saved but never became the current one, or its group was removed.
-            _ => remove_if_there(files, &Name::Snapshot(group, last).path(directory))?,
+            _ => remove_if_there(files, &FileName::Snapshot(group, last).path(directory))?,
         }
     }
     Ok(())
@@ -256,14 +256,14 @@ fn reusable_spares(
     directory: &Path,
     listing: &Listing,
     segment_bytes: u64,
-) -> (VecDeque<Prepared>, u64) {
+) -> (VecDeque<SpareFile>, u64) {
     let mut spares = VecDeque::new();
     for &number in &listing.spares {
-        let path = Name::Spare(number).path(directory);
+        let path = FileName::Spare(number).path(directory);
         let opened = files.open(&path, OpenMode::ReadWrite).and_then(|file| Ok((file.size()?, file)));
         match opened {
             Ok((size, file)) if size == segment_bytes && spares.len() < spares_max(segment_bytes) => {
-                spares.push_back(Prepared { path, file, size });
+                spares.push_back(SpareFile { path, file, size });
             }
             _ => drop(files.remove(&path)),
         }

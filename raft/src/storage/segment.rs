@@ -10,10 +10,10 @@ use std::{
 };
 
 use super::{
-    error::{Damage, Naming, OpenError},
+    error::{Damage, IoContext, OpenError},
     format::{
         codec::seed,
-        file_names::{Name, unfinished},
+        file_names::{FileName, unfinished},
         segment_header::{Header, HeaderError, VERSION, frames_start},
     },
 };
@@ -32,7 +32,7 @@ pub(super) struct Segment {
 }
 
 /// A spare file, which can become a segment.
-pub(super) struct Prepared {
+pub(super) struct SpareFile {
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn File>,
     pub(super) size: u64,
@@ -46,9 +46,9 @@ impl Segment {
         sequence: u64,
         mode: OpenMode,
     ) -> Result<(Self, Header), OpenError> {
-        let path = Name::Segment(sequence).path(directory);
-        let file = files.open(&path, mode).naming("open", &path)?;
-        let file_size = file.size().naming("read the size of", &path)?;
+        let path = FileName::Segment(sequence).path(directory);
+        let file = files.open(&path, mode).context("open", &path)?;
+        let file_size = file.size().context("read the size of", &path)?;
         let (header, start) = read_header(&*file, &path, file_size)?;
         let damage = |offset, what: &str| Err(Damage::new(&path, offset, what).into());
         if header.sequence != sequence {
@@ -73,13 +73,13 @@ fn read_header(file: &dyn File, path: &Path, size: u64) -> Result<(Header, u64),
     if size < prefix.len() as u64 {
         return Err(cut_short());
     }
-    file.read_exact_at(&mut prefix, 0).naming("read", path)?;
+    file.read_exact_at(&mut prefix, 0).context("read", path)?;
     let length = Header::length(&prefix).map_err(explain)?;
     if frames_start(length) > size {
         return Err(cut_short());
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or_default()];
-    file.read_exact_at(&mut bytes, 0).naming("read", path)?;
+    file.read_exact_at(&mut bytes, 0).context("read", path)?;
     Ok((Header::decode(&bytes).map_err(explain)?, frames_start(length)))
 }
 
@@ -88,7 +88,7 @@ fn read_header(file: &dyn File, path: &Path, size: u64) -> Result<(Header, u64),
 const ZEROS: &[u8] = &[0; 256 << 10];
 const BYTES_PER_FLUSH: u64 = 4 << 20;
 
-impl Prepared {
+impl SpareFile {
     /// Creates a file of `size` zeros. It gets its final name when it is durable. If `abandoned` becomes true, stops
     /// early.
     pub(super) fn new(
@@ -98,12 +98,12 @@ impl Prepared {
         size: u64,
         abandoned: &AtomicBool,
     ) -> Result<Self, OpenError> {
-        let path = Name::Spare(number).path(directory);
+        let path = FileName::Spare(number).path(directory);
         let temporary = unfinished(&path);
         remove_if_there(files, &temporary)?;
-        let file = files.open(&temporary, OpenMode::CreateNew).naming("create", &temporary)?;
-        let made = fill(&*file, size, abandoned).naming("write zeros to", &temporary);
-        let named = made.and_then(|()| files.rename(&temporary, &path).naming("rename", &temporary));
+        let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
+        let made = fill(&*file, size, abandoned).context("write zeros to", &temporary);
+        let named = made.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
         if let Err(error) = named {
             // An unfinished file only uses disk space. If it cannot be removed now, the next opening of the log removes
             // it.
@@ -119,12 +119,12 @@ impl Prepared {
 
     /// Writes the header of the future segment.
     pub(super) fn write_header(&self, header: &Header) -> Result<(), OpenError> {
-        self.file.write_all_at(&header.encode(), 0).naming("write to", &self.path)
+        self.file.write_all_at(&header.encode(), 0).context("write to", &self.path)
     }
 
     /// Makes the header durable.
     pub(super) fn sync(&self) -> Result<(), OpenError> {
-        self.file.sync_data().naming("flush", &self.path)
+        self.file.sync_data().context("flush", &self.path)
     }
 
     /// Renames the file to the name of segment `sequence`. The new name is durable after the next flush of the
@@ -135,8 +135,8 @@ impl Prepared {
         directory: &Path,
         sequence: u64,
     ) -> Result<PathBuf, OpenError> {
-        let path = Name::Segment(sequence).path(directory);
-        files.rename(&self.path, &path).naming("rename", &self.path)?;
+        let path = FileName::Segment(sequence).path(directory);
+        files.rename(&self.path, &path).context("rename", &self.path)?;
         Ok(path)
     }
 
@@ -167,7 +167,7 @@ fn fill(file: &dyn File, size: u64, abandoned: &AtomicBool) -> io::Result<()> {
 /// Removes a file if it exists.
 pub(super) fn remove_if_there(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
     match files.remove(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).naming("remove", path),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("remove", path),
         _ => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use slog::{Logger, error};
 
-use super::error::{Naming, OpenError};
+use super::error::{IoContext, OpenError};
 use crate::{consensus::StorageError, env::FileSystem};
 
 /// The shared data of an open log.
@@ -67,13 +67,13 @@ impl Shared {
     /// Handles the error of a write. After a shortage, the same bytes can be written again, so the log remains usable.
     /// After any other error, the log has failed.
     pub(super) fn postpone_or_fail(&self, error: OpenError) -> StorageError {
-        if error.is_shortage() { error.without_harm() } else { self.fail(error).into() }
+        if error.is_shortage() { error.into_retryable() } else { self.fail(error).into() }
     }
 
     /// Flushes the log's directory. If that fails, the log has failed, because a later flush could report success
     /// although the names are not durable.
     pub(super) fn sync_directory(&self) -> Result<(), OpenError> {
-        let synced = self.files.sync_directory(&self.directory).naming("flush directory", &self.directory);
+        let synced = self.files.sync_directory(&self.directory).context("flush directory", &self.directory);
         synced.map_err(|error| self.fail(error))
     }
 }

@@ -20,7 +20,7 @@ const QUIET: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Alarm {
     /// How long the problem must last before the first warning.
-    patience: Duration,
+    timeout: Duration,
     /// `None` while there is nothing to remember. This saves memory, because a server may have thousands of nodes with
     /// several alarms each.
     memory: Option<Box<Memory>>,
@@ -40,9 +40,9 @@ struct Memory {
 
 impl Alarm {
     /// Creates an alarm for a problem that is normal if it is short, such as a peer that has not started yet. The first
-    /// warning comes when the problem has lasted for `patience`.
-    pub(crate) fn after(patience: Duration) -> Self {
-        Self { patience, ..Self::default() }
+    /// warning comes when the problem has lasted for `timeout`.
+    pub(crate) fn after(timeout: Duration) -> Self {
+        Self { timeout, ..Self::default() }
     }
 
     /// Records that the problem exists at `now`, and returns whether to warn. Call this regularly while the problem
@@ -51,7 +51,7 @@ impl Alarm {
         let memory = self.memory.get_or_insert_default();
         let (since, last) = memory.seen.get_or_insert((now, now));
         *last = now;
-        if now < memory.next.max(since.saturating_add(self.patience)) {
+        if now < memory.next.max(since.saturating_add(self.timeout)) {
             return false;
         }
         // After a long time without warnings, begin again with the shortest interval.

@@ -43,20 +43,20 @@ mod tests {
 
     #[test]
     fn waits_double_up_to_the_limit_and_begin_anew_after_success() {
-        let mut back_off = Backoff::new(MIN, MAX, 1);
+        let mut backoff = Backoff::new(MIN, MAX, 1);
         for span in [10, 20, 40, 80, 100, 100].map(Duration::from_millis) {
-            let wait = back_off.next();
+            let wait = backoff.next();
             assert!(wait >= span / 2 && wait <= span, "{wait:?} is not in the upper half of {span:?}");
         }
-        back_off.reset();
-        assert!(back_off.next() <= MIN);
+        backoff.reset();
+        assert!(backoff.next() <= MIN);
     }
 
     #[test]
     fn the_seed_decides_and_two_seeds_part() {
         let waits = |seed| {
-            let mut back_off = Backoff::new(MIN, MAX, seed);
-            std::array::from_fn::<_, 8, _>(|_| back_off.next())
+            let mut backoff = Backoff::new(MIN, MAX, seed);
+            std::array::from_fn::<_, 8, _>(|_| backoff.next())
         };
         assert_eq!(waits(7), waits(7));
         assert_ne!(waits(7), waits(8));

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use crate::{
     env::{sync::Mutex, thread},
-    util::latch::{Alive, Ended},
+    util::latch::{Ended, LatchGuard},
 };
 
 /// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
@@ -26,13 +26,13 @@ struct State {
 
 struct Waiting {
     number: u64,
-    errand: Task,
-    alive: Alive,
+    task: Task,
+    alive: LatchGuard,
 }
 
 /// A task that was passed to the threads.
 pub(crate) struct TaskHandle {
-    errands: Arc<BlockingPool>,
+    pool: Arc<BlockingPool>,
     number: u64,
     ended: Ended,
 }
@@ -48,8 +48,8 @@ impl BlockingPool {
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread. The task is then not run.
-    pub(crate) fn run(self: &Arc<Self>, errand: Task) -> io::Result<TaskHandle> {
-        let (alive, ended) = Alive::new();
+    pub(crate) fn run(self: &Arc<Self>, task: Task) -> io::Result<TaskHandle> {
+        let (alive, ended) = LatchGuard::new();
         let mut state = self.state.lock();
         if state.threads < self.max_threads {
             let own = Arc::clone(self);
@@ -63,20 +63,20 @@ impl BlockingPool {
         }
         state.count += 1;
         let number = state.count;
-        state.waiting.push_back(Waiting { number, errand, alive });
-        Ok(TaskHandle { errands: Arc::clone(self), number, ended })
+        state.waiting.push_back(Waiting { number, task, alive });
+        Ok(TaskHandle { pool: Arc::clone(self), number, ended })
     }
 
     fn work(&self) {
         loop {
             let mut state = self.state.lock();
-            let Some(Waiting { errand, alive, .. }) = state.waiting.pop_front() else {
+            let Some(Waiting { task, alive, .. }) = state.waiting.pop_front() else {
                 state.threads -= 1;
                 return;
             };
             drop(state);
             // Tasks catch panics of the user's code themselves. So this catches only panics of the library.
-            let _panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(errand));
+            let _panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
             drop(alive);
         }
     }
@@ -85,7 +85,7 @@ impl BlockingPool {
 impl TaskHandle {
     /// Cancels the task, unless it has begun.
     pub(crate) fn cancel(&self) {
-        let mut state = self.errands.state.lock();
+        let mut state = self.pool.state.lock();
         let position = state.waiting.iter().position(|waiting| waiting.number == self.number);
         let called_off = position.and_then(|position| state.waiting.remove(position));
         drop(state);
@@ -107,15 +107,15 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn everything_is_done_by_a_few_threads_that_go_in_the_end() {
-        let errands = BlockingPool::new("test".to_owned(), 2);
+        let pool = BlockingPool::new("test".to_owned(), 2);
         let [running, most, done] = [0; 3].map(|_| Arc::new(AtomicUsize::new(0)));
-        let errand = |number: usize| {
+        let task = |number: usize| {
             let [running, most, done] = [&running, &most, &done].map(Arc::clone);
-            errands.run(Box::new(move || {
+            pool.run(Box::new(move || {
                 most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 thread::sleep(Duration::from_micros(100));
                 running.fetch_sub(1, Ordering::SeqCst);
@@ -123,24 +123,24 @@ mod tests {
                 assert!(!number.is_multiple_of(10), "a mistake ends only itself");
             }))
         };
-        let ends: Vec<_> = (0..100).map(|number| errand(number).unwrap()).collect();
-        assert!(ends.iter().all(|end| end.wait(PATIENCE)));
+        let ends: Vec<_> = (0..100).map(|number| task(number).unwrap()).collect();
+        assert!(ends.iter().all(|end| end.wait(TIMEOUT)));
         assert_eq!(done.load(Ordering::SeqCst), 100);
         assert!(most.load(Ordering::SeqCst) <= 2);
-        while errands.state.lock().threads > 0 {
+        while pool.state.lock().threads > 0 {
             thread::yield_now();
         }
     }
 
     #[test]
     fn what_is_called_off_before_it_has_begun_ends_at_once() {
-        let errands = BlockingPool::new("test".to_owned(), 1);
+        let pool = BlockingPool::new("test".to_owned(), 1);
         let (go_on, may_go_on) = bounded::<()>(0);
-        let first = errands.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
-        let second = errands.run(Box::new(|| panic!("it was cancelled"))).unwrap();
+        let first = pool.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
+        let second = pool.run(Box::new(|| panic!("it was cancelled"))).unwrap();
         second.cancel();
         assert!(second.wait(Duration::ZERO) && !first.wait(Duration::ZERO));
         drop(go_on);
-        assert!(first.wait(PATIENCE));
+        assert!(first.wait(TIMEOUT));
     }
 }

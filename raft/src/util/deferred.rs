@@ -10,7 +10,7 @@
 //! Nothing waits for long. A thread defers only if it has another step to do, and carries everything out after about
 //! [`DELAY_MAX`]. If a step blocks, the messages that wait because of it are sent together with the next message from any
 //! thread to the same server. At the latest, this is the server's next heartbeat. Loops that were called wait until the
-//! step ends, so a thread [carries out](Steps::carry_out) its work before it waits for a connection.
+//! step ends, so a thread [carries out](DeferScope::execute) its work before it waits for a connection.
 
 use std::{cell::RefCell, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -22,17 +22,17 @@ const DELAY_MAX: Duration = Duration::from_micros(200);
 
 /// Work that can be deferred. It is carried out once, even if it was deferred several times.
 pub(crate) trait Work: Send + Sync {
-    fn carry_out(&self);
+    fn execute(&self);
 }
 
 per_thread! {
-    /// `None` on threads without [`Steps`]. They defer nothing.
-    static PUT_OFF: RefCell<Option<PutOff>> = const { RefCell::new(None) };
+    /// `None` on threads without [`DeferScope`]. They defer nothing.
+    static DEFERRED: RefCell<Option<Deferred>> = const { RefCell::new(None) };
 }
 
 /// The deferred work of one thread.
 #[derive(Default)]
-struct PutOff {
+struct Deferred {
     work: Vec<Arc<dyn Work>>,
     /// When the first of it was deferred.
     since: Option<Instant>,
@@ -42,15 +42,15 @@ struct PutOff {
 
 /// Defers `work` if this thread has more to do. Returns whether it did. If not, the caller has to carry out the work
 /// itself.
-pub(crate) fn put_off<W: Work + 'static>(work: &Arc<W>) -> bool {
-    PUT_OFF.with_borrow_mut(|put_off| {
+pub(crate) fn defer<W: Work + 'static>(work: &Arc<W>) -> bool {
+    DEFERRED.with_borrow_mut(|defer| {
         // In the last step, the work joins that of the earlier ones.
-        let is_joining = |put_off: &&mut PutOff| put_off.has_more || !put_off.work.is_empty();
-        let Some(put_off) = put_off.as_mut().filter(is_joining) else { return false };
+        let is_joining = |defer: &&mut Deferred| defer.has_more || !defer.work.is_empty();
+        let Some(defer) = defer.as_mut().filter(is_joining) else { return false };
         let is_same = |known: &Arc<dyn Work>| std::ptr::addr_eq(Arc::as_ptr(known), Arc::as_ptr(work));
-        if !put_off.work.iter().any(is_same) {
-            put_off.work.push(Arc::clone(work) as _);
-            put_off.since.get_or_insert_with(Instant::now);
+        if !defer.work.iter().any(is_same) {
+            defer.work.push(Arc::clone(work) as _);
+            defer.since.get_or_insert_with(Instant::now);
         }
         true
     })
@@ -58,48 +58,48 @@ pub(crate) fn put_off<W: Work + 'static>(work: &Arc<W>) -> bool {
 
 /// The steps of a thread. While this exists, the thread can defer work. When it is dropped, the deferred work is carried
 /// out.
-pub(crate) struct Steps {
+pub(crate) struct DeferScope {
     /// The steps belong to one thread.
     _thread: PhantomData<*const ()>,
 }
 
-impl Steps {
+impl DeferScope {
     /// Lets this thread defer work.
     pub(crate) fn new() -> Self {
-        PUT_OFF.set(Some(PutOff::default()));
+        DEFERRED.set(Some(Deferred::default()));
         Self { _thread: PhantomData }
     }
 
     /// Begins a step. `has_more` says whether another one will follow at once.
     pub(crate) fn begin(&self, has_more: bool) {
-        PUT_OFF.with_borrow_mut(|put_off| put_off.get_or_insert_default().has_more = has_more);
+        DEFERRED.with_borrow_mut(|defer| defer.get_or_insert_default().has_more = has_more);
     }
 
     /// Ends a step, and carries out the deferred work if it is time. `has_more` says whether another step will follow at
     /// once.
     pub(crate) fn end(&self, has_more: bool) {
-        let may_wait = PUT_OFF.with_borrow(|put_off| {
-            let since = put_off.as_ref().and_then(|put_off| put_off.since);
+        let may_wait = DEFERRED.with_borrow(|defer| {
+            let since = defer.as_ref().and_then(|defer| defer.since);
             since.is_none_or(|since| has_more && since.elapsed() < DELAY_MAX)
         });
         if !may_wait {
-            self.carry_out();
+            self.execute();
         }
     }
 
     /// Carries out the deferred work now. A thread must call this before it waits for something.
-    pub(crate) fn carry_out(&self) {
-        // Take the list out of the cell first, because this work may call `put_off` too. It is then not deferred again.
-        let put_off = PUT_OFF.take();
-        put_off.iter().flat_map(|put_off| &put_off.work).for_each(|work| work.carry_out());
-        PUT_OFF.set(Some(PutOff::default()));
+    pub(crate) fn execute(&self) {
+        // Take the list out of the cell first, because this work may call `defer` too. It is then not deferred again.
+        let defer = DEFERRED.take();
+        defer.iter().flat_map(|defer| &defer.work).for_each(|work| work.execute());
+        DEFERRED.set(Some(Deferred::default()));
     }
 }
 
-impl Drop for Steps {
+impl Drop for DeferScope {
     fn drop(&mut self) {
-        self.carry_out();
-        PUT_OFF.set(None);
+        self.execute();
+        DEFERRED.set(None);
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
     struct Counted(AtomicUsize);
 
     impl Work for Counted {
-        fn carry_out(&self) {
+        fn execute(&self) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -125,33 +125,33 @@ mod tests {
     fn work_is_put_off_while_more_steps_follow_and_then_done_once() {
         let work = Arc::<Counted>::default();
         let done = || work.0.load(Ordering::Relaxed);
-        assert!(!put_off(&work), "this thread takes no steps");
-        let steps = Steps::new();
+        assert!(!defer(&work), "this thread takes no steps");
+        let steps = DeferScope::new();
         steps.begin(false);
-        assert!(!put_off(&work), "this is the only step");
+        assert!(!defer(&work), "this is the only step");
         steps.end(false);
         // This may take longer than the maximum delay. Then the work is done earlier, but never twice in a step.
         for has_more in [true, true, false] {
             steps.begin(true);
             let before = done();
-            assert!(put_off(&work) && put_off(&work));
+            assert!(defer(&work) && defer(&work));
             assert_eq!(done(), before);
             steps.end(has_more);
         }
         assert!((1..=3).contains(&done()));
         let before = done();
         steps.begin(true);
-        assert!(put_off(&work));
+        assert!(defer(&work));
         drop(steps);
         assert_eq!(done(), before + 1, "nothing is left behind");
-        assert!(!put_off(&work));
+        assert!(!defer(&work));
     }
 
     #[test]
     fn work_is_not_put_off_for_ever() {
-        let (work, steps) = (Arc::<Counted>::default(), Steps::new());
+        let (work, steps) = (Arc::<Counted>::default(), DeferScope::new());
         steps.begin(true);
-        assert!(put_off(&work));
+        assert!(defer(&work));
         thread::sleep(DELAY_MAX);
         steps.end(true);
         assert_eq!(work.0.load(Ordering::Relaxed), 1);
@@ -159,11 +159,11 @@ mod tests {
 
     #[test]
     fn the_last_step_joins_the_others() {
-        let (work, steps) = (Arc::<Counted>::default(), Steps::new());
+        let (work, steps) = (Arc::<Counted>::default(), DeferScope::new());
         steps.begin(true);
-        assert!(put_off(&work));
+        assert!(defer(&work));
         steps.begin(false);
-        assert!(put_off(&work));
+        assert!(defer(&work));
         steps.end(false);
         assert_eq!(work.0.load(Ordering::Relaxed), 1);
     }

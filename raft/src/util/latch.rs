@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crate::env::sync::{Condvar, Mutex};
 
 /// Held by the work. Dropping it signals the end.
-pub(crate) struct Alive(Arc<End>);
+pub(crate) struct LatchGuard(Arc<End>);
 
 /// Held by the thread that waits for the end.
 pub(crate) struct Ended(Arc<End>);
@@ -16,14 +16,14 @@ struct End {
     news: Condvar,
 }
 
-impl Alive {
+impl LatchGuard {
     pub(crate) fn new() -> (Self, Ended) {
         let end = Arc::<End>::default();
         (Self(Arc::clone(&end)), Ended(end))
     }
 }
 
-impl Drop for Alive {
+impl Drop for LatchGuard {
     fn drop(&mut self) {
         *self.0.has_come.lock() = true;
         self.0.news.notify_all();
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn the_end_is_when_the_other_side_is_dropped() {
-        let (alive, ended) = Alive::new();
+        let (alive, ended) = LatchGuard::new();
         assert!(!ended.wait(Duration::ZERO));
         let thread = thread::spawn(move || drop(alive));
         assert!(ended.wait(Duration::from_secs(60)));

@@ -6,13 +6,13 @@ use crate::env::sync::{Condvar, Mutex};
 
 /// A condition variable for changes of the data that a node publishes. The data themselves are stored elsewhere.
 #[derive(Default)]
-pub(crate) struct News {
+pub(crate) struct Notifier {
     /// A thread holds this from its check until it waits. Otherwise it could miss a change in between.
     looking: Mutex<()>,
     came: Condvar,
 }
 
-impl News {
+impl Notifier {
     /// Wakes all threads that wait. Call this after the change has been published.
     pub(crate) fn tell(&self) {
         drop(self.looking.lock());
@@ -26,7 +26,7 @@ impl News {
         loop {
             match look() {
                 ControlFlow::Break(found) => return found,
-                ControlFlow::Continue(patience) => drop(self.came.wait_for(&mut looking, patience)),
+                ControlFlow::Continue(timeout) => drop(self.came.wait_for(&mut looking, timeout)),
             }
         }
     }

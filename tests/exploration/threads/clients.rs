@@ -21,12 +21,12 @@ use crate::{
     runtime::{
         Completion, Outcome, RefusalReason, ReplySender, StillPending, Ticket, UnknownReason,
         main_loop::{channel::channel, clock::SystemClock},
-        news::News,
+        news::Notifier,
     },
 };
 
 /// Longer than any test. No time passes here.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 const STOPPED: Outcome<u32> = Outcome::refused(RefusalReason::Stopped, None);
 
@@ -43,7 +43,7 @@ fn one_client(answer: fn(Completion<u32>), wait: fn(Ticket<u32>) -> Outcome<u32>
 }
 
 fn wait(ticket: Ticket<u32>) -> Outcome<u32> {
-    ticket.wait(PATIENCE).unwrap()
+    ticket.wait(TIMEOUT).unwrap()
 }
 
 /// Gives up once, and then waits for the same outcome again.
@@ -121,7 +121,7 @@ fn a_client_that_sends_a_request_while_the_node_stops_gets_an_outcome() {
                 let (completion, ticket) = Completion::ticket();
                 // If the channel is closed, this drops the request.
                 drop(sender.send(completion, 2));
-                let outcome = ticket.wait(PATIENCE).unwrap();
+                let outcome = ticket.wait(TIMEOUT).unwrap();
                 assert!(outcome == Outcome::Applied(7) || outcome == STOPPED, "{outcome:?}");
             })
         });
@@ -144,7 +144,7 @@ fn two_threads_that_end_parts_of_a_batch_fill_its_ticket_once() {
         let applier = thread::spawn(move || drop(first.respond(&mut [7].into_iter(), &SystemClock::new())));
         let main_loop = thread::spawn(move || drop(rest));
         let partly = Outcome::Unknown(UnknownReason::PartlyApplied { applied: 1 });
-        assert_eq!(ticket.wait(PATIENCE).unwrap(), partly);
+        assert_eq!(ticket.wait(TIMEOUT).unwrap(), partly);
         applier.join().unwrap();
         main_loop.join().unwrap();
     });
@@ -154,21 +154,21 @@ fn two_threads_that_end_parts_of_a_batch_fill_its_ticket_once() {
 #[test]
 fn a_client_that_waits_for_a_change_of_the_status_misses_none() {
     explore(3, || {
-        let node = Arc::new((News::default(), AtomicUsize::new(0)));
+        let node = Arc::new((Notifier::default(), AtomicUsize::new(0)));
         let clients = [1, 2].map(|awaited| {
             let node = Arc::clone(&node);
             thread::spawn(move || {
-                let (news, status) = &*node;
-                news.wait_for(|| match status.load(Ordering::Relaxed) {
+                let (notifier, status) = &*node;
+                notifier.wait_for(|| match status.load(Ordering::Relaxed) {
                     status if status >= awaited => ControlFlow::Break(()),
-                    _ => ControlFlow::Continue(PATIENCE),
+                    _ => ControlFlow::Continue(TIMEOUT),
                 });
             })
         });
-        let (news, status) = &*node;
+        let (notifier, status) = &*node;
         for change in 1..=2 {
             status.store(change, Ordering::Relaxed);
-            news.tell();
+            notifier.tell();
         }
         clients.into_iter().for_each(|client| client.join().unwrap());
     });

@@ -28,7 +28,7 @@ impl Item for Message {
 
 /// A connection. It accepts only some messages without blocking.
 struct Outlet {
-    room: usize,
+    disk_full: usize,
     /// Messages that a thread has taken out of the queue, and that the connection has not accepted yet.
     begun: Vec<Message>,
 }
@@ -58,8 +58,8 @@ impl Peer {
                 return false;
             }
             self.queue.take(&mut outlet.begun, 1);
-            let written = outlet.begun.len().min(outlet.room);
-            outlet.room -= written;
+            let written = outlet.begun.len().min(outlet.disk_full);
+            outlet.disk_full -= written;
             outlet.begun.truncate(outlet.begun.len() - written);
             self.settle(written);
             outlet.begun.is_empty()
@@ -75,12 +75,12 @@ impl Peer {
         }
     }
 
-    /// Writes to one connection after another, like the peer's thread. Each of them accepts `room` messages without
+    /// Writes to one connection after another, like the peer's thread. Each of them accepts `disk_full` messages without
     /// blocking.
-    fn work(&self, room: usize) {
+    fn work(&self, disk_full: usize) {
         while !self.queue.is_closed() {
             self.queue.settle();
-            *self.outlet.lock() = Some(Outlet { room, begun: Vec::new() });
+            *self.outlet.lock() = Some(Outlet { disk_full, begun: Vec::new() });
             while self.queue.wait(Deadline::after(Duration::ZERO)) == Woken::Messages {
                 if let Some(outlet) = &mut *self.outlet.lock() {
                     self.queue.take(&mut outlet.begun, 1);
@@ -99,12 +99,12 @@ struct Traffic {
     messages: usize,
     max_waiting: usize,
     /// The number of messages that each connection accepts without blocking.
-    room: usize,
+    disk_full: usize,
     /// Whether the first connection breaks.
     breaks: bool,
 }
 
-fn explore_traffic(Traffic { messages, max_waiting, room, breaks }: Traffic) {
+fn explore_traffic(Traffic { messages, max_waiting, disk_full, breaks }: Traffic) {
     explore(2, move || {
         let peer = Peer::new(2 * messages, max_waiting);
         let senders = [0; 2].map(|_| {
@@ -112,7 +112,7 @@ fn explore_traffic(Traffic { messages, max_waiting, room, breaks }: Traffic) {
             thread::spawn(move || (0..messages).for_each(|_| peer.send()))
         });
         let own = Arc::clone(&peer);
-        let thread = thread::spawn(move || own.work(room));
+        let thread = thread::spawn(move || own.work(disk_full));
         if breaks {
             peer.queue.interrupt();
         }
@@ -124,16 +124,16 @@ fn explore_traffic(Traffic { messages, max_waiting, room, breaks }: Traffic) {
 
 #[test]
 fn every_message_is_written_by_the_sender_or_by_the_peers_thread() {
-    explore_traffic(Traffic { messages: 1, max_waiting: 9, room: 0, breaks: false });
-    explore_traffic(Traffic { messages: 2, max_waiting: 9, room: 2, breaks: false });
+    explore_traffic(Traffic { messages: 1, max_waiting: 9, disk_full: 0, breaks: false });
+    explore_traffic(Traffic { messages: 2, max_waiting: 9, disk_full: 2, breaks: false });
 }
 
 #[test]
 fn what_a_full_queue_drops_is_reported_to_the_sender() {
-    explore_traffic(Traffic { messages: 2, max_waiting: 1, room: 0, breaks: false });
+    explore_traffic(Traffic { messages: 2, max_waiting: 1, disk_full: 0, breaks: false });
 }
 
 #[test]
 fn what_a_broken_connection_leaves_is_reported_or_sent_on_the_next_one() {
-    explore_traffic(Traffic { messages: 1, max_waiting: 9, room: 1, breaks: true });
+    explore_traffic(Traffic { messages: 1, max_waiting: 9, disk_full: 1, breaks: true });
 }

@@ -10,8 +10,8 @@ mod backups;
 mod clients;
 mod connections;
 mod env;
-mod sleep;
-mod workers;
+mod quiesce;
+mod scheduler;
 
 use std::{
     io::{self, Write as _},
@@ -26,48 +26,51 @@ use quorate_consensus as consensus;
 #[path = "../../../raft/src/runtime"]
 #[expect(dead_code, unreachable_pub, reason = "the rest of the library uses more of these files")]
 mod runtime {
-    pub(crate) use clients::{
+    pub(crate) use request::{
         completion::{Completion, ReplySender},
         outcome::{Outcome, Refusal, RefusalReason, UnknownReason},
         ticket::{StillPending, Ticket},
     };
 
-    pub(crate) mod clients {
+    pub(crate) mod request {
         pub(crate) mod completion;
-        pub(crate) mod gathering;
+        pub(crate) mod batch;
         pub(crate) mod outcome;
         pub(crate) mod ticket;
+
+    pub(crate) mod metrics {
+        use std::time::Duration;
+
+        /// Measures nothing.
+        pub(crate) struct RequestMetrics;
+
+        impl RequestMetrics {
+            pub(crate) fn record<T>(&self, _outcome: &super::outcome::Outcome<T>, _took: Duration, _requests: usize) {}
+        }
+    }
     }
 
-    pub(crate) mod news;
-
-    pub(crate) mod workers {
-        pub(crate) mod beat;
-        pub(crate) mod hand_over;
+    pub(crate) mod scheduler {
+        pub(crate) mod ticker;
+        pub(crate) mod run_queue;
 
         /// A main loop.
         pub(crate) trait Runnable: Send + Sync {
-            fn ticks(&self) -> &beat::Ticks;
+            fn ticks(&self) -> &ticker::Ticks;
             fn run(&self);
         }
     }
 
-    pub(crate) mod watch {
-        pub(crate) mod seats;
+    pub(crate) mod quiesce {
+        pub(crate) mod registry;
 
-        pub(crate) use crate::sleep::{FailureDetector, QuiesceSignal, QuiesceSignals};
-    }
-
-    pub(crate) mod driver {
-        pub(crate) mod membership_operation {
-            /// No operation on the membership is explored here.
-            #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-            pub(crate) enum MembershipError {}
-        }
+        pub(crate) use crate::quiesce::{FailureDetector, QuiesceSignal, QuiesceSignals};
     }
 
     pub(crate) mod main_loop {
         pub(crate) mod channel;
+
+}
 
         pub(crate) mod clock {
             use std::time::Duration;
@@ -77,7 +80,7 @@ mod runtime {
             }
 
             /// Every tick is due at once.
-            pub(crate) fn next_beat(_tick: Duration, now: Duration) -> Duration {
+            pub(crate) fn next_tick_at(_tick: Duration, now: Duration) -> Duration {
                 now
             }
 
@@ -101,22 +104,14 @@ mod runtime {
                 }
             }
         }
-    }
 
-    pub(crate) mod measurements {
-        use std::time::Duration;
-
-        /// Measures nothing.
-        pub(crate) struct RequestMeasurements;
-
-        impl RequestMeasurements {
-            pub(crate) fn note<T>(&self, _outcome: &super::Outcome<T>, _took: Duration, _requests: usize) {}
-        }
-    }
 }
 
-#[path = "../../../raft/src/util/push_exact.rs"]
-mod push_exact;
+#[path = "../../../raft/src/util"]
+mod util {
+pub(crate) mod notifier;
+pub(crate) mod push_exact;
+}
 
 mod group {
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,12 +128,11 @@ mod downloads {
 #[expect(dead_code, reason = "the rest of the library uses more of these files")]
 mod transport {
     pub(crate) mod tcp {
-        pub(crate) mod queue;
-        pub(crate) mod time;
+        pub(crate) mod deadline;
+
+pub(crate) mod peer { pub(crate) mod queue; }
     }
 }
-
-quorate_consensus::debug_as_display!(runtime::Refusal, runtime::StillPending<T> where T);
 
 /// Tries every order of the threads that `model` starts, with at most this many voluntary thread switches.
 fn explore(changes: usize, model: impl Fn() + Send + Sync + 'static) {

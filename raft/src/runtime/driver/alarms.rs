@@ -25,20 +25,20 @@ pub(crate) struct Alarms {
     overload: Alarm,
     keys: Alarm,
     /// The total number of requests and messages that were dropped because of overload, as of the last tick.
-    turned_away: u64,
+    rejected_count: u64,
 }
 
 impl Alarms {
     pub(crate) fn new(tick: Duration, election_ticks: u32) -> Self {
-        let patience = tick.saturating_mul(election_ticks).saturating_mul(ELECTION_TIMEOUTS);
+        let timeout = tick.saturating_mul(election_ticks).saturating_mul(ELECTION_TIMEOUTS);
         Self {
-            no_leader: Alarm::after(patience),
+            no_leader: Alarm::after(timeout),
             no_snapshots: Alarm::default(),
             slow_snapshots: Alarm::default(),
             wrong_messages: Alarm::default(),
             overload: Alarm::default(),
             keys: Alarm::default(),
-            turned_away: 0,
+            rejected_count: 0,
         }
     }
 }
@@ -71,16 +71,16 @@ impl Driver {
         }
     }
 
-    /// Checks in each tick whether the node is overloaded. `turned_away` is the number of requests and messages that
+    /// Checks in each tick whether the node is overloaded. `rejected_count` is the number of requests and messages that
     /// were dropped since the node was started because the queues were full.
-    pub(crate) fn tick_overload(&mut self, turned_away: u64) {
-        let (now, turned_away) = (self.time(), turned_away + self.counters.requests_refused);
-        let before = std::mem::replace(&mut self.alarms.turned_away, turned_away);
-        if turned_away > before {
+    pub(crate) fn tick_overload(&mut self, rejected_count: u64) {
+        let (now, rejected_count) = (self.time(), rejected_count + self.counters.requests_refused);
+        let before = std::mem::replace(&mut self.alarms.rejected_count, rejected_count);
+        if rejected_count > before {
             if self.alarms.overload.raise(now) {
                 warn!(
                     self.logger,
-                    "this node is overloaded, and has dropped {turned_away} requests and messages: check whether the \
+                    "this node is overloaded, and has dropped {rejected_count} requests and messages: check whether the \
                      state machine is slow or the machine busy, or have clients send less"
                 );
             }
@@ -164,7 +164,7 @@ impl Driver {
     }
 
     /// Ends the warning that no snapshots can be made.
-    pub(super) fn snapshots_are_made(&mut self) {
+    pub(super) fn on_snapshot_succeeded(&mut self) {
         if let Some(lasted) = self.alarms.no_snapshots.clear(self.time()) {
             info!(self.logger, # "resolved", "snapshots can be made again, after {lasted:.0?}");
         }
@@ -254,12 +254,12 @@ mod tests {
     #[test]
     fn a_node_that_turns_requests_away_says_so_rarely_and_once_when_it_keeps_up() {
         let mut bench = Bench::new(&[1]);
-        let tick = |bench: &mut Bench, turned_away| {
+        let tick = |bench: &mut Bench, rejected_count| {
             bench.driver.counters.ticks += 1;
-            bench.driver.tick_overload(turned_away);
+            bench.driver.tick_overload(rejected_count);
         };
         // For twenty seconds, one more message is dropped in each tick.
-        (0..400).for_each(|turned_away| tick(&mut bench, turned_away));
+        (0..400).for_each(|rejected_count| tick(&mut bench, rejected_count));
         let lines = std::mem::take(&mut *bench.lines.0.lock().unwrap());
         assert!(lines.len() == 2 && lines[0].contains("has dropped 1 requests"), "{lines:?}");
         (0..2000).for_each(|_| tick(&mut bench, 399));

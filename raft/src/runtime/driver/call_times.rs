@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Work that the loop does in line by calling the user's code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Call {
+pub(crate) enum TimedCall {
     /// [`StateMachine::apply`](crate::StateMachine::apply), including the callbacks of clients.
     Apply,
     /// [`StateMachine::query`](crate::StateMachine::query).
@@ -21,11 +21,11 @@ pub(crate) enum Call {
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct CallTimes([Duration; 5]);
 
-impl Call {
+impl TimedCall {
     pub(crate) const ALL: [Self; 5] = [Self::Apply, Self::Query, Self::Snapshot, Self::Restore, Self::Write];
 
     /// Returns the name of this work for a warning, and advice on how to make it faster.
-    pub(crate) fn in_words(self) -> (&'static str, &'static str) {
+    pub(crate) fn describe(self) -> (&'static str, &'static str) {
         match self {
             Self::Apply => (
                 "the state machine's `apply`",
@@ -54,15 +54,15 @@ impl Call {
 }
 
 impl CallTimes {
-    pub(crate) fn add(&mut self, call: Call, took: Duration) {
+    pub(crate) fn add(&mut self, call: TimedCall, took: Duration) {
         self.0[call as usize] += took;
     }
 
     pub(crate) fn extend(&mut self, others: &Self) {
-        Call::ALL.iter().for_each(|call| self.add(*call, others.of(*call)));
+        TimedCall::ALL.iter().for_each(|call| self.add(*call, others.of(*call)));
     }
 
-    pub(crate) fn of(&self, call: Call) -> Duration {
+    pub(crate) fn of(&self, call: TimedCall) -> Duration {
         self.0[call as usize]
     }
 

@@ -16,28 +16,28 @@ use crate::{
 impl Driver {
     /// Sends the messages that may leave at once, creates jobs for the writer and the applier, and keeps what has to
     /// wait for them.
-    pub(crate) fn hand_out(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
+    pub(crate) fn handle_ready(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
         self.counters.readys += 1;
-        self.administration.ready = ready.number;
+        self.membership_changes.ready = ready.number;
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
         if let Some(leadership) = ready.leadership {
             self.guards.end();
-            self.hearing.on_leadership(now);
+            self.last_contact.on_leadership(now);
             self.counters.leader_changes += u64::from(leadership.leader.is_some());
-            self.waiters.on_leadership(leadership, now);
-            self.administration.changes.on_leadership(leadership, now);
+            self.pending_proposals.on_leadership(leadership, now);
+            self.membership_changes.changes.on_leadership(leadership, now);
         }
         outbox.append(&mut ready.messages);
 
         // Do this before the entries are given to the applier, because one of them may be the entry of a forwarded
         // proposal.
         for forward in ready.forwards.drain(..) {
-            self.waiters.on_forward(forward, leader, now);
+            self.pending_proposals.on_forward(forward, leader, now);
         }
         // These entries are durable already, so they need not wait for the writes of this `Ready`.
-        self.hand_out_committed(std::mem::take(&mut ready.committed));
+        self.schedule_apply(std::mem::take(&mut ready.committed));
         if let Some(leadership) = ready.leadership {
-            self.note_leadership(leadership);
+            self.record_leadership(leadership);
         }
         for transfer in ready.transfers.drain(..) {
             self.on_transfer(transfer);
@@ -47,22 +47,22 @@ impl Driver {
             self.queries.on_read(read);
             self.exports.on_read(read);
         }
-        self.hand_out_queries();
-        self.hand_out_write(ready, outbox);
-        self.hand_out_exports();
+        self.schedule_queries();
+        self.schedule_write(ready, outbox);
+        self.schedule_exports();
         self.begin_snapshot_if_due();
     }
 
     /// Creates a job that applies the committed entries and answers their clients. Also applies the changes of
     /// membership among them.
-    fn hand_out_committed(&mut self, runs: Vec<Entries>) {
+    fn schedule_apply(&mut self, runs: Vec<Entries>) {
         if runs.is_empty() {
             return;
         }
         let mut batch = CommittedEntries::EMPTY;
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
         for run in &runs {
-            self.waiters.on_committed(run, leader, now, |entries, client| {
+            self.pending_proposals.on_committed(run, leader, now, |entries, client| {
                 // Only commands have responses. If a client waits for another kind of entry, a peer has sent wrong
                 // information. The client then gets an unknown outcome.
                 if entries.iter().all(|entry| entry.kind() == EntryKind::Normal) {
@@ -70,7 +70,7 @@ impl Driver {
                     batch.add_client(entries, client);
                 }
             });
-            self.hand_out_changes(run);
+            self.schedule_conf_changes(run);
         }
         self.compaction.on_handed_out(runs.iter().map(|run| run.bytes()).sum());
         batch.runs = runs;
@@ -78,10 +78,10 @@ impl Driver {
     }
 
     /// Applies the changes of membership in `run`, in the order of the log.
-    fn hand_out_changes(&mut self, run: &Entries) {
+    fn schedule_conf_changes(&mut self, run: &Entries) {
         let now = self.counters.ticks;
         if !run.may_hold_change() {
-            self.administration.changes.on_committed(run, self.raw.leader(), now, |_, _| {});
+            self.membership_changes.changes.on_committed(run, self.raw.leader(), now, |_, _| {});
             self.handed_out = run.last_id().unwrap_or(self.handed_out);
             return;
         }
@@ -89,15 +89,15 @@ impl Driver {
             self.handed_out = entry.id;
             let (leader, mut waiter) = (self.raw.leader(), None);
             let found = |_: &[Entry], client| waiter = Some(client);
-            self.administration.changes.on_committed(std::slice::from_ref(entry), leader, now, found);
+            self.membership_changes.changes.on_committed(std::slice::from_ref(entry), leader, now, found);
             if entry.kind() == EntryKind::ConfChange {
-                self.put_in_force(entry, waiter.map(ReplySender::expecting));
+                self.apply_conf_change(entry, waiter.map(ReplySender::expecting));
             }
         }
     }
 
     /// Creates a job for the queries that can be answered. The entries that they must see are in earlier jobs.
-    pub(crate) fn hand_out_queries(&mut self) {
+    pub(crate) fn schedule_queries(&mut self) {
         let queries = self.queries.take_answerable(self.handed_out.index);
         if !queries.is_empty() {
             self.unanswered.queries += queries.iter().map(|(_, client)| client.count()).sum::<usize>();
@@ -106,7 +106,7 @@ impl Driver {
     }
 
     /// Creates a job for the writes of this `Ready`, and keeps what has to wait until they are durable.
-    fn hand_out_write(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
+    fn schedule_write(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
         let restore = ready.snapshot.as_ref().map(|snapshot| (snapshot.last, snapshot.data.clone()));
         if let Some((last, _)) = &restore {
             self.compaction.on_snapshot_from_leader(last.index);
@@ -142,30 +142,30 @@ impl Driver {
             last = Some(write.number);
             outbox.append(&mut write.messages);
             if let Some((last, data)) = write.restore {
-                self.hand_out_snapshot(last, data);
+                self.schedule_snapshot_install(last, data);
             }
         }
         if let Some(number) = last {
             self.raw.on_written(number);
-            self.administration.written = number;
-            self.settle_administration();
+            self.membership_changes.written = number;
+            self.settle_membership_changes();
         }
     }
 
     /// Has the applier restore a snapshot from the leader, which is durable now.
-    fn hand_out_snapshot(&mut self, last: EntryId, data: SnapshotData) {
+    fn schedule_snapshot_install(&mut self, last: EntryId, data: SnapshotData) {
         info!(
             self.logger,
             "received a snapshot from the leader with the state up to entry {last}, restoring it"
         );
         self.handed_out = last;
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
-        self.waiters.on_restored(last, leader, now);
-        self.administration.changes.on_restored(last, leader, now);
+        self.pending_proposals.on_restored(last, leader, now);
+        self.membership_changes.changes.on_restored(last, leader, now);
         self.apply_jobs.push(ApplyJob::Restore { last, data });
         // Do this here, because there may be no further `Ready` for a long time.
-        self.hand_out_queries();
-        self.hand_out_exports();
+        self.schedule_queries();
+        self.schedule_exports();
     }
 
     /// Begins a snapshot now, unless the last one is still up to date. It allows the storage to free a part of the log.
@@ -195,7 +195,7 @@ impl Driver {
 
     /// Begins a copy of the state if a follower needs a snapshot and the storage has none to send.
     pub(crate) fn begin_copy_if_wanted(&mut self) {
-        if self.compaction.is_under_way() || !self.copies.take_wanted() {
+        if self.compaction.is_in_progress() || !self.copies.take_wanted() {
             return;
         }
         let (last, membership) = (self.handed_out, self.raw.status().membership);

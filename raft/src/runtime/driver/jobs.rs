@@ -28,7 +28,7 @@ pub enum WriteJob {
         keep: u64,
     },
     /// Storage was [full](StorageError::Full). Try the waiting writes again.
-    LookForRoom,
+    ReclaimSpace,
 }
 
 impl WriteJob {
@@ -36,7 +36,7 @@ impl WriteJob {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Write(ready) => ready.entries.iter().map(Entries::bytes).sum(),
-            Self::Compact { .. } | Self::LookForRoom => 0,
+            Self::Compact { .. } | Self::ReclaimSpace => 0,
         }
     }
 }

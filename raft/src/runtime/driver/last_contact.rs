@@ -6,7 +6,7 @@ use super::Driver;
 use crate::consensus::{Config, NodeId, RoleKind};
 
 /// The tick in which the last message from each member arrived.
-pub(crate) struct Hearing {
+pub(crate) struct LastContact {
     /// Former members are not removed, because there are only few.
     heard: Vec<(NodeId, u64)>,
     /// The tick in which the leader, or its term, last changed.
@@ -15,7 +15,7 @@ pub(crate) struct Hearing {
     pub(super) heartbeat_ticks: u64,
 }
 
-impl Hearing {
+impl LastContact {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             heard: Vec::new(),
@@ -36,22 +36,22 @@ impl Hearing {
 
 impl Driver {
     /// Records that a message from `node` has arrived.
-    pub(crate) fn note_hearing(&mut self, node: NodeId) {
+    pub(crate) fn record_contact(&mut self, node: NodeId) {
         let now = self.counters.ticks;
-        if let Some((_, heard)) = self.hearing.heard.iter_mut().find(|(known, _)| *known == node) {
+        if let Some((_, heard)) = self.last_contact.heard.iter_mut().find(|(known, _)| *known == node) {
             *heard = now;
         } else if self.raw.membership().contains(node) {
             // Record only members. Otherwise a stranger could fill the memory with any number of ids.
             // A group has few members, and a server may have thousands of groups. So allocate no memory for more members.
-            self.hearing.heard.reserve_exact(1);
-            self.hearing.heard.push((node, now));
+            self.last_contact.heard.reserve_exact(1);
+            self.last_contact.heard.push((node, now));
         }
     }
 
     /// Returns the time since the last message from each member, in whole ticks.
     pub(super) fn last_heard(&self) -> Vec<(NodeId, Duration)> {
         let ago = |heard: u64| u32::try_from(self.counters.ticks - heard).unwrap_or(u32::MAX);
-        let heard = self.hearing.heard.iter();
+        let heard = self.last_contact.heard.iter();
         heard.map(|(node, heard)| (*node, self.options.tick.saturating_mul(ago(*heard)))).collect()
     }
 
@@ -61,12 +61,12 @@ impl Driver {
         if self.raw.role() != RoleKind::Leader {
             return Vec::new();
         }
-        let (id, hearing) = (self.raw.id(), &self.hearing);
+        let (id, last_contact) = (self.raw.id(), &self.last_contact);
         let is_silent = |node: &NodeId| {
-            let since = hearing.last(*node).unwrap_or_default().max(hearing.leadership_since);
+            let since = last_contact.last(*node).unwrap_or_default().max(last_contact.leadership_since);
             // Every member answers each heartbeat. So after two election timeouts without an answer, something is
             // wrong.
-            *node != id && self.counters.ticks > since + 2 * hearing.election_ticks
+            *node != id && self.counters.ticks > since + 2 * last_contact.election_ticks
         };
         self.raw.membership().members().filter(is_silent).collect()
     }

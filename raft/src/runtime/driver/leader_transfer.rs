@@ -31,7 +31,7 @@ impl Driver {
         match begun {
             Ok(()) => {
                 completion.mark_in_doubt();
-                self.administration.transfers.push((to, completion));
+                self.membership_changes.transfers.push((to, completion));
             }
             Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_transfer(error, leader))),
         }
@@ -42,11 +42,11 @@ impl Driver {
         let leader = self.raw.leader();
         // If this node is stopping, it does not wait any longer. A cancelled transfer does not count, because
         // `begin_stop` may have replaced it with a transfer to another node.
-        if self.administration.stop_deadline.is_some() && transfer.outcome != TransferOutcome::Cancelled {
-            self.administration.stop_deadline = Some(self.counters.ticks);
+        if self.membership_changes.stop_deadline.is_some() && transfer.outcome != TransferOutcome::Cancelled {
+            self.membership_changes.stop_deadline = Some(self.counters.ticks);
         }
         // If there are several transfers to the same target, the oldest one has ended.
-        let transfers = &mut self.administration.transfers;
+        let transfers = &mut self.membership_changes.transfers;
         let ended =
             transfers.iter().position(|(to, _)| *to == transfer.to).map(|index| transfers.remove(index));
         if let Some((_, completion)) = ended {
@@ -65,26 +65,26 @@ impl Driver {
     /// Prepares to stop. A leader begins to transfer its leadership to the voter that has most of its log. Continue to
     /// drive the node until [`may_stop`](Self::may_stop) returns `true`.
     pub fn begin_stop(&mut self) {
-        if self.administration.stop_deadline.is_some() {
+        if self.membership_changes.stop_deadline.is_some() {
             return;
         }
-        let mut patience = 0;
+        let mut timeout = 0;
         if let Some(to) = self.successor().filter(|_| self.options.stop_transfer_ticks > 0) {
             match self.raw.transfer_leader(to) {
                 Ok(()) | Err(TransferError::InProgress { .. }) => {
                     info!(self.logger, # "election", "transferring leadership to {to} before this node stops");
-                    patience = u64::from(self.options.stop_transfer_ticks);
+                    timeout = u64::from(self.options.stop_transfer_ticks);
                 }
                 Err(error) => debug!(self.logger, "{error} -> stop without transferring leadership"),
             }
         }
-        self.administration.stop_deadline = Some(self.counters.ticks + patience);
+        self.membership_changes.stop_deadline = Some(self.counters.ticks + timeout);
     }
 
     /// Returns whether the node can stop now, after [`begin_stop`](Self::begin_stop).
     #[must_use]
     pub fn may_stop(&self) -> bool {
-        self.administration.stop_deadline.is_some_and(|deadline| self.counters.ticks >= deadline)
+        self.membership_changes.stop_deadline.is_some_and(|deadline| self.counters.ticks >= deadline)
     }
 
     /// Returns the voter with most of this leader's log, if there is another voter that is reachable.

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Decides when this node holds a guard.
-pub(crate) struct GuardKeeper {
+pub(crate) struct GuardIssuer {
     /// The epoch of the fencing tokens. It never decreases.
     epoch: u64,
     /// The duration of a guard, from the time when the leader asks its followers whether it still is the leader: ¾ of
@@ -20,7 +20,7 @@ pub(crate) struct GuardKeeper {
     lasts: Duration,
     /// The number of ticks for which a new leader waits before it asks for the first time, so that the guards of
     /// earlier leaders have expired. This is an election timeout.
-    patience: u64,
+    timeout: u64,
     /// `None` while this node is not the leader, or if the program uses no guards. Boxed, because that is usual.
     leading: Option<Box<Leading>>,
     guard: Option<Arc<SharedGuard>>,
@@ -40,13 +40,13 @@ struct Leading {
     must_apply: Option<LogIndex>,
 }
 
-impl GuardKeeper {
+impl GuardIssuer {
     /// `epoch` is the epoch of the state machine at the start.
     pub(crate) fn new(options: &Options, config: &Config, epoch: u64) -> Self {
         Self {
             epoch: options.epoch.max(epoch),
             lasts: options.tick.saturating_mul(config.election_ticks) / 4 * 3,
-            patience: config.election_ticks.into(),
+            timeout: config.election_ticks.into(),
             leading: None,
             guard: None,
             has_begun: false,
@@ -66,8 +66,8 @@ impl GuardKeeper {
             let leading = |term| Leading { term, since: tick, asked: VecDeque::new(), must_apply: None };
             self.leading = term.map(leading).map(Box::new);
         }
-        // The first tick may have come directly after the election. So one more tick than `patience` must pass.
-        self.leading.as_ref().is_some_and(|leading| tick > leading.since + self.patience)
+        // The first tick may have come directly after the election. So one more tick than `timeout` must pass.
+        self.leading.as_ref().is_some_and(|leading| tick > leading.since + self.timeout)
     }
 
     /// Handles the followers' answer to the question whether this node is still the leader, or a timeout. The state
@@ -108,7 +108,7 @@ impl GuardKeeper {
 impl Driver {
     /// If this node is the leader, asks the followers with the next heartbeats whether it still is. If a program uses
     /// leadership guards, call this before each [tick](Self::on_tick), with the time before the tick.
-    pub fn keep_guard(&mut self, now: Duration) {
+    pub fn update_guard(&mut self, now: Duration) {
         let term = (self.raw.role() == RoleKind::Leader).then(|| self.raw.hard_state().term);
         // If this fails, too many reads are waiting. The next tick tries again.
         if self.guards.may_ask(term, self.counters.ticks)

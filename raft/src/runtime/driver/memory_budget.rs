@@ -6,29 +6,29 @@ use std::sync::{
 };
 
 /// The total size of the uncommitted commands on a host, and its limit.
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     max: usize,
     used: AtomicUsize,
 }
 
 /// The part of the budget that one node uses. By default there is no limit.
 #[derive(Default)]
-pub(crate) struct Share {
-    budget: Option<Arc<Budget>>,
+pub(crate) struct BudgetShare {
+    budget: Option<Arc<MemoryBudget>>,
     taken: usize,
 }
 
-impl Budget {
+impl MemoryBudget {
     pub(crate) fn of(max: usize) -> Arc<Self> {
         Arc::new(Self { max, used: AtomicUsize::new(0) })
     }
 
-    pub(crate) fn share(self: &Arc<Self>) -> Share {
-        Share { budget: Some(Arc::clone(self)), taken: 0 }
+    pub(crate) fn share(self: &Arc<Self>) -> BudgetShare {
+        BudgetShare { budget: Some(Arc::clone(self)), taken: 0 }
     }
 }
 
-impl Share {
+impl BudgetShare {
     /// Returns whether a node with `own` bytes of uncommitted commands may accept another one. A node without
     /// uncommitted commands always may, so that busy nodes do not block the others.
     pub(crate) fn has_room(&self, own: usize) -> bool {
@@ -48,7 +48,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.settle(0);
     }
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn busy_nodes_share_the_budget_and_a_quiet_one_may_always_take_a_command() {
-        let budget = Budget::of(100);
+        let budget = MemoryBudget::of(100);
         let (mut one, mut other, quiet) = (budget.share(), budget.share(), budget.share());
         one.settle(60);
         assert!(other.has_room(39) && !other.has_room(40), "40 are left for it");

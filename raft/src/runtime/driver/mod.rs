@@ -27,24 +27,24 @@ use self::{
     alarms::Alarms,
     applier::Applier,
     jobs::{ApplyJob, ApplyReport, WriteJob, WriteReport},
-    last_contact::Hearing,
-    leadership_guard::GuardKeeper,
+    last_contact::LastContact,
+    leadership_guard::GuardIssuer,
     log_time::LogClock,
-    membership::{Administration, replay_changes},
+    membership::{MembershipChanges, replay_changes},
     requests::{
         exports::Exports,
-        pending_proposals::Waiters,
+        pending_proposals::PendingProposals,
         proposals::LeaderlessCommands,
         queries::Queries,
         unknown_commands::{Check, UnknownCommands},
     },
     snapshot::{
         SnapshotTask,
-        checkpoint::{TakenUp, take_up},
+        checkpoint::{RecoveredState, recover_checkpoint},
         compaction::Compaction,
-        streaming::{Copies, CopyingStorage},
+        streaming::{StreamedSnapshots, StreamingStorage},
     },
-    writer::{Writer, disk_full::Room, pending::PendingWrites},
+    writer::{Writer, disk_full::DiskFull, pending::PendingWrites},
 };
 use super::{
     error::{StartError, StopReason},
@@ -58,7 +58,7 @@ use crate::{
     },
     state_machine::{KeyUsage, StateMachine},
 };
-use memory_budget::Share;
+use memory_budget::BudgetShare;
 
 /// A node together with the clients that wait for it. The driver makes all decisions of the runtime, and never blocks.
 ///
@@ -84,15 +84,15 @@ use memory_budget::Share;
 pub struct Driver {
     pub(super) raw: RawNode,
     pub(super) leaderless: LeaderlessCommands,
-    pub(super) waiters: Waiters,
+    pub(super) pending_proposals: PendingProposals,
     pub(super) queries: Queries,
     pub(super) exports: Exports,
-    pub(super) administration: Administration,
+    pub(super) membership_changes: MembershipChanges,
     pub(super) compaction: Compaction,
     pub(super) write_jobs: Vec<WriteJob>,
     pub(super) apply_jobs: Vec<ApplyJob>,
     snapshot_task: Option<Box<SnapshotTask>>,
-    copies: Copies,
+    copies: StreamedSnapshots,
     /// Whether the state machine [stores its state itself](StateMachine::is_durable).
     is_durable: bool,
     pub(super) pending_writes: PendingWrites,
@@ -100,11 +100,11 @@ pub struct Driver {
     pub(super) unwritten: Option<HardState>,
     /// Whether writes wait for a device or wake another thread. Unnecessary writes are then postponed.
     pub(super) spares_writes: bool,
-    pub(super) room: Room,
-    pub(super) share: Share,
+    pub(super) disk_full: DiskFull,
+    pub(super) share: BudgetShare,
     pub(super) unknown_commands: UnknownCommands,
-    pub(super) guards: GuardKeeper,
-    pub(super) hearing: Hearing,
+    pub(super) guards: GuardIssuer,
+    pub(super) last_contact: LastContact,
     alarms: Alarms,
     /// `None` unless the state machine [measures time](StateMachine::time_command).
     log_clock: Option<Box<LogClock>>,
@@ -168,7 +168,8 @@ impl Driver {
     ) -> Result<(Self, Writer<W>, Applier<S>), StartError> {
         let options = options.into();
         options.validate()?;
-        let TakenUp { contains, kept } = take_up(&mut state_machine, &storage, &mut config.applied)?;
+        let RecoveredState { contains, kept } =
+            recover_checkpoint(&mut state_machine, &storage, &mut config.applied)?;
         let machine = Machine {
             epoch: state_machine.epoch(),
             is_durable: state_machine.is_durable(),
@@ -192,10 +193,10 @@ impl Driver {
     ) -> Result<Self, StartError> {
         let reader = storage.reader();
         let alarms = Alarms::new(options.tick, config.election_ticks);
-        let (seed, copies) = (config.seed, Copies::default());
-        let guards = GuardKeeper::new(&options, &config, machine.epoch);
-        let hearing = Hearing::new(&config);
-        let read = CopyingStorage { storage: storage.reader(), copies: copies.clone() };
+        let (seed, copies) = (config.seed, StreamedSnapshots::default());
+        let guards = GuardIssuer::new(&options, &config, machine.epoch);
+        let last_contact = LastContact::new(&config);
+        let read = StreamingStorage { storage: storage.reader(), copies: copies.clone() };
         let mut raw = RawNode::new(config, read, logger.clone())?;
         replay_changes(&mut raw, &reader, kept)?;
         let index = raw.status().applied;
@@ -206,10 +207,10 @@ impl Driver {
         Ok(Self {
             raw,
             leaderless: LeaderlessCommands::default(),
-            waiters: Waiters::new(applied),
+            pending_proposals: PendingProposals::new(applied),
             queries: Queries::new(),
             exports: Exports::default(),
-            administration: Administration::new(Waiters::new(applied)),
+            membership_changes: MembershipChanges::new(PendingProposals::new(applied)),
             compaction,
             write_jobs: Vec::new(),
             apply_jobs: Vec::new(),
@@ -219,11 +220,11 @@ impl Driver {
             pending_writes: PendingWrites::default(),
             unwritten: None,
             spares_writes: storage.waits_for_device(),
-            room: Room::default(),
-            share: Share::default(),
+            disk_full: DiskFull::default(),
+            share: BudgetShare::default(),
             unknown_commands: UnknownCommands::new(machine.check),
             guards,
-            hearing,
+            last_contact,
             alarms,
             log_clock: machine.log_clock,
             key_usage: machine.key_usage,
@@ -239,7 +240,7 @@ impl Driver {
     }
 
     /// Limits the commands that the node accepts by its share of the host's budget.
-    pub(crate) fn limit_by(&mut self, share: Share) {
+    pub(crate) fn limit_by(&mut self, share: BudgetShare) {
         self.share = share;
     }
 
@@ -249,7 +250,7 @@ impl Driver {
     /// [`StopReason`] if storage failed.
     pub fn on_message(&mut self, mut envelope: Envelope) -> Result<(), StopReason> {
         self.counters.messages += 1;
-        self.note_hearing(envelope.from);
+        self.record_contact(envelope.from);
         self.refuse_unknown_commands(&mut envelope);
         self.stamp_forwarded(&mut envelope);
         match self.raw.step(envelope) {
@@ -268,12 +269,12 @@ impl Driver {
         let now = self.counters.ticks;
         self.raw.tick();
         self.leaderless.on_tick(now);
-        self.waiters.on_tick(now, u64::from(self.options.unknown_after_ticks));
-        self.tick_administration();
+        self.pending_proposals.on_tick(now, u64::from(self.options.unknown_after_ticks));
+        self.tick_membership_changes();
         self.queries.on_tick(now, self.raw.leader());
         self.queries.ask_again();
         self.tick_exports();
-        self.tick_room();
+        self.tick_disk_full();
         self.tick_alarms();
         self.tick_log_time();
         self.copies.on_tick();
@@ -332,7 +333,7 @@ impl Driver {
             self.queries.ask_again();
         }
         self.log_clock.iter_mut().for_each(|clock| clock.on_ready(&ready));
-        self.hand_out(ready, outbox);
+        self.handle_ready(ready, outbox);
         Ok(has_new_leader || self.guards.take_begun())
     }
 
@@ -354,14 +355,14 @@ impl Driver {
         if let Some(compacted) = report.compacted {
             self.on_compacted(compacted);
         }
-        self.note_room(report.shortage);
+        self.record_disk_space(report.shortage);
         self.finish_writes(report.number, outbox);
     }
 
     /// Returns whether the driver waits for the applier's next report. If not, the report may come at any later time.
     #[must_use]
     pub fn awaits_applied(&self) -> bool {
-        self.raw.awaits_applied() || self.administration.awaits_applied()
+        self.raw.awaits_applied() || self.membership_changes.awaits_applied()
     }
 
     /// Processes a report of the applier.
@@ -384,7 +385,7 @@ impl Driver {
             self.key_usage = report.key_usage;
             self.log_clock.iter_mut().for_each(|clock| clock.on_applied(report.next_deadline));
             self.raw.on_applied(index);
-            self.settle_administration();
+            self.settle_membership_changes();
         }
     }
 
@@ -393,7 +394,7 @@ impl Driver {
         self.write_jobs.shrink_to_fit();
         self.apply_jobs.shrink_to_fit();
         self.pending_writes.shrink();
-        self.administration.shrink();
+        self.membership_changes.shrink();
     }
 
     /// Returns the node's consensus algorithm, for tests and the simulator.
@@ -412,7 +413,7 @@ impl Driver {
             waiting_queries: self.queries.len() + self.unanswered.queries,
             readys_being_written: self.pending_writes.len(),
             entries_being_applied: self.handed_out.index.0.saturating_sub(self.applied.0),
-            is_storage_full: self.room.is_short(),
+            is_storage_full: self.disk_full.is_short(),
             key_usage: self.key_usage,
             counters: self.counters,
             is_quiesced: false,
@@ -430,10 +431,10 @@ impl Driver {
         self.guards.end();
         self.apply_jobs.clear();
         self.leaderless.end_all();
-        self.waiters.end_all();
+        self.pending_proposals.end_all();
         self.queries.end_all();
         self.exports.end_all();
-        self.administration.end_all();
+        self.membership_changes.end_all();
     }
 }
 

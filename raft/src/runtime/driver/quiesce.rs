@@ -14,16 +14,16 @@ impl Driver {
             || !self.apply_jobs.is_empty()
             || self.applied != self.handed_out.index
             || self.snapshot_task.is_some()
-            || self.compaction.is_under_way();
+            || self.compaction.is_in_progress();
         !is_awaited
             && !is_working
-            && !self.room.is_short()
-            && self.administration.is_idle()
+            && !self.disk_full.is_short()
+            && self.membership_changes.is_idle()
             && self.raw.can_quiesce(|node| self.is_silent(node))
     }
 
     /// Returns the term of an idle node and the last entry of its log, which is committed.
-    pub(crate) fn stand(&self) -> (Term, LogIndex) {
+    pub(crate) fn position(&self) -> (Term, LogIndex) {
         let hard_state = self.raw.hard_state();
         (hard_state.term, hard_state.commit)
     }
@@ -31,7 +31,9 @@ impl Driver {
     /// Returns whether nothing has arrived from `node` for an election timeout. A leader does not wait for such a node
     /// before it sleeps.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
-        self.hearing.last(node).is_none_or(|heard| self.counters.ticks > heard + self.hearing.election_ticks)
+        self.last_contact
+            .last(node)
+            .is_none_or(|heard| self.counters.ticks > heard + self.last_contact.election_ticks)
     }
 
     /// Returns whether this node is not the leader and has missed some heartbeats.
@@ -39,19 +41,19 @@ impl Driver {
         if self.raw.role() == RoleKind::Leader {
             return false;
         }
-        let heard = self.raw.leader().and_then(|leader| self.hearing.last(leader));
-        let since = heard.unwrap_or_default().max(self.hearing.leadership_since);
+        let heard = self.raw.leader().and_then(|leader| self.last_contact.last(leader));
+        let since = heard.unwrap_or_default().max(self.last_contact.leadership_since);
         // With `Config::thrifty`, a leader leaves out a heartbeat if the follower has just answered, so heartbeats may be
         // two intervals apart. The news that the leader sleeps arrives up to one interval later. Both take longer if
         // the delay of the network varies.
-        let patience = (3 * self.hearing.heartbeat_ticks).max(self.hearing.election_ticks / 3);
-        self.counters.ticks > since + patience
+        let timeout = (3 * self.last_contact.heartbeat_ticks).max(self.last_contact.election_ticks / 3);
+        self.counters.ticks > since + timeout
     }
 
     /// Returns the election timeout in ticks. A leader sleeps when it has been idle for that long. It is also the
     /// maximum number of missed ticks that a follower catches up on after it has slept.
     pub(crate) const fn election_ticks(&self) -> u64 {
-        self.hearing.election_ticks
+        self.last_contact.election_ticks
     }
 
     /// Makes up for ticks that the node has slept through, so that it votes and starts an election as early as if it

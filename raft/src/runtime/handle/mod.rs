@@ -265,7 +265,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Sends a request. If this thread will probably wait for `ticket` at once, it may run the node's loop itself.
     fn ask<T>(&self, request: Request, ticket: &Ticket<T>) {
-        if ticket.note_asked() && self.clients_run {
+        if ticket.record_request_start() && self.clients_run {
             self.send(request, |requests, request| requests.send_and_run(request, || ticket.is_done()));
         } else {
             self.request(request);
@@ -289,7 +289,7 @@ impl<S: StateMachine> Handle<S> {
         if reason == RefusalReason::Busy {
             self.senders.shared.requests_refused.fetch_add(1, Ordering::Relaxed);
         }
-        request.measure_for(&self.senders.shared.measurements);
+        request.measure_for(&self.senders.shared.metrics);
         request.refuse(reason, self.senders.shared.leader_to_ask(reason));
     }
 
@@ -391,7 +391,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Returns totals since the node was started, for all nodes of its [`Host`](crate::runtime::Host) together.
     pub(crate) fn totals(&self) -> Totals {
-        let (status, totals) = (self.senders.shared.status(), self.senders.shared.measurements.totals());
+        let (status, totals) = (self.senders.shared.status(), self.senders.shared.metrics.totals());
         let (elections, leader_changes) = (status.core.elections.begun, status.counters.leader_changes);
         Totals { elections, leader_changes, ..totals }
     }
@@ -410,7 +410,7 @@ impl<S: StateMachine> Handle<S> {
     /// Tells the node to transfer its leadership and then stop, without waiting for it. A server uses this to stop many
     /// nodes at the same time.
     pub(crate) fn begin_stop(&self) {
-        self.tell(Control::HandOverAndStop);
+        self.tell(Control::TransferAndStop);
     }
 
     /// Stops the node, because it was removed from its cluster.
@@ -425,8 +425,8 @@ impl<S: StateMachine> Handle<S> {
     /// Marks the node as stopped because it did not stop in time. From now on its clients are refused instead of
     /// waiting.
     pub(crate) fn give_up(&self, part: Part) {
-        self.senders.shared.note_hung(part);
-        self.senders.shared.note_stopped(StopReason::Hung(part));
+        self.senders.shared.record_hung(part);
+        self.senders.shared.record_stopped(StopReason::Hung(part));
         self.senders.requests.close();
     }
 
@@ -453,7 +453,7 @@ impl<S: StateMachine> Inbox for Handle<S> {
 impl<S: StateMachine> MetricSource for Handle<S> {
     fn describe(&self, page: &mut Page<'_>) {
         self.status().describe(page);
-        self.senders.shared.measurements.describe(page);
+        self.senders.shared.metrics.describe(page);
     }
 }
 

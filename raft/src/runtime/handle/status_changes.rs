@@ -54,7 +54,7 @@ impl Iterator for StatusChanges {
 
     fn next(&mut self) -> Option<NodeStatus> {
         let node = Arc::clone(&self.node);
-        node.news.wait_for(|| match self.try_next() {
+        node.notifier.wait_for(|| match self.try_next() {
             None if !self.has_ended() => ControlFlow::Continue(Duration::MAX),
             change => ControlFlow::Break(change),
         })

@@ -18,7 +18,7 @@ use crate::{
         main_loop::mailbox::{Control, LoopSender},
         quiesce::{
             FailureDetector, QuiesceSignal,
-            registry::{Registry, ToNode},
+            registry::{Registry, SignalSink},
         },
     },
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
@@ -26,7 +26,7 @@ use crate::{
 
 /// Watches other servers for the nodes of this one. The thread ends when this is dropped.
 pub(crate) struct HeartbeatThread {
-    seats: Arc<Registry<LoopSender<Control>>>,
+    registry: Arc<Registry<LoopSender<Control>>>,
     clock: SystemClock,
     /// Closed when this is dropped, which ends the thread.
     _alive: Sender<Infallible>,
@@ -34,7 +34,7 @@ pub(crate) struct HeartbeatThread {
 
 impl HeartbeatThread {
     /// Starts a watch. If there is a `transport`, it exchanges beats with the servers that this reaches, one in every
-    /// `interval`. A server is considered dead after `patience` without a beat.
+    /// `interval`. A server is considered dead after `timeout` without a beat.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
@@ -42,37 +42,39 @@ impl HeartbeatThread {
         transport: Option<&impl HeartbeatTransport>,
         clock: SystemClock,
         interval: Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<Arc<Self>> {
         let (alive, end) = bounded(0);
-        let watch =
-            FailureDetector::new(transport.map_or(0, HeartbeatTransport::life), patience, clock.now());
-        let lookout = Arc::new(Self { seats: Registry::new(watch), clock, _alive: alive });
-        let (own, transport) = (Arc::downgrade(&lookout), transport.cloned());
+        let detector =
+            FailureDetector::new(transport.map_or(0, HeartbeatTransport::boot_id), timeout, clock.now());
+        let heartbeat_thread = Arc::new(Self { registry: Registry::new(detector), clock, _alive: alive });
+        let (own, transport) = (Arc::downgrade(&heartbeat_thread), transport.cloned());
         if let Some(transport) = &transport {
             transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
         }
         let run = move || run(&own, transport.as_ref(), interval, &end);
         thread::Builder::new().name("quorate-watch".to_owned()).spawn(run)?;
-        Ok(lookout)
+        Ok(heartbeat_thread)
     }
 
     /// Returns the place where nodes register.
-    pub(crate) fn seats(&self) -> &Arc<Registry<LoopSender<Control>>> {
-        &self.seats
+    pub(crate) fn registry(&self) -> &Arc<Registry<LoopSender<Control>>> {
+        &self.registry
     }
 
     /// Wakes the nodes whose time has come, and sends the next beats.
     fn turn(&self, transport: Option<&impl HeartbeatTransport>) {
         let now = self.clock.now();
-        let beats = self.seats.change(|watch, calls| watch.turn(now, calls));
+        let heartbeats = self.registry.change(|detector, calls| detector.turn(now, calls));
         if let Some(transport) = transport {
-            beats.into_iter().for_each(|(server, beat)| transport.send_server_heartbeat(server, beat));
+            heartbeats
+                .into_iter()
+                .for_each(|(server, heartbeat)| transport.send_server_heartbeat(server, heartbeat));
         }
     }
 }
 
-impl ToNode for LoopSender<Control> {
+impl SignalSink for LoopSender<Control> {
     fn call(&self, call: QuiesceSignal) {
         // If this fails, the node has stopped, and will end its registration soon.
         let _stopped = self.send(Control::Quiesce(call));
@@ -81,21 +83,23 @@ impl ToNode for LoopSender<Control> {
 
 /// Takes a turn in every interval, until the lookout is dropped.
 fn run(
-    lookout: &Weak<HeartbeatThread>,
+    heartbeat_thread: &Weak<HeartbeatThread>,
     transport: Option<&impl HeartbeatTransport>,
     interval: Duration,
     end: &Receiver<Infallible>,
 ) {
     while let Err(RecvTimeoutError::Timeout) = end.recv_timeout(interval) {
-        let Some(lookout) = lookout.upgrade() else { return };
-        lookout.turn(transport);
+        let Some(heartbeat_thread) = heartbeat_thread.upgrade() else { return };
+        heartbeat_thread.turn(transport);
     }
 }
 
 impl HeartbeatInbox for Weak<HeartbeatThread> {
-    fn hear(&self, from: NodeId, beat: ServerHeartbeat) {
-        let Some(lookout) = self.upgrade() else { return };
-        let now = lookout.clock.now();
-        lookout.seats.change(|watch, calls| watch.on_server_heartbeat(from, &beat, now, calls));
+    fn receive(&self, from: NodeId, heartbeat: ServerHeartbeat) {
+        let Some(heartbeat_thread) = self.upgrade() else { return };
+        let now = heartbeat_thread.clock.now();
+        heartbeat_thread
+            .registry
+            .change(|detector, calls| detector.on_server_heartbeat(from, &heartbeat, now, calls));
     }
 }

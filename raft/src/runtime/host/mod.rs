@@ -6,7 +6,9 @@ pub(crate) mod writer_thread;
 use std::{fmt, io, sync::Arc, time::Duration};
 
 use self::writer_thread::WriterThread;
-use super::{driver::memory_budget::Budget, metrics::Measurements, options::Options, scheduler::Workers};
+use super::{
+    driver::memory_budget::MemoryBudget, metrics::NodeMetrics, options::Options, scheduler::Workers,
+};
 use crate::{env::sync::Mutex, transport::heartbeat::HeartbeatTransport, util::blocking_pool::BlockingPool};
 use heartbeat_thread::HeartbeatThread;
 
@@ -57,9 +59,9 @@ use heartbeat_thread::HeartbeatThread;
 pub struct Host {
     workers: Workers,
     writer: Arc<WriterThread>,
-    measurements: Arc<Measurements>,
-    lookout: Option<Arc<HeartbeatThread>>,
-    budget: Arc<Budget>,
+    metrics: Arc<NodeMetrics>,
+    heartbeat_thread: Option<Arc<HeartbeatThread>>,
+    budget: Arc<MemoryBudget>,
     /// The threads that make snapshots.
     snapshots: Arc<BlockingPool>,
     /// The threads that wait until stopped nodes have ended.
@@ -88,11 +90,11 @@ impl Host {
         Self {
             workers: workers.clone(),
             writer: Arc::new(WriterThread::new(format!("{name}-writer"), Arc::clone(&snapshots))),
-            measurements: Arc::new(Measurements::new()),
-            budget: Budget::of(MAX_UNCOMMITTED_BYTES),
+            metrics: Arc::new(NodeMetrics::new()),
+            budget: MemoryBudget::of(MAX_UNCOMMITTED_BYTES),
             snapshots,
             ends: BlockingPool::new(format!("{name}-end"), MAX_ENDS),
-            lookout: None,
+            heartbeat_thread: None,
             options: Arc::default(),
         }
     }
@@ -117,8 +119,8 @@ impl Host {
         election_timeout: Duration,
     ) -> io::Result<Self> {
         let clock = self.workers.pool().clock;
-        let lookout = HeartbeatThread::start(transport, clock, heartbeat, election_timeout)?;
-        Ok(Self { lookout: Some(lookout), ..self })
+        let heartbeat_thread = HeartbeatThread::start(transport, clock, heartbeat, election_timeout)?;
+        Ok(Self { heartbeat_thread: Some(heartbeat_thread), ..self })
     }
 
     /// Returns these options in memory that the nodes of the host share.
@@ -134,15 +136,15 @@ impl Host {
         &self.workers
     }
 
-    pub(super) fn lookout(&self) -> Option<&Arc<HeartbeatThread>> {
-        self.lookout.as_ref()
+    pub(super) fn heartbeat_thread(&self) -> Option<&Arc<HeartbeatThread>> {
+        self.heartbeat_thread.as_ref()
     }
 
     pub(super) fn writer(&self) -> &WriterThread {
         &self.writer
     }
 
-    pub(super) fn budget(&self) -> &Arc<Budget> {
+    pub(super) fn budget(&self) -> &Arc<MemoryBudget> {
         &self.budget
     }
 
@@ -154,8 +156,8 @@ impl Host {
         &self.ends
     }
 
-    pub(super) fn measurements(&self) -> &Arc<Measurements> {
-        &self.measurements
+    pub(super) fn metrics(&self) -> &Arc<NodeMetrics> {
+        &self.metrics
     }
 }
 

@@ -31,12 +31,12 @@ use crate::{
             mailbox::{Control, LoopSender},
             reporter::Reporter,
         },
-        metrics::Measurements,
+        metrics::NodeMetrics,
     },
     util::{
         blocking_pool::BlockingPool,
-        deferred::Steps,
-        latch::{Alive, Ended},
+        deferred::DeferScope,
+        latch::{Ended, LatchGuard},
     },
 };
 
@@ -48,17 +48,17 @@ const ROUND_BYTES: usize = 1 << 20;
 /// host and the last of these nodes.
 pub(crate) struct WriterThread {
     name: String,
-    queue: Mutex<Option<Sender<Arc<dyn Lane>>>>,
+    queue: Mutex<Option<Sender<Arc<dyn WriteQueue>>>>,
     /// The threads for jobs that take long.
-    errands: Arc<BlockingPool>,
+    pool: Arc<BlockingPool>,
 }
 
 /// The jobs of one node, as the writer thread sees them.
-trait Lane: Send + Sync {
+trait WriteQueue: Send + Sync {
     fn waiting(&self) -> &Mutex<Waiting>;
 
     /// Returns the thread's queue, to which the lane is added when it has jobs.
-    fn queue(&self) -> &Sender<Arc<dyn Lane>>;
+    fn queue(&self) -> &Sender<Arc<dyn WriteQueue>>;
 
     /// Has the storage stage the waiting jobs.
     fn stage(&self);
@@ -69,22 +69,22 @@ trait Lane: Send + Sync {
 }
 
 /// The node's end of its lane.
-pub(crate) struct LaneSender {
-    lane: Arc<dyn Lane>,
+pub(crate) struct WriteQueueSender {
+    write_queue: Arc<dyn WriteQueue>,
     end: Ended,
 }
 
 /// A lane that accepts no more jobs.
-pub(crate) struct ClosedLane {
-    lane: Arc<dyn Lane>,
+pub(crate) struct ClosedWriteQueue {
+    write_queue: Arc<dyn WriteQueue>,
     end: Ended,
 }
 
-struct NodeLane<W: StorageWriter> {
+struct NodeWriteQueue<W: StorageWriter> {
     waiting: Mutex<Waiting>,
-    queue: Sender<Arc<dyn Lane>>,
+    queue: Sender<Arc<dyn WriteQueue>>,
     /// The writer thread takes this out while it uses it. `None` after the end.
-    desk: Mutex<Option<Box<Desk<W>>>>,
+    state: Mutex<Option<Box<WriterState<W>>>>,
 }
 
 #[derive(Default)]
@@ -96,20 +96,20 @@ struct Waiting {
 }
 
 /// Everything that is needed to carry out the jobs of one node.
-struct Desk<W: StorageWriter> {
+struct WriterState<W: StorageWriter> {
     writer: Writer<W>,
     /// Started when the current round began for this node.
     clock: SystemClock,
     reporter: Reporter,
-    measurements: Arc<Measurements>,
+    metrics: Arc<NodeMetrics>,
     /// This must be dropped last. A caller that waits for the end may open the storage again after that.
-    _alive: Alive,
+    _alive: LatchGuard,
 }
 
 impl WriterThread {
-    /// `errands` are the threads for jobs that take long.
-    pub(crate) fn new(name: String, errands: Arc<BlockingPool>) -> Self {
-        Self { name, queue: Mutex::new(None), errands }
+    /// `pool` are the threads for jobs that take long.
+    pub(crate) fn new(name: String, pool: Arc<BlockingPool>) -> Self {
+        Self { name, queue: Mutex::new(None), pool }
     }
 
     /// Adds a node, for which the thread writes with `writer`.
@@ -119,33 +119,34 @@ impl WriterThread {
     pub(crate) fn add<W: StorageWriter + 'static>(
         &self,
         writer: Writer<W>,
-        measurements: Arc<Measurements>,
+        metrics: Arc<NodeMetrics>,
         to_loop: LoopSender<Control>,
-    ) -> io::Result<LaneSender> {
+    ) -> io::Result<WriteQueueSender> {
         let queue = self.queue()?;
-        let (alive, end) = Alive::new();
+        let (alive, end) = LatchGuard::new();
         let (clock, reporter) = (SystemClock::new(), Reporter::new(to_loop));
-        let desk = Desk { writer, clock, reporter, measurements, _alive: alive };
-        let lane = NodeLane { waiting: Mutex::default(), queue, desk: Mutex::new(Some(Box::new(desk))) };
-        Ok(LaneSender { lane: Arc::new(lane), end })
+        let state = WriterState { writer, clock, reporter, metrics, _alive: alive };
+        let write_queue =
+            NodeWriteQueue { waiting: Mutex::default(), queue, state: Mutex::new(Some(Box::new(state))) };
+        Ok(WriteQueueSender { write_queue: Arc::new(write_queue), end })
     }
 
     /// Returns the sending end of the thread's queue. Starts the thread if it is not running yet.
-    fn queue(&self) -> io::Result<Sender<Arc<dyn Lane>>> {
+    fn queue(&self) -> io::Result<Sender<Arc<dyn WriteQueue>>> {
         let mut queue = self.queue.lock();
         if let Some(queue) = &*queue {
             return Ok(queue.clone());
         }
         let (sender, receiver) = unbounded();
-        let errands = Arc::clone(&self.errands);
-        thread::Builder::new().name(self.name.clone()).spawn(move || write_for_all(&receiver, &errands))?;
+        let pool = Arc::clone(&self.pool);
+        thread::Builder::new().name(self.name.clone()).spawn(move || write_for_all(&receiver, &pool))?;
         Ok(queue.insert(sender).clone())
     }
 }
 
 /// The body of the writer thread.
-fn write_for_all(queue: &Receiver<Arc<dyn Lane>>, errands: &Arc<BlockingPool>) {
-    let (mut round, steps) = (Vec::<Arc<dyn Lane>>::new(), Steps::new());
+fn write_for_all(queue: &Receiver<Arc<dyn WriteQueue>>, pool: &Arc<BlockingPool>) {
+    let (mut round, steps) = (Vec::<Arc<dyn WriteQueue>>::new(), DeferScope::new());
     loop {
         if round.is_empty() {
             let Ok(first) = queue.recv() else { return };
@@ -154,93 +155,95 @@ fn write_for_all(queue: &Receiver<Arc<dyn Lane>>, errands: &Arc<BlockingPool>) {
         // Lanes that are added from now on wait for the next round. Otherwise the first node might wait for the last
         // one.
         round.extend(queue.try_iter().take(queue.len()));
-        round.retain(|lane| !lane.waiting().lock().takes_long() || !stage_elsewhere(lane, errands));
+        round.retain(|write_queue| {
+            !write_queue.waiting().lock().takes_long() || !stage_elsewhere(write_queue, pool)
+        });
         // A panic here is a bug in this library. The `Reporter` tells the node, and the other nodes continue.
-        for lane in &round {
-            let _told = catch_unwind(AssertUnwindSafe(|| lane.stage()));
+        for write_queue in &round {
+            let _told = catch_unwind(AssertUnwindSafe(|| write_queue.stage()));
         }
-        round.retain(|lane| {
+        round.retain(|write_queue| {
             steps.begin(true);
-            let has_more = catch_unwind(AssertUnwindSafe(|| lane.sync())).unwrap_or(false);
+            let has_more = catch_unwind(AssertUnwindSafe(|| write_queue.sync())).unwrap_or(false);
             steps.end(true);
             has_more
         });
-        steps.carry_out();
+        steps.execute();
     }
 }
 
 /// Has another thread stage the jobs of this lane, which then adds the lane to the queue again. Returns `false` if no
 /// thread could be started.
-fn stage_elsewhere(lane: &Arc<dyn Lane>, errands: &Arc<BlockingPool>) -> bool {
-    let lane = Arc::clone(lane);
+fn stage_elsewhere(write_queue: &Arc<dyn WriteQueue>, pool: &Arc<BlockingPool>) -> bool {
+    let write_queue = Arc::clone(write_queue);
     let stage = move || {
-        let _told = catch_unwind(AssertUnwindSafe(|| lane.stage()));
+        let _told = catch_unwind(AssertUnwindSafe(|| write_queue.stage()));
         // This cannot fail, because the writer thread runs for as long as there is a sender.
-        let _queued = lane.queue().send(Arc::clone(&lane));
+        let _queued = write_queue.queue().send(Arc::clone(&write_queue));
     };
-    errands.run(Box::new(stage)).is_ok()
+    pool.run(Box::new(stage)).is_ok()
 }
 
-impl LaneSender {
+impl WriteQueueSender {
     pub(crate) fn send(&self, jobs: impl Iterator<Item = WriteJob>) {
         self.change(|waiting| waiting.jobs.extend(jobs));
     }
 
     /// Closes the lane to new jobs. The waiting jobs are carried out, and then the storage is dropped.
-    pub(crate) fn close(self) -> ClosedLane {
+    pub(crate) fn close(self) -> ClosedWriteQueue {
         self.change(|waiting| waiting.is_closed = true);
-        ClosedLane { lane: self.lane, end: self.end }
+        ClosedWriteQueue { write_queue: self.write_queue, end: self.end }
     }
 
     /// Changes the waiting jobs, and adds the lane to the thread's queue.
     fn change(&self, change: impl FnOnce(&mut Waiting)) {
-        let mut waiting = self.lane.waiting().lock();
+        let mut waiting = self.write_queue.waiting().lock();
         change(&mut waiting);
         let is_queued = std::mem::replace(&mut waiting.is_queued, true);
         drop(waiting);
         if !is_queued {
             // This cannot fail, because the writer thread runs for as long as there is a sender.
-            let _queued = self.lane.queue().send(Arc::clone(&self.lane));
+            let _queued = self.write_queue.queue().send(Arc::clone(&self.write_queue));
         }
     }
 }
 
-impl ClosedLane {
+impl ClosedWriteQueue {
     /// Waits until all jobs are carried out and the storage is dropped, at most for `timeout`. Returns whether this has
     /// happened. After a timeout, the waiting jobs are dropped. The storage is dropped when it has finished its current
     /// job.
     pub(crate) fn join(self, timeout: Duration) -> bool {
         let has_ended = self.end.wait(timeout);
-        let jobs = std::mem::take(&mut self.lane.waiting().lock().jobs);
+        let jobs = std::mem::take(&mut self.write_queue.waiting().lock().jobs);
         // Drop these after the lock is released.
         drop(jobs);
         has_ended
     }
 }
 
-impl<W: StorageWriter> Lane for NodeLane<W> {
+impl<W: StorageWriter> WriteQueue for NodeWriteQueue<W> {
     fn waiting(&self) -> &Mutex<Waiting> {
         &self.waiting
     }
 
-    fn queue(&self) -> &Sender<Arc<dyn Lane>> {
+    fn queue(&self) -> &Sender<Arc<dyn WriteQueue>> {
         &self.queue
     }
 
     fn stage(&self) {
         let jobs = self.waiting.lock().take_jobs();
-        let Some(mut desk) = self.take_desk() else { return };
-        desk.clock = SystemClock::new();
+        let Some(mut state) = self.take_state() else { return };
+        state.clock = SystemClock::new();
         // If this fails, `sync` returns the error.
-        let _told_later = desk.writer.stage(jobs);
-        self.put_back(desk);
+        let _told_later = state.writer.stage(jobs);
+        self.put_back(state);
     }
 
     fn sync(&self) -> bool {
-        if let Some(mut desk) = self.take_desk()
-            && desk.sync()
+        if let Some(mut state) = self.take_state()
+            && state.sync()
         {
-            self.put_back(desk);
+            self.put_back(state);
         }
         let mut waiting = self.waiting.lock();
         let has_more = !waiting.jobs.is_empty();
@@ -248,27 +251,27 @@ impl<W: StorageWriter> Lane for NodeLane<W> {
         let is_over = waiting.is_closed && !has_more;
         drop(waiting);
         if is_over {
-            drop(self.take_desk());
+            drop(self.take_state());
         }
         has_more
     }
 }
 
-impl<W: StorageWriter> NodeLane<W> {
-    fn take_desk(&self) -> Option<Box<Desk<W>>> {
-        self.desk.lock().take()
+impl<W: StorageWriter> NodeWriteQueue<W> {
+    fn take_state(&self) -> Option<Box<WriterState<W>>> {
+        self.state.lock().take()
     }
 
-    fn put_back(&self, desk: Box<Desk<W>>) {
-        *self.desk.lock() = Some(desk);
+    fn put_back(&self, state: Box<WriterState<W>>) {
+        *self.state.lock() = Some(state);
     }
 }
 
-impl<W: StorageWriter> Desk<W> {
+impl<W: StorageWriter> WriterState<W> {
     /// Makes the staged jobs durable and reports that. Returns whether the storage can still be used.
     fn sync(&mut self) -> bool {
-        let Self { writer, clock, reporter, measurements, .. } = self;
-        match measurements.sync(writer, clock) {
+        let Self { writer, clock, reporter, metrics, .. } = self;
+        match metrics.sync(writer, clock) {
             Ok(report) => reporter.tell(Control::Written(report)),
             Err(reason) => reporter.fail(reason),
         }

@@ -72,7 +72,7 @@ impl Iterator for LeadershipChanges {
 
     fn next(&mut self) -> Option<LeadershipChange> {
         let node = Arc::clone(&self.node);
-        node.news.wait_for(|| {
+        node.notifier.wait_for(|| {
             if let Some(change) = self.try_next() {
                 return ControlFlow::Break(Some(change));
             }

@@ -12,7 +12,7 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId};
 ///
 /// If a follower has passed on a command or a query, its client waits for the commit. Its notice is sent at once.
 #[derive(Default)]
-pub(crate) struct Notices {
+pub(crate) struct CommitNotices {
     /// The latest notice for each follower, oldest first, with the number of turns that have ended since.
     held: Vec<(Envelope, u32)>,
     /// The followers whose clients wait for a commit, and its least index.
@@ -22,7 +22,7 @@ pub(crate) struct Notices {
 /// The number of turns after which a notice is sent.
 const TURNS: u32 = 3;
 
-impl Notices {
+impl CommitNotices {
     /// Takes the notices out of `messages`, except for those that a follower waits for. Drops held notices if another
     /// message to the same follower carries the same or a later commit index.
     pub(crate) fn hold(&mut self, messages: &mut Vec<Envelope>) {
@@ -121,14 +121,14 @@ mod tests {
     }
 
     /// Returns the messages that are sent at once, and those that are sent at the end of each of the next turns.
-    fn sent(notices: &mut Notices, mut messages: Vec<Envelope>) -> (Vec<Envelope>, [Vec<Envelope>; 3]) {
+    fn sent(notices: &mut CommitNotices, mut messages: Vec<Envelope>) -> (Vec<Envelope>, [Vec<Envelope>; 3]) {
         notices.hold(&mut messages);
         (messages, [0; 3].map(|_| notices.end_turn(false)))
     }
 
     #[test]
     fn a_notice_is_sent_some_turns_later() {
-        let mut notices = Notices::default();
+        let mut notices = CommitNotices::default();
         let answer = to(2, Message::AppendAccepted { matched: LogIndex(3) });
         let later = [vec![], vec![], vec![notice(2, 5), notice(3, 5)]];
         let messages = vec![notice(2, 5), answer.clone(), notice(3, 5)];
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn an_append_that_says_as_much_saves_it() {
-        let mut notices = Notices::default();
+        let mut notices = CommitNotices::default();
         notices.hold(&mut vec![notice(2, 5), notice(3, 5)]);
         let appends = vec![append(2, 5), append(3, 4)];
         assert_eq!(sent(&mut notices, appends.clone()), (appends, [vec![], vec![], vec![notice(3, 5)]]));
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_newer_notice_takes_the_place_of_an_older_one_and_waits_anew() {
-        let mut notices = Notices::default();
+        let mut notices = CommitNotices::default();
         notices.hold(&mut vec![notice(2, 5), notice(3, 5)]);
         assert!(notices.end_turn(false).is_empty());
         let later = [vec![], vec![notice(3, 5)], vec![notice(2, 6)]];
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_follower_whose_client_waits_is_told_at_once() {
-        let mut notices = Notices::default();
+        let mut notices = CommitNotices::default();
         notices.hold(&mut vec![notice(2, 5), notice(3, 5)]);
         notices.expect(NodeId(2), LogIndex(5));
         notices.expect(NodeId(3), LogIndex(6));

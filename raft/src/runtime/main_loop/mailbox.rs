@@ -31,7 +31,7 @@ use crate::{
         },
         error::{Part, StopReason},
         guard::SharedGuard,
-        metrics::Measurements,
+        metrics::NodeMetrics,
         quiesce::QuiesceSignal,
         request::{
             completion::{Completion, ReplySender},
@@ -41,7 +41,7 @@ use crate::{
         scheduler::LoopWaker,
         status::NodeStatus,
     },
-    util::notifier::News,
+    util::notifier::Notifier,
 };
 
 /// Events from the transport. Any of them may be lost.
@@ -75,12 +75,12 @@ pub enum Request {
 
 impl Request {
     /// Has the outcome of the request measured.
-    pub(crate) fn measure_for(&mut self, measurements: &Measurements) {
+    pub(crate) fn measure_for(&mut self, metrics: &NodeMetrics) {
         match self {
             Self::Propose { client, .. }
             | Self::ProposeAll { client, .. }
-            | Self::ProposeInTerm { client, .. } => client.measure_for(&measurements.commands),
-            Self::Query { client, .. } => client.measure_for(&measurements.queries),
+            | Self::ProposeInTerm { client, .. } => client.measure_for(&metrics.commands),
+            Self::Query { client, .. } => client.measure_for(&metrics.queries),
             Self::ChangeMembership { .. }
             | Self::Operate { .. }
             | Self::TransferLeader { .. }
@@ -130,11 +130,11 @@ pub enum Control {
     /// The result of making a snapshot. Boxed, so that queues of the other events take less memory.
     SnapshotMade(Box<SnapshotMade>),
     /// The shared log has to keep old files only because of this node.
-    LogIsLong,
+    CompactionNeeded,
     /// A call from the server's watch.
     Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.
-    HandOverAndStop,
+    TransferAndStop,
     /// Stop at once.
     Stop,
 }
@@ -142,7 +142,7 @@ pub enum Control {
 /// The sending end of a channel into the loop. Sending something also has the loop run.
 pub struct LoopSender<T> {
     sender: Sender<T>,
-    caller: LoopWaker,
+    waker: LoopWaker,
 }
 
 /// The sending ends of a node's channels.
@@ -164,7 +164,7 @@ pub struct Senders {
 /// further request can get in. Then the loop can refuse all that are still in the channel.
 pub struct RequestSender {
     sender: Sender<Request>,
-    caller: LoopWaker,
+    waker: LoopWaker,
     /// The maximum number of waiting requests.
     max: usize,
     /// Says whether the state machine knows a command.
@@ -193,7 +193,7 @@ pub(crate) struct Shared {
     stopped: OnceLock<StopReason>,
     /// The part that did not end in time when the node was stopped.
     hung: OnceLock<Part>,
-    pub(crate) measurements: Arc<Measurements>,
+    pub(crate) metrics: Arc<NodeMetrics>,
     /// Metrics that other parts of the program have added. Created when the metrics are first asked for.
     pub(crate) metric_sources: OnceLock<Arc<AddedSources>>,
     pub(crate) messages_dropped: AtomicU64,
@@ -201,22 +201,22 @@ pub(crate) struct Shared {
     /// The maximum number of waiting messages from peers.
     pub(crate) max_pending_messages: usize,
     /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the node.
-    pub(crate) news: News,
+    pub(crate) notifier: Notifier,
     wants_guard: AtomicBool,
     /// The addresses of the members, if this process knows them.
     pub(crate) addresses: OnceLock<Addresses>,
 }
 
-/// Creates the channels of the node with this driver. After each send, `caller` has the loop run.
-pub fn channels(driver: &Driver, caller: &LoopWaker) -> (Senders, Mailbox) {
-    measured_channels(driver, caller, Arc::new(Measurements::new()))
+/// Creates the channels of the node with this driver. After each send, `waker` has the loop run.
+pub fn channels(driver: &Driver, waker: &LoopWaker) -> (Senders, Mailbox) {
+    channels_with_metrics(driver, waker, Arc::new(NodeMetrics::new()))
 }
 
-/// Like [`channels`], and the node adds its measurements to `measurements`.
-pub(crate) fn measured_channels(
+/// Like [`channels`], and the node adds its measurements to `metrics`.
+pub(crate) fn channels_with_metrics(
     driver: &Driver,
-    caller: &LoopWaker,
-    measurements: Arc<Measurements>,
+    waker: &LoopWaker,
+    metrics: Arc<NodeMetrics>,
 ) -> (Senders, Mailbox) {
     let (options, status) = (&driver.options, driver.status());
     let ((to_peers, peers), (sender, requests), (to_control, control)) = (channel(), channel(), channel());
@@ -225,27 +225,27 @@ pub(crate) fn measured_channels(
         status: Mutex::new(status),
         stopped: OnceLock::new(),
         hung: OnceLock::new(),
-        measurements,
+        metrics,
         metric_sources: OnceLock::new(),
         messages_dropped: AtomicU64::new(0),
         requests_refused: AtomicU64::new(0),
         max_pending_messages: options.max_pending_messages,
-        news: News::default(),
+        notifier: Notifier::default(),
         wants_guard: AtomicBool::new(false),
         addresses: OnceLock::new(),
     });
     let applied = Arc::<ApplyReports>::default();
-    let gate = RequestSender {
+    let request_sender = RequestSender {
         sender,
-        caller: caller.clone(),
+        waker: waker.clone(),
         max: options.max_pending_requests,
         check: driver.unknown_commands.check(),
         shared: Arc::clone(&shared),
     };
     let senders = Senders {
-        peers: LoopSender::new(to_peers, caller),
-        requests: Arc::new(gate),
-        control: LoopSender::new(to_control, caller),
+        peers: LoopSender::new(to_peers, waker),
+        requests: Arc::new(request_sender),
+        control: LoopSender::new(to_control, waker),
         applied: Arc::clone(&applied),
         shared: Arc::clone(&shared),
     };
@@ -261,8 +261,8 @@ impl Senders {
 }
 
 impl<T> LoopSender<T> {
-    pub(crate) fn new(sender: Sender<T>, caller: &LoopWaker) -> Self {
-        Self { sender, caller: caller.clone() }
+    pub(crate) fn new(sender: Sender<T>, waker: &LoopWaker) -> Self {
+        Self { sender, waker: waker.clone() }
     }
 
     /// Sends `item`.
@@ -279,7 +279,7 @@ impl<T> LoopSender<T> {
     /// Returns the item if there is no room, or if the loop has ended.
     pub fn send_within(&self, item: T, max: usize) -> Result<(), TrySendError<T>> {
         self.sender.send(item, max)?;
-        self.caller.call();
+        self.waker.call();
         Ok(())
     }
 
@@ -298,7 +298,7 @@ impl<T> LoopSender<T> {
 
 impl<T> Clone for LoopSender<T> {
     fn clone(&self) -> Self {
-        Self { sender: self.sender.clone(), caller: self.caller.clone() }
+        Self { sender: self.sender.clone(), waker: self.waker.clone() }
     }
 }
 
@@ -310,7 +310,7 @@ impl RequestSender {
     /// Returns the request if there is no room, or if the gate is closed.
     pub fn send(&self, request: Request) -> Result<(), TrySendError<Request>> {
         self.put(request)?;
-        self.caller.call();
+        self.waker.call();
         Ok(())
     }
 
@@ -322,7 +322,7 @@ impl RequestSender {
         is_done: impl Fn() -> bool,
     ) -> Result<(), TrySendError<Request>> {
         self.put(request)?;
-        self.caller.call_and_run(is_done);
+        self.waker.call_and_run(is_done);
         Ok(())
     }
 
@@ -330,7 +330,7 @@ impl RequestSender {
         // Check the command here and not in the loop. The state machine may have to decode it, and each client's thread
         // can do that in parallel.
         if !request.is_known(self.check) {
-            request.measure_for(&self.shared.measurements);
+            request.measure_for(&self.shared.metrics);
             let reason = RefusalReason::UnknownCommand;
             request.refuse(reason, self.shared.leader_to_ask(reason));
             return Ok(());
@@ -356,7 +356,7 @@ impl Mailbox {
     /// Drops everything that is still in the channels. Dropping a request tells its client that it was refused.
     pub(crate) fn discard(&mut self) {
         while let Some(mut request) = self.requests.take() {
-            request.measure_for(&self.shared.measurements);
+            request.measure_for(&self.shared.metrics);
         }
         while self.peers.take().is_some() {}
     }
@@ -376,7 +376,7 @@ impl Shared {
         *published = status;
         drop(published);
         if is_news {
-            self.news.tell();
+            self.notifier.tell();
         }
     }
 
@@ -422,18 +422,18 @@ impl Shared {
     }
 
     /// Returns the number of requests and messages that were dropped because the channels were full.
-    pub(crate) fn turned_away(&self) -> u64 {
+    pub(crate) fn rejected_count(&self) -> u64 {
         self.requests_refused.load(Ordering::Relaxed) + self.messages_dropped.load(Ordering::Relaxed)
     }
 
     /// Records why the node has stopped. Only the first reason is kept.
-    pub(crate) fn note_stopped(&self, reason: StopReason) {
+    pub(crate) fn record_stopped(&self, reason: StopReason) {
         self.stopped.get_or_init(|| reason);
-        self.news.tell();
+        self.notifier.tell();
     }
 
     /// Records which part did not end in time. Only the first one is kept.
-    pub(crate) fn note_hung(&self, part: Part) {
+    pub(crate) fn record_hung(&self, part: Part) {
         self.hung.get_or_init(|| part);
     }
 

@@ -15,9 +15,9 @@ mod tests;
 use std::time::Duration;
 
 use self::{
-    commit_notices::Notices,
+    commit_notices::CommitNotices,
     mailbox::{Control, Mailbox, PeerEvent, Request},
-    quiesce::Rest,
+    quiesce::QuiesceState,
 };
 use super::{
     clock::Ticker,
@@ -39,8 +39,8 @@ pub struct MainLoop {
     driver: Driver,
     mailbox: Mailbox,
     ticker: Ticker,
-    notices: Notices,
-    rest: Rest,
+    notices: CommitNotices,
+    quiesce: QuiesceState,
     /// The messages to send next.
     outbox: Vec<Envelope>,
 }
@@ -68,7 +68,7 @@ pub trait Effects {
     ///
     /// # Errors
     /// Returns an error if a job that was carried out at once has failed.
-    fn carry_out(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), Self::Halt>;
+    fn execute(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), Self::Halt>;
 
     /// Has a snapshot made outside the loop. The result goes to the mailbox.
     fn make_snapshot(&mut self, task: SnapshotTask);
@@ -91,8 +91,8 @@ impl MainLoop {
             driver,
             mailbox,
             ticker,
-            notices: Notices::default(),
-            rest: Rest::default(),
+            notices: CommitNotices::default(),
+            quiesce: QuiesceState::default(),
             outbox: Vec::new(),
         }
     }
@@ -117,7 +117,7 @@ impl MainLoop {
         while let Some(control) = self.mailbox.control.take() {
             self.on_control(control)?;
         }
-        self.hear_applier();
+        self.receive_apply_report();
         for _ in 0..self.driver.options.max_messages_per_turn {
             let Some(event) = self.mailbox.peers.take() else { break };
             self.on_peer_event(event, effects)?;
@@ -128,10 +128,10 @@ impl MainLoop {
         let is_tick = !self.is_quiesced() && self.ticker.take_due(now);
         if is_tick {
             if self.mailbox.shared.wants_guard() {
-                self.driver.keep_guard(now);
+                self.driver.update_guard(now);
             }
             self.driver.on_tick();
-            self.driver.tick_overload(self.mailbox.shared.turned_away());
+            self.driver.tick_overload(self.mailbox.shared.rejected_count());
         }
         for _ in 0..self.driver.options.max_requests_per_turn {
             let Some(request) = self.mailbox.requests.take() else { break };
@@ -146,9 +146,9 @@ impl MainLoop {
 
         let is_news = self.driver.run(&mut self.outbox)?;
         self.send(effects)?;
-        effects.carry_out(&mut self.driver, &mut self.outbox)?;
+        effects.execute(&mut self.driver, &mut self.outbox)?;
         self.send(effects)?;
-        self.hear_applier();
+        self.receive_apply_report();
         let mut due = self.notices.end_turn(is_tick);
         if !due.is_empty() {
             effects.send(&mut due)?;
@@ -156,7 +156,7 @@ impl MainLoop {
         if let Some(task) = self.driver.take_snapshot_task() {
             effects.make_snapshot(task);
         }
-        let has_turned = self.rest(is_tick, effects);
+        let has_turned = self.update_quiescence(is_tick, effects);
         self.shrink_if_idle(is_tick);
         if is_tick || is_news || has_turned {
             self.mailbox
@@ -210,7 +210,7 @@ impl MainLoop {
     pub fn close(&mut self) {
         self.driver.stop();
         self.mailbox.discard();
-        self.mailbox.shared.news.tell();
+        self.mailbox.shared.notifier.tell();
     }
 
     /// Frees unused memory while the node is asleep, and every few ticks otherwise. A server may have thousands of idle
@@ -231,14 +231,14 @@ impl MainLoop {
 
     /// Processes the reports of the applier. If the applier has its own thread, it wakes the loop only for reports for
     /// which the loop waits.
-    fn hear_applier(&mut self) {
+    fn receive_apply_report(&mut self) {
         while let Some(report) = self.mailbox.applied.take(self.driver.awaits_applied()) {
             self.driver.on_applied(report);
         }
     }
 
     fn expire_lease_if_paused(&mut self, now: Duration) {
-        if self.ticker.has_let_out(now) {
+        if self.ticker.has_missed_tick(now) {
             self.driver.expire_lease();
         }
     }
@@ -246,7 +246,7 @@ impl MainLoop {
     fn on_control(&mut self, control: Control) -> Result<(), StopReason> {
         match control {
             Control::Campaign => {
-                self.rest.disturb();
+                self.quiesce.request_wakeup();
                 self.driver.campaign();
             }
             Control::Written(report) => self.driver.on_written(report, &mut self.outbox),
@@ -254,10 +254,10 @@ impl MainLoop {
             Control::Applied => {}
             Control::Failed(reason) => return Err(reason),
             Control::SnapshotMade(made) => self.driver.on_snapshot_made(*made),
-            Control::LogIsLong => self.driver.hurry_snapshot(),
-            Control::Quiesce(call) => self.rest.on_call(call),
-            Control::HandOverAndStop => {
-                self.rest.disturb();
+            Control::CompactionNeeded => self.driver.hurry_snapshot(),
+            Control::Quiesce(call) => self.quiesce.on_signal(call),
+            Control::TransferAndStop => {
+                self.quiesce.request_wakeup();
                 self.driver.begin_stop();
                 if self.driver.may_stop() {
                     return Err(StopReason::Requested);
@@ -272,7 +272,7 @@ impl MainLoop {
         match event {
             PeerEvent::Message(envelope) => {
                 effects.on_message(&envelope);
-                self.note_message(&envelope);
+                self.record_message(&envelope);
                 self.expect_commit(&envelope);
                 if matches!(envelope.message, Message::Propose { .. }) {
                     self.driver.read_clock(|| effects.now());
@@ -287,7 +287,7 @@ impl MainLoop {
 
     /// If a follower has passed on a command or a query, its client waits until the follower learns of a commit.
     fn expect_commit(&mut self, Envelope { from, message, .. }: &Envelope) {
-        let (_, commit) = self.driver.stand();
+        let (_, commit) = self.driver.position();
         if let Message::Propose { .. } = message {
             self.notices.expect(*from, commit.next());
         } else if let Message::ReadIndex { .. } = message {
@@ -296,8 +296,8 @@ impl MainLoop {
     }
 
     fn on_request(&mut self, mut request: Request) {
-        request.measure_for(&self.mailbox.shared.measurements);
-        self.rest.on_request();
+        request.measure_for(&self.mailbox.shared.metrics);
+        self.quiesce.on_request();
         let driver = &mut self.driver;
         match request {
             Request::Propose { command, client } => driver.propose(command, client),

@@ -7,8 +7,8 @@ use std::{
 };
 
 use super::{
-    executors::{ApplyPort, WritePort},
-    stall_detector::SlowTurns,
+    executors::{ApplyExecutor, WriteExecutor},
+    stall_detector::StallDetector,
 };
 use crate::{
     consensus::{Envelope, StorageWriter},
@@ -18,7 +18,7 @@ use crate::{
         driver::{
             Driver,
             applier::Clients,
-            call_times::Call,
+            call_times::TimedCall,
             snapshot::{SnapshotMade, SnapshotTask, cancellation::Cancellation},
         },
         error::{Part, StopReason},
@@ -26,7 +26,7 @@ use crate::{
             Effects,
             mailbox::{Control, LoopSender},
         },
-        metrics::Measurements,
+        metrics::NodeMetrics,
         quiesce::{FailureDetector, registry::Registration},
     },
     transport::Transport,
@@ -36,21 +36,21 @@ use crate::{
 /// The transport, the storage and the state machine of a [`Node`](crate::runtime::Node).
 pub(crate) struct NodeEffects<W: StorageWriter, C> {
     pub(crate) transport: Box<dyn Transport>,
-    pub(crate) writer: WritePort<W>,
-    pub(crate) applier: ApplyPort,
+    pub(crate) writer: WriteExecutor<W>,
+    pub(crate) applier: ApplyExecutor,
     /// The clients of the job that the applier is carrying out.
     pub(crate) clients: Arc<Clients>,
     /// The channel to the loop, for the thread that makes a snapshot.
     pub(crate) to_control: LoopSender<Control>,
     pub(crate) clock: C,
-    pub(crate) measurements: Arc<Measurements>,
-    pub(crate) slow_turns: SlowTurns,
+    pub(crate) metrics: Arc<NodeMetrics>,
+    pub(crate) stall_detector: StallDetector,
     /// The threads that make snapshots.
     pub(crate) snapshots: Arc<BlockingPool>,
     /// The latest snapshot that was begun.
     pub(crate) snapshot: Option<(TaskHandle, Cancellation)>,
     /// The node's registration with the server's watch, if the node may sleep.
-    pub(crate) seat: Option<Registration<LoopSender<Control>>>,
+    pub(crate) registration: Option<Registration<LoopSender<Control>>>,
 }
 
 impl<W: StorageWriter, C: Clock> Effects for NodeEffects<W, C> {
@@ -66,7 +66,7 @@ impl<W: StorageWriter, C: Clock> Effects for NodeEffects<W, C> {
             .map_err(|payload| StopReason::panicked(Part::Transport, &*payload))
     }
 
-    fn carry_out(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), StopReason> {
+    fn execute(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), StopReason> {
         self.write(driver, outbox)?;
         self.apply(driver)
     }
@@ -75,7 +75,7 @@ impl<W: StorageWriter, C: Clock> Effects for NodeEffects<W, C> {
         &mut self,
         ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
     ) -> Option<T> {
-        self.seat.as_ref().map(|seat| seat.ask(ask))
+        self.registration.as_ref().map(|registration| registration.ask(ask))
     }
 
     /// Has another thread make the snapshot. The driver begins only one at a time, so the previous one has ended.
@@ -99,8 +99,8 @@ impl<W: StorageWriter, C> NodeEffects<W, C> {
     /// Returns whether the node has its own threads, so that the caller must wait until they have ended.
     pub(crate) fn has_threads(&self) -> bool {
         let Self { writer, applier, snapshot, .. } = self;
-        matches!(writer, WritePort::Thread(_))
-            || matches!(applier, ApplyPort::Thread(_))
+        matches!(writer, WriteExecutor::Thread(_))
+            || matches!(applier, ApplyExecutor::Thread(_))
             || snapshot.is_some()
     }
 
@@ -110,12 +110,12 @@ impl<W: StorageWriter, C> NodeEffects<W, C> {
             return Ok(());
         }
         match &mut self.writer {
-            WritePort::InLine(writer) => {
-                let report = self.measurements.write(writer, jobs)?;
-                self.slow_turns.times.add(Call::Write, report.took);
+            WriteExecutor::InLine(writer) => {
+                let report = self.metrics.write(writer, jobs)?;
+                self.stall_detector.times.add(TimedCall::Write, report.took);
                 driver.on_written(report, outbox);
             }
-            WritePort::Thread(lane) => lane.send(jobs),
+            WriteExecutor::Thread(write_queue) => write_queue.send(jobs),
         }
         Ok(())
     }
@@ -126,12 +126,12 @@ impl<W: StorageWriter, C> NodeEffects<W, C> {
             return Ok(());
         }
         match &mut self.applier {
-            ApplyPort::InLine(applier) => {
-                let report = self.measurements.apply(&mut **applier, jobs)?;
-                self.slow_turns.times.extend(&report.times);
+            ApplyExecutor::InLine(applier) => {
+                let report = self.metrics.apply(&mut **applier, jobs)?;
+                self.stall_detector.times.extend(&report.times);
                 driver.on_applied(report);
             }
-            ApplyPort::Thread(worker) => worker.send(jobs),
+            ApplyExecutor::Thread(worker) => worker.send(jobs),
         }
         Ok(())
     }

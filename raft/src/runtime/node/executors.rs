@@ -8,58 +8,58 @@ use crate::{
     env::thread::ThreadId,
     runtime::{
         driver::{applier::AnyApplier, jobs::ApplyJob, writer::Writer},
-        host::writer_thread::{ClosedLane, LaneSender, WriterThread},
+        host::writer_thread::{ClosedWriteQueue, WriteQueueSender, WriterThread},
         main_loop::{
             mailbox::{Control, LoopSender, Senders},
             reporter::Reporter,
         },
-        metrics::Measurements,
+        metrics::NodeMetrics,
         options::ApplyOn,
     },
 };
 
 /// The place where write jobs are carried out.
-pub(crate) enum WritePort<W: StorageWriter> {
+pub(crate) enum WriteExecutor<W: StorageWriter> {
     /// The loop itself carries them out, before it continues.
     InLine(Box<Writer<W>>),
     /// The writer thread, which writes for all nodes of the host and reports to the loop.
-    Thread(LaneSender),
+    Thread(WriteQueueSender),
 }
 
 /// The place where the state machine's jobs are carried out.
-pub(crate) enum ApplyPort {
+pub(crate) enum ApplyExecutor {
     /// The loop itself carries them out, before it continues.
     InLine(Box<dyn AnyApplier>),
     /// A separate thread, which reports to the loop.
     Thread(Worker<ApplyJob>),
 }
 
-impl<W: StorageWriter + 'static> WritePort<W> {
+impl<W: StorageWriter + 'static> WriteExecutor<W> {
     /// Uses the writer thread only if the storage waits for a device. Otherwise, waking the thread would take longer
     /// than the write itself.
     pub(crate) fn start(
         writer: Writer<W>,
         thread: &WriterThread,
-        measurements: Arc<Measurements>,
+        metrics: Arc<NodeMetrics>,
         to_loop: LoopSender<Control>,
     ) -> io::Result<Self> {
         if !writer.waits_for_device() {
             return Ok(Self::InLine(Box::new(writer)));
         }
-        Ok(Self::Thread(thread.add(writer, measurements, to_loop)?))
+        Ok(Self::Thread(thread.add(writer, metrics, to_loop)?))
     }
 
     /// Closes the port to new jobs. Returns the thread's remaining work, if there is a thread, so that the caller can
     /// wait for it.
-    pub(crate) fn close(self) -> Option<ClosedLane> {
+    pub(crate) fn close(self) -> Option<ClosedWriteQueue> {
         match self {
             Self::InLine(_) => None,
-            Self::Thread(lane) => Some(lane.close()),
+            Self::Thread(write_queue) => Some(write_queue.close()),
         }
     }
 }
 
-impl ApplyPort {
+impl ApplyExecutor {
     pub(crate) fn start(
         mut applier: Box<dyn AnyApplier>,
         apply_on: ApplyOn,
@@ -69,11 +69,10 @@ impl ApplyPort {
         if apply_on != ApplyOn::OwnThread {
             return Ok(Self::InLine(applier));
         }
-        let (measurements, reports) =
-            (Arc::clone(&senders.shared.measurements), Arc::clone(&senders.applied));
+        let (metrics, reports) = (Arc::clone(&senders.shared.metrics), Arc::clone(&senders.applied));
         let reporter = Reporter::new(senders.control.clone());
         let work = move |jobs: &mut dyn Iterator<Item = ApplyJob>| {
-            let result = measurements.apply(&mut *applier, jobs);
+            let result = metrics.apply(&mut *applier, jobs);
             match result {
                 Ok(report) => !reports.put(report) || reporter.tell(Control::Applied),
                 Err(reason) => reporter.fail(reason),

@@ -48,7 +48,7 @@ pub struct Node<S: StateMachine> {
     /// The applier's thread, which also runs the callbacks of clients.
     applier: Option<thread::ThreadId>,
     /// The maximum time to wait for the end.
-    patience: Duration,
+    timeout: Duration,
     /// Keeps the host's threads running for as long as the node needs them.
     _host: Host,
 }
@@ -112,7 +112,7 @@ impl<S: StateMachine> Node<S> {
     /// [`StopReason`] if the node had already stopped because of a failure, or if one of its threads [did not
     /// end](StopReason::Hung) within [`Options::stop_timeout`].
     pub fn stop(mut self) -> Result<(), StopReason> {
-        self.join(Control::HandOverAndStop);
+        self.join(Control::TransferAndStop);
         match (self.handle.stop_reason(), self.handle.hung()) {
             (None | Some(StopReason::Requested), None) => Ok(()),
             (None | Some(StopReason::Requested), Some(part)) => Err(StopReason::Hung(part)),
@@ -127,7 +127,7 @@ impl<S: StateMachine> Node<S> {
         if runs_a_loop() || self.applier == Some(thread::current().id()) {
             return;
         }
-        if !end.wait(self.patience) {
+        if !end.wait(self.timeout) {
             self.handle.give_up(Part::Loop);
         }
     }

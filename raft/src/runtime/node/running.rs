@@ -19,9 +19,9 @@ use crate::{
             Effects as _, MainLoop,
             mailbox::{RequestSender, Shared},
         },
-        scheduler::{Calls, Pool, Runnable, Ticks},
+        scheduler::{Pool, RunState, Runnable, Ticks},
     },
-    util::{blocking_pool::BlockingPool, latch::Alive},
+    util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
 
 /// The maximum number of turns that a loop takes in a row. After that, other loops get their turn.
@@ -29,12 +29,12 @@ const TURNS: usize = 16;
 
 /// A node, until it has stopped.
 pub(crate) struct RunningNode<W: StorageWriter, C> {
-    calls: Calls,
+    calls: RunState,
     ticks: Ticks,
     pool: Arc<Pool>,
     /// A reference to this node, to register its loop for ticks again.
     own: Weak<Self>,
-    /// [`Calls`] ensure that only one thread runs the loop at a time, so no thread ever waits for this lock. `None`
+    /// [`RunState`] ensure that only one thread runs the loop at a time, so no thread ever waits for this lock. `None`
     /// before the start and after the end.
     parts: Mutex<Option<Parts<W, C>>>,
 }
@@ -43,19 +43,19 @@ pub(crate) struct RunningNode<W: StorageWriter, C> {
 pub(crate) struct Parts<W: StorageWriter, C> {
     pub(crate) main_loop: MainLoop,
     pub(crate) effects: NodeEffects<W, C>,
-    pub(crate) gate: Arc<RequestSender>,
+    pub(crate) request_sender: Arc<RequestSender>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) stop_timeout: Duration,
     /// The threads that wait until the other threads of stopped nodes have ended.
     pub(crate) ends: Arc<BlockingPool>,
     /// Dropped when everything has ended.
-    pub(crate) alive: Alive,
+    pub(crate) alive: LatchGuard,
 }
 
 impl<W: StorageWriter, C: Clock> RunningNode<W, C> {
     pub(crate) fn new(pool: &Arc<Pool>) -> Arc<Self> {
         Arc::new_cyclic(|own| Self {
-            calls: Calls::default(),
+            calls: RunState::default(),
             ticks: Ticks::default(),
             pool: Arc::clone(pool),
             own: Weak::clone(own),
@@ -73,7 +73,7 @@ where
     W: StorageWriter + 'static,
     C: Clock + Send + 'static,
 {
-    fn calls(&self) -> &Calls {
+    fn calls(&self) -> &RunState {
         &self.calls
     }
 
@@ -99,13 +99,13 @@ where
             self.pool.resume(&own, main_loop.driver().options.tick);
         }
         match end {
-            Ok(Rest::Work) => {
+            Ok(Remaining::Work) => {
                 // The result does not matter: this thread runs the loop already, and its caller sees the new call.
                 let _is_run = self.calls.call();
                 false
             }
-            Ok(Rest::Notices) => true,
-            Ok(Rest::Nothing) => false,
+            Ok(Remaining::CommitNotices) => true,
+            Ok(Remaining::Nothing) => false,
             Err(reason) => {
                 let ended = parts.take();
                 drop(parts);
@@ -121,27 +121,31 @@ where
 }
 
 /// The work that is left after some turns.
-enum Rest {
+enum Remaining {
     Work,
     /// Followers must still be told about a commit, unless an append does so first.
-    Notices,
+    CommitNotices,
     Nothing,
 }
 
 impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
-    fn take_turns(&mut self, is_due: bool) -> Result<Rest, StopReason> {
+    fn take_turns(&mut self, is_due: bool) -> Result<Remaining, StopReason> {
         let mut now = self.effects.now();
         for _ in 0..TURNS {
             if is_due && !self.main_loop.has_work() {
                 self.main_loop.send_notices(&mut self.effects)?;
-                return Ok(Rest::Nothing);
+                return Ok(Remaining::Nothing);
             }
             now = self.take_turn(now)?;
             if !self.main_loop.has_work() && !is_due {
-                return Ok(if self.main_loop.holds_notices() { Rest::Notices } else { Rest::Nothing });
+                return Ok(if self.main_loop.holds_notices() {
+                    Remaining::CommitNotices
+                } else {
+                    Remaining::Nothing
+                });
             }
         }
-        Ok(Rest::Work)
+        Ok(Remaining::Work)
     }
 
     /// Takes a turn that begins at `begin`. Returns the time of its end.
@@ -149,8 +153,8 @@ impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
         self.main_loop.turn(&mut self.effects)?;
         let end = self.effects.now();
         let took = end.saturating_sub(begin);
-        self.shared.measurements.on_turn(took);
-        self.effects.slow_turns.end_turn(took, end, self.main_loop.driver().raw().leader().is_some());
+        self.shared.metrics.on_turn(took);
+        self.effects.stall_detector.end_turn(took, end, self.main_loop.driver().raw().leader().is_some());
         Ok(end)
     }
 
@@ -162,10 +166,10 @@ impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
             let _sent = self.main_loop.send_notices(&mut self.effects);
         }
         // Leave the watch now. Followers may be asleep because they rely on this node, and must wake up.
-        self.effects.seat = None;
+        self.effects.registration = None;
         // Publish the reason first, so that a client that learns of the stop can ask for it.
-        self.shared.note_stopped(reason);
-        self.gate.close();
+        self.shared.record_stopped(reason);
+        self.request_sender.close();
         self.main_loop.close();
         if let Some((given_out, cancellation)) = &self.effects.snapshot {
             cancellation.cancel();
@@ -188,14 +192,14 @@ impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
         let time_left = || deadline.saturating_sub(clock.now());
         let (writer, applier) = (writer.close(), applier.close());
         if !applier.is_none_or(|applier| applier.join(time_left())) {
-            shared.note_hung(Part::StateMachine);
+            shared.record_hung(Part::StateMachine);
             clients.give_up();
         }
         if !writer.is_none_or(|writer| writer.join(time_left())) {
-            shared.note_hung(Part::Storage);
+            shared.record_hung(Part::Storage);
         }
         if !snapshot.is_none_or(|(given_out, _)| given_out.wait(time_left())) {
-            shared.note_hung(Part::Snapshot);
+            shared.record_hung(Part::Snapshot);
         }
         // The loop reads from the storage. A caller that waits for the end may open the storage again after it.
         drop((main_loop, transport));

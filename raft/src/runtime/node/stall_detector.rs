@@ -5,12 +5,12 @@ use std::time::Duration;
 use slog::{Logger, info, warn};
 
 use crate::{
-    runtime::driver::call_times::{Call, CallTimes},
+    runtime::driver::call_times::{CallTimes, TimedCall},
     util::alarm::Alarm,
 };
 
 /// Measures turns, and warns of slow ones.
-pub(crate) struct SlowTurns {
+pub(crate) struct StallDetector {
     logger: Logger,
     /// The maximum duration of a turn: the time between two heartbeats.
     heartbeat: Duration,
@@ -21,7 +21,7 @@ pub(crate) struct SlowTurns {
     left_out: u64,
 }
 
-impl SlowTurns {
+impl StallDetector {
     /// `heartbeat` is the time between two heartbeats of a leader.
     pub(crate) fn new(heartbeat: Duration, logger: Logger) -> Self {
         Self { logger, heartbeat, times: CallTimes::default(), alarm: Alarm::default(), left_out: 0 }
@@ -45,11 +45,11 @@ impl SlowTurns {
             self.left_out += 1;
             return;
         }
-        let longest = Call::ALL.into_iter().max_by_key(|call| times.of(*call));
+        let longest = TimedCall::ALL.into_iter().max_by_key(|call| times.of(*call));
         let longest = longest.filter(|call| times.of(*call) > took / 2);
         let (what, advice) = longest.map_or(
             ("its transport, or a lack of processor time,", "check whether this machine is overloaded"),
-            Call::in_words,
+            TimedCall::describe,
         );
         let (took, heartbeat) = (took.as_millis(), self.heartbeat.as_millis());
         warn!(

@@ -7,9 +7,9 @@ use slog::{Logger, o};
 use super::{
     Node,
     effects::NodeEffects,
-    executors::{ApplyPort, WritePort},
+    executors::{ApplyExecutor, WriteExecutor},
     running::{Parts, RunningNode},
-    stall_detector::SlowTurns,
+    stall_detector::StallDetector,
     validate::{check_descriptors, check_message_size, check_storage_is_not_lost},
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
         host::Host,
         main_loop::{
             MainLoop,
-            mailbox::{Control, LoopSender, Senders, measured_channels},
+            mailbox::{Control, LoopSender, Senders, channels_with_metrics},
         },
         options::{ApplyOn, Options},
         quiesce::registry::Registration,
@@ -32,7 +32,7 @@ use crate::{
     },
     state_machine::StateMachine,
     transport::Transport,
-    util::latch::{Alive, Ended},
+    util::latch::{Ended, LatchGuard},
 };
 
 /// See [`Host::start`].
@@ -50,15 +50,15 @@ fn start<S: StateMachine>(
     check_storage_is_not_lost(config.id, &storage, &transport)?;
     check_descriptors(&transport, &logger);
     let heartbeat = options.tick.saturating_mul(config.heartbeat_ticks);
-    let slow_turns = SlowTurns::new(heartbeat, logger.clone());
+    let stall_detector = StallDetector::new(heartbeat, logger.clone());
     let (driver, writer, applier) =
         Driver::open(config, Arc::clone(options), state_machine, storage, logger)?;
     // A durable state machine waits for its disk, so it must not run on the loop's thread.
     let apply_on = if applier.state_machine().is_durable() { ApplyOn::OwnThread } else { options.apply_on };
     let (senders, applier, end) =
-        run(host, driver, writer, Box::new(applier), apply_on, Box::new(transport), slow_turns)?;
+        run(host, driver, writer, Box::new(applier), apply_on, Box::new(transport), stall_detector)?;
     let handle = Handle::new(senders, apply_on == ApplyOn::AnyThread, host.workers().pool().clock);
-    Ok(Node { handle, end: Some(end), applier, patience: time_to_end(options), _host: host.clone() })
+    Ok(Node { handle, end: Some(end), applier, timeout: stop_deadline(options), _host: host.clone() })
 }
 
 /// Connects the parts of a node, and has the workers run its loop. Returns the channels into the loop, the id of the
@@ -70,67 +70,68 @@ fn run(
     applier: Box<dyn AnyApplier>,
     apply_on: ApplyOn,
     transport: Box<dyn Transport>,
-    slow_turns: SlowTurns,
+    stall_detector: StallDetector,
 ) -> Result<(Senders, Option<ThreadId>, Ended), StartError> {
-    let (pool, measurements) = (host.workers().pool(), Arc::clone(host.measurements()));
+    let (pool, metrics) = (host.workers().pool(), Arc::clone(host.metrics()));
     let (clock, options) = (pool.clock, Arc::clone(&driver.options));
     driver.limit_by(host.budget().share());
     let running = RunningNode::new(pool);
     let runnable: Arc<dyn Runnable> = Arc::clone(&running) as _;
-    let caller = LoopWaker::of(Arc::clone(&runnable));
-    let (senders, mailbox) = measured_channels(&driver, &caller, Arc::clone(&measurements));
+    let waker = LoopWaker::of(Arc::clone(&runnable));
+    let (senders, mailbox) = channels_with_metrics(&driver, &waker, Arc::clone(&metrics));
     let (clients, control) = (applier.clients(), senders.control.clone());
     writer.on_compaction_needed(move || {
         // If this fails, the node has stopped and needs no snapshot.
-        let _stopped = control.send(Control::LogIsLong);
+        let _stopped = control.send(Control::CompactionNeeded);
     });
-    let writer = WritePort::start(writer, host.writer(), Arc::clone(&measurements), senders.control.clone())
+    let writer = WriteExecutor::start(writer, host.writer(), Arc::clone(&metrics), senders.control.clone())
         .map_err(StartError::Thread)?;
     let applier =
-        ApplyPort::start(applier, apply_on, driver.raw.id(), &senders).map_err(StartError::Thread)?;
+        ApplyExecutor::start(applier, apply_on, driver.raw.id(), &senders).map_err(StartError::Thread)?;
     let applier_thread = applier.thread_id();
     let effects = NodeEffects {
-        seat: take_seat(host, transport.group(), &senders.control),
+        registration: register(host, transport.group(), &senders.control),
         transport,
         writer,
         applier,
         clients,
         to_control: senders.control.clone(),
         clock,
-        measurements,
-        slow_turns,
+        metrics,
+        stall_detector,
         snapshots: Arc::clone(host.snapshots()),
         snapshot: None,
     };
-    let (alive, end) = Alive::new();
+    let (alive, end) = LatchGuard::new();
     running.start(Parts::<_, SystemClock> {
         main_loop: MainLoop::new(driver, mailbox, clock.now()),
         effects,
-        gate: Arc::clone(&senders.requests),
+        request_sender: Arc::clone(&senders.requests),
         shared: Arc::clone(&senders.shared),
         stop_timeout: options.stop_timeout,
         ends: Arc::clone(host.ends()),
         alive,
     });
     pool.add(&runnable, options.tick);
-    caller.call();
+    waker.call();
     Ok((senders, applier_thread, end))
 }
 
 /// Lets the node sleep while it is idle, if its host watches the other servers.
-fn take_seat(
+fn register(
     host: &Host,
     group: GroupId,
     control: &LoopSender<Control>,
 ) -> Option<Registration<LoopSender<Control>>> {
     // The main group never sleeps, because it manages the servers and their groups.
-    let lookout = host.lookout().filter(|_| group != GroupId::MAIN);
-    lookout.map(|lookout| Registration::take(lookout.seats(), group, control.clone()))
+    let heartbeat_thread = host.heartbeat_thread().filter(|_| group != GroupId::MAIN);
+    heartbeat_thread
+        .map(|heartbeat_thread| Registration::take(heartbeat_thread.registry(), group, control.clone()))
 }
 
 /// Returns the maximum time until a node has ended: to transfer leadership, to finish the loop, and to wait for the
 /// other threads.
-fn time_to_end(options: &Options) -> Duration {
+fn stop_deadline(options: &Options) -> Duration {
     let hand_over = options.tick.saturating_mul(options.stop_transfer_ticks);
     hand_over.saturating_add(options.stop_timeout.saturating_mul(2))
 }

@@ -7,7 +7,7 @@ use crate::{
         channel::{Receiver, Sender, unbounded},
         thread,
     },
-    util::latch::{Alive, Ended},
+    util::latch::{Ended, LatchGuard},
 };
 
 /// A thread of a node.
@@ -18,7 +18,7 @@ pub(crate) struct Thread {
 
 impl Thread {
     pub(crate) fn spawn(name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<Self> {
-        let (alive, end) = Alive::new();
+        let (alive, end) = LatchGuard::new();
         let body = move || {
             let _alive = alive;
             body();
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
     use crate::env::channel::bounded;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn jobs_are_worked_off_in_order_all_that_are_queued_at_a_time() {
@@ -138,7 +138,7 @@ mod tests {
         };
         let worker = Worker::spawn("test".to_owned(), work).unwrap();
         worker.send(0..1000);
-        assert!(worker.close().join(PATIENCE));
+        assert!(worker.close().join(TIMEOUT));
         assert!(done.try_iter().eq(0..1000));
     }
 

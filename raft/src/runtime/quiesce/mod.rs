@@ -61,7 +61,7 @@ use std::{
     time::Duration,
 };
 
-use peer::Server;
+use peer::Peer;
 
 use crate::{
     consensus::{LogIndex, NodeId, Term},
@@ -76,10 +76,10 @@ const GROUPS_MAX: usize = 1 << 18;
 /// The information of one server about the others, and about its own sleeping nodes.
 pub struct FailureDetector {
     /// A random number that distinguishes this process from earlier ones on the same server.
-    life: u64,
+    boot_id: u64,
     /// The time without a beat after which a server is considered dead.
-    patience: Duration,
-    servers: BTreeMap<NodeId, Server>,
+    timeout: Duration,
+    servers: BTreeMap<NodeId, Peer>,
     groups: BTreeMap<GroupId, Group>,
     /// The sleeping leaders that must wake up at a certain time, the earliest first.
     timers: BTreeSet<(Duration, GroupId)>,
@@ -91,12 +91,12 @@ pub struct FailureDetector {
 #[derive(Default)]
 struct Group {
     /// The lull, if the latest news from a leader's server is that the leader is asleep.
-    lull: Option<(NodeId, QuiesceNotice)>,
-    sleeper: Option<Sleeper>,
+    notice: Option<(NodeId, QuiesceNotice)>,
+    quiesced: Option<QuiescedNode>,
 }
 
 /// A sleeping node, and the servers on which it relies.
-enum Sleeper {
+enum QuiescedNode {
     /// A leader, with the servers of all other members, and the time at which it must wake up.
     Leader { members: Box<[NodeId]>, wake_at: Option<Duration> },
     /// A follower, with the server of its leader.
@@ -119,7 +119,7 @@ pub type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SilenceAction {
     /// Sleep too, because the leader is asleep.
-    Sleep,
+    Quiesce,
     /// Stay awake. The leader was asked to wake up.
     Wait,
     /// Stay awake. The leader's server is dead.
@@ -127,12 +127,12 @@ pub enum SilenceAction {
 }
 
 impl FailureDetector {
-    /// Creates the watch of a server that starts at `now`. `life` must be a random number.
+    /// Creates the watch of a server that starts at `now`. `boot_id` must be a random number.
     #[must_use]
-    pub fn new(life: u64, patience: Duration, now: Duration) -> Self {
+    pub fn new(boot_id: u64, timeout: Duration, now: Duration) -> Self {
         Self {
-            life,
-            patience,
+            boot_id,
+            timeout,
             servers: BTreeMap::new(),
             groups: BTreeMap::new(),
             timers: BTreeSet::new(),
@@ -145,81 +145,82 @@ impl FailureDetector {
     pub fn turn(&mut self, now: Duration, calls: &mut QuiesceSignals) -> Vec<(NodeId, ServerHeartbeat)> {
         // If this process was suspended, the other servers have probably considered it dead, and their nodes may have
         // elected other leaders.
-        let stood_still = now.saturating_sub(self.now) >= self.patience;
+        let was_suspended = now.saturating_sub(self.now) >= self.timeout;
         self.now = now;
-        let (life, patience) = (self.life, self.patience);
+        let (boot_id, timeout) = (self.boot_id, self.timeout);
         let mut dead = Vec::new();
-        let mut beats = Vec::with_capacity(self.servers.len());
+        let mut heartbeats = Vec::with_capacity(self.servers.len());
         for (id, server) in &mut self.servers {
-            if server.dies(now, patience, stood_still) {
+            if server.check_timeout(now, timeout, was_suspended) {
                 dead.push(*id);
             }
-            beats.push((*id, server.next_beat(life)));
+            heartbeats.push((*id, server.next_heartbeat(boot_id)));
         }
-        dead.into_iter().for_each(|server| self.wake_who_relies_on(server, calls));
+        dead.into_iter().for_each(|server| self.wake_dependents(server, calls));
         while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
             calls.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
         }
-        beats
+        heartbeats
     }
 
     /// Processes a beat from another server. Adds the nodes that it concerns to `calls`.
     pub fn on_server_heartbeat(
         &mut self,
         from: NodeId,
-        beat: &ServerHeartbeat,
+        heartbeat: &ServerHeartbeat,
         now: Duration,
         calls: &mut QuiesceSignals,
     ) {
-        let server = self.servers.entry(from).or_insert_with(|| Server::new(self.now));
-        if server.is_old(beat) {
+        let server = self.servers.entry(from).or_insert_with(|| Peer::new(self.now));
+        if server.is_old(heartbeat) {
             return;
         }
-        if server.hear(beat, now) {
-            self.wake_who_relies_on(from, calls);
+        if server.receive(heartbeat, now) {
+            self.wake_dependents(from, calls);
         }
-        for group in &beat.awake {
+        for group in &heartbeat.awake {
             self.on_awake(from, *group, calls);
         }
-        for lull in &beat.asleep {
-            self.on_lull(from, *lull, calls);
+        for notice in &heartbeat.quiesced {
+            self.on_notice(from, *notice, calls);
         }
     }
 
-    /// Asks for the idle leader of `lull.group` on this server whether it may sleep. If it may, its followers are told.
+    /// Asks for the idle leader of `notice.group` on this server whether it may sleep. If it may, its followers are told.
     ///
     /// `members` are the servers of all other members. The flag says whether the leader relies on that member. It does
     /// not rely on members that do not answer. The leader is woken after about `wake_after` at the latest.
     pub fn may_leader_quiesce(
         &mut self,
-        lull: QuiesceNotice,
+        notice: QuiesceNotice,
         members: &[(NodeId, bool)],
         wake_after: Option<Duration>,
     ) -> bool {
-        let mut may_sleep = true;
+        let mut may_quiesce = true;
         for (member, is_relied_on) in members {
-            may_sleep &= self.server(*member).is_alive() || !is_relied_on;
+            may_quiesce &= self.server(*member).is_alive() || !is_relied_on;
         }
-        if may_sleep {
+        if may_quiesce {
             let members: Box<[NodeId]> = members.iter().map(|(member, _)| *member).collect();
-            members.iter().for_each(|member| self.server(*member).say_asleep(lull));
+            members.iter().for_each(|member| self.server(*member).announce_quiesced(notice));
             let wake_at = wake_after.map(|after| self.now.saturating_add(after));
-            self.timers.extend(wake_at.map(|wake_at| (wake_at, lull.group)));
-            self.groups.entry(lull.group).or_default().sleeper = Some(Sleeper::Leader { members, wake_at });
+            self.timers.extend(wake_at.map(|wake_at| (wake_at, notice.group)));
+            self.groups.entry(notice.group).or_default().quiesced =
+                Some(QuiescedNode::Leader { members, wake_at });
         }
-        may_sleep
+        may_quiesce
     }
 
     /// Asks for an idle follower on this server whether it may sleep. `leader` is the server of its leader. `at`
     /// contains the follower's term and the last entry of its log, all of which is committed.
     pub fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
-        let is_alive = self.servers.get(&leader).is_some_and(Server::is_alive);
+        let is_alive = self.servers.get(&leader).is_some_and(Peer::is_alive);
         let Some(group) = self.groups.get_mut(&at.group) else { return false };
-        let may_sleep = is_alive && group.lull == Some((leader, at));
-        if may_sleep {
-            group.sleeper = Some(Sleeper::Follower(leader));
+        let may_quiesce = is_alive && group.notice == Some((leader, at));
+        if may_quiesce {
+            group.quiesced = Some(QuiescedNode::Follower(leader));
         }
-        may_sleep
+        may_quiesce
     }
 
     /// Handles that a node on this server is awake and hears nothing from its leader. `leader` is the leader's server,
@@ -233,31 +234,31 @@ impl FailureDetector {
         members: impl Iterator<Item = NodeId>,
     ) -> SilenceAction {
         let Some(leader) = leader else {
-            members.for_each(|member| self.server(member).say_awake(group));
+            members.for_each(|member| self.server(member).announce_awake(group));
             return SilenceAction::Wait;
         };
         if at.is_some_and(|(term, last)| {
             self.may_follower_quiesce(leader, QuiesceNotice { group, term, last })
         }) {
-            return SilenceAction::Sleep;
+            return SilenceAction::Quiesce;
         }
         let server = self.server(leader);
-        server.say_awake(group);
+        server.announce_awake(group);
         if server.is_dead() { SilenceAction::LeaderIsDead } else { SilenceAction::Wait }
     }
 
     /// Notes that the node on this server has woken up or stopped. If it is a sleeping leader, its followers are told.
     pub fn wake_up(&mut self, group: GroupId) {
         let Some(known) = self.groups.get_mut(&group) else { return };
-        let sleeper = known.sleeper.take();
-        if known.lull.is_none() {
+        let quiesced = known.quiesced.take();
+        if known.notice.is_none() {
             self.groups.remove(&group);
         }
-        if let Some(Sleeper::Leader { members, wake_at }) = sleeper {
+        if let Some(QuiescedNode::Leader { members, wake_at }) = quiesced {
             if let Some(wake_at) = wake_at {
                 self.timers.remove(&(wake_at, group));
             }
-            members.iter().for_each(|member| self.server(*member).say_awake(group));
+            members.iter().for_each(|member| self.server(*member).announce_awake(group));
         }
     }
 
@@ -269,51 +270,51 @@ impl FailureDetector {
 
     /// Returns the number of sleeping nodes.
     #[must_use]
-    pub fn sleepers(&self) -> usize {
-        self.groups.values().filter(|group| group.sleeper.is_some()).count()
+    pub fn quiesced_count(&self) -> usize {
+        self.groups.values().filter(|group| group.quiesced.is_some()).count()
     }
 
     /// Returns the other server. If it is new, the two servers exchange beats from now on.
-    fn server(&mut self, id: NodeId) -> &mut Server {
-        self.servers.entry(id).or_insert_with(|| Server::new(self.now))
+    fn server(&mut self, id: NodeId) -> &mut Peer {
+        self.servers.entry(id).or_insert_with(|| Peer::new(self.now))
     }
 
     fn on_awake(&mut self, from: NodeId, id: GroupId, calls: &mut QuiesceSignals) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        group.lull.take_if(|(leader, _)| *leader == from);
-        if group.sleeper.is_some() {
+        group.notice.take_if(|(leader, _)| *leader == from);
+        if group.quiesced.is_some() {
             calls.push((id, QuiesceSignal::WakeUp));
-        } else if group.lull.is_none() {
+        } else if group.notice.is_none() {
             self.groups.remove(&id);
         }
     }
 
-    fn on_lull(&mut self, from: NodeId, lull: QuiesceNotice, calls: &mut QuiesceSignals) {
-        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&lull.group) {
+    fn on_notice(&mut self, from: NodeId, notice: QuiesceNotice, calls: &mut QuiesceSignals) {
+        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&notice.group) {
             return;
         }
-        let group = self.groups.entry(lull.group).or_default();
+        let group = self.groups.entry(notice.group).or_default();
         // Ignore a lull from an older term. That leader may not know yet that it was replaced.
-        if group.lull.is_none_or(|(_, known)| known.term <= lull.term) {
-            group.lull = Some((from, lull));
-            calls.push((lull.group, QuiesceSignal::MayQuiesce));
+        if group.notice.is_none_or(|(_, known)| known.term <= notice.term) {
+            group.notice = Some((from, notice));
+            calls.push((notice.group, QuiesceSignal::MayQuiesce));
         }
     }
 
     /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a beat from it was
     /// lost.
-    fn wake_who_relies_on(&mut self, server: NodeId, calls: &mut QuiesceSignals) {
+    fn wake_dependents(&mut self, server: NodeId, calls: &mut QuiesceSignals) {
         for (id, group) in &mut self.groups {
-            group.lull.take_if(|(leader, _)| *leader == server);
-            let relies = match &group.sleeper {
-                Some(Sleeper::Leader { members, .. }) => members.contains(&server),
-                Some(Sleeper::Follower(leader)) => *leader == server,
+            group.notice.take_if(|(leader, _)| *leader == server);
+            let relies = match &group.quiesced {
+                Some(QuiescedNode::Leader { members, .. }) => members.contains(&server),
+                Some(QuiescedNode::Follower(leader)) => *leader == server,
                 None => false,
             };
             if relies {
                 calls.push((*id, QuiesceSignal::WakeUp));
             }
         }
-        self.groups.retain(|_, group| group.sleeper.is_some() || group.lull.is_some());
+        self.groups.retain(|_, group| group.quiesced.is_some() || group.notice.is_some());
     }
 }

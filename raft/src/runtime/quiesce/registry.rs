@@ -11,33 +11,33 @@ use super::{FailureDetector, QuiesceSignal, QuiesceSignals};
 use crate::{env::sync::Mutex, group::GroupId};
 
 /// A channel into the loop of a node.
-pub(crate) trait ToNode {
+pub(crate) trait SignalSink {
     /// Passes on a call of the watch.
     fn call(&self, call: QuiesceSignal);
 }
 
 /// The watch of a server, and the registered nodes.
 pub(crate) struct Registry<N> {
-    watch: Mutex<FailureDetector>,
+    detector: Mutex<FailureDetector>,
     nodes: Mutex<BTreeMap<GroupId, Arc<N>>>,
 }
 
 /// The registration of a node. Dropping it ends the registration.
-pub(crate) struct Registration<N: ToNode> {
+pub(crate) struct Registration<N: SignalSink> {
     group: GroupId,
-    seats: Arc<Registry<N>>,
+    registry: Arc<Registry<N>>,
     node: Arc<N>,
 }
 
-impl<N: ToNode> Registry<N> {
-    pub(crate) fn new(watch: FailureDetector) -> Arc<Self> {
-        Arc::new(Self { watch: Mutex::new(watch), nodes: Mutex::default() })
+impl<N: SignalSink> Registry<N> {
+    pub(crate) fn new(detector: FailureDetector) -> Arc<Self> {
+        Arc::new(Self { detector: Mutex::new(detector), nodes: Mutex::default() })
     }
 
     /// Has `change` change the watch, and then calls the nodes that it has added to the list.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut FailureDetector, &mut QuiesceSignals) -> T) -> T {
         let mut calls = QuiesceSignals::new();
-        let result = change(&mut self.watch.lock(), &mut calls);
+        let result = change(&mut self.detector.lock(), &mut calls);
         if !calls.is_empty() {
             let nodes = self.nodes.lock();
             for (group, call) in calls {
@@ -48,31 +48,31 @@ impl<N: ToNode> Registry<N> {
     }
 }
 
-impl<N: ToNode> Registration<N> {
+impl<N: SignalSink> Registration<N> {
     /// Registers a node of `group`.
-    pub(crate) fn take(seats: &Arc<Registry<N>>, group: GroupId, node: N) -> Self {
+    pub(crate) fn take(registry: &Arc<Registry<N>>, group: GroupId, node: N) -> Self {
         let node = Arc::new(node);
-        let before = seats.nodes.lock().insert(group, Arc::clone(&node));
+        let before = registry.nodes.lock().insert(group, Arc::clone(&node));
         // Drop this after the lock is released, because this may drop the earlier node itself.
         drop(before);
-        Self { group, seats: Arc::clone(seats), node }
+        Self { group, registry: Arc::clone(registry), node }
     }
 
     /// See [`Effects::with_failure_detector`](crate::runtime::main_loop::Effects::with_failure_detector).
     pub(crate) fn ask<T>(&self, ask: impl FnOnce(GroupId, &mut FailureDetector) -> T) -> T {
-        ask(self.group, &mut self.seats.watch.lock())
+        ask(self.group, &mut self.registry.detector.lock())
     }
 }
 
-impl<N: ToNode> Drop for Registration<N> {
+impl<N: SignalSink> Drop for Registration<N> {
     fn drop(&mut self) {
-        let mut nodes = self.seats.nodes.lock();
+        let mut nodes = self.registry.nodes.lock();
         // Another node of the same group may have been registered in its place.
         if nodes.get(&self.group).is_some_and(|node| Arc::ptr_eq(node, &self.node)) {
             let left = nodes.remove(&self.group);
             // Keep the nodes locked until the watch has forgotten this one. Otherwise another node of the group could
             // register and fall asleep meanwhile, and the watch would forget that one and never wake it.
-            self.seats.watch.lock().leave(self.group);
+            self.registry.detector.lock().leave(self.group);
             drop(nodes);
             // Drop this after the lock is released, because this may drop the node itself.
             drop(left);

@@ -6,9 +6,9 @@ use rand_pcg::Pcg64;
 use super::*;
 
 const BEAT: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 const GROUP: GroupId = GroupId(7);
-const LULL: QuiesceNotice = QuiesceNotice { group: GROUP, term: Term(3), last: LogIndex(9) };
+const NOTICE: QuiesceNotice = QuiesceNotice { group: GROUP, term: Term(3), last: LogIndex(9) };
 
 /// Servers 1 to 3, all of which know each other.
 struct Servers {
@@ -22,7 +22,7 @@ struct Servers {
 
 impl Servers {
     fn new() -> Self {
-        let watches = (1..=3).map(|life| FailureDetector::new(life, PATIENCE, Duration::ZERO)).collect();
+        let watches = (1..=3).map(|boot_id| FailureDetector::new(boot_id, TIMEOUT, Duration::ZERO)).collect();
         let mut servers = Self { watches, now: Duration::ZERO, calls: Vec::new(), cuts: Vec::new() };
         assert!((1..=3).all(|server| !servers.leader_sleeps(server)), "nothing is known of the others yet");
         servers.turns(3);
@@ -30,7 +30,7 @@ impl Servers {
         servers
     }
 
-    fn watch(&mut self, server: u64) -> &mut FailureDetector {
+    fn detector(&mut self, server: u64) -> &mut FailureDetector {
         &mut self.watches[usize::try_from(server - 1).unwrap()]
     }
 
@@ -39,11 +39,11 @@ impl Servers {
         self.now += BEAT;
         for from in 1..=3 {
             let (now, mut calls) = (self.now, QuiesceSignals::new());
-            let beats = self.watch(from).turn(now, &mut calls);
+            let heartbeats = self.detector(from).turn(now, &mut calls);
             self.note(from, &calls);
-            for (to, beat) in beats {
+            for (to, heartbeat) in heartbeats {
                 if !self.cuts.contains(&(from, to.0)) {
-                    self.deliver(from, to.0, &beat);
+                    self.deliver(from, to.0, &heartbeat);
                 }
             }
         }
@@ -53,9 +53,9 @@ impl Servers {
         (0..count).for_each(|_| self.turn());
     }
 
-    fn deliver(&mut self, from: u64, to: u64, beat: &ServerHeartbeat) {
+    fn deliver(&mut self, from: u64, to: u64, heartbeat: &ServerHeartbeat) {
         let (now, mut calls) = (self.now, QuiesceSignals::new());
-        self.watch(to).on_server_heartbeat(NodeId(from), beat, now, &mut calls);
+        self.detector(to).on_server_heartbeat(NodeId(from), heartbeat, now, &mut calls);
         self.note(to, &calls);
     }
 
@@ -67,7 +67,7 @@ impl Servers {
     fn leader_sleeps(&mut self, server: u64) -> bool {
         let members: Vec<_> =
             (1..=3).filter(|other| *other != server).map(|other| (NodeId(other), true)).collect();
-        self.watch(server).may_leader_quiesce(LULL, &members, None)
+        self.detector(server).may_leader_quiesce(NOTICE, &members, None)
     }
 
     /// Creates servers where the leader on server 1 is asleep, and so are the followers on servers 2 and 3.
@@ -76,8 +76,8 @@ impl Servers {
         assert!(servers.leader_sleeps(1));
         servers.turn();
         assert_eq!(servers.take_calls(), [(2, QuiesceSignal::MayQuiesce), (3, QuiesceSignal::MayQuiesce)]);
-        assert!(servers.watch(2).may_follower_quiesce(NodeId(1), LULL));
-        assert!(servers.watch(3).may_follower_quiesce(NodeId(1), LULL));
+        assert!(servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE));
+        assert!(servers.detector(3).may_follower_quiesce(NodeId(1), NOTICE));
         servers.turns(100);
         assert_eq!(servers.take_calls(), [], "nothing happens");
         servers
@@ -98,36 +98,36 @@ impl Servers {
 
     /// Replaces the process of a server with a new one.
     fn restart(&mut self, server: u64) {
-        let life = 100 + server;
-        *self.watch(server) = FailureDetector::new(life, PATIENCE, self.now);
+        let boot_id = 100 + server;
+        *self.detector(server) = FailureDetector::new(boot_id, TIMEOUT, self.now);
         // The nodes of the new process start without a known leader.
         let others = (1..=3).filter(|other| *other != server).map(NodeId);
-        self.watch(server).on_silence(GROUP, None, None, others);
+        self.detector(server).on_silence(GROUP, None, None, others);
     }
 }
 
 #[test]
 fn a_follower_sleeps_only_if_it_stands_where_its_leader_does() {
     let mut servers = Servers::new();
-    assert!(!servers.watch(2).may_follower_quiesce(NodeId(1), LULL), "the leader is awake");
+    assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "the leader is awake");
     assert!(servers.leader_sleeps(1));
     servers.turn();
-    let watch = servers.watch(2);
-    assert!(!watch.may_follower_quiesce(NodeId(1), QuiesceNotice { last: LogIndex(8), ..LULL }));
-    assert!(!watch.may_follower_quiesce(NodeId(1), QuiesceNotice { term: Term(4), ..LULL }));
-    assert!(!watch.may_follower_quiesce(NodeId(3), LULL), "it follows another leader");
-    assert!(watch.may_follower_quiesce(NodeId(1), LULL));
+    let detector = servers.detector(2);
+    assert!(!detector.may_follower_quiesce(NodeId(1), QuiesceNotice { last: LogIndex(8), ..NOTICE }));
+    assert!(!detector.may_follower_quiesce(NodeId(1), QuiesceNotice { term: Term(4), ..NOTICE }));
+    assert!(!detector.may_follower_quiesce(NodeId(3), NOTICE), "it follows another leader");
+    assert!(detector.may_follower_quiesce(NodeId(1), NOTICE));
 }
 
 #[test]
 fn followers_wake_up_when_their_leader_does_or_stops() {
     let mut servers = Servers::asleep();
-    servers.watch(1).wake_up(GROUP);
+    servers.detector(1).wake_up(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [2, 3]);
-    assert!(!servers.watch(2).may_follower_quiesce(NodeId(1), LULL), "that lull is over");
+    assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "that lull is over");
     let mut servers = Servers::asleep();
-    servers.watch(1).leave(GROUP);
+    servers.detector(1).leave(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [2, 3]);
 }
@@ -141,20 +141,20 @@ fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
     servers.turns(2);
     assert_eq!(servers.woken(), [2, 3], "server 1 hears them, and its node leads");
     assert_eq!(
-        servers.watch(2).on_silence(GROUP, Some(NodeId(1)), None, [].into_iter()),
+        servers.detector(2).on_silence(GROUP, Some(NodeId(1)), None, [].into_iter()),
         SilenceAction::LeaderIsDead
     );
-    servers.watch(2).wake_up(GROUP);
+    servers.detector(2).wake_up(GROUP);
 
     let mut servers = Servers::asleep();
     servers.cuts = vec![(3, 1), (3, 2)];
     servers.turns(11);
     assert_eq!(servers.woken(), [1], "the other follower does not rely on server 3");
     // The leader continues without this server, and falls asleep again.
-    servers.watch(1).wake_up(GROUP);
+    servers.detector(1).wake_up(GROUP);
     let members = [(NodeId(2), true), (NodeId(3), true)];
-    assert!(!servers.watch(1).may_leader_quiesce(LULL, &members, None));
-    assert!(servers.watch(1).may_leader_quiesce(LULL, &[(NodeId(2), true), (NodeId(3), false)], None));
+    assert!(!servers.detector(1).may_leader_quiesce(NOTICE, &members, None));
+    assert!(servers.detector(1).may_leader_quiesce(NOTICE, &[(NodeId(2), true), (NodeId(3), false)], None));
     servers.turns(100);
     assert_eq!(servers.woken(), [0; 0], "it stays dead");
     servers.cuts.clear();
@@ -178,7 +178,7 @@ fn a_process_that_is_replaced_quickly_counts_as_dead() {
 fn a_beat_that_is_missing_wakes_those_who_may_have_missed_something() {
     let mut servers = Servers::asleep();
     servers.cuts = vec![(1, 2)];
-    servers.watch(1).wake_up(GROUP);
+    servers.detector(1).wake_up(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [3], "the other has not heard of it");
     servers.cuts.clear();
@@ -191,22 +191,22 @@ fn a_beat_that_comes_late_or_twice_changes_nothing() {
     let mut servers = Servers::new();
     assert!(servers.leader_sleeps(1));
     let now = servers.now + BEAT;
-    let beats = servers.watch(1).turn(now, &mut QuiesceSignals::new());
-    let (to, lull) = beats[0].clone();
-    servers.deliver(1, to.0, &lull);
-    servers.watch(1).wake_up(GROUP);
+    let heartbeats = servers.detector(1).turn(now, &mut QuiesceSignals::new());
+    let (to, notice) = heartbeats[0].clone();
+    servers.deliver(1, to.0, &notice);
+    servers.detector(1).wake_up(GROUP);
     servers.turn();
     servers.take_calls();
-    servers.deliver(1, to.0, &lull);
+    servers.deliver(1, to.0, &notice);
     assert_eq!(servers.take_calls(), []);
-    assert!(!servers.watch(to.0).may_follower_quiesce(NodeId(1), LULL));
+    assert!(!servers.detector(to.0).may_follower_quiesce(NodeId(1), NOTICE));
 }
 
 #[test]
 fn whatever_a_beat_says_it_is_taken_in() {
     let mut servers = Servers::asleep();
-    for (life, number) in [(1, u64::MAX), (1, 0), (9, u64::MAX), (9, 0), (1, 1)] {
-        servers.deliver(1, 2, &ServerHeartbeat { life, number, ..ServerHeartbeat::default() });
+    for (boot_id, number) in [(1, u64::MAX), (1, 0), (9, u64::MAX), (9, 0), (1, 1)] {
+        servers.deliver(1, 2, &ServerHeartbeat { boot_id, number, ..ServerHeartbeat::default() });
     }
     assert_eq!(servers.woken(), [2]);
 }
@@ -214,22 +214,25 @@ fn whatever_a_beat_says_it_is_taken_in() {
 #[test]
 fn a_process_that_stood_still_wakes_all_its_nodes() {
     let mut servers = Servers::asleep();
-    servers.now += PATIENCE;
+    servers.now += TIMEOUT;
     let now = servers.now;
     let mut calls = QuiesceSignals::new();
-    servers.watch(1).turn(now, &mut calls);
+    servers.detector(1).turn(now, &mut calls);
     assert!(calls.contains(&(GROUP, QuiesceSignal::WakeUp)));
 }
 
 #[test]
 fn a_follower_that_hears_nothing_wakes_its_leader() {
     let mut servers = Servers::asleep();
-    servers.watch(2).wake_up(GROUP);
+    servers.detector(2).wake_up(GROUP);
     let members = || [1, 3].map(NodeId).into_iter();
     let at = |last| Some((Term(3), LogIndex(last)));
-    assert_eq!(servers.watch(2).on_silence(GROUP, Some(NodeId(1)), at(9), members()), SilenceAction::Sleep);
-    servers.watch(2).wake_up(GROUP);
-    assert_eq!(servers.watch(2).on_silence(GROUP, Some(NodeId(1)), at(8), members()), SilenceAction::Wait);
+    assert_eq!(
+        servers.detector(2).on_silence(GROUP, Some(NodeId(1)), at(9), members()),
+        SilenceAction::Quiesce
+    );
+    servers.detector(2).wake_up(GROUP);
+    assert_eq!(servers.detector(2).on_silence(GROUP, Some(NodeId(1)), at(8), members()), SilenceAction::Wait);
     servers.turn();
     assert_eq!(servers.woken(), [1]);
 }
@@ -237,10 +240,10 @@ fn a_follower_that_hears_nothing_wakes_its_leader() {
 #[test]
 fn a_node_that_knows_no_leader_wakes_everybody() {
     let mut servers = Servers::asleep();
-    servers.watch(2).leave(GROUP);
+    servers.detector(2).leave(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [0; 0], "the leader goes on without it");
-    servers.watch(2).on_silence(GROUP, None, None, [1, 3].map(NodeId).into_iter());
+    servers.detector(2).on_silence(GROUP, None, None, [1, 3].map(NodeId).into_iter());
     servers.turn();
     assert_eq!(servers.woken(), [1, 3]);
 }
@@ -248,30 +251,34 @@ fn a_node_that_knows_no_leader_wakes_everybody() {
 #[test]
 fn a_leader_that_was_replaced_puts_nobody_to_sleep() {
     let mut servers = Servers::new();
-    let newer = QuiesceNotice { term: Term(4), ..LULL };
-    assert!(servers.watch(3).may_leader_quiesce(newer, &[(NodeId(1), true), (NodeId(2), true)], None));
+    let newer = QuiesceNotice { term: Term(4), ..NOTICE };
+    assert!(servers.detector(3).may_leader_quiesce(newer, &[(NodeId(1), true), (NodeId(2), true)], None));
     servers.turn();
-    assert!(servers.watch(1).may_leader_quiesce(LULL, &[(NodeId(2), true), (NodeId(3), true)], None));
+    assert!(servers.detector(1).may_leader_quiesce(NOTICE, &[(NodeId(2), true), (NodeId(3), true)], None));
     servers.turn();
-    assert!(!servers.watch(2).may_follower_quiesce(NodeId(1), LULL));
-    assert!(servers.watch(2).may_follower_quiesce(NodeId(3), newer));
+    assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE));
+    assert!(servers.detector(2).may_follower_quiesce(NodeId(3), newer));
 }
 
 #[test]
 fn what_is_too_much_for_one_beat_is_said_with_the_next_ones() {
-    let mut watch = FailureDetector::new(1, PATIENCE, Duration::ZERO);
+    let mut detector = FailureDetector::new(1, TIMEOUT, Duration::ZERO);
     let member = [(NodeId(2), false)];
     let groups = 1..=10_000;
     for group in groups.clone() {
-        assert!(watch.may_leader_quiesce(QuiesceNotice { group: GroupId(group), ..LULL }, &member, None));
+        assert!(detector.may_leader_quiesce(
+            QuiesceNotice { group: GroupId(group), ..NOTICE },
+            &member,
+            None
+        ));
     }
     let mut told = Vec::new();
-    for beat in 1..=3 {
+    for heartbeat in 1..=3 {
         // The first groups have news again in every beat.
-        (1..=100).for_each(|group| watch.wake_up(GroupId(group)));
-        let beats = watch.turn(BEAT * beat, &mut QuiesceSignals::new());
-        told.extend(beats[0].1.asleep.iter().map(|lull| lull.group.0));
-        told.extend(beats[0].1.awake.iter().map(|group| group.0));
+        (1..=100).for_each(|group| detector.wake_up(GroupId(group)));
+        let heartbeats = detector.turn(BEAT * heartbeat, &mut QuiesceSignals::new());
+        told.extend(heartbeats[0].1.asleep.iter().map(|notice| notice.group.0));
+        told.extend(heartbeats[0].1.awake.iter().map(|group| group.0));
     }
     told.sort_unstable();
     told.dedup();
@@ -293,7 +300,7 @@ fn a_leader_that_is_awake_has_no_sleeping_followers_whatever_was_lost() {
             servers.cuts.extend(links.into_iter().filter(|_| is_storm && random.random_bool(0.1)));
             if is_storm && random.random_bool(0.3) {
                 if is_quiesced[0] {
-                    servers.watch(1).wake_up(GROUP);
+                    servers.detector(1).wake_up(GROUP);
                     is_quiesced[0] = false;
                 } else {
                     is_quiesced[0] = servers.leader_sleeps(1);
@@ -303,10 +310,10 @@ fn a_leader_that_is_awake_has_no_sleeping_followers_whatever_was_lost() {
             for (server, call) in servers.take_calls() {
                 let own = &mut is_quiesced[usize::try_from(server - 1).unwrap()];
                 if call == QuiesceSignal::WakeUp {
-                    servers.watch(server).wake_up(GROUP);
+                    servers.detector(server).wake_up(GROUP);
                     *own = false;
                 } else {
-                    *own = servers.watch(server).may_follower_quiesce(NodeId(1), LULL);
+                    *own = servers.detector(server).may_follower_quiesce(NodeId(1), NOTICE);
                 }
             }
         }

@@ -8,18 +8,18 @@ use super::{
 };
 use crate::{
     env::sync::Mutex,
-    runtime::{clock::SystemClock, request::metrics::RequestMeasurements},
+    runtime::{clock::SystemClock, request::metrics::RequestMetrics},
 };
 
 /// Collects the outcomes of requests that were made together, and fills their ticket when the last one has arrived.
 pub(crate) struct BatchCompletion<T> {
-    gathered: Mutex<Gathered<T>>,
+    gathered: Mutex<BatchState<T>>,
     /// The number of requests.
     count: usize,
     slot: Arc<Slot<Vec<T>>>,
 }
 
-struct Gathered<T> {
+struct BatchState<T> {
     /// The responses so far. Each piece has the position of its first request. Usually there is only one piece.
     pieces: Vec<(usize, Vec<T>)>,
     /// The number of requests without an outcome.
@@ -29,7 +29,7 @@ struct Gathered<T> {
     /// The first reason for an unknown outcome, if there is any.
     unknown: Option<UnknownReason>,
     /// Where the outcomes of the requests are measured.
-    measured_for: Option<Arc<RequestMeasurements>>,
+    measured_for: Option<Arc<RequestMetrics>>,
 }
 
 impl<T> BatchCompletion<T> {
@@ -40,11 +40,11 @@ impl<T> BatchCompletion<T> {
             drop(slot.fill(Outcome::Applied(Vec::new())));
         }
         let gathered =
-            Gathered { pieces: Vec::new(), open: count, refusal: None, unknown: None, measured_for: None };
+            BatchState { pieces: Vec::new(), open: count, refusal: None, unknown: None, measured_for: None };
         (Arc::new(Self { gathered: Mutex::new(gathered), count, slot }), ticket)
     }
 
-    pub(super) fn measure_for(&self, requests: &Arc<RequestMeasurements>) {
+    pub(super) fn measure_for(&self, requests: &Arc<RequestMetrics>) {
         self.gathered.lock().measured_for = Some(Arc::clone(requests));
     }
 
@@ -71,13 +71,13 @@ impl<T> BatchCompletion<T> {
         let (outcome, measured_for) = (gathered.take_outcome(), gathered.measured_for.take());
         drop(gathered);
         if let Some(requests) = measured_for {
-            requests.note(&outcome, self.slot.age(moment), self.count);
+            requests.record(&outcome, self.slot.age(moment), self.count);
         }
         self.slot.fill(outcome)
     }
 }
 
-impl<T> Gathered<T> {
+impl<T> BatchState<T> {
     /// Returns the combined outcome of all requests.
     fn take_outcome(&mut self) -> Outcome<Vec<T>> {
         let responses = self.take_responses();

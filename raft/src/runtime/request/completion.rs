@@ -16,7 +16,7 @@ use super::{
     outcome::{Outcome, RefusalReason, UnknownReason},
     ticket::{Slot, Ticket, WakeUp},
 };
-use crate::runtime::{clock::SystemClock, request::metrics::RequestMeasurements};
+use crate::runtime::{clock::SystemClock, request::metrics::RequestMetrics};
 
 /// Tells a client the outcome of its command or query, whose response is a `T`.
 ///
@@ -46,10 +46,10 @@ enum Receiver {
     One {
         slot: Arc<dyn AnySlot>,
         /// Where the outcome of the request is measured.
-        measured_for: Option<Arc<RequestMeasurements>>,
+        measured_for: Option<Arc<RequestMetrics>>,
     },
     /// A ticket that stands for many requests. `positions` are those that this client still waits for.
-    Many { gathering: Arc<dyn AnyBatchCompletion>, positions: Range<usize> },
+    Many { batch: Arc<dyn AnyBatchCompletion>, positions: Range<usize> },
 }
 
 /// The outcome of a request that gets no response.
@@ -67,7 +67,7 @@ trait AnySlot: Any + Send + Sync {
 
 /// A [`BatchCompletion`] of responses of any type.
 trait AnyBatchCompletion: Any + Send + Sync {
-    fn measure_for(&self, requests: &Arc<RequestMeasurements>);
+    fn measure_for(&self, requests: &Arc<RequestMetrics>);
     fn fail(&self, positions: Range<usize>, failure: Failure, moment: &SystemClock) -> WakeUp;
 }
 
@@ -81,8 +81,8 @@ impl<T: Send + 'static> Completion<T> {
     /// Returns one ticket for `count` requests, and the completion that fills it. If there are no requests, the ticket
     /// is filled already.
     pub(crate) fn many(count: usize) -> (Self, Ticket<Vec<T>>) {
-        let (gathering, ticket) = BatchCompletion::<T>::of(count);
-        let receiver = (count > 0).then_some(Receiver::Many { gathering, positions: 0..count });
+        let (batch, ticket) = BatchCompletion::<T>::of(count);
+        let receiver = (count > 0).then_some(Receiver::Many { batch, positions: 0..count });
         (ReplySender { receiver, is_in_doubt: false }.expecting(), ticket)
     }
 
@@ -124,18 +124,18 @@ impl<T: Send + 'static> Completion<T> {
                 let outcome =
                     responses.next().map_or(Outcome::Unknown(UnknownReason::Stopped), Outcome::Applied);
                 if let Some(requests) = measured_for {
-                    requests.note(&outcome, slot.age(moment), 1);
+                    requests.record(&outcome, slot.age(moment), 1);
                 }
                 match (&*slot as &dyn Any).downcast_ref::<Slot<T>>() {
                     Some(slot) => slot.fill(outcome),
                     None => slot.fail(OF_ANOTHER_TYPE),
                 }
             }
-            Some(Receiver::Many { gathering, positions }) => {
+            Some(Receiver::Many { batch, positions }) => {
                 let responses = responses.take(positions.len()).collect();
-                match (&*gathering as &dyn Any).downcast_ref::<BatchCompletion<T>>() {
-                    Some(gathering) => gathering.put(positions, Outcome::Applied(responses), moment),
-                    None => gathering.fail(positions, OF_ANOTHER_TYPE, moment),
+                match (&*batch as &dyn Any).downcast_ref::<BatchCompletion<T>>() {
+                    Some(batch) => batch.put(positions, Outcome::Applied(responses), moment),
+                    None => batch.fail(positions, OF_ANOTHER_TYPE, moment),
                 }
             }
             None => WakeUp::NOOP,
@@ -165,7 +165,7 @@ impl ReplySender {
     fn expects<T: Send + 'static>(&self) -> bool {
         match &self.receiver {
             Some(Receiver::One { slot, .. }) => (&**slot as &dyn Any).is::<Slot<T>>(),
-            Some(Receiver::Many { gathering, .. }) => (&**gathering as &dyn Any).is::<BatchCompletion<T>>(),
+            Some(Receiver::Many { batch, .. }) => (&**batch as &dyn Any).is::<BatchCompletion<T>>(),
             None => true,
         }
     }
@@ -183,10 +183,10 @@ impl ReplySender {
     pub(crate) fn split_front(&mut self, count: usize) -> Self {
         let receiver = match &mut self.receiver {
             Some(_) if count == 0 => None,
-            Some(Receiver::Many { gathering, positions }) if count < positions.len() => {
+            Some(Receiver::Many { batch, positions }) if count < positions.len() => {
                 let front = positions.start..positions.start + count;
                 positions.start = front.end;
-                Some(Receiver::Many { gathering: Arc::clone(gathering), positions: front })
+                Some(Receiver::Many { batch: Arc::clone(batch), positions: front })
             }
             all => all.take(),
         };
@@ -197,10 +197,10 @@ impl ReplySender {
     ///
     /// The node calls this, not the client's thread. Otherwise many threads would compete for the reference count of
     /// `requests`.
-    pub(crate) fn measure_for(&mut self, requests: &Arc<RequestMeasurements>) {
+    pub(crate) fn measure_for(&mut self, requests: &Arc<RequestMetrics>) {
         match &mut self.receiver {
             Some(Receiver::One { measured_for, .. }) => *measured_for = Some(Arc::clone(requests)),
-            Some(Receiver::Many { gathering, .. }) => gathering.measure_for(requests),
+            Some(Receiver::Many { batch, .. }) => batch.measure_for(requests),
             None => {}
         }
     }
@@ -219,13 +219,11 @@ impl ReplySender {
         let wake_up = match self.receiver.take() {
             Some(Receiver::One { slot, measured_for }) => {
                 if let Some(requests) = measured_for {
-                    requests.note(&failure, slot.age(&SystemClock::new()), 1);
+                    requests.record(&failure, slot.age(&SystemClock::new()), 1);
                 }
                 slot.fail(failure)
             }
-            Some(Receiver::Many { gathering, positions }) => {
-                gathering.fail(positions, failure, &SystemClock::new())
-            }
+            Some(Receiver::Many { batch, positions }) => batch.fail(positions, failure, &SystemClock::new()),
             None => WakeUp::NOOP,
         };
         drop(wake_up);
@@ -253,7 +251,7 @@ impl<T: Send + 'static> AnySlot for Slot<T> {
 }
 
 impl<T: Send + 'static> AnyBatchCompletion for BatchCompletion<T> {
-    fn measure_for(&self, requests: &Arc<RequestMeasurements>) {
+    fn measure_for(&self, requests: &Arc<RequestMetrics>) {
         self.measure_for(requests);
     }
 

@@ -9,20 +9,20 @@ use super::outcome::Outcome;
 use crate::metrics::Histogram;
 
 /// The outcomes of commands, or of queries.
-pub(crate) struct RequestMeasurements {
+pub(crate) struct RequestMetrics {
     /// The durations of requests that were applied or answered.
     pub(crate) applied: Histogram,
     refused: AtomicU64,
     unknown: AtomicU64,
 }
 
-impl RequestMeasurements {
+impl RequestMetrics {
     pub(crate) fn new() -> Self {
         Self { applied: Histogram::of_durations(), refused: AtomicU64::new(0), unknown: AtomicU64::new(0) }
     }
 
     /// Records the outcome of `requests` requests of one client, and how long they took.
-    pub(crate) fn note<T>(&self, outcome: &Outcome<T>, took: Duration, requests: usize) {
+    pub(crate) fn record<T>(&self, outcome: &Outcome<T>, took: Duration, requests: usize) {
         let requests = requests as u64;
         match outcome {
             Outcome::Applied(_) => self.applied.observe_durations(took, requests),

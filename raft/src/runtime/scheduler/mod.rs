@@ -32,16 +32,16 @@ use std::{
     time::Duration,
 };
 
-pub(super) use run_queue::Calls;
 use run_queue::Queue;
-use ticker::Beats;
+pub(super) use run_queue::RunState;
+use ticker::TickScheduler;
 pub(super) use ticker::Ticks;
 use worker::{IDLE, REPLACED, Worker};
 
 use super::clock::{Clock, SystemClock};
 use crate::{
     env::{PerProcess, per_thread, sync::Mutex, thread},
-    util::deferred::{Steps, Work, put_off},
+    util::deferred::{DeferScope, Work, defer},
 };
 
 /// Threads that run the main loops of nodes. Clones refer to the same threads, which end with the last clone and the
@@ -60,7 +60,7 @@ struct Owner(Arc<Pool>);
 /// The state that the threads share.
 pub(super) struct Pool {
     queue: Queue<Arc<dyn Runnable>>,
-    beats: Beats,
+    ticker: TickScheduler,
     pub(super) clock: SystemClock,
     /// The number of ticks of the clock so far.
     beat: AtomicU64,
@@ -98,7 +98,7 @@ enum Ran {
 
 /// A main loop that any thread can run.
 pub(super) trait Runnable: Send + Sync {
-    fn calls(&self) -> &Calls;
+    fn calls(&self) -> &RunState;
 
     fn pool(&self) -> &Arc<Pool>;
 
@@ -129,7 +129,7 @@ impl LoopWaker {
         let (pool, runnable) = (runnable.pool(), Arc::clone(runnable));
         if RUNS.get() {
             queue_for_own(&pool.queue, runnable);
-        } else if put_off(pool) {
+        } else if defer(pool) {
             HELD_CALLS.with_borrow_mut(|held| held.push(runnable));
         } else {
             pool.queue.push(runnable);
@@ -196,7 +196,7 @@ impl Workers {
     pub fn new(count: usize) -> io::Result<Self> {
         let pool = Arc::new(Pool {
             queue: Queue::new(),
-            beats: Beats::default(),
+            ticker: TickScheduler::default(),
             clock: SystemClock::new(),
             beat: AtomicU64::new(1),
             workers: Mutex::default(),
@@ -205,7 +205,7 @@ impl Workers {
         for number in 1..=count.max(1) {
             pool.start_worker(number, None)?;
         }
-        thread::Builder::new().name("quorate-clock".to_owned()).spawn(move || pool.beat_time())?;
+        thread::Builder::new().name("quorate-clock".to_owned()).spawn(move || pool.run_ticker())?;
         Ok(workers)
     }
 
@@ -234,19 +234,19 @@ impl Workers {
 impl Drop for Owner {
     fn drop(&mut self) {
         self.0.queue.close();
-        self.0.beats.close();
+        self.0.ticker.close();
     }
 }
 
 impl Pool {
     /// Has this loop called in each tick, for as long as it exists.
     pub(super) fn add(&self, runnable: &Arc<dyn Runnable>, tick: Duration) {
-        self.beats.add(tick, runnable, self.clock.now());
+        self.ticker.add(tick, runnable, self.clock.now());
     }
 
     /// Has this loop called in each tick again, after it has [needed none](Ticks::want).
     pub(super) fn resume(&self, runnable: &Arc<dyn Runnable>, tick: Duration) {
-        self.beats.resume(tick, runnable, self.clock.now());
+        self.ticker.resume(tick, runnable, self.clock.now());
     }
 
     /// Starts a worker. If it replaces a stuck worker and that one returns in the meantime, the new worker ends at
@@ -282,16 +282,16 @@ impl Pool {
     }
 
     /// Calls the loops in their ticks, and replaces workers that are stuck.
-    fn beat_time(self: &Arc<Self>) {
-        let steps = Steps::new();
-        while let Some(due) = self.beats.wait(&self.clock) {
+    fn run_ticker(self: &Arc<Self>) {
+        let steps = DeferScope::new();
+        while let Some(due) = self.ticker.wait(&self.clock) {
             let beat = self.beat.fetch_add(1, Ordering::Relaxed) + 1;
             for runnable in due {
                 steps.begin(true);
                 LoopWaker(Some(runnable)).call();
                 steps.end(true);
             }
-            steps.carry_out();
+            steps.execute();
             let workers = self.workers.lock().clone();
             for worker in workers {
                 let began = worker.began.load(Ordering::Relaxed);
@@ -306,7 +306,7 @@ impl Pool {
 
 /// Puts the loops that this thread has called into the queue, and wakes a worker for them.
 impl Work for Pool {
-    fn carry_out(&self) {
+    fn execute(&self) {
         // Nearly always, all of them belong to this pool.
         let is_own = |runnable: &mut Arc<dyn Runnable>| std::ptr::eq(&raw const **runnable.pool(), self);
         let called = HELD_CALLS.with_borrow_mut(|held| held.extract_if(.., is_own).collect());

@@ -2,7 +2,7 @@
 //!
 //! This consists of two parts. They are small enough for a test that tries every possible order of threads:
 //!
-//! - [`Calls`] records for one loop whether it was called and whether it is running. A loop that is called while it
+//! - [`RunState`] records for one loop whether it was called and whether it is running. A loop that is called while it
 //!   runs is run once more, so no call is lost.
 //! - [`Queue`] contains the loops that were called, and the workers that are idle.
 
@@ -16,14 +16,14 @@ use crate::env::{
 
 /// Whether a loop was called, and whether it is running.
 #[derive(Default)]
-pub(crate) struct Calls(AtomicU8);
+pub(crate) struct RunState(AtomicU8);
 
 /// The loop was called since its last run began.
 const CALLED: u8 = 1;
 /// A thread is running the loop.
 const RUNS: u8 = 2;
 
-impl Calls {
+impl RunState {
     /// Notes that something was sent to the loop. If this returns `true`, the caller must have the loop run: it must
     /// put the loop into a queue, or [begin](Self::begin) to run it.
     pub(crate) fn call(&self) -> bool {
@@ -54,7 +54,7 @@ pub(crate) struct Queue<T> {
 struct State<T> {
     waiting: VecDeque<T>,
     /// Sleeping workers. The one that fell asleep last is at the end.
-    asleep: Vec<Thread>,
+    parked: Vec<Thread>,
     /// The number of workers that are awake and will check the queue once more before they sleep. While there is one,
     /// no worker needs to be woken.
     looking: usize,
@@ -67,7 +67,7 @@ pub(crate) struct TimedOut;
 
 impl<T> Queue<T> {
     pub(crate) fn new() -> Self {
-        let state = State { waiting: VecDeque::new(), asleep: Vec::new(), looking: 0, is_closed: false };
+        let state = State { waiting: VecDeque::new(), parked: Vec::new(), looking: 0, is_closed: false };
         Self { state: Mutex::new(state), length: AtomicUsize::new(0) }
     }
 
@@ -134,16 +134,16 @@ impl<T> Queue<T> {
                 return Ok(item);
             }
             let own = current();
-            state.asleep.push(own.clone());
+            state.parked.push(own.clone());
             drop(state);
             // Check for spurious wakeups: a thread that wakes a worker also removes it from the list.
             loop {
                 let left = timeout.saturating_sub(begin.elapsed());
                 park_timeout(left);
                 let mut state = self.state.lock();
-                let Some(at) = state.asleep.iter().position(|thread| thread.id() == own.id()) else { break };
+                let Some(at) = state.parked.iter().position(|thread| thread.id() == own.id()) else { break };
                 if left.is_zero() {
-                    state.asleep.remove(at);
+                    state.parked.remove(at);
                     state.looking += 1;
                     return Err(TimedOut);
                 }
@@ -160,10 +160,10 @@ impl<T> Queue<T> {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        let asleep = std::mem::take(&mut state.asleep);
-        state.looking += asleep.len();
+        let parked = std::mem::take(&mut state.parked);
+        state.looking += parked.len();
         drop(state);
-        asleep.iter().for_each(Thread::unpark);
+        parked.iter().for_each(Thread::unpark);
     }
 
     fn add(&self, state: &mut State<T>, item: T) {
@@ -184,7 +184,7 @@ fn wake_one<T>(mut state: MutexGuard<'_, State<T>>) {
     if state.looking > 0 {
         return;
     }
-    if let Some(thread) = state.asleep.pop() {
+    if let Some(thread) = state.parked.pop() {
         state.looking += 1;
         drop(state);
         thread.unpark();

@@ -8,13 +8,13 @@ use std::{
     thread,
 };
 
-use super::{Calls, HELD_CALLS, LoopWaker, Pool, Runnable, Ticks, Workers, worker::Own};
-use crate::util::deferred::Steps;
+use super::{HELD_CALLS, LoopWaker, Pool, RunState, Runnable, Ticks, Workers, worker::Own};
+use crate::util::deferred::DeferScope;
 
 /// A loop that only counts its runs, and always postpones some work.
 struct Counting {
     pool: Arc<Pool>,
-    calls: Calls,
+    calls: RunState,
     ticks: Ticks,
     runs: AtomicUsize,
     idle_runs: AtomicUsize,
@@ -22,17 +22,17 @@ struct Counting {
 
 impl Counting {
     fn new(workers: &Workers) -> Arc<Self> {
-        let (calls, ticks, pool) = (Calls::default(), Ticks::default(), Arc::clone(workers.pool()));
+        let (calls, ticks, pool) = (RunState::default(), Ticks::default(), Arc::clone(workers.pool()));
         Arc::new(Self { pool, calls, ticks, runs: AtomicUsize::new(0), idle_runs: AtomicUsize::new(0) })
     }
 
-    fn caller(self: &Arc<Self>) -> LoopWaker {
+    fn waker(self: &Arc<Self>) -> LoopWaker {
         LoopWaker::of(Arc::clone(self) as _)
     }
 }
 
 impl Runnable for Counting {
-    fn calls(&self) -> &Calls {
+    fn calls(&self) -> &RunState {
         &self.calls
     }
 
@@ -55,10 +55,10 @@ impl Runnable for Counting {
 fn loops_that_a_thread_calls_in_several_steps_run_after_the_last_one() {
     let workers = [1, 2].map(|count| Workers::new(count).unwrap());
     let loops = [&workers[0], &workers[0], &workers[1]].map(Counting::new);
-    let steps = Steps::new();
+    let steps = DeferScope::new();
     for called in &loops {
         steps.begin(true);
-        called.caller().call();
+        called.waker().call();
     }
     assert_eq!(HELD_CALLS.with_borrow(Vec::len), loops.len());
     drop(steps);

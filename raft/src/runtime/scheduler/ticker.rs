@@ -12,7 +12,7 @@ use std::{
 use super::Runnable;
 use crate::{
     env::sync::{AtomicBool, Condvar, Mutex, Ordering},
-    runtime::clock::{Clock, SystemClock, next_beat},
+    runtime::clock::{Clock, SystemClock, next_tick_at},
 };
 
 /// Whether a loop is called in its ticks.
@@ -26,7 +26,7 @@ pub(crate) struct Ticks {
 
 impl Ticks {
     /// Notes whether the loop needs ticks. Only the thread that runs the loop may call this. Returns whether the loop
-    /// needs them again, and must be [resumed](Beats::resume).
+    /// needs them again, and must be [resumed](TickScheduler::resume).
     pub(crate) fn want(&self, are_wanted: bool) -> bool {
         self.are_unwanted.swap(!are_wanted, Ordering::AcqRel) && are_wanted
     }
@@ -34,9 +34,9 @@ impl Ticks {
 
 /// All loops that need ticks, grouped by the length of their ticks.
 #[derive(Default)]
-pub(crate) struct Beats {
+pub(crate) struct TickScheduler {
     state: Mutex<State>,
-    news: Condvar,
+    notifier: Condvar,
 }
 
 #[derive(Default)]
@@ -53,16 +53,16 @@ struct Group {
     loops: Vec<Weak<dyn Runnable>>,
 }
 
-impl Beats {
+impl TickScheduler {
     /// Adds a loop that is called at each multiple of `tick`, for as long as it exists.
     pub(crate) fn add(&self, tick: Duration, runnable: &Arc<dyn Runnable>, now: Duration) {
         let mut state = self.state.lock();
         let runnable = Arc::downgrade(runnable);
         match state.groups.iter_mut().find(|group| group.tick == tick) {
             Some(group) => group.loops.push(runnable),
-            None => state.groups.push(Group { tick, next: next_beat(tick, now), loops: vec![runnable] }),
+            None => state.groups.push(Group { tick, next: next_tick_at(tick, now), loops: vec![runnable] }),
         }
-        self.news.notify_one();
+        self.notifier.notify_one();
     }
 
     /// Adds this loop again, if it has been removed from the list.
@@ -90,15 +90,15 @@ impl Beats {
                 return Some(state.take_due(now));
             }
             match state.groups.iter().map(|group| group.next).min() {
-                Some(next) => drop(self.news.wait_for(&mut state, next.saturating_sub(now))),
-                None => self.news.wait(&mut state),
+                Some(next) => drop(self.notifier.wait_for(&mut state, next.saturating_sub(now))),
+                None => self.notifier.wait(&mut state),
             }
         }
     }
 
     pub(crate) fn close(&self) {
         self.state.lock().is_closed = true;
-        self.news.notify_one();
+        self.notifier.notify_one();
     }
 }
 
@@ -106,7 +106,7 @@ impl State {
     fn take_due(&mut self, now: Duration) -> Vec<Arc<dyn Runnable>> {
         let mut due = Vec::new();
         for group in self.groups.iter_mut().filter(|group| group.next <= now) {
-            group.next = next_beat(group.tick, now);
+            group.next = next_tick_at(group.tick, now);
             group.loops.retain(|weak| {
                 let Some(runnable) = weak.upgrade() else { return false };
                 let ticks = runnable.ticks();

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{LoopWaker, Pool, Ran, Runnable};
-use crate::{env::thread, runtime::clock::Clock as _, util::deferred::Steps};
+use crate::{env::thread, runtime::clock::Clock as _, util::deferred::DeferScope};
 
 /// The time for which an idle worker looks for work before it sleeps. It is a few times as long as it takes to put a
 /// thread to sleep and wake it.
@@ -42,7 +42,7 @@ pub(super) const REPLACED: u64 = u64::MAX;
 /// A worker, as its own thread sees it.
 pub(super) struct Own<'a> {
     pool: &'a Pool,
-    steps: Steps,
+    steps: DeferScope,
     /// Loops that have postponed some work. Some may be in it several times.
     pub(super) postponing: Vec<Arc<dyn Runnable>>,
     /// When these loops must do their postponed work.
@@ -78,7 +78,7 @@ impl Worker {
 impl<'a> Own<'a> {
     pub(super) fn new(pool: &'a Pool) -> Self {
         let (postponing, due, now) = (Vec::new(), Vec::new(), pool.clock.now());
-        Self { pool, steps: Steps::new(), postponing, until: now, due, now, in_a_row: 0, yields_at: now }
+        Self { pool, steps: DeferScope::new(), postponing, until: now, due, now, in_a_row: 0, yields_at: now }
     }
 
     /// Runs a loop. If that takes long, another worker is woken for the waiting loops.
@@ -129,9 +129,9 @@ impl<'a> Own<'a> {
         if let Some(runnable) = self.pool.queue.pop_or_look() {
             return Some((runnable, false));
         }
-        self.steps.carry_out();
+        self.steps.execute();
         self.in_a_row = 0;
-        self.look_around();
+        self.poll_for_work();
         loop {
             if let Some(runnable) = self.next_due() {
                 self.pool.queue.stop_looking();
@@ -157,7 +157,7 @@ impl<'a> Own<'a> {
     }
 
     /// Yields the processor to other threads for a moment, because one of them may call a loop.
-    fn look_around(&mut self) {
+    fn poll_for_work(&mut self) {
         self.now = self.pool.clock.now();
         let end = self.now + LOOK;
         while !self.pool.queue.has_some() && self.now < end && self.yield_once() {}

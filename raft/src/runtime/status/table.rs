@@ -72,7 +72,7 @@ impl NodeStatus {
         } else if self.silent_members.contains(&member) {
             (progress.map(|progress| progress.matched), "silent")
         } else {
-            (progress.map(|progress| progress.matched), progress.map_or("", state_in_words))
+            (progress.map(|progress| progress.matched), progress.map_or("", describe_state))
         };
         MemberReport {
             node: member.0,
@@ -142,7 +142,7 @@ fn row(member: MemberReport) -> Row {
     ]
 }
 
-fn state_in_words(progress: &Progress) -> &'static str {
+fn describe_state(progress: &Progress) -> &'static str {
     match progress.state {
         ProgressState::Probe { .. } => "probing",
         ProgressState::Replicate { .. } => "replicating",

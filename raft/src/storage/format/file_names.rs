@@ -9,7 +9,7 @@ pub(crate) const LOCK: &str = "lock";
 
 /// The type of a file in a log's directory, which its name tells.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Name {
+pub(crate) enum FileName {
     /// A segment with this number.
     Segment(u64),
     /// A spare file, which can become a segment. No other spare file has the same number.
@@ -20,7 +20,7 @@ pub(crate) enum Name {
     Unfinished,
 }
 
-impl Name {
+impl FileName {
     /// Returns the type of the file at `path`. Returns `None` for the lock, and for files that are not part of the log.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let name = path.file_name()?.to_str()?;
@@ -88,12 +88,12 @@ mod tests {
     fn a_name_is_read_back_as_what_it_was() {
         let directory = Path::new("log");
         let last = EntryId::new(3, 1 << 60);
-        let snapshots = [GroupId::MAIN, GroupId(u32::MAX)].map(|group| Name::Snapshot(group, last));
-        for name in [Name::Segment(7), Name::Spare(u64::MAX)].into_iter().chain(snapshots) {
+        let snapshots = [GroupId::MAIN, GroupId(u32::MAX)].map(|group| FileName::Snapshot(group, last));
+        for name in [FileName::Segment(7), FileName::Spare(u64::MAX)].into_iter().chain(snapshots) {
             let path = name.path(directory);
-            assert_eq!(Name::of(&path), Some(name));
-            assert_eq!(Name::of(&unfinished(&path)), Some(Name::Unfinished));
-            assert_eq!(Name::of(&unfinished_copy(&path, 3)), Some(Name::Unfinished));
+            assert_eq!(FileName::of(&path), Some(name));
+            assert_eq!(FileName::of(&unfinished(&path)), Some(FileName::Unfinished));
+            assert_eq!(FileName::of(&unfinished_copy(&path, 3)), Some(FileName::Unfinished));
         }
         for other in [
             "lock",
@@ -105,7 +105,7 @@ mod tests {
             "snapshot-1",
             "snapshot-1-2-3-4",
         ] {
-            assert_eq!(Name::of(Path::new(other)), None, "{other}");
+            assert_eq!(FileName::of(Path::new(other)), None, "{other}");
         }
     }
 }

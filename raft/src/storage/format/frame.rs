@@ -3,7 +3,7 @@
 //! ```text
 //! head: checksum magic length sequence durable hard-state count entries-checksum purpose group
 //! [mark]
-//! [note: as an entry]
+//! [metadata: as an entry]
 //! entry: checksum data-length index term context-length kind  context data  padding
 //! entry: …
 //! ```
@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use super::{
     codec::{Fields, Put, checksum, round_up},
-    frame_metadata::Note,
+    frame_metadata::FrameMetadata,
     segment_header::Mark,
 };
 use crate::{
@@ -63,7 +63,7 @@ pub(crate) enum FramePurpose {
     Remove,
     /// Records the oldest segment that the log needs, and the removed replicas. The other fields of the mark are not
     /// used.
-    Ledger(Mark),
+    Gc(Mark),
 }
 
 impl FramePurpose {
@@ -75,13 +75,13 @@ impl FramePurpose {
             Self::Close => 3,
             Self::Seal => 4,
             Self::Remove => 5,
-            Self::Ledger(_) => 6,
+            Self::Gc(_) => 6,
         }
     }
 
     pub(crate) const fn mark(self) -> Option<Mark> {
         match self {
-            Self::Compact(mark) | Self::Install(mark) | Self::Ledger(mark) => Some(mark),
+            Self::Compact(mark) | Self::Install(mark) | Self::Gc(mark) => Some(mark),
             Self::Write | Self::Close | Self::Seal | Self::Remove => None,
         }
     }
@@ -94,7 +94,7 @@ impl FramePurpose {
             3 => Some(Self::Close),
             4 => Some(Self::Seal),
             5 => Some(Self::Remove),
-            6 => Some(Self::Ledger(Mark::take(fields)?)),
+            6 => Some(Self::Gc(Mark::take(fields)?)),
             _ => None,
         }
     }
@@ -195,12 +195,12 @@ impl EntryHead {
     }
 
     /// Returns the header of a note with the given size.
-    fn of_note(bytes: usize) -> Self {
+    fn of_metadata(bytes: usize) -> Self {
         let data = u32::try_from(bytes).unwrap_or(u32::MAX);
         Self { checksum: 0, data, id: EntryId::ZERO, context: 0, kind: None }
     }
 
-    pub(crate) const fn is_note(&self) -> bool {
+    pub(crate) const fn is_metadata(&self) -> bool {
         self.kind.is_none()
     }
 
@@ -262,21 +262,21 @@ pub(crate) fn entry_bytes(entry: &Entry) -> Option<u32> {
 }
 
 /// The contents of a frame except for its entries.
-pub(crate) struct Saying<'a> {
+pub(crate) struct FrameContents<'a> {
     pub(crate) group: GroupId,
     pub(crate) hard_state: HardState,
     pub(crate) purpose: FramePurpose,
-    pub(crate) note: Option<&'a Note>,
+    pub(crate) metadata: Option<&'a FrameMetadata>,
 }
 
 /// Returns the size of a frame, or `None` if an entry is too large for the format.
 pub(crate) fn frame_bytes<'a>(
     purpose: FramePurpose,
-    note: Option<&Note>,
+    metadata: Option<&FrameMetadata>,
     entries: impl Iterator<Item = &'a Entry>,
 ) -> Option<u64> {
-    let note = note.map_or(0, |note| EntryHead::BYTES + note.bytes());
-    let mut bytes = (head_bytes(purpose) + note.next_multiple_of(ALIGNMENT)) as u64;
+    let metadata = metadata.map_or(0, |metadata| EntryHead::BYTES + metadata.bytes());
+    let mut bytes = (head_bytes(purpose) + metadata.next_multiple_of(ALIGNMENT)) as u64;
     for entry in entries {
         bytes = bytes.checked_add(round_up(u64::from(entry_bytes(entry)?), ALIGNMENT as u64))?;
     }
@@ -297,14 +297,14 @@ impl FrameWriter<'_> {
     /// Appends a frame, and calls `on_entry` with the position of each entry in the buffer.
     pub(crate) fn put<'a>(
         &mut self,
-        Saying { group, hard_state, purpose, note }: Saying<'_>,
+        FrameContents { group, hard_state, purpose, metadata }: FrameContents<'_>,
         entries: impl Iterator<Item = &'a Entry>,
         mut on_entry: impl FnMut(&Entry, usize),
     ) {
         let start = self.buffer.len();
         self.buffer.resize(start + head_bytes(purpose), 0);
         self.sums.clear();
-        let mut previous = note.map_or(0..0, |note| self.put_note(note));
+        let mut previous = metadata.map_or(0..0, |metadata| self.put_metadata(metadata));
         for entry in entries {
             on_entry(entry, self.buffer.len());
             let current = self.put_entry(entry);
@@ -339,10 +339,10 @@ impl FrameWriter<'_> {
         start..end
     }
 
-    fn put_note(&mut self, note: &Note) -> Range<usize> {
+    fn put_metadata(&mut self, metadata: &FrameMetadata) -> Range<usize> {
         let start = self.buffer.len();
-        self.buffer.extend_from_slice(&EntryHead::of_note(note.bytes()).encode());
-        note.put(self.buffer);
+        self.buffer.extend_from_slice(&EntryHead::of_metadata(metadata.bytes()).encode());
+        metadata.put(self.buffer);
         let end = self.buffer.len();
         self.buffer.resize(end.next_multiple_of(ALIGNMENT), 0);
         start..end

@@ -11,7 +11,7 @@ use crate::{
 
 /// The group's replica on this server, and the members of the group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Description {
+pub(crate) struct GroupDescription {
     /// The id of the replica, or `None` if it was not given when the group was opened.
     pub(crate) replica: Option<NodeId>,
     /// The membership in the current snapshot or, without one, when the group was created.
@@ -20,18 +20,18 @@ pub(crate) struct Description {
 
 /// Additional data in a frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Note {
+pub(crate) enum FrameMetadata {
     /// The description of the group, in frames that set the beginning of its log.
-    Description(Description),
+    GroupDescription(GroupDescription),
     /// The removed replicas, which must never be created again. All other frames with a note use this one.
     Removed(Vec<(GroupId, NodeId)>),
 }
 
-impl Note {
+impl FrameMetadata {
     /// Returns the size of the encoded note.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Description(Description { membership, .. }) => {
+            Self::GroupDescription(GroupDescription { membership, .. }) => {
                 let Membership { voters, learners, learners_next, .. } = membership;
                 let nodes = voters.incoming.nodes().len() + voters.outgoing.nodes().len();
                 8 * (6 + nodes + learners.len() + learners_next.len())
@@ -42,7 +42,7 @@ impl Note {
 
     pub(crate) fn put(&self, buffer: &mut Vec<u8>) {
         match self {
-            Self::Description(Description { replica, membership }) => {
+            Self::GroupDescription(GroupDescription { replica, membership }) => {
                 // No node has the id 0.
                 buffer.put_u64(replica.map_or(0, |replica| replica.0));
                 buffer.put_membership(membership);
@@ -60,18 +60,18 @@ impl Note {
     pub(crate) fn take(purpose: FramePurpose, bytes: &[u8]) -> Option<Self> {
         match purpose {
             FramePurpose::Compact(_) | FramePurpose::Install(_) => {
-                Self::description(bytes).map(Self::Description)
+                Self::description(bytes).map(Self::GroupDescription)
             }
-            FramePurpose::Remove | FramePurpose::Ledger(_) => Self::removed(bytes).map(Self::Removed),
+            FramePurpose::Remove | FramePurpose::Gc(_) => Self::removed(bytes).map(Self::Removed),
             FramePurpose::Write | FramePurpose::Close | FramePurpose::Seal => None,
         }
     }
 
-    fn description(bytes: &[u8]) -> Option<Description> {
+    fn description(bytes: &[u8]) -> Option<GroupDescription> {
         let mut fields = Fields(bytes);
         let replica = Some(fields.u64()?).filter(|&replica| replica != 0).map(NodeId);
         let membership = fields.membership()?;
-        fields.0.is_empty().then_some(Description { replica, membership })
+        fields.0.is_empty().then_some(GroupDescription { replica, membership })
     }
 
     fn removed(bytes: &[u8]) -> Option<Vec<(GroupId, NodeId)>> {
@@ -87,10 +87,10 @@ impl Note {
 mod tests {
     use super::*;
 
-    fn bytes(note: &Note) -> Vec<u8> {
+    fn bytes(metadata: &FrameMetadata) -> Vec<u8> {
         let mut bytes = Vec::new();
-        note.put(&mut bytes);
-        assert_eq!(bytes.len(), note.bytes());
+        metadata.put(&mut bytes);
+        assert_eq!(bytes.len(), metadata.bytes());
         bytes
     }
 
@@ -98,14 +98,14 @@ mod tests {
     fn a_note_is_read_back() {
         let mut membership = Membership::of_voters([1, 2, 3].map(NodeId));
         membership.learners = vec![NodeId(9)];
-        let description = Description { replica: Some(NodeId(1 << 32 | 7)), membership };
-        let written = bytes(&Note::Description(description.clone()));
-        assert_eq!(Note::description(&written), Some(description));
-        assert_eq!(Note::description(&written[1..]), None);
+        let description = GroupDescription { replica: Some(NodeId(1 << 32 | 7)), membership };
+        let written = bytes(&FrameMetadata::GroupDescription(description.clone()));
+        assert_eq!(FrameMetadata::description(&written), Some(description));
+        assert_eq!(FrameMetadata::description(&written[1..]), None);
 
         let removed = vec![(GroupId(3), NodeId(7)), (GroupId(u32::MAX), NodeId(u64::MAX))];
-        let written = bytes(&Note::Removed(removed.clone()));
-        assert_eq!(Note::removed(&written), Some(removed));
-        assert_eq!(Note::removed(&written[1..]), None);
+        let written = bytes(&FrameMetadata::Removed(removed.clone()));
+        assert_eq!(FrameMetadata::removed(&written), Some(removed));
+        assert_eq!(FrameMetadata::removed(&written[1..]), None);
     }
 }

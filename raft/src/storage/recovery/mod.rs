@@ -14,9 +14,9 @@ use std::{
 };
 
 use super::{
-    error::{Damage, Naming, OpenError},
+    error::{Damage, IoContext, OpenError},
     format::{
-        file_names::Name,
+        file_names::FileName,
         frame::{FramePurpose, Head},
         segment_header::Header,
     },
@@ -49,12 +49,12 @@ pub(super) struct Listing {
 impl Listing {
     pub(super) fn read(files: &dyn FileSystem, directory: &Path) -> Result<Self, OpenError> {
         let mut listing = Self::default();
-        for path in files.list(directory).naming("list", directory)? {
-            match Name::of(&path) {
-                Some(Name::Segment(sequence)) => listing.segments.push(sequence),
-                Some(Name::Spare(number)) => listing.spares.push(number),
-                Some(Name::Snapshot(group, last)) => listing.snapshots.push((group, last)),
-                Some(Name::Unfinished) => {
+        for path in files.list(directory).context("list", directory)? {
+            match FileName::of(&path) {
+                Some(FileName::Segment(sequence)) => listing.segments.push(sequence),
+                Some(FileName::Spare(number)) => listing.spares.push(number),
+                Some(FileName::Snapshot(group, last)) => listing.snapshots.push((group, last)),
+                Some(FileName::Unfinished) => {
                     listing.unfinished.extend(path.file_name().map(|name| directory.join(name)));
                 }
                 None => {}
@@ -91,7 +91,7 @@ pub(super) struct Tail {
     pub(super) end: u64,
     /// The valid bytes before `end` that may not be durable. They have to be written again. If a flush failed before
     /// the crash, the kernel may consider them written although they never reached the disk.
-    pub(super) doubtful: Vec<u8>,
+    pub(super) unsynced: Vec<u8>,
     /// The writer must overwrite the bytes from `end` to here, because they could later be mistaken for valid frames.
     pub(super) torn_end: u64,
     /// Whether the last frame records that the log was closed.
@@ -140,7 +140,7 @@ impl Opened {
         let opened: Result<Vec<_>, _> =
             listing.run().iter().map(|&sequence| Segment::open(files, directory, sequence, mode)).collect();
         let mut opened = opened?;
-        let not_begun = if was_going_on(&opened)? { opened.pop() } else { None };
+        let not_begun = if was_rotating(&opened)? { opened.pop() } else { None };
         let Some((_, oldest)) = opened.first() else { return Err(no_segments(directory)) };
         let log = oldest.log;
         if let Some((foreign, _)) = opened.iter().find(|(_, header)| header.log != log) {
@@ -161,7 +161,7 @@ impl Opened {
         let tail = replay_last(groups, last, directory)?;
         let first = groups.first_segment();
         if self.segments.first().is_some_and(|(oldest, _)| oldest.sequence > first) {
-            let path = Name::Segment(first).path(directory);
+            let path = FileName::Segment(first).path(directory);
             return Err(Damage::new(&path, 0, "this segment, or one after it, is missing").into());
         }
         Ok(tail)
@@ -177,16 +177,16 @@ fn no_segments(directory: &Path) -> OpenError {
 ///
 /// The name of the new segment may then not be durable, and further flushes of the directory cannot guarantee it,
 /// because an earlier flush may have failed. The log therefore continues in the old segment.
-fn was_going_on(opened: &[(Segment, Header)]) -> Result<bool, OpenError> {
+fn was_rotating(opened: &[(Segment, Header)]) -> Result<bool, OpenError> {
     let [.., (old, _), (new, header)] = opened else { return Ok(false) };
     let mut scan = Scan::new(new);
-    let has_frames = scan.next(new.size).naming("read", &new.path)?.is_some()
-        || scan.remains().naming("read", &new.path)?.durable > new.start;
+    let has_frames = scan.next(new.size).context("read", &new.path)?.is_some()
+        || scan.remains().context("read", &new.path)?.durable > new.start;
     Ok(!has_frames && !is_sealed(old, header.previous_end)?)
 }
 
 fn is_sealed(segment: &Segment, end: u64) -> Result<bool, OpenError> {
-    let head = Scan::from(segment, end).next(segment.size).naming("read", &segment.path)?;
+    let head = Scan::from(segment, end).next(segment.size).context("read", &segment.path)?;
     Ok(head.is_some_and(|head| head.purpose == FramePurpose::Seal))
 }
 
@@ -211,19 +211,19 @@ fn replay_last(groups: &mut Groups, segment: &Arc<Segment>, directory: &Path) ->
     let (mut durable, mut is_closed) = (segment.start, false);
     while let Some((purpose, known)) = replay_frame(groups, segment, &mut scan, segment.size)? {
         if purpose == FramePurpose::Seal {
-            let next = Name::Segment(segment.sequence.saturating_add(1)).path(directory);
+            let next = FileName::Segment(segment.sequence.saturating_add(1)).path(directory);
             return Err(Damage::new(&next, 0, "the last segment is missing").into());
         }
         (durable, is_closed) = (known, purpose == FramePurpose::Close);
     }
     let end = scan.offset();
-    let Remains { durable: shown, end: torn_end } = scan.remains().naming("read", &segment.path)?;
+    let Remains { durable: shown, end: torn_end } = scan.remains().context("read", &segment.path)?;
     if shown > end {
         let what = format!("acknowledged data up to offset {shown} is missing");
         return Err(Damage::new(&segment.path, end, what).into());
     }
-    let doubtful = scan.read(durable.clamp(segment.start, end)).naming("read", &segment.path)?;
-    Ok(Tail { end, doubtful, torn_end, is_closed })
+    let unsynced = scan.read(durable.clamp(segment.start, end)).context("read", &segment.path)?;
+    Ok(Tail { end, unsynced, torn_end, is_closed })
 }
 
 /// Replays the next frame, if it is valid. Returns its purpose, and the end of the data that was durable when it was
@@ -236,12 +236,12 @@ fn replay_frame(
 ) -> Result<Option<(FramePurpose, u64)>, OpenError> {
     let start = scan.offset();
     let Some(Head { group, hard_state, purpose, durable, .. }) =
-        scan.next(limit).naming("read", &segment.path)?
+        scan.next(limit).context("read", &segment.path)?
     else {
         return Ok(None);
     };
-    let note = scan.take_note();
-    let frame = DurableFrame { group, hard_state, purpose, note, entries: scan.entries() };
+    let metadata = scan.take_metadata();
+    let frame = DurableFrame { group, hard_state, purpose, metadata, entries: scan.entries() };
     groups.apply(frame, segment).map_err(|what| Damage::new(&segment.path, start, what))?;
     Ok(Some((purpose, durable)))
 }
@@ -264,7 +264,7 @@ pub(super) fn check_group(
         return damage(format!("entry {commit} is committed, but the log ends at {last}"));
     }
     if let Some(last) = state.mark.snapshot() {
-        let path = Name::Snapshot(group.id, last).path(directory);
+        let path = FileName::Snapshot(group.id, last).path(directory);
         let file = SnapshotFile::open(files, &path, Owner { log, group: group.id }, last)?;
         file.check()?;
         state.description.membership = file.membership;

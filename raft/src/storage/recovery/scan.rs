@@ -8,9 +8,9 @@ use crate::{
         format::{
             codec::{PAGE, Put as _, ZEROS, round_up},
             frame::{ALIGNMENT, CANDIDATE_BYTES, EntryHead, Head, may_be_head},
-            frame_metadata::Note,
+            frame_metadata::FrameMetadata,
         },
-        log_state::{Placed, Position},
+        log_state::{EntryLocation, Position},
         segment::Segment,
     },
 };
@@ -64,8 +64,8 @@ pub(crate) struct Scan<'a> {
     /// The offset of the next frame.
     offset: u64,
     /// The entries of the last frame that was read.
-    entries: Vec<Placed>,
-    note: Option<Note>,
+    entries: Vec<EntryLocation>,
+    metadata: Option<FrameMetadata>,
     /// The checksums of the entries.
     sums: Vec<u8>,
 }
@@ -87,7 +87,7 @@ impl<'a> Scan<'a> {
     /// Starts reading at `offset`, which must be the beginning of a frame.
     pub(crate) fn from(segment: &'a Segment, offset: u64) -> Self {
         let window = Window { file: &*segment.file, size: segment.size, buffer: Vec::new(), start: 0 };
-        Self { window, segment, offset, entries: Vec::new(), note: None, sums: Vec::new() }
+        Self { window, segment, offset, entries: Vec::new(), metadata: None, sums: Vec::new() }
     }
 
     /// Returns the end of the last valid frame.
@@ -96,13 +96,13 @@ impl<'a> Scan<'a> {
     }
 
     /// The entries of the last frame that was read.
-    pub(crate) fn entries(&self) -> &[Placed] {
+    pub(crate) fn entries(&self) -> &[EntryLocation] {
         &self.entries
     }
 
     /// Returns the note of the last frame that was read.
-    pub(crate) const fn take_note(&mut self) -> Option<Note> {
-        self.note.take()
+    pub(crate) const fn take_metadata(&mut self) -> Option<FrameMetadata> {
+        self.metadata.take()
     }
 
     /// Reads the next frame, which must end at or before `limit`. Returns `None` if it is not valid.
@@ -127,7 +127,7 @@ impl<'a> Scan<'a> {
         self.entries.clear();
         let mut at = self.offset + head.bytes() as u64;
         self.sums.clear();
-        self.note = None;
+        self.metadata = None;
         for _ in 0..head.count {
             let prefix = self.window.bytes(at, EntryHead::BYTES as u64)?;
             let Some(entry) = prefix.and_then(EntryHead::decode) else { return Ok(false) };
@@ -139,15 +139,15 @@ impl<'a> Scan<'a> {
             if !entry.is_sound(contents, self.segment.seed) {
                 return Ok(false);
             }
-            if entry.is_note() {
-                self.note = Note::take(head.purpose, &contents[EntryHead::BYTES..]);
-                if self.note.is_none() {
+            if entry.is_metadata() {
+                self.metadata = FrameMetadata::take(head.purpose, &contents[EntryHead::BYTES..]);
+                if self.metadata.is_none() {
                     return Ok(false);
                 }
             } else {
                 let position = u32::try_from(bytes).ok().and_then(|size| Position::new(at, size));
                 let Some(position) = position else { return Ok(false) };
-                self.entries.push(Placed { id: entry.id, position });
+                self.entries.push(EntryLocation { id: entry.id, position });
             }
             self.sums.put_u32(entry.checksum);
             at += round_up(bytes, ALIGNMENT as u64);

@@ -18,7 +18,7 @@ use crate::{
     env::{File, FileSystem, OpenMode},
     group::GroupId,
     storage::{
-        error::{Damage, Naming, OpenError},
+        error::{Damage, IoContext, OpenError},
         format::{
             codec::{Fields, Put, checksum, seed},
             segment_header::LENGTH_MAX,
@@ -178,8 +178,8 @@ impl SnapshotFile {
         owner: Owner,
         last: EntryId,
     ) -> Result<Self, OpenError> {
-        let file: Arc<dyn File> = files.open(path, OpenMode::Read).naming("open", path)?.into();
-        let size = file.size().naming("read the size of", path)?;
+        let file: Arc<dyn File> = files.open(path, OpenMode::Read).context("open", path)?.into();
+        let size = file.size().context("read the size of", path)?;
         let raw = RawFile { file, path: path.to_owned(), size, seed: owner.seed(last) };
         let Head { length: start, membership } = raw.read_head(owner, last)?;
         let (total, chunks) = raw.read_footer(start)?;
@@ -224,7 +224,7 @@ impl RawFile {
             return Err(self.damage(offset, "the snapshot is cut short"));
         }
         let mut bytes = vec![0; length];
-        self.file.read_exact_at(&mut bytes, offset).naming("read", &self.path)?;
+        self.file.read_exact_at(&mut bytes, offset).context("read", &self.path)?;
         Ok(bytes)
     }
 

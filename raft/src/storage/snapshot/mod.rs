@@ -11,8 +11,8 @@ use std::{
 };
 
 use super::{
-    error::{Naming, OpenError},
-    format::file_names::{Name, unfinished_copy},
+    error::{IoContext, OpenError},
+    format::file_names::{FileName, unfinished_copy},
     groups::GroupLog,
     segment::remove_if_there,
     shared::Shared,
@@ -39,15 +39,15 @@ fn save(
     membership: &Membership,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), OpenError> {
-    let path = Name::Snapshot(group.id, last).path(&shared.directory);
+    let path = FileName::Snapshot(group.id, last).path(&shared.directory);
     let number = shared.snapshots_begun.fetch_add(1, Ordering::Relaxed);
     let temporary = unfinished_copy(&path, number);
     let files = &*shared.files;
-    let file = files.open(&temporary, OpenMode::CreateNew).naming("create", &temporary)?;
+    let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
     let mut output =
         SnapshotFileWriter::new(&*file, Owner { log: shared.log, group: group.id }, last, membership);
-    let written = write(&mut output).and_then(|()| output.finish()).naming("write", &temporary);
-    let named = written.and_then(|()| files.rename(&temporary, &path).naming("rename", &temporary));
+    let written = write(&mut output).and_then(|()| output.finish()).context("write", &temporary);
+    let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
     if let Err(error) = named {
         // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
         let _ = files.remove(&temporary);
@@ -68,13 +68,13 @@ pub(super) fn current(shared: &Shared, group: &GroupLog) -> Result<Option<Snapsh
             // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
             // current one.
             Err(_) if group.state.read().mark.snapshot != last => {}
-            Err(error) => return Err(error.without_harm()),
+            Err(error) => return Err(error.into_retryable()),
         }
     }
 }
 
 fn open(shared: &Shared, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
-    let path = Name::Snapshot(group, last).path(&shared.directory);
+    let path = FileName::Snapshot(group, last).path(&shared.directory);
     let file = SnapshotFile::open(&*shared.files, &path, Owner { log: shared.log, group }, last)?;
     Ok(Snapshot { last, membership: file.membership.clone(), data: SnapshotData::from_source(file) })
 }
@@ -82,7 +82,7 @@ fn open(shared: &Shared, group: GroupId, last: EntryId) -> Result<Snapshot, Open
 /// Removes snapshots of a group.
 pub(super) fn remove(shared: &Shared, group: GroupId, snapshots: &[EntryId]) -> Result<(), OpenError> {
     for &last in snapshots {
-        remove_if_there(&*shared.files, &Name::Snapshot(group, last).path(&shared.directory))?;
+        remove_if_there(&*shared.files, &FileName::Snapshot(group, last).path(&shared.directory))?;
     }
     shared.sync_directory()
 }
@@ -99,7 +99,7 @@ impl SnapshotSaver for DiskSaver {
     ) -> Result<Snapshot, StorageError> {
         let Self(shared, group) = self;
         shared.check()?;
-        save(shared, group, last, &membership, write).map_err(OpenError::without_harm)?;
-        open(shared, group.id, last).map_err(OpenError::without_harm)
+        save(shared, group, last, &membership, write).map_err(OpenError::into_retryable)?;
+        open(shared, group.id, last).map_err(OpenError::into_retryable)
     }
 }

@@ -9,7 +9,7 @@ use crate::storage::{Damage, LocalFileSystem, OpenMode, recovery::scan::Scan, se
 /// creates the group.
 pub(super) fn frame_offsets(path: &Path) -> Vec<u64> {
     let directory = path.parent().unwrap();
-    let Some(Name::Segment(sequence)) = Name::of(path) else { return Vec::new() };
+    let Some(FileName::Segment(sequence)) = FileName::of(path) else { return Vec::new() };
     let (segment, _) = Segment::open(&LocalFileSystem, directory, sequence, OpenMode::Read).unwrap();
     let mut scan = Scan::new(&segment);
     let mut offsets = vec![scan.offset()];
@@ -28,7 +28,7 @@ pub(super) fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
 }
 
 pub(super) fn segment(directory: &Path, sequence: u64) -> PathBuf {
-    Name::Segment(sequence).path(directory)
+    FileName::Segment(sequence).path(directory)
 }
 
 pub(super) fn segments_of(directory: &Path) -> Vec<PathBuf> {

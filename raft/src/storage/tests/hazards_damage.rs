@@ -9,7 +9,7 @@ use crate::storage::{
     LocalFileSystem, OpenMode,
     format::{
         codec::checksum,
-        frame::{FramePurpose, FrameWriter, Head, Saying},
+        frame::{FrameContents, FramePurpose, FrameWriter, Head},
     },
     segment::Segment,
 };
@@ -110,7 +110,7 @@ fn hazard_07_a_commit_index_beyond_the_log_is_refused() {
     storage.write(&ready_of(run(1, 1, 2))).unwrap();
     assert!(storage.stage(&vote(hard_state(1, 1, 3))).is_err(), "nothing writes such a log");
     let mut writer = storage.log.writer().unwrap();
-    writer.staged.put_alone(GroupId::MAIN, hard_state(1, 1, 3), FramePurpose::Write, None);
+    writer.staged.put_without_entries(GroupId::MAIN, hard_state(1, 1, 3), FramePurpose::Write, None);
     writer.staged.write().unwrap();
     drop(writer);
     kill(storage);
@@ -160,8 +160,8 @@ fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
     let mut sums = Vec::new();
     let mut writer = FrameWriter { buffer: &mut frame, sums: &mut sums, seed, sequence, durable: 0 };
     let (hard_state, purpose) = (HardState::default(), FramePurpose::Write);
-    let saying = Saying { group: GroupId::MAIN, hard_state, purpose, note: None };
-    writer.put(saying, run(1, 1, 2).iter(), |_, _| {});
+    let contents = FrameContents { group: GroupId::MAIN, hard_state, purpose, metadata: None };
+    writer.put(contents, run(1, 1, 2).iter(), |_, _| {});
     assert!(Head::decode(&frame, seed, sequence).is_some());
     let lengths = [0, 8, 64, u64::MAX, u64::MAX - 7].map(|length| (8, length.to_le_bytes().to_vec()));
     let counts = [3, u32::MAX].map(|count| (56, count.to_le_bytes().to_vec()));

@@ -21,7 +21,7 @@ use std::{
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 
-use super::{DiskLog, DiskOptions, DiskStorage, OpenError, format::file_names::Name};
+use super::{DiskLog, DiskOptions, DiskStorage, OpenError, format::file_names::FileName};
 use crate::{
     consensus::{
         Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, SnapshotWriter,
@@ -57,7 +57,7 @@ fn open_in(files: &Observed, directory: &Path) -> Result<DiskStorage, OpenError>
 }
 
 fn snapshot_path(directory: &Path, last: EntryId) -> PathBuf {
-    Name::Snapshot(GroupId::MAIN, last).path(directory)
+    FileName::Snapshot(GroupId::MAIN, last).path(directory)
 }
 
 fn try_open_log(files: &Observed, directory: &Path) -> Result<DiskLog, OpenError> {

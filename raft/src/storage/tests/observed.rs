@@ -67,7 +67,7 @@ impl Observed {
         self.inner.lock().free_bytes = Some(free_bytes);
     }
 
-    fn note(&self, verb: &str, path: &Path) -> io::Result<()> {
+    fn metadata(&self, verb: &str, path: &Path) -> io::Result<()> {
         let call = format!("{verb} {}", path.file_name().map_or(".".into(), |name| name.to_string_lossy()));
         let mut inner = self.inner.lock();
         let fails = inner.failures.iter().position(|failure| call.starts_with(&failure.call));
@@ -96,7 +96,7 @@ impl FileSystem for Observed {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         if mode == OpenMode::CreateNew {
-            self.note("create", path)?;
+            self.metadata("create", path)?;
         }
         let file = LocalFileSystem.open(path, mode)?;
         let path = Arc::new(Mutex::new(path.to_owned()));
@@ -105,7 +105,7 @@ impl FileSystem for Observed {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.note("rename to", to)?;
+        self.metadata("rename to", to)?;
         LocalFileSystem.rename(from, to)?;
         for path in self.inner.lock().open.iter().filter_map(Weak::upgrade) {
             let mut path = path.lock();
@@ -117,13 +117,13 @@ impl FileSystem for Observed {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.note("remove", path)?;
+        self.metadata("remove", path)?;
         LocalFileSystem.remove(path)
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
         assert!(path.is_dir(), "{} is no directory", path.display());
-        self.note("sync directory", Path::new("."))
+        self.metadata("sync directory", Path::new("."))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -148,16 +148,16 @@ impl File for ObservedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        self.observed.note("write", &self.path.lock())?;
+        self.observed.metadata("write", &self.path.lock())?;
         self.file.write_at(bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.observed.note("sync", &self.path.lock())
+        self.observed.metadata("sync", &self.path.lock())
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.observed.note("sync", &self.path.lock())
+        self.observed.metadata("sync", &self.path.lock())
     }
 
     fn size(&self) -> io::Result<u64> {
@@ -165,7 +165,7 @@ impl File for ObservedFile {
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {
-        self.observed.note("resize", &self.path.lock())?;
+        self.observed.metadata("resize", &self.path.lock())?;
         self.file.set_size(size)
     }
 }

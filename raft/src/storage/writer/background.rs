@@ -25,25 +25,25 @@ use crate::{
     },
     group::GroupId,
     storage::{
-        error::{Naming, OpenError},
-        format::file_names::Name,
+        error::{IoContext, OpenError},
+        format::file_names::FileName,
         options::DiskOptions,
-        segment::{Prepared, Segment},
+        segment::{Segment, SpareFile},
         shared::Shared,
         snapshot,
     },
 };
 
 /// Keeps a spare file ready and removes old files, either on a background thread or during the call.
-pub(crate) struct Housekeeper {
-    desk: Arc<Desk>,
+pub(crate) struct BackgroundWorker {
+    runner: Arc<TaskRunner>,
     /// The queue of the background thread, or `None` if there is no thread.
-    orders: Option<Sender<Order>>,
+    tasks: Option<Sender<Task>>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// A task of the housekeeper.
-enum Order {
+enum Task {
     /// Make a spare file.
     Prepare,
     /// Reuse or remove these segments, which are no longer needed.
@@ -52,7 +52,7 @@ enum Order {
     RemoveSnapshots(GroupId, Vec<EntryId>),
 }
 
-struct Desk {
+struct TaskRunner {
     shared: Arc<Shared>,
     segment_bytes: u64,
     spares: Mutex<Spares>,
@@ -63,51 +63,51 @@ struct Desk {
 }
 
 struct Spares {
-    ready: VecDeque<Prepared>,
-    under_way: bool,
+    ready: VecDeque<SpareFile>,
+    in_progress: bool,
     /// Why the last attempt to make a spare file failed. Reset when one is ready.
     failure: Option<String>,
     /// The number in the name of the next spare file.
     next_number: u64,
 }
 
-impl Housekeeper {
+impl BackgroundWorker {
     /// Creates the housekeeper. `ready` are the spare files that were found when the log was opened. `next_number` is a
     /// number that no existing file has.
     pub(crate) fn new(
         shared: Arc<Shared>,
         segment_bytes: u64,
         background: bool,
-        ready: VecDeque<Prepared>,
+        ready: VecDeque<SpareFile>,
         next_number: u64,
     ) -> Result<Self, OpenError> {
-        let spares = Mutex::new(Spares { ready, under_way: false, failure: None, next_number });
+        let spares = Mutex::new(Spares { ready, in_progress: false, failure: None, next_number });
         let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
         let free_space = FreeSpace::new();
         free_space.look(&shared, segment_bytes);
-        let desk = Arc::new(Desk { shared, segment_bytes, spares, changed, is_closing, free_space });
+        let runner = Arc::new(TaskRunner { shared, segment_bytes, spares, changed, is_closing, free_space });
         if !background {
-            return Ok(Self { desk, orders: None, thread: None });
+            return Ok(Self { runner, tasks: None, thread: None });
         }
-        let (orders, receiver) = unbounded();
-        let working = Working(Arc::clone(&desk));
-        let work = move || receiver.iter().for_each(|order| working.0.carry_out(order));
+        let (tasks, receiver) = unbounded();
+        let working = Working(Arc::clone(&runner));
+        let work = move || receiver.iter().for_each(|order| working.0.execute(order));
         let spawned = thread::Builder::new().name("log housekeeping".to_owned()).spawn(work);
-        let thread = spawned.naming("start a thread for", &desk.shared.directory)?;
-        Ok(Self { desk, orders: Some(orders), thread: Some(thread) })
+        let thread = spawned.context("start a thread for", &runner.shared.directory)?;
+        Ok(Self { runner, tasks: Some(tasks), thread: Some(thread) })
     }
 
     /// Orders a spare file, because the current segment is half full. If making it fails, the log continues in the
     /// current segment, and this function can be called again.
-    pub(crate) fn order_spare(&self) {
+    pub(crate) fn request_spare(&self) {
         {
-            let mut spares = self.desk.spares.lock();
-            if spares.under_way || !spares.ready.is_empty() {
+            let mut spares = self.runner.spares.lock();
+            if spares.in_progress || !spares.ready.is_empty() {
                 return;
             }
-            spares.under_way = true;
+            spares.in_progress = true;
         }
-        self.give(Order::Prepare);
+        self.give(Task::Prepare);
     }
 
     /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it. If there
@@ -115,11 +115,11 @@ impl Housekeeper {
     ///
     /// # Errors
     /// Returns [`OpenError::Io`] if the disk is full. In that case, the log has not changed.
-    pub(crate) fn take_spare(&self, size: u64) -> Result<Prepared, OpenError> {
-        let mut spares = self.desk.spares.lock();
-        if size <= self.desk.segment_bytes {
-            while spares.ready.is_empty() && spares.under_way {
-                self.desk.changed.wait(&mut spares);
+    pub(crate) fn take_spare(&self, size: u64) -> Result<SpareFile, OpenError> {
+        let mut spares = self.runner.spares.lock();
+        if size <= self.runner.segment_bytes {
+            while spares.ready.is_empty() && spares.in_progress {
+                self.runner.changed.wait(&mut spares);
             }
             if let Some(spare) = spares.ready.pop_front() {
                 spares.failure = None;
@@ -128,42 +128,42 @@ impl Housekeeper {
         }
         let number = spares.take_number();
         drop(spares);
-        self.desk.prepare(number, size.max(self.desk.segment_bytes))
+        self.runner.prepare(number, size.max(self.runner.segment_bytes))
     }
 
     /// Returns a spare file that was not used to the list.
-    pub(crate) fn give_back(&self, spare: Prepared) {
-        self.desk.spares.lock().ready.push_front(spare);
+    pub(crate) fn give_back(&self, spare: SpareFile) {
+        self.runner.spares.lock().ready.push_front(spare);
     }
 
     /// Returns why no spare file could be made, if none is ready.
     pub(crate) fn failure(&self) -> Option<String> {
-        let spares = self.desk.spares.lock();
+        let spares = self.runner.spares.lock();
         spares.failure.clone().filter(|_| spares.ready.is_empty())
     }
 
     /// Reuses or removes segments that are no longer needed.
     pub(crate) fn retire(&self, segments: Vec<Arc<Segment>>) {
         if !segments.is_empty() {
-            self.give(Order::Retire(segments));
+            self.give(Task::Retire(segments));
         }
     }
 
     /// Removes snapshots of a group, which are no longer needed.
     pub(crate) fn remove_snapshots(&self, group: GroupId, snapshots: Vec<EntryId>) {
         if !snapshots.is_empty() {
-            self.give(Order::RemoveSnapshots(group, snapshots));
+            self.give(Task::RemoveSnapshots(group, snapshots));
         }
     }
 
-    fn give(&self, order: Order) {
-        match &self.orders {
-            None => self.desk.carry_out(order),
-            Some(orders) => {
-                if orders.send(order).is_err() {
+    fn give(&self, order: Task) {
+        match &self.tasks {
+            None => self.runner.execute(order),
+            Some(tasks) => {
+                if tasks.send(order).is_err() {
                     // The background thread has panicked. From now on, segments are made by the calls that need them,
                     // and old ones are not removed.
-                    self.desk.spares.lock().under_way = false;
+                    self.runner.spares.lock().in_progress = false;
                 }
             }
         }
@@ -172,19 +172,19 @@ impl Housekeeper {
 
 /// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread waits for
 /// it.
-struct Working(Arc<Desk>);
+struct Working(Arc<TaskRunner>);
 
 impl Drop for Working {
     fn drop(&mut self) {
-        self.0.spares.lock().under_way = false;
+        self.0.spares.lock().in_progress = false;
         self.0.changed.notify_all();
     }
 }
 
-impl Drop for Housekeeper {
+impl Drop for BackgroundWorker {
     fn drop(&mut self) {
-        self.desk.is_closing.store(true, Ordering::Relaxed);
-        self.orders = None;
+        self.runner.is_closing.store(true, Ordering::Relaxed);
+        self.tasks = None;
         if let Some(thread) = self.thread.take() {
             // The panic was already reported when it happened, and the log does not depend on this thread.
             let _ = thread.join();
@@ -209,18 +209,18 @@ impl Spares {
     }
 }
 
-impl Desk {
-    fn carry_out(&self, order: Order) {
+impl TaskRunner {
+    fn execute(&self, order: Task) {
         match order {
-            Order::Prepare => self.prepare_spare(),
-            Order::Retire(segments) => {
+            Task::Prepare => self.prepare_spare(),
+            Task::Retire(segments) => {
                 for segment in segments {
                     self.retire(segment);
                 }
             }
-            Order::RemoveSnapshots(group, snapshots) => {
+            Task::RemoveSnapshots(group, snapshots) => {
                 if let Err(error) = snapshot::remove(&self.shared, group, &snapshots) {
-                    self.free_space.note_leftover(&self.shared, &error);
+                    self.free_space.record_leftover(&self.shared, &error);
                 }
             }
         }
@@ -231,7 +231,7 @@ impl Desk {
         let number = self.spares.lock().take_number();
         let prepared = self.prepare(number, self.segment_bytes);
         let mut spares = self.spares.lock();
-        spares.under_way = false;
+        spares.in_progress = false;
         match prepared {
             Ok(spare) => spares.ready.push_back(spare),
             Err(error) => {
@@ -241,9 +241,9 @@ impl Desk {
         self.changed.notify_all();
     }
 
-    fn prepare(&self, number: u64, size: u64) -> Result<Prepared, OpenError> {
+    fn prepare(&self, number: u64, size: u64) -> Result<SpareFile, OpenError> {
         let (files, directory) = (&*self.shared.files, &*self.shared.directory);
-        let prepared = Prepared::new(files, directory, number, size, &self.is_closing);
+        let prepared = SpareFile::new(files, directory, number, size, &self.is_closing);
         self.spares.lock().failure = prepared.as_ref().err().map(ToString::to_string);
         prepared
     }
@@ -260,7 +260,7 @@ impl Desk {
         };
         match retired {
             Ok(()) => debug!(self.shared.logger, "segment {sequence} is no longer needed -> free it"),
-            Err(error) => self.free_space.note_leftover(&self.shared, &error),
+            Err(error) => self.free_space.record_leftover(&self.shared, &error),
         }
     }
 
@@ -268,17 +268,17 @@ impl Desk {
         let (files, directory) = (&*self.shared.files, &*self.shared.directory);
         // Rename the file before changing it. A file with the name of a segment must never contain anything else.
         let number = self.spares.lock().take_number();
-        let path = Name::Spare(number).path(directory);
-        files.rename(&segment.path, &path).naming("rename", &segment.path)?;
+        let path = FileName::Spare(number).path(directory);
+        files.rename(&segment.path, &path).context("rename", &segment.path)?;
         self.shared.sync_directory()?;
         let mut spares = self.spares.lock();
-        spares.ready.push_back(Prepared { path, file: segment.file, size: segment.size });
+        spares.ready.push_back(SpareFile { path, file: segment.file, size: segment.size });
         self.changed.notify_all();
         Ok(())
     }
 
     fn remove(&self, segment: &Segment) -> Result<(), OpenError> {
-        self.shared.files.remove(&segment.path).naming("remove", &segment.path)?;
+        self.shared.files.remove(&segment.path).context("remove", &segment.path)?;
         self.shared.sync_directory()
     }
 }

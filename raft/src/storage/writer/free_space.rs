@@ -25,7 +25,7 @@ impl FreeSpace {
     }
 
     /// Warns that an old file of the log could not be deleted. The log tries again when it is opened the next time.
-    pub(crate) fn note_leftover(&self, shared: &Shared, error: &OpenError) {
+    pub(crate) fn record_leftover(&self, shared: &Shared, error: &OpenError) {
         if self.leftovers.lock().raise(self.opened.elapsed()) {
             warn!(
                 shared.logger,

@@ -15,19 +15,19 @@ use super::{
     format::{
         codec::{PAGE, round_up},
         frame::{self, FramePurpose},
-        frame_metadata::Note,
+        frame_metadata::FrameMetadata,
         segment_header::{Header, Mark},
     },
     groups::Groups,
-    segment::{Prepared, Segment},
+    segment::{Segment, SpareFile},
     shared::Shared,
 };
 use crate::{
     consensus::{HardState, StorageError},
     group::GroupId,
 };
-use background::Housekeeper;
-use segment_gc::Upkeep;
+use background::BackgroundWorker;
+use segment_gc::SegmentGc;
 use staged_frames::StagedFrames;
 
 /// Space at the end of a segment that entries do not use. When the disk is full, votes can still be written there.
@@ -36,14 +36,14 @@ pub(super) const RESERVE_BYTES: u64 = 4096;
 pub(super) const SEAL_BYTES: u64 = 2 * frame::Head::BYTES as u64;
 
 /// Writes the staged data of all groups.
-pub(super) struct LogWriter {
+pub(crate) struct LogWriter {
     pub(super) shared: Arc<Shared>,
-    pub(super) housekeeper: Housekeeper,
+    pub(super) background: BackgroundWorker,
     pub(super) staged: StagedFrames,
     pub(super) groups: Groups,
     /// The segments, oldest first. The last one is being written.
     pub(super) segments: VecDeque<Arc<Segment>>,
-    pub(super) upkeep: Upkeep,
+    pub(super) segment_gc: SegmentGc,
     /// Whether the last frame records that the log was closed.
     pub(super) is_closed: bool,
 }
@@ -55,25 +55,25 @@ impl LogWriter {
     /// # Errors
     /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, the log has not
     /// changed.
-    pub(super) fn make_room(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
-        if self.staged.has_room(bytes, reserve) { Ok(()) } else { self.go_on(bytes) }
+    pub(super) fn reserve_space(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
+        if self.staged.has_room(bytes, reserve) { Ok(()) } else { self.next_segment(bytes) }
     }
 
     /// Changes to another segment that has room for a frame of `bytes`.
-    fn go_on(&mut self, bytes: u64) -> Result<(), StorageError> {
+    fn next_segment(&mut self, bytes: u64) -> Result<(), StorageError> {
         let header = self.staged.segment().start;
         let size = header.saturating_add(bytes).saturating_add(RESERVE_BYTES);
         let prepared =
-            self.housekeeper.take_spare(round_up(size, PAGE as u64)).map_err(OpenError::without_harm)?;
+            self.background.take_spare(round_up(size, PAGE as u64)).map_err(OpenError::into_retryable)?;
         if let Err(error) = self.flush() {
-            self.housekeeper.give_back(prepared);
+            self.background.give_back(prepared);
             return Err(error);
         }
         self.rotate(prepared)
     }
 
     /// Changes to another segment. All data in the current one must be durable.
-    fn rotate(&mut self, prepared: Prepared) -> Result<(), StorageError> {
+    fn rotate(&mut self, prepared: SpareFile) -> Result<(), StorageError> {
         let (old, previous_end) = (Arc::clone(self.staged.segment()), self.staged.end());
         let header = Header {
             log: self.shared.log,
@@ -81,24 +81,24 @@ impl LogWriter {
             size: prepared.size,
             previous_end,
         };
-        let path = match self.put_in_use(&prepared, &header) {
+        let path = match self.activate(&prepared, &header) {
             Ok(path) => path,
             Err(error) => {
-                self.housekeeper.give_back(prepared);
+                self.background.give_back(prepared);
                 return Err(error);
             }
         };
         let segment = Arc::new(prepared.into_segment(&header, path));
         self.seal(StagedFrames::new(old, previous_end))?;
         self.segments.push_back(Arc::clone(&segment));
-        self.staged.go_on_in(segment);
-        self.survey();
+        self.staged.switch_to(segment);
+        self.plan_gc();
         Ok(())
     }
 
     /// Turns a spare file into the next segment, and returns its new path. The segment and its name are durable when
     /// this function returns.
-    fn put_in_use(&self, spare: &Prepared, header: &Header) -> Result<PathBuf, StorageError> {
+    fn activate(&self, spare: &SpareFile, header: &Header) -> Result<PathBuf, StorageError> {
         let Shared { files, directory, .. } = &*self.shared;
         let postpone_or_fail = |error| self.shared.postpone_or_fail(error);
         spare.write_header(header).map_err(postpone_or_fail)?;
@@ -114,7 +114,7 @@ impl LogWriter {
         if !old.has_room(frame::Head::BYTES as u64, 0) {
             return Ok(());
         }
-        old.put_alone(GroupId::MAIN, self.main_hard_state(), FramePurpose::Seal, None);
+        old.put_without_entries(GroupId::MAIN, self.main_hard_state(), FramePurpose::Seal, None);
         match old.write() {
             // The log is complete without the seal. Only a loss of the next segment could go unnoticed.
             Err(error) if error.is_shortage() => {
@@ -146,11 +146,11 @@ impl LogWriter {
         let cut = published.map_err(|error| self.shared.fail(error))?;
         self.retire_segments();
         for log in cut.into_iter().filter_map(|group| self.groups.get(group)) {
-            let in_force = log.state.read().mark.snapshot.index;
-            self.housekeeper.remove_snapshots(log.id, log.take_older_snapshots(in_force));
+            let current = log.state.read().mark.snapshot.index;
+            self.background.remove_snapshots(log.id, log.take_older_snapshots(current));
         }
         if self.staged.is_half_full() && !was_half_full {
-            self.housekeeper.order_spare();
+            self.background.request_spare();
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl LogWriter {
         let needed = self.segments.iter().position(|segment| segment.sequence >= first);
         let count = needed.unwrap_or(self.segments.len().saturating_sub(1));
         if count > 0 {
-            self.housekeeper.retire(self.segments.drain(..count).collect());
+            self.background.retire(self.segments.drain(..count).collect());
         }
     }
 
@@ -170,19 +170,19 @@ impl LogWriter {
     /// # Errors
     /// Returns [`StorageError::Full`] if the disk is full. In that case, the log has not changed. After any other
     /// error, it has failed for good.
-    pub(super) fn write_alone(
+    pub(super) fn write_single_frame(
         &mut self,
         group: GroupId,
         hard_state: HardState,
-        note: Note,
+        metadata: FrameMetadata,
         purpose: impl FnOnce(&Self) -> FramePurpose,
     ) -> Result<(), StorageError> {
         self.flush()?;
         let bytes =
-            frame::frame_bytes(FramePurpose::Ledger(Mark::default()), Some(&note), std::iter::empty());
-        self.make_room(bytes.unwrap_or(u64::MAX), SEAL_BYTES)?;
+            frame::frame_bytes(FramePurpose::Gc(Mark::default()), Some(&metadata), std::iter::empty());
+        self.reserve_space(bytes.unwrap_or(u64::MAX), SEAL_BYTES)?;
         let purpose = purpose(self);
-        self.staged.put_alone(group, hard_state, purpose, Some(note));
+        self.staged.put_without_entries(group, hard_state, purpose, Some(metadata));
         let flushed = self.flush();
         if let Err(StorageError::Full(_)) = flushed {
             // This is the only frame of which a part may be in the file. The next frame overwrites its head, so the
@@ -202,7 +202,7 @@ impl Drop for LogWriter {
         }
         self.staged.forget();
         if self.staged.has_room(frame::Head::BYTES as u64, frame::Head::BYTES as u64) {
-            self.staged.put_alone(GroupId::MAIN, self.main_hard_state(), FramePurpose::Close, None);
+            self.staged.put_without_entries(GroupId::MAIN, self.main_hard_state(), FramePurpose::Close, None);
             if let Err(error) = self.staged.write().and_then(|()| self.staged.sync()) {
                 warn!(
                     self.shared.logger,

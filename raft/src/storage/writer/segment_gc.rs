@@ -18,7 +18,7 @@ use crate::{
         disk_reader::DiskReader,
         format::{
             frame::{self, FramePurpose},
-            frame_metadata::Note,
+            frame_metadata::FrameMetadata,
             segment_header::Mark,
         },
         groups::GroupLog,
@@ -45,7 +45,7 @@ const GROUP_BYTES_NEEDED: u64 = 256;
 
 /// The data that still has to be written again.
 #[derive(Default)]
-pub(crate) struct Upkeep {
+pub(crate) struct SegmentGc {
     groups: Vec<Arc<GroupLog>>,
     /// The groups are written again if they still need a segment before this one.
     segment: u64,
@@ -56,45 +56,46 @@ pub(crate) struct Upkeep {
 }
 
 impl LogWriter {
-    /// Does the same as [`make_room`](Self::make_room). Also stages some of the data that has to be written again, so
+    /// Does the same as [`reserve_space`](Self::reserve_space). Also stages some of the data that has to be written again, so
     /// that it shares a flush with the new frame.
-    pub(crate) fn make_room_and_tidy(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
-        self.make_room(bytes, reserve)?;
+    pub(crate) fn reserve_space_and_collect(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
+        self.reserve_space(bytes, reserve)?;
         // A group's data is copied from its durable state, so no earlier frame of the group may be staged.
         if self.staged.is_empty() {
             let reserve = reserve.saturating_add(bytes);
-            self.put_ledger(reserve);
+            self.put_gc_frame(reserve);
             let usual = BYTES_PER_FLUSH.min(self.staged.segment().size / FLUSHES_PER_SEGMENT);
-            self.put_groups_again(usual + bytes / 4, reserve);
+            self.rewrite_groups(usual + bytes / 4, reserve);
         }
         Ok(())
     }
 
     /// Records that old segments are no longer needed, if no other frame has done so.
-    fn put_ledger(&mut self, reserve: u64) {
+    fn put_gc_frame(&mut self, reserve: u64) {
         let first_segment = self.groups.first_needed();
-        if first_segment <= self.groups.first_segment() && !self.upkeep.has_removals {
+        if first_segment <= self.groups.first_segment() && !self.segment_gc.has_removals {
             return;
         }
-        let note = self.upkeep.has_removals.then(|| Note::Removed(self.groups.all_removed()));
-        let purpose = FramePurpose::Ledger(Mark { first_segment, ..Mark::default() });
-        let bytes = frame::frame_bytes(purpose, note.as_ref(), std::iter::empty());
+        let metadata =
+            self.segment_gc.has_removals.then(|| FrameMetadata::Removed(self.groups.all_removed()));
+        let purpose = FramePurpose::Gc(Mark { first_segment, ..Mark::default() });
+        let bytes = frame::frame_bytes(purpose, metadata.as_ref(), std::iter::empty());
         if bytes.is_some_and(|bytes| self.staged.has_room(bytes, reserve)) {
-            self.staged.put_alone(GroupId::MAIN, HardState::default(), purpose, note);
-            self.upkeep.has_removals = false;
+            self.staged.put_without_entries(GroupId::MAIN, HardState::default(), purpose, metadata);
+            self.segment_gc.has_removals = false;
         }
     }
 
     /// Writes groups again, until `budget` is used up or the segment is full.
-    fn put_groups_again(&mut self, budget: u64, reserve: u64) {
+    fn rewrite_groups(&mut self, budget: u64, reserve: u64) {
         let mut spent = 0;
         while spent < budget
-            && let Some(log) = self.upkeep.groups.pop()
+            && let Some(log) = self.segment_gc.groups.pop()
         {
-            match self.put_again(&log, reserve) {
+            match self.rewrite_group(&log, reserve) {
                 Ok(Some(bytes)) => spent += bytes + GROUP_COST,
                 Ok(None) => {
-                    self.upkeep.groups.push(log);
+                    self.segment_gc.groups.push(log);
                     return;
                 }
                 // The node of this group will get the same error when it reads its log.
@@ -110,14 +111,14 @@ impl LogWriter {
 
     /// Writes all data of a group again. Returns the number of bytes, or `None` if they do not fit into the current
     /// segment.
-    fn put_again(&mut self, log: &Arc<GroupLog>, reserve: u64) -> Result<Option<u64>, StorageError> {
+    fn rewrite_group(&mut self, log: &Arc<GroupLog>, reserve: u64) -> Result<Option<u64>, StorageError> {
         let (hard_state, snapshot, base, description, last) = {
             let state = log.state.read();
-            if state.first_segment().is_none_or(|first| first >= self.upkeep.segment) {
+            if state.first_segment().is_none_or(|first| first >= self.segment_gc.segment) {
                 // The group was removed or compacted in the meantime.
                 return Ok(Some(0));
             }
-            let (snapshot, base) = (state.mark.snapshot, new_base(&state, self.upkeep.group_bytes_max));
+            let (snapshot, base) = (state.mark.snapshot, new_base(&state, self.segment_gc.group_bytes_max));
             (state.hard_state, snapshot, base, state.description.clone(), state.last_id().index)
         };
         let entries = if base.index == last {
@@ -128,17 +129,17 @@ impl LogWriter {
         };
         let mark = Mark { snapshot, base, first_segment: self.groups.first_segment() };
         let purpose = FramePurpose::Install(mark);
-        let note = Note::Description(description);
-        let bytes = frame::frame_bytes(purpose, Some(&note), entries.iter()).unwrap_or(u64::MAX);
+        let metadata = FrameMetadata::GroupDescription(description);
+        let bytes = frame::frame_bytes(purpose, Some(&metadata), entries.iter()).unwrap_or(u64::MAX);
         if !self.staged.has_room(bytes, reserve) {
             return Ok(None);
         }
-        self.staged.put(log.id, hard_state, purpose, Some(note), entries.iter());
+        self.staged.put(log.id, hard_state, purpose, Some(metadata), entries.iter());
         Ok(Some(bytes))
     }
 
     /// Looks for groups that keep old segments alive. Called after the log has changed to a new segment.
-    pub(crate) fn survey(&mut self) {
+    pub(crate) fn plan_gc(&mut self) {
         let count = self.segments.len();
         let Some(middle) = self.segments.get(count / 2).filter(|_| count > SEGMENTS_KEPT) else { return };
         let (middle, size) = (middle.sequence, self.segments.iter().map(|segment| segment.size).sum::<u64>());
@@ -166,7 +167,7 @@ impl LogWriter {
         }
         let (groups, has_removals) =
             (small.into_iter().map(|(log, _)| log).collect(), self.groups.has_removals_before(middle));
-        self.upkeep = Upkeep { groups, segment: middle, group_bytes_max, has_removals };
+        self.segment_gc = SegmentGc { groups, segment: middle, group_bytes_max, has_removals };
     }
 }
 

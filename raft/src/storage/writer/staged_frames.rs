@@ -6,14 +6,14 @@ use crate::{
     consensus::{Entry, HardState, LogIndex, Term},
     group::GroupId,
     storage::{
-        error::{Damage, Naming, OpenError},
+        error::{Damage, IoContext, OpenError},
         format::{
             codec::{PAGE, ZEROS, round_up},
-            frame::{FramePurpose, FrameWriter, Saying, entry_bytes},
-            frame_metadata::Note,
+            frame::{FrameContents, FramePurpose, FrameWriter, entry_bytes},
+            frame_metadata::FrameMetadata,
         },
         groups::{DurableFrame, Groups},
-        log_state::{Placed, Position},
+        log_state::{EntryLocation, Position},
         segment::Segment,
     },
 };
@@ -27,7 +27,7 @@ pub(crate) struct StagedFrames {
     /// A buffer for the checksums of a frame, kept to avoid allocations.
     sums: Vec<u8>,
     frames: Vec<StagedFrame>,
-    entries: Vec<Placed>,
+    entries: Vec<EntryLocation>,
     is_half_written: bool,
 }
 
@@ -36,7 +36,7 @@ struct StagedFrame {
     group: GroupId,
     hard_state: HardState,
     purpose: FramePurpose,
-    note: Option<Note>,
+    metadata: Option<FrameMetadata>,
     entries: Range<usize>,
 }
 /// If the buffer is larger than this after a write, its memory is freed.
@@ -102,14 +102,14 @@ impl StagedFrames {
     }
 
     /// Stages a frame without entries.
-    pub(crate) fn put_alone(
+    pub(crate) fn put_without_entries(
         &mut self,
         group: GroupId,
         hard_state: HardState,
         purpose: FramePurpose,
-        note: Option<Note>,
+        metadata: Option<FrameMetadata>,
     ) {
-        self.put(group, hard_state, purpose, note, std::iter::empty());
+        self.put(group, hard_state, purpose, metadata, std::iter::empty());
     }
 
     /// Stages a frame. The caller has already made room for it in the segment.
@@ -118,21 +118,21 @@ impl StagedFrames {
         group: GroupId,
         hard_state: HardState,
         purpose: FramePurpose,
-        note: Option<Note>,
+        metadata: Option<FrameMetadata>,
         entries: impl Iterator<Item = &'a Entry>,
     ) {
         let first = self.entries.len();
         let (seed, sequence, durable) = (self.segment.seed, self.segment.sequence, self.end);
         let Self { buffer, sums, entries: placed, .. } = self;
         let mut writer = FrameWriter { buffer, sums, seed, sequence, durable };
-        let saying = Saying { group, hard_state, purpose, note: note.as_ref() };
-        writer.put(saying, entries, |entry, offset| {
+        let contents = FrameContents { group, hard_state, purpose, metadata: metadata.as_ref() };
+        writer.put(contents, entries, |entry, offset| {
             let position = entry_bytes(entry).and_then(|size| Position::new(durable + offset as u64, size));
             // These conversions cannot fail, because the sizes were checked when room was made for the frame.
-            placed.extend(position.map(|position| Placed { id: entry.id, position }));
+            placed.extend(position.map(|position| EntryLocation { id: entry.id, position }));
         });
         let entries = first..self.entries.len();
-        self.frames.push(StagedFrame { group, hard_state, purpose, note, entries });
+        self.frames.push(StagedFrame { group, hard_state, purpose, metadata, entries });
     }
 
     /// Writes the frames to the segment. If the disk is full, the same bytes must be written to the same place again
@@ -148,12 +148,12 @@ impl StagedFrames {
         let written = self.segment.file.write_all_at(&self.buffer, self.end);
         self.buffer.truncate(frames);
         self.is_half_written = written.is_err();
-        written.naming("write to", &self.segment.path)
+        written.context("write to", &self.segment.path)
     }
 
     /// Makes the written frames durable.
     pub(crate) fn sync(&self) -> Result<(), OpenError> {
-        self.segment.file.sync_data().naming("flush", &self.segment.path)
+        self.segment.file.sync_data().context("flush", &self.segment.path)
     }
 
     /// Returns whether only some of the frames may be in the file. Writing other frames in their place would not be
@@ -166,9 +166,9 @@ impl StagedFrames {
     /// beginning.
     pub(crate) fn publish(&mut self, groups: &mut Groups) -> Result<Vec<GroupId>, OpenError> {
         let mut cut = Vec::new();
-        for StagedFrame { group, hard_state, purpose, note, entries } in self.frames.drain(..) {
+        for StagedFrame { group, hard_state, purpose, metadata, entries } in self.frames.drain(..) {
             let entries = self.entries.get(entries).unwrap_or_default();
-            let frame = DurableFrame { group, hard_state, purpose, note, entries };
+            let frame = DurableFrame { group, hard_state, purpose, metadata, entries };
             let applied = groups.apply(frame, &self.segment);
             applied.map_err(|what| Damage::new(&self.segment.path, self.end, what))?;
             if purpose.mark().is_some() {
@@ -190,7 +190,7 @@ impl StagedFrames {
     }
 
     /// Changes to `segment` for the next frames.
-    pub(crate) fn go_on_in(&mut self, segment: Arc<Segment>) {
+    pub(crate) fn switch_to(&mut self, segment: Arc<Segment>) {
         debug_assert!(self.is_empty(), "a segment is left when all of it is durable");
         self.end = segment.start;
         self.segment = segment;

@@ -14,11 +14,11 @@ const STARTING: Duration = Duration::from_secs(1);
 
 /// Beyond this number of alarms, there are no more for single nodes. Unknown callers could claim any number of node
 /// ids, and each would need an alarm.
-const TROUBLES_MAX: usize = 256;
+const PROBLEMS_MAX: usize = 256;
 
 /// A problem that an operator has to solve.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Trouble {
+pub(super) enum Problem {
     /// This node cannot connect to the peer. Contains the reason.
     Disconnected(ConnectionRefusal),
     /// A snapshot cannot be sent to the peer.
@@ -37,9 +37,9 @@ pub(super) enum Trouble {
     Malformed,
 }
 
-impl Trouble {
+impl Problem {
     /// Returns how long the problem must last before there is a warning.
-    const fn patience(self) -> Duration {
+    const fn timeout(self) -> Duration {
         match self {
             Self::Disconnected(
                 ConnectionRefusal::Unanswered
@@ -64,7 +64,7 @@ impl Trouble {
 /// The alarms, one for each kind of trouble that has occurred. All threads of the transport share them.
 pub(super) struct Alarms {
     since: Stopwatch,
-    alarms: Mutex<BTreeMap<Trouble, Alarm>>,
+    alarms: Mutex<BTreeMap<Problem, Alarm>>,
 }
 
 impl Alarms {
@@ -74,36 +74,36 @@ impl Alarms {
 
     /// Records that the trouble still lasts, or that it has occurred again. Returns whether the caller should log a
     /// warning now.
-    pub(super) fn raise(&self, trouble: Trouble) -> bool {
+    pub(super) fn raise(&self, problem: Problem) -> bool {
         let now = self.since.elapsed();
         let mut alarms = self.alarms.lock();
-        let is_of_a_node = matches!(trouble, Trouble::Unaddressed(_));
-        if is_of_a_node && alarms.len() >= TROUBLES_MAX && !alarms.contains_key(&trouble) {
+        let is_of_a_node = matches!(problem, Problem::Unaddressed(_));
+        if is_of_a_node && alarms.len() >= PROBLEMS_MAX && !alarms.contains_key(&problem) {
             return false;
         }
-        alarms.entry(trouble).or_insert_with(|| Alarm::after(trouble.patience())).raise(now)
+        alarms.entry(problem).or_insert_with(|| Alarm::after(problem.timeout())).raise(now)
     }
 
     /// Turns off the warnings about this trouble, because the program has caused it on purpose.
-    pub(super) fn mute(&self, trouble: Trouble) {
-        self.alarms.lock().insert(trouble, Alarm::after(Duration::MAX));
+    pub(super) fn mute(&self, problem: Problem) {
+        self.alarms.lock().insert(problem, Alarm::after(Duration::MAX));
     }
 
     /// Ends the troubles that `is_meant` selects, if they have not occurred for a minute. Returns whether there was a
     /// warning about one of them, so that the caller can log that it is over.
-    pub(super) fn clear_quiet(&self, is_meant: impl Fn(Trouble) -> bool) -> bool {
+    pub(super) fn clear_quiet(&self, is_meant: impl Fn(Problem) -> bool) -> bool {
         let now = self.since.elapsed();
         let mut alarms = self.alarms.lock();
-        let meant = alarms.iter_mut().filter(|(trouble, _)| is_meant(**trouble));
+        let meant = alarms.iter_mut().filter(|(problem, _)| is_meant(**problem));
         meant.filter_map(|(_, alarm)| alarm.clear_if_quiet(now)).count() > 0
     }
 
     /// Ends the troubles that `is_over` selects. If there was a warning about one of them, returns how long it has
     /// lasted, so that the caller can log that it is over.
-    pub(super) fn clear(&self, is_over: impl Fn(Trouble) -> bool) -> Option<Duration> {
+    pub(super) fn clear(&self, is_over: impl Fn(Problem) -> bool) -> Option<Duration> {
         let now = self.since.elapsed();
         let mut alarms = self.alarms.lock();
-        let over = alarms.iter_mut().filter(|(trouble, _)| is_over(**trouble));
+        let over = alarms.iter_mut().filter(|(problem, _)| is_over(**problem));
         over.filter_map(|(_, alarm)| alarm.clear(now)).max()
     }
 }
@@ -115,18 +115,18 @@ mod tests {
     #[test]
     fn each_trouble_has_an_alarm_of_its_own_and_strangers_cannot_make_more_and_more() {
         let alarms = Alarms::new();
-        let refused = Trouble::Disconnected(ConnectionRefusal::Cluster);
-        assert!(!alarms.raise(Trouble::Disconnected(ConnectionRefusal::Unanswered)), "it may be starting");
+        let refused = Problem::Disconnected(ConnectionRefusal::Cluster);
+        assert!(!alarms.raise(Problem::Disconnected(ConnectionRefusal::Unanswered)), "it may be starting");
         assert!(alarms.raise(refused) && !alarms.raise(refused));
-        assert!(alarms.raise(Trouble::Disconnected(ConnectionRefusal::Incarnation)), "that is news");
-        assert!(alarms.clear(|trouble| matches!(trouble, Trouble::Disconnected(_))).is_some());
+        assert!(alarms.raise(Problem::Disconnected(ConnectionRefusal::Incarnation)), "that is news");
+        assert!(alarms.clear(|problem| matches!(problem, Problem::Disconnected(_))).is_some());
         assert_eq!(alarms.clear(|_| true), None);
         alarms.mute(refused);
         assert!(!alarms.raise(refused));
         for node in 0..1000 {
-            alarms.raise(Trouble::Unaddressed(NodeId(node)));
+            alarms.raise(Problem::Unaddressed(NodeId(node)));
         }
-        assert_eq!(alarms.alarms.lock().len(), TROUBLES_MAX);
-        assert!(alarms.raise(Trouble::Listening), "other kinds of trouble are still reported");
+        assert_eq!(alarms.alarms.lock().len(), PROBLEMS_MAX);
+        assert!(alarms.raise(Problem::Listening), "other kinds of trouble are still reported");
     }
 }

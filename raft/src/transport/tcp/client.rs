@@ -10,7 +10,7 @@ use super::{
     deadline::Deadline,
     dial::{DialError, reach},
     handshake::{
-        Caller, Introduction, duplicate_nodes::PeerProcesses, incarnations::Incarnations, secure_outbound,
+        Caller, Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations, secure_outbound,
     },
     hello::{Purpose, error::HandshakeError, identity::Identity},
     options::TcpOptions,
@@ -73,11 +73,11 @@ pub(crate) fn connect_to_server(
     let deadline = Deadline::after(options.handshake_timeout);
     let mut channel = secure_outbound(options, socket.clone(), 0, NodeId(0), deadline)?;
     let nobody = Identity { cluster: expected.unwrap_or(0), node: NodeId(0), incarnation: 0 };
-    let introduction = Introduction {
+    let handshake = Handshake {
         own: nobody,
-        life: 0,
+        boot_id: 0,
         incarnations: &Incarnations::open(None).map_err(io::Error::other).map_err(HandshakeError::from)?,
-        processes: &PeerProcesses::new(options.max_backoff),
+        duplicates: &DuplicateDetector::new(options.max_backoff),
         removed: &Default::default(),
         predecessors: &Default::default(),
         knows_predecessors: false,
@@ -86,9 +86,9 @@ pub(crate) fn connect_to_server(
         idle: options.idle_timeout,
         deadline,
     };
-    let (terms, cluster) = introduction.connect_as_client(&mut *channel)?;
+    let (limits, cluster) = handshake.connect_as_client(&mut *channel)?;
     let (reading, writing) = channel.split(timeout).map_err(HandshakeError::from)?;
-    Ok(ServerConnection { reading, writing, socket, max_request_bytes: terms.max_message_bytes, cluster })
+    Ok(ServerConnection { reading, writing, socket, max_request_bytes: limits.max_message_bytes, cluster })
 }
 
 impl Caller {

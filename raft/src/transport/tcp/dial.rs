@@ -11,7 +11,7 @@ pub(crate) enum DialError {
     #[error("its address cannot be resolved: {0}")]
     Unresolved(io::Error),
     #[error("its address resolves to no IP address")]
-    Nowhere,
+    NoAddress,
     #[error("nobody answers there ({0})")]
     Unanswered(io::Error),
     #[error(transparent)]
@@ -33,7 +33,7 @@ impl DialError {
     /// Returns the reason under which the statistics count this error.
     pub(super) const fn refusal(&self) -> ConnectionRefusal {
         match self {
-            Self::Unresolved(_) | Self::Nowhere | Self::Unanswered(_) => ConnectionRefusal::Unanswered,
+            Self::Unresolved(_) | Self::NoAddress | Self::Unanswered(_) => ConnectionRefusal::Unanswered,
             Self::Handshake(error) => error.refusal(),
         }
     }
@@ -46,7 +46,7 @@ pub(super) fn reach(
     is_stopping: impl Fn() -> bool,
 ) -> Result<TcpStream, DialError> {
     let places = resolve(address).map_err(DialError::Unresolved)?;
-    let mut last = DialError::Nowhere;
+    let mut last = DialError::NoAddress;
     for place in places {
         if is_stopping() {
             break;

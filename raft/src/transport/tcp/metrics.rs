@@ -128,14 +128,14 @@ impl TcpStatistics {
         TransportStatistics {
             accepted: read(&counters.accepted),
             connections: self.shared.incoming.len(),
-            unauthenticated: self.shared.strangers.len(),
+            unauthenticated: self.shared.unauthenticated.len(),
             unauthenticated_closed: read(&counters.unauthenticated_closed),
             connections_refused: read(&counters.connections_refused),
             unattached: read(&counters.unattached),
             unaddressed: read(&counters.unaddressed),
             malformed: read(&counters.malformed),
             panics: read(&self.shared.threads.panics),
-            refused: std::array::from_fn(|at| counters.refused.count(ConnectionRefusal::ALL[at].word())),
+            refused: std::array::from_fn(|at| counters.refused.count(ConnectionRefusal::ALL[at].code())),
         }
     }
 }

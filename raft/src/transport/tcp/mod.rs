@@ -149,8 +149,8 @@ pub use self::security::tls::{Tls, TlsError};
 use self::{
     alarms::Alarms,
     deadline::Deadline,
-    handshake::{duplicate_nodes::PeerProcesses, incarnations::Incarnations},
-    snapshot::{partial::Arrivals, spool::Spools},
+    handshake::{duplicate_nodes::DuplicateDetector, incarnations::Incarnations},
+    snapshot::{partial::PartialSnapshots, spool::Spools},
     sockets::Sockets,
     state::{Shared, connections::IncomingConnections, inboxes::Inboxes},
     statistics::Counters,
@@ -258,7 +258,7 @@ impl TcpTransport {
             path: options.snapshot_directory.clone().unwrap_or_default(),
             source,
         })?;
-        let life = random_u64();
+        let boot_id = random_u64();
         let listener = TcpListener::bind(&listen[..]).map_err(TcpError::Listen)?;
         let local_address = listener.local_addr().map_err(TcpError::Listen)?;
         let mut options = options;
@@ -271,19 +271,19 @@ impl TcpTransport {
             peers: RwLock::default(),
             inboxes: Inboxes::default(),
             client_acceptor: RwLock::default(),
-            beats: RwLock::default(),
+            heartbeat_inbox: RwLock::default(),
             incarnations,
-            life,
-            processes: PeerProcesses::new(
+            boot_id,
+            duplicates: DuplicateDetector::new(
                 options.max_backoff.max(options.handshake_timeout).saturating_mul(4),
             ),
             removed: RwLock::default(),
             predecessors: RwLock::default(),
             claimed_by: AtomicU64::new(0),
-            strangers: Sockets::default(),
+            unauthenticated: Sockets::default(),
             incoming: IncomingConnections::default(),
             spools,
-            arrivals: Arrivals::default(),
+            partial_snapshots: PartialSnapshots::default(),
             counters: Counters::default(),
             alarms: Alarms::new(),
             threads: Arc::new(Threads::new(logger.clone())),
@@ -292,9 +292,9 @@ impl TcpTransport {
             logger,
         });
         let own = Arc::clone(&shared);
-        let (name, back_off) = (shared.thread_name("listen"), shared.back_off(0));
+        let (name, backoff) = (shared.thread_name("listen"), shared.backoff(0));
         let listen = move || inbound::listener::run(&own, &listener);
-        shared.threads.supervise(name, back_off, listen).map_err(TcpError::Thread)?;
+        shared.threads.supervise(name, backoff, listen).map_err(TcpError::Thread)?;
         if identity.node != NodeId(0) {
             info!(shared.logger, "listening at {local_address}");
         }
@@ -358,7 +358,7 @@ impl TcpTransport {
     /// before this call are dropped.
     pub fn attach(&self, inbox: impl Inbox) {
         self.attach_group(GroupId::MAIN, self.running.0.identity.node, inbox);
-        self.running.0.note_attached();
+        self.running.0.record_attached();
     }
 
     /// Delivers messages for `replica` of `group` to `inbox`, which replaces the group's earlier inbox.
@@ -406,11 +406,12 @@ impl Shared {
             let _starting = self.starting.lock();
             std::mem::take(&mut *self.peers.write()).values().for_each(|peer| peer.close());
         }
-        self.strangers.close();
+        self.unauthenticated.close();
         self.incoming.close();
         self.inboxes.clear();
-        let (client_acceptor, beats) = (self.client_acceptor.write().take(), self.beats.write().take());
-        drop((client_acceptor, beats));
+        let (client_acceptor, heartbeat_inbox) =
+            (self.client_acceptor.write().take(), self.heartbeat_inbox.write().take());
+        drop((client_acceptor, heartbeat_inbox));
         let deadline = Deadline::after(self.options.connect_timeout.saturating_mul(2));
         let mut left = usize::MAX;
         while left > 0 && !deadline.has_passed() {
@@ -440,15 +441,15 @@ impl fmt::Debug for TcpTransport {
 }
 
 impl HeartbeatTransport for TcpTransport {
-    fn life(&self) -> u64 {
-        self.running.0.life
+    fn boot_id(&self) -> u64 {
+        self.running.0.boot_id
     }
 
     fn receive_server_heartbeats(&self, inbox: Arc<dyn HeartbeatInbox>) {
-        *self.running.0.beats.write() = Some(inbox);
+        *self.running.0.heartbeat_inbox.write() = Some(inbox);
     }
 
-    fn send_server_heartbeat(&self, to: NodeId, beat: ServerHeartbeat) {
-        self.running.0.send_server_heartbeat(to, beat);
+    fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
+        self.running.0.send_server_heartbeat(to, heartbeat);
     }
 }

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use super::{
     peer::{
-        encoded_entries::SharedEntries,
+        encoded_entries::EncodedEntries,
         message::{GroupMessage, Queued},
     },
     state::Shared,
@@ -13,7 +13,7 @@ use crate::{
     consensus::{Envelope, Message, NodeId, SnapshotStatus},
     group::GroupId,
     transport::Transport,
-    util::deferred::{Work, put_off},
+    util::deferred::{Work, defer},
 };
 
 /// The sender of a [`TcpTransport`](super::TcpTransport), with which a node is started.
@@ -53,7 +53,7 @@ impl Transport for TcpSender {
             }
             let mut own = None;
             if let Message::AppendRequest { entries, .. } = &message.envelope.message {
-                own = SharedEntries::of(entries, run.as_ref());
+                own = EncodedEntries::of(entries, run.as_ref());
                 run = own.clone().or(run);
             }
             full.extend(peer.enqueue(Queued::message(message, own)));
@@ -61,8 +61,8 @@ impl Transport for TcpSender {
         drop(peers);
         // Send only after all messages are queued. So one write contains all messages for a peer, also those of several
         // groups.
-        if !put_off(&self.shared) {
-            self.shared.carry_out();
+        if !defer(&self.shared) {
+            self.shared.execute();
         }
         self.shared.report_lost(full);
     }
@@ -82,14 +82,14 @@ impl Transport for TcpSender {
 
 /// Sends the queued messages.
 impl Work for Shared {
-    fn carry_out(&self) {
+    fn execute(&self) {
         self.peers.read().values().for_each(|peer| peer.send_queued());
     }
 }
 
 /// Drops a message whose receiver has no known address.
 fn lose(shared: &Shared, server: NodeId, message: &GroupMessage) {
-    shared.note_unaddressed(server);
+    shared.record_unaddressed(server);
     if matches!(message.envelope.message, Message::SnapshotRequest { .. }) {
         shared.report_snapshot(message, SnapshotStatus::Lost);
     }

@@ -9,7 +9,7 @@ use crate::consensus::NodeId;
 
 /// Defines an enum of reasons, with a number for counting and a label for metrics.
 macro_rules! reasons {
-    ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal $label:literal,)+ }) => {
+    ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $code:literal $label:literal,)+ }) => {
         $(#[$about])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[non_exhaustive]
@@ -26,8 +26,8 @@ macro_rules! reasons {
             }
 
             /// Returns the number of the reason, which is used in greetings and for counting.
-            pub(super) const fn word(self) -> u8 {
-                match self { $(Self::$variant => $word,)+ }
+            pub(super) const fn code(self) -> u8 {
+                match self { $(Self::$variant => $code,)+ }
             }
         }
     };
@@ -91,8 +91,8 @@ reasons! {
 
 impl ConnectionRefusal {
     /// Returns the reason with this number, from the answer to a greeting.
-    pub(super) fn of(word: u8) -> Self {
-        Self::ALL.iter().copied().find(|reason| reason.word() == word).unwrap_or(Self::Unknown)
+    pub(super) fn of(code: u8) -> Self {
+        Self::ALL.iter().copied().find(|reason| reason.code() == code).unwrap_or(Self::Unknown)
     }
 
     /// Returns an explanation for the operator of the refused node, and what to do.
@@ -135,22 +135,22 @@ impl ConnectionRefusal {
 }
 
 /// Counters for all reasons of a kind.
-pub(super) struct Tally([AtomicU64; ConnectionRefusal::ALL.len()]);
+pub(super) struct CountsByReason([AtomicU64; ConnectionRefusal::ALL.len()]);
 
-impl Default for Tally {
+impl Default for CountsByReason {
     fn default() -> Self {
         Self(std::array::from_fn(|_| AtomicU64::new(0)))
     }
 }
 
-impl Tally {
+impl CountsByReason {
     /// Adds `more` to a counter. Returns the new value.
-    pub(super) fn add(&self, word: u8, more: u64) -> u64 {
-        self.0.get(usize::from(word)).map_or(0, |count| count.fetch_add(more, Ordering::Relaxed) + more)
+    pub(super) fn add(&self, code: u8, more: u64) -> u64 {
+        self.0.get(usize::from(code)).map_or(0, |count| count.fetch_add(more, Ordering::Relaxed) + more)
     }
 
-    pub(super) fn count(&self, word: u8) -> u64 {
-        self.0.get(usize::from(word)).map_or(0, |count| count.load(Ordering::Relaxed))
+    pub(super) fn count(&self, code: u8) -> u64 {
+        self.0.get(usize::from(code)).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 }
 
@@ -169,8 +169,8 @@ pub(super) struct PeerCounters {
     pub(super) snapshots_received: AtomicU64,
     /// The round-trip time in microseconds, or 0 if it is not known.
     pub(super) round_trip: AtomicU64,
-    pub(super) dropped: Tally,
-    pub(super) refused: Tally,
+    pub(super) dropped: CountsByReason,
+    pub(super) refused: CountsByReason,
 }
 
 /// The counters of the whole transport.
@@ -179,7 +179,7 @@ pub(super) struct Counters {
     pub(super) accepted: AtomicU64,
     pub(super) unauthenticated_closed: AtomicU64,
     pub(super) connections_refused: AtomicU64,
-    pub(super) refused: Tally,
+    pub(super) refused: CountsByReason,
     pub(super) unattached: AtomicU64,
     pub(super) unaddressed: AtomicU64,
     pub(super) malformed: AtomicU64,
@@ -227,7 +227,7 @@ pub struct PeerStatistics {
     /// The latest round-trip time to the peer, if it is known.
     pub round_trip: Option<Duration>,
     dropped: [u64; Dropped::ALL.len()],
-    refused: [u64; ConnectionRefusal::ALL.len()],
+    pub(super) refused: [u64; ConnectionRefusal::ALL.len()],
 }
 
 /// The current statistics of the whole transport. Counting starts with the transport.
@@ -252,7 +252,7 @@ pub struct TransportStatistics {
     pub malformed: u64,
     /// The number of panics in the transport's threads.
     pub panics: u64,
-    refused: [u64; ConnectionRefusal::ALL.len()],
+    pub(super) refused: [u64; ConnectionRefusal::ALL.len()],
 }
 
 impl PeerStatistics {
@@ -300,8 +300,8 @@ impl PeerCounters {
             queue_messages,
             queue_bytes,
             round_trip: (micros > 0).then(|| Duration::from_micros(micros)),
-            dropped: std::array::from_fn(|at| self.dropped.count(Dropped::ALL[at].word())),
-            refused: std::array::from_fn(|at| self.refused.count(ConnectionRefusal::ALL[at].word())),
+            dropped: std::array::from_fn(|at| self.dropped.count(Dropped::ALL[at].code())),
+            refused: std::array::from_fn(|at| self.refused.count(ConnectionRefusal::ALL[at].code())),
         }
     }
 }

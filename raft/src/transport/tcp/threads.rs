@@ -80,13 +80,13 @@ impl Threads {
     pub(super) fn supervise(
         self: &Arc<Self>,
         name: String,
-        mut back_off: Backoff,
+        mut backoff: Backoff,
         body: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
         let threads = Arc::clone(self);
         self.spawn(name.clone(), move || {
             while !threads.catch(&name, &body) && !threads.are_stopping() {
-                threads.sleep(back_off.next());
+                threads.sleep(backoff.next());
             }
         })
     }
@@ -149,10 +149,10 @@ mod tests {
     fn a_thread_that_panics_is_run_again_and_counted() {
         let threads = threads();
         let runs = Arc::new(AtomicU64::new(0));
-        let back_off = Backoff::new(Duration::from_millis(1), Duration::from_millis(2), 1);
+        let backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(2), 1);
         let counted = Arc::clone(&runs);
         let body = move || assert!(counted.fetch_add(1, Ordering::Relaxed) >= 2, "twice it goes wrong");
-        threads.supervise("supervised".to_owned(), back_off, body).unwrap();
+        threads.supervise("supervised".to_owned(), backoff, body).unwrap();
         assert_eq!(threads.wait(Duration::from_secs(60)), 0);
         assert_eq!((runs.load(Ordering::Relaxed), threads.panics.load(Ordering::Relaxed)), (3, 2));
     }

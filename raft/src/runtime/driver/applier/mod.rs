@@ -27,7 +27,7 @@ use crate::{
     env::sync::Mutex,
     runtime::{
         clock::{Clock as _, SystemClock},
-        driver::call_times::Call,
+        driver::call_times::TimedCall,
         error::{Part, StopReason},
         request::{
             completion::{Completion, ReplySender},
@@ -132,7 +132,7 @@ impl<S: StateMachine> Applier<S> {
         let mut report = ApplyReport::default();
         let end = catch_unwind(AssertUnwindSafe(|| {
             for job in jobs {
-                self.carry_out(job, &mut report)?;
+                self.execute(job, &mut report)?;
             }
             self.end_batch(&mut report);
             report.epoch = self.state_machine.epoch();
@@ -156,7 +156,7 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    fn carry_out(&mut self, job: ApplyJob, report: &mut ApplyReport) -> Result<(), StopReason> {
+    fn execute(&mut self, job: ApplyJob, report: &mut ApplyReport) -> Result<(), StopReason> {
         if !matches!(job, ApplyJob::Apply(_)) {
             self.end_batch(report);
         }
@@ -164,9 +164,9 @@ impl<S: StateMachine> Applier<S> {
             // The time for applying is the total time without that of the other jobs. So the usual case, in which there
             // are only entries to apply, needs no clock here.
             ApplyJob::Apply(_) => None,
-            ApplyJob::Answer(_) => Some(Call::Query),
-            ApplyJob::Restore { .. } => Some(Call::Restore),
-            ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => Some(Call::Snapshot),
+            ApplyJob::Answer(_) => Some(TimedCall::Query),
+            ApplyJob::Restore { .. } => Some(TimedCall::Restore),
+            ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => Some(TimedCall::Snapshot),
         };
         let timed = call.map(|call| (call, SystemClock::new()));
         match job {
@@ -284,7 +284,7 @@ impl<S: StateMachine> Applier<S> {
         // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
         // and does not compete with this thread for the processor after each one.
         drop(wakes.filter(WakeUp::is_due).collect::<Vec<_>>());
-        self.clients.keep_memory_of(clients);
+        self.clients.recycle(clients);
     }
 
     fn answer(&mut self, queries: Asked, report: &mut ApplyReport) {
@@ -333,7 +333,7 @@ impl Clients {
     }
 
     /// Keeps the allocated memory for the next batch.
-    fn keep_memory_of(&self, empty: VecDeque<ReplySender>) {
+    fn recycle(&self, empty: VecDeque<ReplySender>) {
         let mut responses = self.responses.lock();
         if responses.is_empty() {
             *responses = empty;

@@ -227,7 +227,7 @@ fn it_reports_how_long_the_state_machine_took_to_begin_a_snapshot() {
         .request(EntryId::default(), Membership::default());
     let mut applier = Applier::new(Counter::default());
     let report = applier.run([ApplyJob::BeginSnapshot(request)]).unwrap();
-    assert!(report.times.of(Call::Snapshot) >= SNAPSHOT_TAKES, "{:?}", report.times);
+    assert!(report.times.of(TimedCall::Snapshot) >= SNAPSHOT_TAKES, "{:?}", report.times);
 }
 
 #[test]

@@ -87,7 +87,7 @@ impl Node {
     }
 
     /// Processes all `Ready`s without carrying out their jobs. Returns the messages that were sent.
-    fn hand_out(&mut self) -> Vec<&'static str> {
+    fn handle_ready(&mut self) -> Vec<&'static str> {
         while self.driver.has_work() {
             let mut outbox = Vec::new();
             self.driver.run(&mut outbox).unwrap();
@@ -134,10 +134,10 @@ fn vote_request(last: EntryId) -> Message {
 fn what_promises_something_is_sent_after_it_is_written() {
     let mut node = Node::new();
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
-    assert!(node.hand_out().is_empty());
+    assert!(node.handle_ready().is_empty());
     assert_eq!(node.write(), ["write", "sync", "append_accepted"]);
     node.deliver(2, vote_request(EntryId::new(1, 1)));
-    assert!(node.hand_out().is_empty());
+    assert!(node.handle_ready().is_empty());
     assert_eq!(node.write(), ["write", "sync", "vote_response"]);
 }
 
@@ -145,10 +145,10 @@ fn what_promises_something_is_sent_after_it_is_written() {
 fn a_leader_sends_its_entries_before_it_writes_them() {
     let mut node = Node::new();
     node.driver.campaign();
-    node.hand_out();
+    node.handle_ready();
     node.write();
     node.deliver(1, Message::VoteResponse { granted: true, committed: None });
-    assert!(node.hand_out().contains(&"append_request"));
+    assert!(node.handle_ready().contains(&"append_request"));
     assert_eq!(node.write(), ["write", "sync"]);
 }
 
@@ -158,7 +158,7 @@ fn several_readys_are_written_with_one_sync() {
     for index in 0..3 {
         let previous = EntryId::new(u64::from(index > 0), index);
         node.deliver(1, append(1, previous, &["a"], 0));
-        assert!(node.hand_out().is_empty());
+        assert!(node.handle_ready().is_empty());
     }
     let accepted = "append_accepted";
     assert_eq!(node.write(), ["write", "write", "write", "sync", accepted, accepted, accepted]);
@@ -171,21 +171,21 @@ fn an_acknowledgement_that_writes_nothing_waits_for_the_writes_before_it() {
     let mut node = Node::new();
     for _ in 0..2 {
         node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
-        assert!(node.hand_out().is_empty(), "nothing of it is durable");
+        assert!(node.handle_ready().is_empty(), "nothing of it is durable");
     }
     assert_eq!(node.write(), ["write", "sync", "append_accepted", "append_accepted"]);
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
-    assert_eq!(node.hand_out(), ["append_accepted"], "now it is");
+    assert_eq!(node.handle_ready(), ["append_accepted"], "now it is");
 }
 
 #[test]
 fn what_is_committed_is_handed_out_when_it_is_durable_here() {
     let mut node = Node::new();
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 1));
-    node.hand_out();
+    node.handle_ready();
     assert_eq!(node.driver.take_apply_jobs().len(), 0, "a crash could take it back");
     node.write();
-    node.hand_out();
+    node.handle_ready();
     node.apply();
     assert_eq!(node.lines(), ["a"]);
 }
@@ -195,15 +195,15 @@ fn a_commit_index_alone_wakes_no_disk_and_is_written_with_what_comes_next() {
     let mut node = Node::new();
     let hard_state = |node: &Node| node.recorder.inner.hard_state().commit;
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
-    node.hand_out();
+    node.handle_ready();
     node.write();
     node.deliver(1, Message::CommitNotice { commit: LogIndex(1) });
-    node.hand_out();
+    node.handle_ready();
     assert_eq!(node.driver.take_write_jobs().len(), 0);
     node.apply();
     assert_eq!((node.lines().len(), hard_state(&node)), (1, LogIndex(0)));
     node.deliver(1, append(1, EntryId::new(1, 1), &["b"], 1));
-    node.hand_out();
+    node.handle_ready();
     node.write();
     assert_eq!(hard_state(&node), LogIndex(1));
 }
@@ -214,7 +214,7 @@ fn a_forward_that_is_appended_and_committed_in_one_ready_is_answered() {
     let (mut completion, mut ticket) = Completion::<usize>::ticket();
     completion.mark_in_doubt();
     let id = ForwardId { origin: NodeId(1), sequence: 7 };
-    node.driver.waiters.wait_for_forwards(id, completion.into());
+    node.driver.pending_proposals.wait_for_forwards(id, completion.into());
     let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, 1), "a")]).unwrap();
     let ready = Ready {
         committed: vec![entries],
@@ -222,7 +222,7 @@ fn a_forward_that_is_appended_and_committed_in_one_ready_is_answered() {
         ..Ready::default()
     };
     let mut outbox = Vec::new();
-    node.driver.hand_out(Box::new(ready), &mut outbox);
+    node.driver.handle_ready(Box::new(ready), &mut outbox);
     node.recorder.send(outbox);
     node.apply();
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
@@ -239,7 +239,7 @@ fn snapshot() -> Message {
 fn a_state_machine_is_restored_when_the_snapshot_is_durable() {
     let mut node = Node::new();
     node.deliver(2, snapshot());
-    assert!(node.hand_out().is_empty());
+    assert!(node.handle_ready().is_empty());
     assert_eq!(node.driver.take_apply_jobs().len(), 0, "a crash would leave it ahead of its log");
     assert_eq!(node.write(), ["write", "sync", "append_accepted"]);
     node.apply();
@@ -251,11 +251,11 @@ fn a_state_machine_is_restored_when_the_snapshot_is_durable() {
 fn what_was_handed_out_before_a_snapshot_came_is_applied_before_it_is_restored() {
     let mut node = Node::new();
     node.deliver(2, append(2, EntryId::ZERO, &["x", "y"], 2));
-    node.hand_out();
+    node.handle_ready();
     node.write();
-    node.hand_out();
+    node.handle_ready();
     node.deliver(2, snapshot());
-    node.hand_out();
+    node.handle_ready();
     node.write();
     let jobs: Vec<_> = node.driver.take_apply_jobs().collect();
     assert!(matches!(jobs[..], [ApplyJob::Apply(_), ApplyJob::Restore { .. }]));
@@ -268,9 +268,9 @@ fn what_was_handed_out_before_a_snapshot_came_is_applied_before_it_is_restored()
 fn who_waits_for_what_a_snapshot_contains_is_told() {
     let mut node = Node::new();
     let (completion, mut ticket) = Completion::<usize>::ticket();
-    node.driver.waiters.wait_for_entries(EntryId::new(1, 3), completion.into(), 0);
+    node.driver.pending_proposals.wait_for_entries(EntryId::new(1, 3), completion.into(), 0);
     node.deliver(2, snapshot());
-    node.hand_out();
+    node.handle_ready();
     node.write();
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::PassedBySnapshot)));
 }
@@ -281,13 +281,13 @@ fn a_snapshot_that_the_leader_has_overtaken_is_not_put_in_force() {
     node.driver.compaction =
         Compaction::new(0, 1, LogIndex::ZERO, LogIndex::ZERO, node.recorder.snapshot_saver());
     node.deliver(2, append(2, EntryId::ZERO, &["x"], 1));
-    node.hand_out();
+    node.handle_ready();
     node.write();
-    node.hand_out();
+    node.handle_ready();
     node.apply();
     let task = node.driver.take_snapshot_task().unwrap();
     node.deliver(2, snapshot());
-    node.hand_out();
+    node.handle_ready();
     node.driver.on_snapshot_made(task.run());
     assert!(node.driver.take_write_jobs().all(|job| matches!(job, WriteJob::Write(_))));
 }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use slog::{debug, info, warn};
 
-use super::{Driver, requests::pending_proposals::Waiters};
+use super::{Driver, requests::pending_proposals::PendingProposals};
 use crate::{
     consensus::{
         ChangeError, ConfChange, ConfChangeError, Entry, EntryId, EntryKind, Leadership, LogIndex,
@@ -30,9 +30,9 @@ use goal::MembershipGoal;
 use operation::{Limits, MembershipOperation, Next};
 
 /// Requests of operators that are not finished yet.
-pub(crate) struct Administration {
+pub(crate) struct MembershipChanges {
     /// The clients that wait for changes of membership.
-    pub(crate) changes: Waiters,
+    pub(crate) changes: PendingProposals,
     operation: Option<Box<(MembershipOperation, Completion<Membership>)>>,
     pub(crate) transfers: Vec<(NodeId, Completion<()>)>,
     /// Results that have to wait before they are reported.
@@ -65,8 +65,8 @@ enum AfterApply {
     Unchanged(Membership, Completion<Membership>),
 }
 
-impl Administration {
-    pub(crate) fn new(changes: Waiters) -> Self {
+impl MembershipChanges {
+    pub(crate) fn new(changes: PendingProposals) -> Self {
         Self {
             changes,
             operation: None,
@@ -125,14 +125,14 @@ impl Driver {
     /// [`Handle::change_membership`](crate::runtime::Handle::change_membership).
     pub fn change_membership(&mut self, change: &ConfChange, mut completion: Completion<Membership>) {
         let leader = self.raw.leader();
-        if self.administration.operation.is_some() {
+        if self.membership_changes.operation.is_some() {
             let reason = RefusalReason::Membership(MembershipError::InProgress);
             return completion.complete(Outcome::refused(reason, leader));
         }
         match self.raw.propose_conf_change(change) {
             Ok(id) => {
                 completion.mark_in_doubt();
-                self.administration.changes.wait_for_entries(id, completion.into(), self.counters.ticks);
+                self.membership_changes.changes.wait_for_entries(id, completion.into(), self.counters.ticks);
             }
             Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_conf_change(error, leader))),
         }
@@ -146,14 +146,14 @@ impl Driver {
             let refusal = Refusal::of_conf_change(ConfChangeError::NotLeader { leader }, leader);
             return completion.complete(Outcome::NotAccepted(refusal));
         }
-        let under_way = self.administration.operation.as_deref();
+        let in_progress = self.membership_changes.operation.as_deref();
         let end_before = |(operation, _): &(MembershipOperation, _)| {
             operation.end_before(goal, &self.raw.status().membership, now)
         };
-        if let Some(end) = under_way.and_then(end_before) {
-            self.administration.settle_operation(end, leader);
+        if let Some(end) = in_progress.and_then(end_before) {
+            self.membership_changes.settle_operation(end, leader);
         }
-        if self.administration.operation.is_some() {
+        if self.membership_changes.operation.is_some() {
             let reason = RefusalReason::Membership(MembershipError::InProgress);
             return completion.complete(Outcome::refused(reason, leader));
         }
@@ -165,41 +165,41 @@ impl Driver {
                 completion.mark_in_doubt();
                 let due = Due { applied: LogIndex::ZERO, written: 0, settled: self.handed_out.index };
                 let told = AfterApply::Unchanged(status.membership, completion);
-                self.administration.after_apply.push_exact((due, told));
-                self.settle_administration();
+                self.membership_changes.after_apply.push_exact((due, told));
+                self.settle_membership_changes();
             }
             Ok(Some(operation)) => {
                 completion.mark_in_doubt();
-                self.administration.operation = Some(Box::new((operation, completion)));
+                self.membership_changes.operation = Some(Box::new((operation, completion)));
                 self.advance_operation();
             }
         }
     }
 
     /// Processes one tick for all open requests.
-    pub(crate) fn tick_administration(&mut self) {
-        let (now, patience) = (self.counters.ticks, u64::from(self.options.unknown_after_ticks));
-        self.administration.changes.on_tick(now, patience);
+    pub(crate) fn tick_membership_changes(&mut self) {
+        let (now, timeout) = (self.counters.ticks, u64::from(self.options.unknown_after_ticks));
+        self.membership_changes.changes.on_tick(now, timeout);
         self.advance_operation();
     }
 
     fn advance_operation(&mut self) {
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
-        let Some((operation, _)) = self.administration.operation.as_deref_mut() else { return };
+        let Some((operation, _)) = self.membership_changes.operation.as_deref_mut() else { return };
         let next = operation.on_tick(&self.raw.status(), now);
-        let Some(change) = self.administration.settle_operation(next, leader) else { return };
+        let Some(change) = self.membership_changes.settle_operation(next, leader) else { return };
         let proposed = self.raw.propose_conf_change(&change);
         if let Err(error) = &proposed {
             debug!(self.logger, "{error} -> the operation on the membership has to wait");
         }
-        let Some((operation, _)) = self.administration.operation.as_deref_mut() else { return };
+        let Some((operation, _)) = self.membership_changes.operation.as_deref_mut() else { return };
         let next = operation.on_proposed(proposed, now);
-        self.administration.settle_operation(next, leader);
+        self.membership_changes.settle_operation(next, leader);
     }
 
     /// Applies a committed change of membership. All nodes come to the same result, because they apply the changes in
     /// the same order.
-    pub(crate) fn put_in_force(&mut self, entry: &Entry, waiter: Option<Completion<Membership>>) {
+    pub(crate) fn apply_conf_change(&mut self, entry: &Entry, waiter: Option<Completion<Membership>>) {
         let Some(change) = ConfChange::from_data(entry.data()) else {
             warn!(
                 self.logger,
@@ -224,29 +224,29 @@ impl Driver {
         // A refused change has not changed anything, so there is nothing to settle.
         let settled = if result.is_ok() { entry.id.index } else { LogIndex::ZERO };
         let told = AfterApply::Change(entry.id, result, waiter);
-        let due = Due { applied: entry.id.index, written: self.administration.ready, settled };
-        self.administration.after_apply.push_exact((due, told));
+        let due = Due { applied: entry.id.index, written: self.membership_changes.ready, settled };
+        self.membership_changes.after_apply.push_exact((due, told));
     }
 
     /// Ends the current operation if this node has lost its leadership, because an operation belongs to one leader. But
     /// first reports the results of all entries that the applier was given before.
-    pub(crate) fn note_leadership(&mut self, leadership: Leadership) {
+    pub(crate) fn record_leadership(&mut self, leadership: Leadership) {
         let told = AfterApply::Leadership(leadership);
         let due = Due { applied: self.handed_out.index, written: 0, settled: LogIndex::ZERO };
-        self.administration.after_apply.push_exact((due, told));
-        self.settle_administration();
+        self.membership_changes.after_apply.push_exact((due, told));
+        self.settle_membership_changes();
     }
 
     /// Reports all results whose conditions are true now.
-    pub(crate) fn settle_administration(&mut self) {
-        let (applied, written, settled) = (self.applied, self.administration.written, self.raw.settled());
+    pub(crate) fn settle_membership_changes(&mut self) {
+        let (applied, written, settled) = (self.applied, self.membership_changes.written, self.raw.settled());
         // Only the leader learns whether a change is settled. So another node need not wait for that.
         let leads = self.raw.role() == RoleKind::Leader;
         let is_due = |(due, _): &(Due, AfterApply)| {
             due.applied <= applied && due.written <= written && (due.settled <= settled || !leads)
         };
-        while self.administration.after_apply.front().is_some_and(is_due)
-            && let Some((due, told)) = self.administration.after_apply.pop_front()
+        while self.membership_changes.after_apply.front().is_some_and(is_due)
+            && let Some((due, told)) = self.membership_changes.after_apply.pop_front()
         {
             let is_settled = due.settled <= settled;
             match told {
@@ -279,15 +279,15 @@ impl Driver {
                 Err(error) => Outcome::refused(RefusalReason::ConfChange((*error).into()), leader),
             });
         }
-        let Some((operation, _)) = self.administration.operation.as_deref_mut() else { return };
+        let Some((operation, _)) = self.membership_changes.operation.as_deref_mut() else { return };
         let next = operation.on_change_applied(id, result, now);
-        self.administration.settle_operation(next, leader);
+        self.membership_changes.settle_operation(next, leader);
     }
 
     fn on_leadership_after_apply(&mut self, leadership: Leadership) {
-        let Some((operation, _)) = self.administration.operation.as_deref() else { return };
+        let Some((operation, _)) = self.membership_changes.operation.as_deref() else { return };
         let next = operation.on_leadership(leadership);
-        self.administration.settle_operation(next, leadership.leader);
+        self.membership_changes.settle_operation(next, leadership.leader);
     }
 }
 

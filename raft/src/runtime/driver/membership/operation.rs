@@ -200,14 +200,22 @@ impl MembershipOperation {
                 Next::End(Outcome::refused(RefusalReason::ConfChange((*error).into()), None))
             }
             (Phase::InLog(stage, own), Ok(membership)) if own == id => {
-                self.on_in_force(stage, membership, id.index, now)
+                self.on_membership_applied(stage, membership, id.index, now)
             }
-            (Phase::Leaving(stage), Ok(membership)) => self.on_in_force(stage, membership, id.index, now),
+            (Phase::Leaving(stage), Ok(membership)) => {
+                self.on_membership_applied(stage, membership, id.index, now)
+            }
             _ => Next::Wait,
         }
     }
 
-    fn on_in_force(&mut self, stage: Stage, membership: &Membership, index: LogIndex, now: u64) -> Next {
+    fn on_membership_applied(
+        &mut self,
+        stage: Stage,
+        membership: &Membership,
+        index: LogIndex,
+        now: u64,
+    ) -> Next {
         if membership.voters.is_joint() {
             self.enter(Phase::Leaving(stage), now);
             return Next::Wait;

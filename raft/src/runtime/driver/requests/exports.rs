@@ -118,7 +118,7 @@ impl Driver {
     }
 
     /// Has the state machine begin the copies whose read index it has reached.
-    pub(crate) fn hand_out_exports(&mut self) {
+    pub(crate) fn schedule_exports(&mut self) {
         let last = self.handed_out;
         // While a snapshot from the leader is being written, its membership is already active, but the state machine
         // does not have its state yet. Such a copy would be inconsistent.

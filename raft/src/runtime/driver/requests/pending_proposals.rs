@@ -17,9 +17,9 @@ use crate::{
 ///
 /// Clients are matched to entries by their ids, not by their order. Another leader may replace some of the entries.
 /// With a simple queue, each client would then get the response to another client's command.
-pub(crate) struct Waiters {
+pub(crate) struct PendingProposals {
     /// Ordered by the index of the first entry for which each client waits.
-    in_log: VecDeque<Waiter>,
+    in_log: VecDeque<PendingProposal>,
     /// The total number of entries in `in_log`.
     entries_awaited: usize,
     forwarded: BTreeMap<ForwardId, ReplySender>,
@@ -30,7 +30,7 @@ pub(crate) struct Waiters {
 }
 
 /// A client that waits for one entry, or for several adjacent ones from the same leader.
-struct Waiter {
+struct PendingProposal {
     /// The first of the entries. The others follow directly after it, in the same term.
     first: EntryId,
     /// Stands for the same number of requests as there are entries.
@@ -41,7 +41,7 @@ struct Waiter {
     lost_at: Option<u64>,
 }
 
-impl Waiter {
+impl PendingProposal {
     /// Returns whether the client's entries may still come after `committed` in the log. If not, each of them is either
     /// in the log up to `committed`, or will never be committed.
     ///
@@ -60,7 +60,7 @@ impl Waiter {
     ///
     /// A log that contains one of them also contains those before it (§5.3, Log Matching). So these are always the
     /// first ones.
-    fn passed_by(&self, committed: EntryId) -> usize {
+    fn is_skipped_by(&self, committed: EntryId) -> usize {
         let end = match self.first.term.cmp(&committed.term) {
             Ordering::Less => committed.index,
             Ordering::Equal => committed.index.next(),
@@ -88,7 +88,7 @@ impl Waiter {
     /// that are decided now. Returns the rest if some are still open.
     fn settle(mut self, committed: EntryId, leader: Option<NodeId>) -> Option<Self> {
         if !self.is_open(committed) {
-            let passed = self.passed_by(committed);
+            let passed = self.is_skipped_by(committed);
             self.split_front(passed).fail(Outcome::Unknown(UnknownReason::PassedBySnapshot));
         }
         if self.is_open(committed) {
@@ -99,7 +99,7 @@ impl Waiter {
     }
 }
 
-impl Waiters {
+impl PendingProposals {
     pub(crate) fn new(committed: EntryId) -> Self {
         Self {
             in_log: VecDeque::new(),
@@ -118,10 +118,10 @@ impl Waiters {
     /// Adds a client that waits for entries in the log: for `first`, and for those after it if `client` waits for
     /// more than one request.
     pub(crate) fn wait_for_entries(&mut self, first: EntryId, client: ReplySender, now: u64) {
-        let waiter = Waiter { first, client, since: now, lost_at: None };
+        let waiter = PendingProposal { first, client, since: now, lost_at: None };
         let Some(waiter) = waiter.settle(self.committed, None) else { return };
         self.entries_awaited += waiter.client.count();
-        let begins_before = |other: &Waiter| other.first.index <= waiter.first.index;
+        let begins_before = |other: &PendingProposal| other.first.index <= waiter.first.index;
         if self.in_log.back().is_none_or(begins_before) {
             self.in_log.push_back(waiter);
         } else {
@@ -209,7 +209,7 @@ impl Waiters {
     }
 
     /// Replaces each waiter with the result of `replace`.
-    fn replace_each(&mut self, replace: impl FnMut(Waiter) -> Option<Waiter>) {
+    fn replace_each(&mut self, replace: impl FnMut(PendingProposal) -> Option<PendingProposal>) {
         self.in_log = std::mem::take(&mut self.in_log).into_iter().filter_map(replace).collect();
         self.entries_awaited = self.in_log.iter().map(|waiter| waiter.client.count()).sum();
     }
@@ -223,13 +223,13 @@ impl Waiters {
         }
     }
 
-    /// Gives clients an unknown outcome if they have waited for more than `patience` ticks since their leader stepped
+    /// Gives clients an unknown outcome if they have waited for more than `timeout` ticks since their leader stepped
     /// down, or since the last commit.
-    pub(crate) fn on_tick(&mut self, now: u64, patience: u64) {
+    pub(crate) fn on_tick(&mut self, now: u64, timeout: u64) {
         let committed_at = self.committed_at;
-        let has_expired = |waiter: &Waiter| {
+        let has_expired = |waiter: &PendingProposal| {
             let begin = waiter.lost_at.unwrap_or(committed_at).max(waiter.since);
-            now.saturating_sub(begin) > patience
+            now.saturating_sub(begin) > timeout
         };
         if !self.in_log.iter().any(has_expired) {
             return;

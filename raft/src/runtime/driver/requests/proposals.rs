@@ -89,7 +89,7 @@ impl Driver {
     fn propose_or_wait(&mut self, commands: Commands, client: ReplySender) {
         // If other commands are waiting, wait behind them, so that the order is kept.
         let waits = self.raw.leader().is_none() || self.leaderless.len > 0;
-        if waits && self.options.leader_timeout_ticks > 0 && self.has_room_for_command() {
+        if waits && self.options.leader_timeout_ticks > 0 && self.can_accept_command() {
             let deadline = self.counters.ticks + u64::from(self.options.leader_timeout_ticks);
             self.leaderless.add(LeaderlessCommand { commands, client, deadline });
         } else {
@@ -121,10 +121,10 @@ impl Driver {
 
     /// Returns how many commands wait for their outcome.
     pub(crate) fn waiting_proposals(&self) -> usize {
-        self.leaderless.len + self.waiters.len() + self.unanswered.commands
+        self.leaderless.len + self.pending_proposals.len() + self.unanswered.commands
     }
 
-    fn has_room_for_command(&self) -> bool {
+    fn can_accept_command(&self) -> bool {
         self.waiting_proposals() < self.options.max_pending_requests
             && self.share.has_room(self.raw.uncommitted_bytes())
     }
@@ -135,16 +135,16 @@ impl Driver {
         mut client: ReplySender,
     ) {
         let leader = self.raw.leader();
-        if !self.has_room_for_command() {
+        if !self.can_accept_command() {
             self.counters.requests_refused += 1;
             return client.fail(Outcome::refused(RefusalReason::Busy, leader));
         }
         client.mark_in_doubt();
         match propose(&mut self.raw) {
             Ok(Some(Proposed::Appended(first))) => {
-                self.waiters.wait_for_entries(first, client, self.counters.ticks);
+                self.pending_proposals.wait_for_entries(first, client, self.counters.ticks);
             }
-            Ok(Some(Proposed::Forwarded(first))) => self.waiters.wait_for_forwards(first, client),
+            Ok(Some(Proposed::Forwarded(first))) => self.pending_proposals.wait_for_forwards(first, client),
             // The list of commands was empty, so no client waits.
             Ok(None) => {}
             Err(error) => client.fail(Outcome::NotAccepted(Refusal::of_proposal(error, leader))),

@@ -179,7 +179,7 @@ impl Driver {
         let deadline = self.counters.ticks + u64::from(self.options.read_timeout_ticks);
         self.queries.add(questions, consistency, client, deadline);
         if matches!(consistency, Consistency::Local | Consistency::AtLeast(_)) {
-            self.hand_out_queries();
+            self.schedule_queries();
         }
     }
 

@@ -20,12 +20,12 @@ use crate::{
 };
 
 /// The first bytes of every receipt.
-const RECEIPT: &[u8] = b"quorate: the state machine keeps its state durably by itself";
+const CHECKPOINT_MARKER: &[u8] = b"quorate: the state machine keeps its state durably by itself";
 
 /// Returns a writer for a receipt. `write_rest` writes its last part.
 pub(crate) fn checkpoint_marker(write_rest: SnapshotWriter) -> SnapshotWriter {
     Box::new(move |output| {
-        output.write_all(RECEIPT)?;
+        output.write_all(CHECKPOINT_MARKER)?;
         write_rest(output)
     })
 }
@@ -37,12 +37,12 @@ pub(crate) fn is_checkpoint_marker(data: &SnapshotData) -> io::Result<bool> {
 
 /// If `data` is a receipt, returns a reader of the part that the [state machine](StateMachine::checkpoint_marker) has written.
 pub(crate) fn open_checkpoint_marker(data: &SnapshotData) -> io::Result<Option<Box<dyn Read + Send>>> {
-    if data.size() < RECEIPT.len() as u64 {
+    if data.size() < CHECKPOINT_MARKER.len() as u64 {
         return Ok(None);
     }
-    let (mut contents, mut beginning) = (data.open()?, [0; RECEIPT.len()]);
+    let (mut contents, mut beginning) = (data.open()?, [0; CHECKPOINT_MARKER.len()]);
     contents.read_exact(&mut beginning)?;
-    Ok((beginning == RECEIPT).then_some(contents))
+    Ok((beginning == CHECKPOINT_MARKER).then_some(contents))
 }
 
 /// Has the state machine commit its state, which contains the log up to `last`.
@@ -52,7 +52,7 @@ pub(crate) fn commit(state_machine: &mut impl StateMachine, last: EntryId) -> Re
 }
 
 /// The state that a node finds when it starts.
-pub(crate) struct TakenUp {
+pub(crate) struct RecoveredState {
     /// The last entry that the stored state of the state machine contains. Index 0 if the state machine does not store
     /// its state itself.
     pub(crate) contains: EntryId,
@@ -62,27 +62,27 @@ pub(crate) struct TakenUp {
 
 /// Prepares the state machine for the start. It begins with its own stored state, or with the snapshot in `storage` if
 /// that contains more. Sets `applied` to the last entry that need not be applied again.
-pub(crate) fn take_up(
+pub(crate) fn recover_checkpoint(
     state_machine: &mut impl StateMachine,
     storage: &impl StorageWriter,
     applied: &mut LogIndex,
-) -> Result<TakenUp, StartError> {
+) -> Result<RecoveredState, StartError> {
     let (log, snapshot) = (storage.reader(), storage.snapshot()?);
     let contains = recover(state_machine, &log, snapshot.as_ref())?;
     *applied = (*applied).max(contains.index.min(log.last_index()?));
     let Some(Snapshot { last, data, .. }) = snapshot else {
-        return Ok(TakenUp { contains, kept: LogIndex::ZERO });
+        return Ok(RecoveredState { contains, kept: LogIndex::ZERO });
     };
     if *applied >= last.index {
-        return Ok(TakenUp { contains, kept: last.index });
+        return Ok(RecoveredState { contains, kept: last.index });
     }
     state_machine.restore(&mut *data.open().map_err(StorageError::Io)?)?;
     *applied = last.index;
     if !state_machine.is_durable() {
-        return Ok(TakenUp { contains, kept: last.index });
+        return Ok(RecoveredState { contains, kept: last.index });
     }
     commit(state_machine, last)?;
-    Ok(TakenUp { contains: last, kept: last.index })
+    Ok(RecoveredState { contains: last, kept: last.index })
 }
 
 /// Returns the last entry that the state machine's own stored state contains, and checks that it fits the log.

@@ -32,7 +32,7 @@ pub(crate) struct Compaction {
     cuts: VecDeque<Cut>,
     /// The index of the last entry in the stored snapshot, or in one from the leader that is being written.
     kept: LogIndex,
-    is_under_way: bool,
+    is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
     is_urgent: bool,
     saver: SharedSaver,
@@ -63,7 +63,7 @@ impl Compaction {
             handed_out_bytes: 0,
             cuts: VecDeque::from([Cut { index: applied, handed_out_bytes: 0 }]),
             kept,
-            is_under_way: false,
+            is_in_progress: false,
             is_urgent: false,
             saver: Arc::new(Mutex::new(saver)),
         };
@@ -107,9 +107,9 @@ impl Compaction {
     pub(crate) fn take_due(&mut self, handed_out: LogIndex) -> bool {
         let bytes = self.cuts.back().map_or(0, |cut| self.bytes_since(cut));
         let has_grown = bytes > self.due_after || self.is_urgent;
-        let is_due = !self.is_under_way && has_grown && handed_out > self.kept;
+        let is_due = !self.is_in_progress && has_grown && handed_out > self.kept;
         if is_due {
-            (self.is_under_way, self.is_urgent) = (true, false);
+            (self.is_in_progress, self.is_urgent) = (true, false);
             self.cuts.push_back(Cut { index: handed_out, handed_out_bytes: self.handed_out_bytes });
             self.draw_due_after();
         }
@@ -167,18 +167,18 @@ impl Compaction {
 
     /// Plans a snapshot that is only sent to a follower, unless another one is being made.
     pub(crate) fn request_copy(&mut self, last: EntryId, membership: Membership) -> Option<SnapshotPlan> {
-        let is_free = !std::mem::replace(&mut self.is_under_way, true);
+        let is_free = !std::mem::replace(&mut self.is_in_progress, true);
         is_free.then_some(SnapshotPlan { last, membership, saver: None })
     }
 
     /// Returns whether a snapshot is being made or installed.
-    pub(crate) const fn is_under_way(&self) -> bool {
-        self.is_under_way
+    pub(crate) const fn is_in_progress(&self) -> bool {
+        self.is_in_progress
     }
 
     /// Notes that the current snapshot has finished or failed.
     pub(crate) fn on_ended(&mut self) {
-        self.is_under_way = false;
+        self.is_in_progress = false;
     }
 
     /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may have

@@ -130,7 +130,7 @@ impl Driver {
                 self.compaction.on_ended();
                 self.compaction.on_kept(last);
                 self.counters.snapshots_made += 1;
-                self.snapshots_are_made();
+                self.on_snapshot_succeeded();
                 debug!(self.logger, "snapshot {last} is installed -> the log was compacted");
             }
             // The log has not changed. If the disk is broken, the next write will fail too and stop the node.

@@ -27,20 +27,20 @@ const IN_MEMORY_MAX: usize = 1 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 /// The number of ticks after which a copy is dropped if no follower has needed it. Until then, a database cannot free
 /// the old state that the copy refers to.
-const PATIENCE_TICKS: u32 = 200;
+const TIMEOUT_TICKS: u32 = 200;
 
 /// Shared between the storage, which is asked for a snapshot, and the driver, which has one made.
 #[derive(Clone, Default)]
-pub(crate) struct Copies(Arc<Mutex<Desk>>);
+pub(crate) struct StreamedSnapshots(Arc<Mutex<StreamState>>);
 
 #[derive(Default)]
-struct Desk {
+struct StreamState {
     is_wanted: bool,
     /// The snapshot for the next follower that needs one, and its age in ticks. Boxed, because most nodes never have one.
     ready: Option<Box<(Snapshot, u32)>>,
 }
 
-impl Copies {
+impl StreamedSnapshots {
     /// Returns whether a follower needs a snapshot. If so, the caller must have one made.
     pub(crate) fn take_wanted(&self) -> bool {
         std::mem::take(&mut self.0.lock().is_wanted)
@@ -48,13 +48,13 @@ impl Copies {
 
     pub(crate) fn put(&self, snapshot: Snapshot) {
         // Reset `is_wanted`, because the snapshot may have been asked for again while it was being made.
-        *self.0.lock() = Desk { is_wanted: false, ready: Some(Box::new((snapshot, 0))) };
+        *self.0.lock() = StreamState { is_wanted: false, ready: Some(Box::new((snapshot, 0))) };
     }
 
     pub(crate) fn on_tick(&self) {
         let mut desk = self.0.lock();
         desk.ready.iter_mut().for_each(|ready| ready.1 += 1);
-        desk.ready.take_if(|ready| ready.1 > PATIENCE_TICKS);
+        desk.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
     }
 
     /// Takes the copy that replaces the receipt `kept`, for a log that begins at `first`.
@@ -69,12 +69,12 @@ impl Copies {
 }
 
 /// The storage that the consensus algorithm reads. It returns copies of the state instead of receipts.
-pub(crate) struct CopyingStorage<S> {
+pub(crate) struct StreamingStorage<S> {
     pub(crate) storage: S,
-    pub(crate) copies: Copies,
+    pub(crate) copies: StreamedSnapshots,
 }
 
-impl<S: Storage> Storage for CopyingStorage<S> {
+impl<S: Storage> Storage for StreamingStorage<S> {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         self.storage.initial_state()
     }

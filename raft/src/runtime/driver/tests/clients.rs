@@ -1,7 +1,7 @@
 //! The outcomes that clients get when their leader steps down or their node stops.
 
 use super::*;
-use crate::runtime::driver::memory_budget::Budget;
+use crate::runtime::driver::memory_budget::MemoryBudget;
 
 #[test]
 fn a_deposed_leader_tells_what_surely_was_not_done() {
@@ -25,7 +25,7 @@ fn a_deposed_leader_tells_what_surely_was_not_done() {
 
 #[test]
 fn leaders_on_one_server_share_a_limit_that_does_not_shut_out_a_quiet_one() {
-    let budget = Budget::of(2_000);
+    let budget = MemoryBudget::of(2_000);
     let [mut busy, mut quiet] = [(); 2].map(|()| Cluster::new(3, &options()));
     for cluster in [&mut busy, &mut quiet] {
         cluster.node(1).limit_by(budget.share());

@@ -21,7 +21,7 @@ impl Timed {
 
     fn tick(&mut self) {
         self.now += options().tick;
-        self.cluster.nodes.iter_mut().for_each(|node| node.driver.keep_guard(self.now));
+        self.cluster.nodes.iter_mut().for_each(|node| node.driver.update_guard(self.now));
         self.cluster.tick(1);
     }
 

@@ -199,10 +199,10 @@ fn a_voter_that_never_catches_up_is_given_up_and_may_be_tried_again() {
     cluster.settle();
     cluster.tick(39);
     let mut second = cluster.operate(1, &MembershipGoal::Remove(NodeId(3)));
-    let under_way = RefusalReason::Membership(MembershipError::InProgress);
-    assert_eq!(second.try_take(), Some(refused(under_way, Some(1))));
+    let in_progress = RefusalReason::Membership(MembershipError::InProgress);
+    assert_eq!(second.try_take(), Some(refused(in_progress, Some(1))));
     let mut third = cluster.change(1, &add_voter(5));
-    assert_eq!(third.try_take(), Some(refused(under_way, Some(1))));
+    assert_eq!(third.try_take(), Some(refused(in_progress, Some(1))));
     assert_eq!(ticket.try_take(), None);
     cluster.tick(1);
     let error = MembershipError::NotCaughtUp { node: NodeId(4), rounds: 1, ticks: 40 };
@@ -316,8 +316,8 @@ fn a_voter_that_does_not_come_holds_up_nobody_who_is_wanted_later() {
     let mut ticket = cluster.operate(1, &set(&[1, 2, 3, 9]));
     cluster.tick(5);
     let mut same = cluster.operate(1, &set(&[1, 2, 3, 9]));
-    let under_way = RefusalReason::Membership(MembershipError::InProgress);
-    assert_eq!(same.try_take(), Some(refused(under_way, Some(1))));
+    let in_progress = RefusalReason::Membership(MembershipError::InProgress);
+    assert_eq!(same.try_take(), Some(refused(in_progress, Some(1))));
     assert_eq!(ticket.try_take(), None);
 
     let mut wider = cluster.operate(1, &set(&[1, 2, 3, 4, 9]));

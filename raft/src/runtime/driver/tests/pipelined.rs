@@ -30,7 +30,7 @@ struct Schedule {
 
 impl Slow {
     /// Collects the node's messages and jobs, without carrying out the jobs.
-    fn hand_out(&mut self, network: &mut Vec<Envelope>) {
+    fn handle_ready(&mut self, network: &mut Vec<Envelope>) {
         let mut outgoing = Outgoing::default();
         self.member.driver.run(&mut outgoing).unwrap();
         network.append(&mut outgoing);
@@ -101,7 +101,7 @@ impl Schedule {
         let slow = &mut self.nodes[node];
         match chosen {
             0..40 => self.deliver(),
-            40..60 => slow.hand_out(&mut self.network),
+            40..60 => slow.handle_ready(&mut self.network),
             60..75 => slow.write(count, &mut self.network),
             75..84 => slow.apply(count),
             84..86 => slow.make_snapshot(),
@@ -172,7 +172,7 @@ impl Schedule {
     fn calm(&mut self) {
         for _ in 0..1_000 {
             for slow in &mut self.nodes {
-                slow.hand_out(&mut self.network);
+                slow.handle_ready(&mut self.network);
                 slow.write(usize::MAX, &mut self.network);
                 slow.apply(usize::MAX);
                 slow.make_snapshot();

@@ -15,7 +15,7 @@ const WAIT_MAX: u64 = 64;
 
 /// Whether the storage is full.
 #[derive(Default)]
-pub(crate) struct Room {
+pub(crate) struct DiskFull {
     /// `None` while there is room. Boxed, because that is usual.
     shortage: Option<Box<Shortage>>,
     alarm: Alarm,
@@ -29,23 +29,23 @@ struct Shortage {
     /// The number of attempts since the storage became full.
     looks: usize,
     /// The tick of the next attempt, and the wait after it.
-    next_look: u64,
+    next_retry: u64,
     wait: u64,
 }
 
-impl Room {
+impl DiskFull {
     pub(crate) fn is_short(&self) -> bool {
         self.shortage.is_some()
     }
 
     /// Returns whether it is time for another attempt. Each wait is twice as long as the one before.
-    fn take_time_to_look(&mut self, now: u64) -> bool {
-        let Some(shortage) = self.shortage.as_mut().filter(|shortage| now >= shortage.next_look) else {
+    fn take_retry_due(&mut self, now: u64) -> bool {
+        let Some(shortage) = self.shortage.as_mut().filter(|shortage| now >= shortage.next_retry) else {
             return false;
         };
         shortage.looks += 1;
         shortage.wait = (2 * shortage.wait).clamp(1, WAIT_MAX);
-        shortage.next_look = now + shortage.wait;
+        shortage.next_retry = now + shortage.wait;
         true
     }
 
@@ -57,51 +57,51 @@ impl Room {
 
 impl Driver {
     /// Processes the writer's report: the reason why the storage is full, or `None` if it has room.
-    pub(crate) fn note_room(&mut self, shortage: Option<String>) {
-        if shortage.is_none() && !self.room.is_short() {
+    pub(crate) fn record_disk_space(&mut self, shortage: Option<String>) {
+        if shortage.is_none() && !self.disk_full.is_short() {
             return;
         }
         self.raw.set_storage_full(shortage.is_some());
         if let Some(reason) = shortage {
-            self.room.shortage.get_or_insert_default().reason = reason;
+            self.disk_full.shortage.get_or_insert_default().reason = reason;
             return self.warn_of_full_storage();
         }
-        self.room.shortage = None;
-        if let Some(lasted) = self.room.alarm.clear(self.time()) {
+        self.disk_full.shortage = None;
+        if let Some(lasted) = self.disk_full.alarm.clear(self.time()) {
             info!(self.logger, # "resolved", "the disk has free space again, after {lasted:.0?}: commands are accepted");
         }
     }
 
     fn warn_of_full_storage(&mut self) {
         let now = self.time();
-        if let Some(Shortage { reason, .. }) = self.room.shortage.as_deref()
-            && self.room.alarm.raise(now)
+        if let Some(Shortage { reason, .. }) = self.disk_full.shortage.as_deref()
+            && self.disk_full.alarm.raise(now)
         {
             warn!(self.logger, "the disk is full, so this node refuses commands: free some space ({reason})");
         }
     }
 
     /// Checks for free space in some ticks while the storage is full.
-    pub(crate) fn tick_room(&mut self) {
-        if !self.room.take_time_to_look(self.counters.ticks) {
+    pub(crate) fn tick_disk_full(&mut self) {
+        if !self.disk_full.take_retry_due(self.counters.ticks) {
             return;
         }
         self.warn_of_full_storage();
-        self.write_jobs.push(WriteJob::LookForRoom);
-        if self.room.looks() == 1 {
+        self.write_jobs.push(WriteJob::ReclaimSpace);
+        if self.disk_full.looks() == 1 {
             // A snapshot allows the storage to reuse old segments of the log for the next entries.
             self.hurry_snapshot();
         }
         if self.raw.role() == RoleKind::Leader {
-            self.hand_over_for_room();
+            self.transfer_if_disk_full();
         }
     }
 
     /// Tries to transfer leadership to a node that may have room. A node that is full does not take over, so this tries
     /// another one each time.
-    fn hand_over_for_room(&mut self) {
+    fn transfer_if_disk_full(&mut self) {
         let successors = self.successors();
-        let Some((to, _)) = successors.get(self.room.looks() % successors.len().max(1)) else { return };
+        let Some((to, _)) = successors.get(self.disk_full.looks() % successors.len().max(1)) else { return };
         match self.raw.transfer_leader(*to) {
             Ok(()) => debug!(self.logger, "storage is full -> try to transfer leadership"; "to" => %to),
             Err(error) => debug!(self.logger, "{error} -> stay the leader with full storage"),
@@ -115,10 +115,10 @@ mod tests {
 
     #[test]
     fn room_is_looked_for_ever_more_rarely_and_not_at_all_if_there_is_some() {
-        let mut room = Room::default();
-        assert!(!room.take_time_to_look(5));
-        room.shortage = Some(Box::default());
-        let looks: Vec<_> = (5..300).filter(|now| room.take_time_to_look(*now)).collect();
+        let mut disk_full = DiskFull::default();
+        assert!(!disk_full.take_retry_due(5));
+        disk_full.shortage = Some(Box::default());
+        let looks: Vec<_> = (5..300).filter(|now| disk_full.take_retry_due(*now)).collect();
         assert_eq!(looks, [5, 6, 8, 12, 20, 36, 68, 132, 196, 260]);
     }
 }

@@ -26,7 +26,7 @@ pub struct Writer<W: StorageWriter> {
     wants_sync: bool,
     /// The work since the last report.
     report: WriteReport,
-    /// If the storage is full, the reason. Then only [`WriteJob::LookForRoom`] tries again, because an attempt may be
+    /// If the storage is full, the reason. Then only [`WriteJob::ReclaimSpace`] tries again, because an attempt may be
     /// expensive.
     shortage: Option<String>,
     failure: Option<StopReason>,
@@ -89,7 +89,7 @@ impl<W: StorageWriter> Writer<W> {
     /// # Errors
     /// As [`run`](Self::run).
     pub fn stage(&mut self, jobs: impl IntoIterator<Item = WriteJob>) -> Result<(), StopReason> {
-        self.guard(|writer| writer.carry_out(jobs.into_iter()))
+        self.guard(|writer| writer.execute(jobs.into_iter()))
     }
 
     /// The second half of [`run`](Self::run): makes the staged writes durable, and returns a report of all work since
@@ -121,10 +121,10 @@ impl<W: StorageWriter> Writer<W> {
         result
     }
 
-    fn carry_out(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
+    fn execute(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
         if self.shortage.is_none() {
             self.write_all(jobs)?;
-        } else if self.put_aside(jobs) {
+        } else if self.defer_job(jobs) {
             self.storage.reclaim_space();
             let waiting = std::mem::take(&mut self.waiting);
             self.write_all(waiting.into_iter())?;
@@ -139,7 +139,7 @@ impl<W: StorageWriter> Writer<W> {
         while let Some(job) = jobs.next() {
             self.write(job)?;
             if self.shortage.is_some() {
-                self.put_aside(jobs);
+                self.defer_job(jobs);
                 break;
             }
         }
@@ -161,13 +161,13 @@ impl<W: StorageWriter> Writer<W> {
                 self.make_durable()?;
                 self.compact(*snapshot, keep);
             }
-            WriteJob::LookForRoom => self.storage.reclaim_space(),
+            WriteJob::ReclaimSpace => self.storage.reclaim_space(),
         }
         Ok(())
     }
 
     /// Keeps writes until there is room. Returns whether the storage should look for room now.
-    fn put_aside(&mut self, jobs: impl Iterator<Item = WriteJob>) -> bool {
+    fn defer_job(&mut self, jobs: impl Iterator<Item = WriteJob>) -> bool {
         let mut is_worth_while = false;
         for job in jobs {
             match job {
@@ -175,7 +175,7 @@ impl<W: StorageWriter> Writer<W> {
                 WriteJob::Compact { snapshot, keep } => {
                     is_worth_while |= self.compact(*snapshot, keep);
                 }
-                WriteJob::LookForRoom => is_worth_while = true,
+                WriteJob::ReclaimSpace => is_worth_while = true,
             }
         }
         is_worth_while

@@ -26,7 +26,7 @@ pub(crate) struct PendingWrite {
 }
 
 impl PendingWrite {
-    fn says_the_same(&self, other: &Self) -> bool {
+    fn has_same_effect(&self, other: &Self) -> bool {
         let only_says = |write: &Self| !write.must_sync && write.restore.is_none();
         only_says(self) && only_says(other) && self.messages == other.messages
     }
@@ -37,7 +37,7 @@ impl PendingWrites {
         // A leader repeats its question to a follower whose disk is full or slow, and gets the same answer each time.
         // Keep the answer only once, so that memory does not grow for as long as this takes.
         if let Some(last) = self.readys.back_mut()
-            && last.says_the_same(&write)
+            && last.has_same_effect(&write)
         {
             last.number = write.number;
             return;

@@ -15,16 +15,16 @@ struct Disk {
     calls: Arc<Mutex<Vec<&'static str>>>,
     how_it_ends: fn() -> Result<(), StorageError>,
     /// The number of `Ready`s for which there is room.
-    room: Arc<Mutex<usize>>,
+    disk_full: Arc<Mutex<usize>>,
 }
 
 impl Disk {
     fn new(how_it_ends: fn() -> Result<(), StorageError>) -> Self {
-        Self { calls: Arc::default(), how_it_ends, room: Arc::new(Mutex::new(usize::MAX)) }
+        Self { calls: Arc::default(), how_it_ends, disk_full: Arc::new(Mutex::new(usize::MAX)) }
     }
 
     fn with_room_for(readys: usize) -> Self {
-        Self { room: Arc::new(Mutex::new(readys)), ..Self::new(|| Ok(())) }
+        Self { disk_full: Arc::new(Mutex::new(readys)), ..Self::new(|| Ok(())) }
     }
 
     fn calls(&self) -> Vec<&'static str> {
@@ -40,12 +40,12 @@ impl StorageWriter for Disk {
     }
 
     fn stage(&mut self, _ready: &Ready) -> Result<(), StorageError> {
-        let mut room = self.room.lock();
-        if *room == 0 {
+        let mut disk_full = self.disk_full.lock();
+        if *disk_full == 0 {
             self.calls.lock().push("refuse");
             return Err(StorageError::Full(io::ErrorKind::StorageFull.into()));
         }
-        *room -= 1;
+        *disk_full -= 1;
         self.calls.lock().push("stage");
         Ok(())
     }
@@ -140,11 +140,11 @@ fn what_does_not_fit_waits_in_its_order_and_is_not_reported() {
     assert_eq!((report.readys, report.shortage.is_some()), (0, true));
     assert_eq!(disk.calls(), [""; 0], "it is tried only when somebody asks");
 
-    *disk.room.lock() = 2;
-    let report = writer.run([WriteJob::LookForRoom, write(5, true)]).unwrap();
+    *disk.disk_full.lock() = 2;
+    let report = writer.run([WriteJob::ReclaimSpace, write(5, true)]).unwrap();
     assert_eq!((report.number, report.readys, report.shortage.is_some()), (3, 2, true));
-    *disk.room.lock() = usize::MAX;
-    let report = writer.run([WriteJob::LookForRoom]).unwrap();
+    *disk.disk_full.lock() = usize::MAX;
+    let report = writer.run([WriteJob::ReclaimSpace]).unwrap();
     assert_eq!((report.number, report.readys, report.shortage), (5, 2, None));
 }
 

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The calls to the storages of all nodes, in their order.
 type Calls = Arc<Mutex<Vec<String>>>;
@@ -93,38 +93,38 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let errands = BlockingPool::new("test".to_owned(), 1);
-        Self { thread: WriterThread::new("test".to_owned(), errands), calls: Calls::default() }
+        let pool = BlockingPool::new("test".to_owned(), 1);
+        Self { thread: WriterThread::new("test".to_owned(), pool), calls: Calls::default() }
     }
 
     fn disk(&self, name: &'static str) -> Disk {
         Disk { name, calls: Arc::clone(&self.calls), stands_still: None, how_it_ends: || Ok(()) }
     }
 
-    fn add(&self, disk: Disk) -> (LaneSender, Mail<Control>) {
+    fn add(&self, disk: Disk) -> (WriteQueueSender, Mail<Control>) {
         let (to_loop, control) = channel();
         let to_loop = LoopSender::new(to_loop, &LoopWaker::NOOP);
-        let lane = self.thread.add(Writer::new(disk), Arc::new(Measurements::new()), to_loop).unwrap();
-        (lane, control)
+        let write_queue = self.thread.add(Writer::new(disk), Arc::new(NodeMetrics::new()), to_loop).unwrap();
+        (write_queue, control)
     }
 
     /// Adds a node whose first write blocks the thread until the test continues it.
-    fn add_slow(&self, name: &'static str) -> (LaneSender, Sender<()>) {
+    fn add_slow(&self, name: &'static str) -> (WriteQueueSender, Sender<()>) {
         let ((told, has_begun), (go_on, may_go_on)) = (bounded(1), bounded(1));
         let mut disk = self.disk(name);
         disk.stands_still = Some((told, may_go_on));
-        let (lane, _) = self.add(disk);
-        lane.send([write(1, 1)].into_iter());
+        let (write_queue, _) = self.add(disk);
+        write_queue.send([write(1, 1)].into_iter());
         has_begun.recv().unwrap();
         self.calls.lock().clear();
-        (lane, go_on)
+        (write_queue, go_on)
     }
 }
 
 /// Returns the number of the last `Ready` in the next report, or the reason why the node must stop.
 fn told(control: &mut Mail<Control>) -> Result<u64, StopReason> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         match control.take() {
             Some(Control::Written(report)) => return Ok(report.number),
             Some(Control::Failed(reason)) => return Err(reason),
@@ -140,7 +140,7 @@ fn all_nodes_that_wait_stage_before_the_first_of_them_syncs() {
     let (_slow, go_on) = bench.add_slow("slow");
     let mut nodes = ["a", "b", "c"].map(|name| bench.add(bench.disk(name)));
     for number in 1..=2 {
-        nodes.iter().for_each(|(lane, _)| lane.send([write(number, 1)].into_iter()));
+        nodes.iter().for_each(|(write_queue, _)| write_queue.send([write(number, 1)].into_iter()));
     }
     go_on.send(()).unwrap();
     nodes.iter_mut().for_each(|(_, control)| assert_eq!(told(control).unwrap(), 2));
@@ -162,12 +162,14 @@ fn a_storage_that_fails_or_panics_is_dropped_and_the_others_go_on() {
         (bench.add(broken), bench.add(panicking));
     let (sound, mut control) = bench.add(bench.disk("sound"));
     for number in 1..=3 {
-        [&broken, &panicking, &sound].iter().for_each(|lane| lane.send([write(number, 1)].into_iter()));
+        [&broken, &panicking, &sound]
+            .iter()
+            .for_each(|write_queue| write_queue.send([write(number, 1)].into_iter()));
         assert_eq!(told(&mut control).unwrap(), number);
     }
     assert!(told(&mut broken_control).unwrap_err().to_string().contains("on fire"));
     assert!(told(&mut panic_control).unwrap_err().to_string().contains("ouch"));
-    assert!(broken.close().join(PATIENCE) && panicking.close().join(PATIENCE));
+    assert!(broken.close().join(TIMEOUT) && panicking.close().join(TIMEOUT));
     let count = |call: &str| bench.calls.lock().iter().filter(|other| *other == call).count();
     assert_eq!((count("broken syncs"), count("panicking syncs"), count("sound syncs")), (1, 1, 3));
     assert_eq!((count("broken ends"), count("panicking ends"), count("sound ends")), (1, 1, 0));
@@ -177,16 +179,16 @@ fn a_storage_that_fails_or_panics_is_dropped_and_the_others_go_on() {
 fn what_waits_is_written_before_the_end_and_then_the_storage_is_dropped() {
     let bench = Bench::new();
     let (_slow, go_on) = bench.add_slow("slow");
-    let (lane, _control) = bench.add(bench.disk("a"));
-    lane.send([write(7, 1)].into_iter());
-    let closed = lane.close();
+    let (write_queue, _control) = bench.add(bench.disk("a"));
+    write_queue.send([write(7, 1)].into_iter());
+    let closed = write_queue.close();
     go_on.send(()).unwrap();
-    assert!(closed.join(PATIENCE));
+    assert!(closed.join(TIMEOUT));
     let calls = bench.calls.lock().clone();
     assert!(calls.ends_with(&["a stages 7", "a syncs", "a ends"].map(str::to_owned)), "{calls:?}");
 
     let (idle, _control) = bench.add(bench.disk("idle"));
-    assert!(idle.close().join(PATIENCE));
+    assert!(idle.close().join(TIMEOUT));
     assert_eq!(bench.calls.lock().last().map(String::as_str), Some("idle ends"));
 }
 
@@ -194,9 +196,9 @@ fn what_waits_is_written_before_the_end_and_then_the_storage_is_dropped() {
 fn who_waits_too_long_for_the_end_drops_the_rest() {
     let bench = Bench::new();
     let (_slow, go_on) = bench.add_slow("slow");
-    let (lane, _control) = bench.add(bench.disk("a"));
-    lane.send([write(1, 1)].into_iter());
-    assert!(!lane.close().join(Duration::ZERO));
+    let (write_queue, _control) = bench.add(bench.disk("a"));
+    write_queue.send([write(1, 1)].into_iter());
+    assert!(!write_queue.close().join(Duration::ZERO));
     let (next, mut control) = bench.add(bench.disk("b"));
     next.send([write(1, 1)].into_iter());
     go_on.send(()).unwrap();

@@ -55,8 +55,8 @@ fn a_command_wakes_the_group_and_waits_for_nothing() {
         assert!(matches!(ticket.try_take(), Some(Outcome::Applied(count)) if count == round + 1));
         servers.pass(1);
         assert!((0..3).all(|server| !servers.is_quiesced(server)));
-        let patience = servers.until_asleep();
-        assert!((ELECTION_TICKS..2 * ELECTION_TICKS).contains(&patience), "{patience}");
+        let timeout = servers.until_asleep();
+        assert!((ELECTION_TICKS..2 * ELECTION_TICKS).contains(&timeout), "{timeout}");
     }
     assert_eq!(servers.leader(), Some(leader));
 }
@@ -133,11 +133,14 @@ fn a_process_that_is_replaced_within_a_moment_finds_the_group_awake() {
 #[test]
 fn a_follower_that_cannot_hear_the_leaders_server_gets_no_votes_while_the_leader_is_alive() {
     let (mut servers, leader) = asleep(DEFAULT);
-    let [deaf, hearing] = others(leader);
+    let [deaf, last_contact] = others(leader);
     servers.cuts = vec![(leader, deaf), (deaf, leader)];
     servers.pass(300);
     assert_eq!(servers.leader(), Some(leader));
-    assert_eq!(servers.process(hearing).main_loop.driver().raw().leader(), Some(NodeId(leader as u64 + 1)));
+    assert_eq!(
+        servers.process(last_contact).main_loop.driver().raw().leader(),
+        Some(NodeId(leader as u64 + 1))
+    );
     servers.cuts.clear();
     servers.until_asleep();
 }

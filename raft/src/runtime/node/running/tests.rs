@@ -13,8 +13,8 @@ use crate::{
         driver::{Driver, jobs::Questions},
         main_loop::mailbox::{Control, PeerEvent, Request, Senders, channels},
         node::{
-            executors::{ApplyPort, WritePort},
-            stall_detector::SlowTurns,
+            executors::{ApplyExecutor, WriteExecutor},
+            stall_detector::StallDetector,
         },
         options::Options,
         request::{
@@ -27,7 +27,7 @@ use crate::{
         test_state_machine::Journal,
     },
     transport::Transport,
-    util::latch::Alive,
+    util::latch::LatchGuard,
 };
 
 mod leases;
@@ -101,24 +101,24 @@ impl Bench {
         let effects = NodeEffects {
             transport: Box::new(sent.clone()),
             clients: applier.clients(),
-            writer: WritePort::InLine(Box::new(writer)),
-            applier: ApplyPort::InLine(Box::new(applier)),
+            writer: WriteExecutor::InLine(Box::new(writer)),
+            applier: ApplyExecutor::InLine(Box::new(applier)),
             to_control: senders.control.clone(),
             clock: FailureDetector::default(),
-            measurements: Arc::clone(&senders.shared.measurements),
-            slow_turns: SlowTurns::new(TICK, logger),
+            metrics: Arc::clone(&senders.shared.metrics),
+            stall_detector: StallDetector::new(TICK, logger),
             snapshots: BlockingPool::new("test".to_owned(), 1),
             snapshot: None,
-            seat: None,
+            registration: None,
         };
         let node = Parts {
             main_loop: MainLoop::new(driver, mailbox, Duration::ZERO),
             effects,
-            gate: Arc::clone(&senders.requests),
+            request_sender: Arc::clone(&senders.requests),
             shared: Arc::clone(&senders.shared),
             stop_timeout: options.stop_timeout,
             ends: BlockingPool::new("test".to_owned(), 1),
-            alive: Alive::new().0,
+            alive: LatchGuard::new().0,
         };
         Self { node, senders, sent }
     }

@@ -15,7 +15,7 @@ const RETURNS: u32 = 3;
 const PROCESSES_MAX: usize = 4;
 
 /// The processes of each peer that have connected recently.
-pub(crate) struct PeerProcesses {
+pub(crate) struct DuplicateDetector {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// How long a process is considered running after its last greeting. This is longer than the time between two of
     /// its attempts to connect.
@@ -25,34 +25,34 @@ pub(crate) struct PeerProcesses {
 #[derive(Default)]
 struct Peer {
     /// The processes, latest first, and until when each is considered running.
-    processes: Vec<(u64, Deadline)>,
+    duplicates: Vec<(u64, Deadline)>,
     /// How often a process has returned after another one.
     returns: u32,
 }
 
-impl PeerProcesses {
+impl DuplicateDetector {
     pub(crate) fn new(memory: Duration) -> Self {
         Self { peers: Mutex::default(), memory }
     }
 
     /// Records a greeting of a process of `node`. Returns whether another process of that node is running too.
-    pub(crate) fn are_twins(&self, node: NodeId, life: u64) -> bool {
-        self.peers.lock().entry(node).or_default().hear(life, Deadline::after(self.memory))
+    pub(crate) fn is_duplicate(&self, node: NodeId, boot_id: u64) -> bool {
+        self.peers.lock().entry(node).or_default().receive(boot_id, Deadline::after(self.memory))
     }
 }
 
 impl Peer {
-    fn hear(&mut self, life: u64, until: Deadline) -> bool {
-        self.processes.retain(|(other, until)| *other == life || !until.has_passed());
-        if self.processes.iter().all(|(other, _)| *other == life) {
+    fn receive(&mut self, boot_id: u64, until: Deadline) -> bool {
+        self.duplicates.retain(|(other, until)| *other == boot_id || !until.has_passed());
+        if self.duplicates.iter().all(|(other, _)| *other == boot_id) {
             // There is only one process, or the other one was stopped.
             self.returns = 0;
         }
-        let before = self.processes.iter().position(|(other, _)| *other == life);
+        let before = self.duplicates.iter().position(|(other, _)| *other == boot_id);
         self.returns += u32::from(before.is_some_and(|before| before > 0));
-        before.map(|before| self.processes.remove(before));
-        self.processes.insert(0, (life, until));
-        self.processes.truncate(PROCESSES_MAX);
+        before.map(|before| self.duplicates.remove(before));
+        self.duplicates.insert(0, (boot_id, until));
+        self.duplicates.truncate(PROCESSES_MAX);
         self.returns >= RETURNS
     }
 }
@@ -64,31 +64,31 @@ mod tests {
     const NODE: NodeId = NodeId(2);
     const LONG: Duration = Duration::from_secs(3600);
 
-    fn told(processes: &PeerProcesses, heard: &[u64]) -> Vec<bool> {
-        heard.iter().map(|life| processes.are_twins(NODE, *life)).collect()
+    fn told(duplicates: &DuplicateDetector, heard: &[u64]) -> Vec<bool> {
+        heard.iter().map(|boot_id| duplicates.is_duplicate(NODE, *boot_id)).collect()
     }
 
     #[test]
     fn a_node_that_is_restarted_again_and_again_runs_once() {
-        let processes = PeerProcesses::new(LONG);
-        assert_eq!(told(&processes, &[1, 1, 2, 2, 3, 4, 5, 6, 6, 7]), [false; 10]);
+        let duplicates = DuplicateDetector::new(LONG);
+        assert_eq!(told(&duplicates, &[1, 1, 2, 2, 3, 4, 5, 6, 6, 7]), [false; 10]);
     }
 
     #[test]
     fn a_greeting_that_comes_late_makes_no_twins() {
-        assert_eq!(told(&PeerProcesses::new(LONG), &[1, 2, 1, 2, 2, 2]), [false; 6]);
+        assert_eq!(told(&DuplicateDetector::new(LONG), &[1, 2, 1, 2, 2, 2]), [false; 6]);
     }
 
     #[test]
     fn two_processes_that_are_heard_in_turns_are_twins() {
-        let processes = PeerProcesses::new(LONG);
-        assert_eq!(told(&processes, &[1, 2, 1, 2, 1, 2, 1]), [false, false, false, false, true, true, true]);
-        assert!(!processes.are_twins(NodeId(3), 1), "another node is another matter");
+        let duplicates = DuplicateDetector::new(LONG);
+        assert_eq!(told(&duplicates, &[1, 2, 1, 2, 1, 2, 1]), [false, false, false, false, true, true, true]);
+        assert!(!duplicates.is_duplicate(NodeId(3), 1), "another node is another matter");
     }
 
     #[test]
     fn when_one_has_fallen_silent_the_other_is_heard_again() {
-        let processes = PeerProcesses::new(Duration::ZERO);
-        assert_eq!(told(&processes, &[1, 2, 1, 2, 1, 2, 1]), [false; 7]);
+        let duplicates = DuplicateDetector::new(Duration::ZERO);
+        assert_eq!(told(&duplicates, &[1, 2, 1, 2, 1, 2, 1]), [false; 7]);
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Incarnations {
 
 /// Why a peer is refused.
 #[derive(Debug)]
-pub(crate) enum Stranger {
+pub(crate) enum IncarnationError {
     /// Its incarnation is different from the known one.
     Changed { known: u64 },
     /// The peer is new, and its incarnation could not be stored.
@@ -50,11 +50,16 @@ impl Incarnations {
 
     /// Checks that `node` has the known incarnation. If the node is new and one of the peers, its incarnation is
     /// stored.
-    pub(crate) fn check(&self, node: NodeId, incarnation: u64, is_ours: bool) -> Result<(), Stranger> {
+    pub(crate) fn check(
+        &self,
+        node: NodeId,
+        incarnation: u64,
+        is_ours: bool,
+    ) -> Result<(), IncarnationError> {
         let mut known = self.known.lock();
         match known.get(&node) {
             Some(before) if *before == incarnation => Ok(()),
-            Some(before) => Err(Stranger::Changed { known: *before }),
+            Some(before) => Err(IncarnationError::Changed { known: *before }),
             // Do not store unknown callers, because they could claim any number of ids.
             None if !is_ours => Ok(()),
             None => {
@@ -66,7 +71,7 @@ impl Incarnations {
                 // either.
                 written.map_err(|error| {
                     known.remove(&node);
-                    Stranger::IncarnationNotSaved(error)
+                    IncarnationError::IncarnationNotSaved(error)
                 })
             }
         }
@@ -127,7 +132,7 @@ mod tests {
         let incarnations = Incarnations::open(None).unwrap();
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 7, true).is_ok());
-        assert!(matches!(incarnations.check(NODE, 8, true), Err(Stranger::Changed { known: 7 })));
+        assert!(matches!(incarnations.check(NODE, 8, true), Err(IncarnationError::Changed { known: 7 })));
         assert!(incarnations.check(NODE, 7, true).is_ok(), "whoever lies changes nothing");
     }
 
@@ -147,7 +152,7 @@ mod tests {
         assert!(before.check(NodeId(u64::MAX), u64::MAX, true).is_ok());
         let after = Incarnations::open(file).unwrap();
         assert_eq!(*after.known.lock(), BTreeMap::from([(NODE, 7), (NodeId(u64::MAX), u64::MAX)]));
-        assert!(matches!(after.check(NODE, 8, true), Err(Stranger::Changed { known: 7 })));
+        assert!(matches!(after.check(NODE, 8, true), Err(IncarnationError::Changed { known: 7 })));
         fs::remove_dir_all(directory).unwrap();
     }
 
@@ -156,7 +161,10 @@ mod tests {
         let directory = directory("lost");
         let incarnations = Incarnations::open(Some(directory.join("no/such/folder"))).unwrap();
         for _ in 0..2 {
-            assert!(matches!(incarnations.check(NODE, 7, true), Err(Stranger::IncarnationNotSaved(_))));
+            assert!(matches!(
+                incarnations.check(NODE, 7, true),
+                Err(IncarnationError::IncarnationNotSaved(_))
+            ));
         }
         fs::remove_dir_all(directory).unwrap();
     }

@@ -19,23 +19,23 @@ use super::{
         read_first_bytes,
     },
     options::TcpOptions,
-    security::{Channel, noise::Secured},
+    security::{Channel, noise::NoiseChannel},
     sockets::Socket,
     statistics::ConnectionRefusal,
 };
 use crate::{consensus::NodeId, env::sync::RwLock};
-use duplicate_nodes::PeerProcesses;
-use incarnations::{Incarnations, Stranger};
+use duplicate_nodes::DuplicateDetector;
+use incarnations::{IncarnationError, Incarnations};
 
-const WELCOME: u8 = 0;
+const ACCEPTED: u8 = 0;
 
 /// One side of a handshake.
-pub(super) struct Introduction<'a> {
+pub(super) struct Handshake<'a> {
     pub(super) own: Identity,
     /// The random number of this process.
-    pub(super) life: u64,
+    pub(super) boot_id: u64,
     pub(super) incarnations: &'a Incarnations,
-    pub(super) processes: &'a PeerProcesses,
+    pub(super) duplicates: &'a DuplicateDetector,
     /// Nodes that are refused.
     pub(super) removed: &'a RwLock<BTreeSet<NodeId>>,
     /// Clusters that have ended, and whose state this node's cluster has taken over.
@@ -60,36 +60,36 @@ pub(super) struct Caller {
 
 /// The limits of the other side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Terms {
+pub(super) struct PeerLimits {
     /// The maximum size of a message.
     pub(super) max_message_bytes: usize,
     /// How long the other side waits for data before it considers the connection broken.
     pub(super) idle: Duration,
 }
 
-impl Terms {
+impl PeerLimits {
     fn of(answer: &Hello) -> Self {
         let max_message_bytes = usize::try_from(answer.max_message_bytes).unwrap_or(usize::MAX);
         Self { max_message_bytes, idle: Duration::from_millis(answer.idle_millis.into()) }
     }
 }
 
-impl Introduction<'_> {
+impl Handshake<'_> {
     /// Performs the handshake as the caller of the node `expected`.
     pub(super) fn call(
         &self,
         channel: &mut dyn Channel,
         expected: NodeId,
         purpose: Purpose,
-    ) -> Result<Terms, HandshakeError> {
-        self.say(channel, purpose.word(), expected)?;
-        let answer = self.hear(channel)?;
+    ) -> Result<PeerLimits, HandshakeError> {
+        self.send(channel, purpose.code(), expected)?;
+        let answer = self.receive(channel)?;
         if answer.own.node == NodeId(0) {
             // The server has no node yet, so there is no identity to check.
-            return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(answer.word)));
+            return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(answer.code)));
         }
         check_version(&answer)?;
-        if ConnectionRefusal::of(answer.word) == ConnectionRefusal::Predecessor {
+        if ConnectionRefusal::of(answer.code) == ConnectionRefusal::Predecessor {
             return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::Predecessor));
         }
         // Check the identity before the answer, because a wrong identity explains more than the reason for a refusal.
@@ -97,8 +97,8 @@ impl Introduction<'_> {
         self.check_node(answer.own.node, expected)?;
         self.check_proof(&answer.own, channel)?;
         self.check_incarnation(&answer, true)?;
-        match answer.word {
-            WELCOME => Ok(Terms::of(&answer)),
+        match answer.code {
+            ACCEPTED => Ok(PeerLimits::of(&answer)),
             reason => Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(reason))),
         }
     }
@@ -107,15 +107,15 @@ impl Introduction<'_> {
     pub(super) fn connect_as_client(
         &self,
         channel: &mut dyn Channel,
-    ) -> Result<(Terms, Option<u64>), HandshakeError> {
-        self.say(channel, Purpose::Client.word(), NodeId(0))?;
-        let answer = self.hear(channel)?;
+    ) -> Result<(PeerLimits, Option<u64>), HandshakeError> {
+        self.send(channel, Purpose::Client.code(), NodeId(0))?;
+        let answer = self.receive(channel)?;
         check_version(&answer)?;
         let (expected, found) = (self.own.cluster, answer.own.cluster);
-        if answer.word == WELCOME {
-            return Ok((Terms::of(&answer), Some(found).filter(|found| *found != 0)));
+        if answer.code == ACCEPTED {
+            return Ok((PeerLimits::of(&answer), Some(found).filter(|found| *found != 0)));
         }
-        let refusal = ConnectionRefusal::of(answer.word);
+        let refusal = ConnectionRefusal::of(answer.code);
         Err(if refusal == ConnectionRefusal::Cluster {
             HandshakeError::OtherCluster { expected, found }
         } else if refusal == ConnectionRefusal::NotReady && expected != 0 && found != 0 && found != expected {
@@ -131,15 +131,15 @@ impl Introduction<'_> {
         channel: &mut dyn Channel,
         is_ours: impl FnOnce(NodeId) -> bool,
     ) -> Result<Caller, HandshakeError> {
-        let call = self.hear(channel).inspect_err(|error| {
+        let call = self.receive(channel).inspect_err(|error| {
             // A node that uses a secret or TLS can read enough of this answer to report the reason.
             if let HandshakeError::Protection { .. } = error {
-                let _told = self.say(channel, error.refusal().word(), NodeId(0));
+                let _told = self.send(channel, error.refusal().code(), NodeId(0));
             }
         })?;
         let checked = self.check_call(&call, channel, is_ours);
-        let answer = checked.as_ref().map_or_else(|error| error.refusal().word(), |_| WELCOME);
-        let said = self.say(channel, answer, call.own.node);
+        let answer = checked.as_ref().map_or_else(|error| error.refusal().code(), |_| ACCEPTED);
+        let said = self.send(channel, answer, call.own.node);
         // Report the reason for the refusal before an error of sending it. The caller may already have closed the
         // connection.
         let caller = checked?;
@@ -154,7 +154,7 @@ impl Introduction<'_> {
         is_ours: impl FnOnce(NodeId) -> bool,
     ) -> Result<Caller, HandshakeError> {
         check_version(call)?;
-        let (node, purpose) = (call.own.node, Purpose::of(call.word));
+        let (node, purpose) = (call.own.node, Purpose::of(call.code));
         if purpose == Some(Purpose::Client) {
             self.check_client(call.own.cluster)?;
             return Ok(Caller { node: NodeId(0), purpose: Purpose::Client });
@@ -212,36 +212,42 @@ impl Introduction<'_> {
 
     fn check_incarnation(&self, theirs: &Hello, is_ours: bool) -> Result<(), HandshakeError> {
         let Identity { node, incarnation, .. } = theirs.own;
-        self.incarnations.check(node, incarnation, is_ours).map_err(|stranger| match stranger {
-            Stranger::Changed { known } => HandshakeError::Incarnation { node, theirs: incarnation, known },
-            Stranger::IncarnationNotSaved(source) => HandshakeError::IncarnationNotSaved { node, source },
-        })?;
-        if is_ours && self.processes.are_twins(node, theirs.life) {
+        self.incarnations.check(node, incarnation, is_ours).map_err(
+            |unauthenticated| match unauthenticated {
+                IncarnationError::Changed { known } => {
+                    HandshakeError::Incarnation { node, theirs: incarnation, known }
+                }
+                IncarnationError::IncarnationNotSaved(source) => {
+                    HandshakeError::IncarnationNotSaved { node, source }
+                }
+            },
+        )?;
+        if is_ours && self.duplicates.is_duplicate(node, theirs.boot_id) {
             return Err(HandshakeError::DuplicateNode(node));
         }
         Ok(())
     }
 
-    fn say(&self, channel: &mut dyn Channel, word: u8, other: NodeId) -> io::Result<()> {
+    fn send(&self, channel: &mut dyn Channel, code: u8, other: NodeId) -> io::Result<()> {
         let (max_message_bytes, idle) = (self.max_message_bytes, self.idle.as_millis());
         let idle_millis = u32::try_from(idle).unwrap_or(u32::MAX);
-        let greeting = Hello {
+        let hello = Hello {
             version: VERSION,
-            word,
+            code,
             own: self.own,
             other,
             max_message_bytes,
             idle_millis,
-            life: self.life,
+            boot_id: self.boot_id,
         };
         let mut channel = channel.before(self.deadline);
-        channel.write_all(&greeting.to_bytes())?;
+        channel.write_all(&hello.to_bytes())?;
         channel.flush()
     }
 
-    fn hear(&self, channel: &mut dyn Channel) -> Result<Hello, HandshakeError> {
+    fn receive(&self, channel: &mut dyn Channel) -> Result<Hello, HandshakeError> {
         // Inside an encrypted connection, the greeting has the same format.
-        let bytes = read_first_bytes(&mut *channel.before(self.deadline), Protection::Nothing)?;
+        let bytes = read_first_bytes(&mut *channel.before(self.deadline), Protection::None)?;
         Hello::from_bytes(&bytes).map_err(|no_greeting| match no_greeting {
             InvalidHello::Foreign => HandshakeError::Foreign,
             InvalidHello::Damaged => HandshakeError::Damaged,
@@ -267,7 +273,7 @@ pub(super) fn secure_outbound(
         return Ok(Box::new(tls.call(socket, cluster, peer, deadline)?));
     }
     if let Some(secret) = &options.secret {
-        return Ok(Box::new(Secured::call(secret, socket, deadline)?));
+        return Ok(Box::new(NoiseChannel::call(secret, socket, deadline)?));
     }
     Ok(Box::new(socket))
 }
@@ -283,7 +289,7 @@ pub(super) fn secure_inbound(
         return Ok(Box::new(tls.answer(socket, deadline)?));
     }
     if let Some(secret) = &options.secret {
-        return Ok(Box::new(Secured::answer(secret, socket, deadline)?));
+        return Ok(Box::new(NoiseChannel::answer(secret, socket, deadline)?));
     }
     Ok(Box::new(socket))
 }
@@ -295,7 +301,7 @@ mod tests {
     #[test]
     fn whoever_refuses_a_node_that_lost_its_data_and_the_node_itself_are_told_the_way_out() {
         let refused = HandshakeError::Incarnation { node: NodeId(2), theirs: 9, known: 7 };
-        let told = HandshakeError::RefusedByPeer(ConnectionRefusal::of(refused.refusal().word()));
+        let told = HandshakeError::RefusedByPeer(ConnectionRefusal::of(refused.refusal().code()));
         for message in [refused.to_string(), told.to_string()] {
             assert!(
                 message.to_lowercase().contains("remove it from the cluster, and add it under a new id"),
@@ -307,7 +313,7 @@ mod tests {
     #[test]
     fn a_reason_survives_its_way_and_an_unknown_one_is_told_as_such() {
         for reason in ConnectionRefusal::ALL {
-            assert_eq!(ConnectionRefusal::of(reason.word()), *reason);
+            assert_eq!(ConnectionRefusal::of(reason.code()), *reason);
         }
         assert_eq!(ConnectionRefusal::of(200), ConnectionRefusal::Unknown);
     }

@@ -108,7 +108,7 @@ impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
         if is_timeout(&error) {
             Self::Silent
-        } else if error.get_ref().is_some_and(|cause| cause.is::<Altered>()) {
+        } else if error.get_ref().is_some_and(|cause| cause.is::<DecryptError>()) {
             Self::Damaged
         } else if error.kind() == io::ErrorKind::InvalidData {
             // Only TLS reports this kind of error.
@@ -122,10 +122,10 @@ impl From<io::Error> for HandshakeError {
 /// A record could not be decrypted. Somebody on the way has changed it, or has replayed data of another connection.
 #[derive(Debug, thiserror::Error)]
 #[error("the received data was changed on the network")]
-pub(crate) struct Altered;
+pub(crate) struct DecryptError;
 
-impl From<Altered> for io::Error {
-    fn from(altered: Altered) -> Self {
+impl From<DecryptError> for io::Error {
+    fn from(altered: DecryptError) -> Self {
         Self::new(io::ErrorKind::InvalidData, altered)
     }
 }

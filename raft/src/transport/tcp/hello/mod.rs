@@ -28,7 +28,7 @@ pub(super) struct Hello {
     pub(super) version: u16,
     /// In the caller's greeting, its [`Purpose`]. In the answer, 0 to accept the connection, or else the reason for
     /// refusing it.
-    pub(super) word: u8,
+    pub(super) code: u8,
     pub(super) own: Identity,
     pub(super) other: NodeId,
     /// The maximum size of a message that the sender of the greeting accepts.
@@ -37,14 +37,14 @@ pub(super) struct Hello {
     pub(super) idle_millis: u32,
     /// A random number that the sender's transport chose when it was started. It tells two processes with the same data
     /// apart.
-    pub(super) life: u64,
+    pub(super) boot_id: u64,
 }
 
 /// How a connection is protected. Its first bytes show this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Protection {
     /// The greeting is not encrypted.
-    Nothing,
+    None,
     /// Both sides first prove that they know the secret.
     Secret,
     /// The connection uses TLS.
@@ -58,7 +58,7 @@ impl Protection {
     /// Returns the protection that the first bytes of a connection show, or `None` if they are not from a node.
     pub(super) fn of(first: &[u8]) -> Option<Self> {
         match first {
-            _ if first.starts_with(&MAGIC) => Some(Self::Nothing),
+            _ if first.starts_with(&MAGIC) => Some(Self::None),
             _ if first.starts_with(&Self::SECRET_MAGIC) => Some(Self::Secret),
             // A TLS handshake or alert.
             [0x16 | 0x15, 3, ..] => Some(Self::Tls),
@@ -70,7 +70,7 @@ impl Protection {
 impl fmt::Display for Protection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Nothing => "neither a secret nor TLS",
+            Self::None => "neither a secret nor TLS",
             Self::Secret => "a secret",
             Self::Tls => "TLS",
         })
@@ -98,7 +98,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    pub(super) const fn word(self) -> u8 {
+    pub(super) const fn code(self) -> u8 {
         match self {
             Self::Messages => 1,
             Self::Snapshot => 3,
@@ -106,8 +106,8 @@ impl Purpose {
         }
     }
 
-    pub(super) const fn of(word: u8) -> Option<Self> {
-        match word {
+    pub(super) const fn of(code: u8) -> Option<Self> {
+        match code {
             1 => Some(Self::Messages),
             3 => Some(Self::Snapshot),
             4 => Some(Self::Client),
@@ -126,21 +126,21 @@ impl Hello {
         };
         put(&MAGIC);
         put(&self.version.to_be_bytes());
-        put(&[self.word, 0]);
+        put(&[self.code, 0]);
         put(&self.own.cluster.to_be_bytes());
         put(&self.own.node.0.to_be_bytes());
         put(&self.own.incarnation.to_be_bytes());
         put(&self.other.0.to_be_bytes());
         put(&self.max_message_bytes.to_be_bytes());
         put(&self.idle_millis.to_be_bytes());
-        put(&self.life.to_be_bytes());
+        put(&self.boot_id.to_be_bytes());
         let checksum = crc32fast::hash(&bytes[..LENGTH - 4]);
         bytes[LENGTH - 4..].copy_from_slice(&checksum.to_be_bytes());
         bytes
     }
 
     /// Decodes a greeting. A greeting of another version is decoded as far as the versions agree, which is up to
-    /// `word`.
+    /// `code`.
     pub(super) fn from_bytes(bytes: &[u8; LENGTH]) -> Result<Self, InvalidHello> {
         if bytes[..8] != MAGIC {
             return Err(InvalidHello::Foreign);
@@ -150,12 +150,12 @@ impl Hello {
         if version == VERSION && !is_whole {
             return Err(InvalidHello::Damaged);
         }
-        let word = bytes[10];
+        let code = bytes[10];
         let number = |at: usize| bytes[at..at + 8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         let small = |at: usize| bytes[at..at + 4].iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
         let own = Identity { cluster: number(12), node: NodeId(number(20)), incarnation: number(28) };
         let (other, max_message_bytes, idle_millis) = (NodeId(number(36)), small(44), small(48));
-        Ok(Self { version, word, own, other, max_message_bytes, idle_millis, life: number(52) })
+        Ok(Self { version, code, own, other, max_message_bytes, idle_millis, boot_id: number(52) })
     }
 }
 
@@ -186,28 +186,28 @@ pub(super) fn read_first_bytes(
 mod tests {
     use super::*;
 
-    fn greeting() -> Hello {
+    fn hello() -> Hello {
         let own = Identity { cluster: 0x0102_0304_0506_0708, node: NodeId(9), incarnation: u64::MAX };
-        let word = Purpose::Snapshot.word();
+        let code = Purpose::Snapshot.code();
         Hello {
             version: VERSION,
-            word,
+            code,
             own,
             other: NodeId(10),
             max_message_bytes: 0x0a0b_0c0d,
             idle_millis: 3000,
-            life: 0x1112_1314_1516_1718,
+            boot_id: 0x1112_1314_1516_1718,
         }
     }
 
     #[test]
     fn a_greeting_survives_its_way() {
-        assert_eq!(Hello::from_bytes(&greeting().to_bytes()), Ok(greeting()));
+        assert_eq!(Hello::from_bytes(&hello().to_bytes()), Ok(hello()));
     }
 
     #[test]
     fn the_bytes_are_those_of_the_table() {
-        let bytes = greeting().to_bytes();
+        let bytes = hello().to_bytes();
         assert_eq!(bytes[..12], *b"quorate\n\0\x01\x03\0");
         assert_eq!(bytes[12..20], [1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(bytes[20..28], [0, 0, 0, 0, 0, 0, 0, 9]);
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn a_greeting_that_was_changed_is_none() {
         for at in 0..LENGTH {
-            let mut bytes = greeting().to_bytes();
+            let mut bytes = hello().to_bytes();
             bytes[at] ^= 1;
             match Hello::from_bytes(&bytes) {
                 Err(error) => assert_eq!(error == InvalidHello::Foreign, at < 8, "byte {at}"),

@@ -15,7 +15,7 @@ use crate::{
         is_out_of_descriptors,
         net::{TcpListener, TcpStream},
     },
-    transport::tcp::{alarms::Trouble, sockets::Socket, state::Shared, statistics::add},
+    transport::tcp::{alarms::Problem, sockets::Socket, state::Shared, statistics::add},
 };
 
 /// How long to wait for the connection that wakes the listening thread.
@@ -23,12 +23,12 @@ const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the transport stops.
 pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
-    let mut back_off = shared.back_off(0);
+    let mut backoff = shared.backoff(0);
     while !shared.threads.are_stopping() {
         match listener.accept().and_then(|(socket, _)| take(shared, socket)) {
             Ok(()) => {
-                back_off.reset();
-                if let Some(lasted) = shared.alarms.clear(|trouble| trouble == Trouble::Listening) {
+                backoff.reset();
+                if let Some(lasted) = shared.alarms.clear(|problem| problem == Problem::Listening) {
                     info!(shared.logger, # "resolved", "other nodes can connect to this one again, after {lasted:.0?}");
                 }
             }
@@ -38,16 +38,16 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
                 if is_out_of_descriptors(&error) {
                     // Close connections whose caller has not introduced itself, because a peer may need their file
                     // descriptors.
-                    let closed = shared.strangers.close_oldest_beyond(shared.strangers.len() / 2);
+                    let closed = shared.unauthenticated.close_oldest_beyond(shared.unauthenticated.len() / 2);
                     add(&shared.counters.unauthenticated_closed, closed);
                 }
-                if shared.alarms.raise(Trouble::Listening) {
+                if shared.alarms.raise(Problem::Listening) {
                     warn!(
                         shared.logger,
                         "other nodes cannot connect to this one: {error}; raise the limits of this process (`ulimit -n`, `ulimit -u`)"
                     );
                 }
-                shared.threads.sleep(back_off.next());
+                shared.threads.sleep(backoff.next());
             }
         }
     }
@@ -60,13 +60,13 @@ fn take(shared: &Arc<Shared>, socket: TcpStream) -> io::Result<()> {
     }
     add(&shared.counters.accepted, 1);
     let socket = Socket::new(socket);
-    let stranger = shared.strangers.add(&socket)?;
+    let unauthenticated = shared.unauthenticated.add(&socket)?;
     // Close the oldest ones first. A real node has introduced itself by then, and new callers still get a chance.
-    let closed = shared.strangers.close_oldest_beyond(shared.options.max_unauthenticated);
+    let closed = shared.unauthenticated.close_oldest_beyond(shared.options.max_unauthenticated);
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);
     let name = shared.thread_name("caller");
-    shared.threads.spawn(name, move || messages::run(&own, &socket, stranger))
+    shared.threads.spawn(name, move || messages::run(&own, &socket, unauthenticated))
 }
 
 /// Wakes the listening thread by connecting to it.

@@ -17,7 +17,7 @@ use crate::{
     transport::{
         heartbeat::ServerHeartbeat,
         tcp::{
-            alarms::Trouble,
+            alarms::Problem,
             client::ClientConnection,
             deadline::Deadline,
             frame::{self, FrameError, FrameReader, Kind},
@@ -30,15 +30,17 @@ use crate::{
             statistics::add,
         },
     },
-    util::deferred::Steps,
+    util::deferred::DeferScope,
     wire::{self, WireError},
 };
 
 /// Performs the handshake with a caller, and then receives what it sends.
-pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, stranger: OpenSocket) {
+pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, unauthenticated: OpenSocket) {
     match accept(shared, socket) {
-        Ok(Some((caller, reading, writing))) => serve(shared, caller, socket, stranger, reading, writing),
-        Ok(None) => stranger.release(),
+        Ok(Some((caller, reading, writing))) => {
+            serve(shared, caller, socket, unauthenticated, reading, writing)
+        }
+        Ok(None) => unauthenticated.release(),
         Err(error) => refuse(shared, socket, &error),
     }
 }
@@ -46,10 +48,10 @@ pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, stranger: OpenSocket) {
 /// Performs the handshake. Returns `None` for a visitor, which the reception serves from then on.
 fn accept(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, Writing)>, HandshakeError> {
     socket.set_nodelay(true)?;
-    let introduction = shared.introduction();
-    let mut channel = secure_inbound(&shared.options, socket.clone(), introduction.deadline)?;
+    let handshake = shared.handshake();
+    let mut channel = secure_inbound(&shared.options, socket.clone(), handshake.deadline)?;
     let is_ours = |node| shared.peer(node).is_some();
-    let caller = introduction.answer(&mut *channel, is_ours)?;
+    let caller = handshake.answer(&mut *channel, is_ours)?;
     if caller.is_client() {
         if let Some(client_acceptor) = shared.client_acceptor() {
             client_acceptor.accept(ClientConnection::new(channel)?);
@@ -66,12 +68,12 @@ fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
         // Also close the connection of the process that was accepted before the other one called.
         shared.incoming.close_of(*node);
     }
-    let count = shared.counters.refused.add(error.refusal().word(), 1);
+    let count = shared.counters.refused.add(error.refusal().code(), 1);
     if let HandshakeError::NotReady { cluster } = error {
         // Callers will try again, so this needs no warning.
-        return shared.note_claim(*cluster);
+        return shared.record_claim(*cluster);
     }
-    if !shared.threads.are_stopping() && shared.alarms.raise(Trouble::Caller(error.refusal())) {
+    if !shared.threads.are_stopping() && shared.alarms.raise(Problem::Caller(error.refusal())) {
         let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
         warn!(shared.logger, "refused a connection from {from}: {error}"; "times" => count);
     }
@@ -81,7 +83,7 @@ fn serve(
     shared: &Arc<Shared>,
     caller: Caller,
     socket: &Socket,
-    stranger: OpenSocket,
+    unauthenticated: OpenSocket,
     reading: Reading,
     writing: Writing,
 ) {
@@ -94,19 +96,19 @@ fn serve(
         // `refuse_peer` was called for this node during the handshake.
         return;
     }
-    stranger.release();
-    let hearing = Hearing { shared, node, peer: OnceCell::new() };
+    unauthenticated.release();
+    let receiver = Receiver { shared, node, peer: OnceCell::new() };
     // The peer is running, so connect to it now instead of waiting for the next attempt.
-    if let Some(peer) = hearing.peer().filter(|peer| !peer.is_connected()) {
+    if let Some(peer) = receiver.peer().filter(|peer| !peer.is_connected()) {
         peer.queue.hurry();
     }
     debug!(shared.logger, "{node} has connected to this node -> receive its messages"; "peer" => %node, "purpose" => ?caller.purpose);
     let end = match caller.purpose {
-        Purpose::Messages => hearing.messages(reading, writing),
-        Purpose::Snapshot => snapshots::receive(&hearing, socket, reading, writing),
+        Purpose::Messages => receiver.messages(reading, writing),
+        Purpose::Snapshot => snapshots::receive(&receiver, socket, reading, writing),
         Purpose::Client => Ok(()),
     };
-    hearing.note_end(caller.purpose, end);
+    receiver.record_end(caller.purpose, end);
     drop(entered);
 }
 
@@ -139,7 +141,7 @@ impl Read for KeepAliveReader {
 }
 
 /// An accepted caller.
-pub(crate) struct Hearing<'a> {
+pub(crate) struct Receiver<'a> {
     pub(crate) shared: &'a Arc<Shared>,
     pub(crate) node: NodeId,
     peer: OnceCell<Arc<Peer>>,
@@ -147,7 +149,7 @@ pub(crate) struct Hearing<'a> {
 
 /// Why the connection of an accepted caller was closed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HearingError {
+pub(crate) enum ReceiveError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("it sent an invalid message: {0}")]
@@ -164,13 +166,13 @@ pub(crate) enum HearingError {
     SnapshotDamaged,
 }
 
-impl From<io::Error> for HearingError {
+impl From<io::Error> for ReceiveError {
     fn from(error: io::Error) -> Self {
         Self::Frame(FrameError::Broken(error))
     }
 }
 
-impl Hearing<'_> {
+impl Receiver<'_> {
     /// Returns the peer with its statistics, if the caller is one of the peers. The caller may become one while it is
     /// connected.
     pub(crate) fn peer(&self) -> Option<&Peer> {
@@ -184,11 +186,11 @@ impl Hearing<'_> {
     }
 
     /// Delivers messages to the node and answers pings, until the connection fails.
-    fn messages(&self, reading: Reading, writing: Writing) -> Result<(), HearingError> {
+    fn messages(&self, reading: Reading, writing: Writing) -> Result<(), ReceiveError> {
         let interval = self.shared.options.idle_timeout / 2;
         let connection = KeepAliveReader { reading, writing, interval, next_pong: Deadline::after(interval) };
         let mut frames = FrameReader::new(connection, self.shared.options.max_message_bytes);
-        let steps = Steps::new();
+        let steps = DeferScope::new();
         loop {
             let mut frame = frames.read_next()?;
             steps.begin(frames.has_next());
@@ -201,11 +203,12 @@ impl Hearing<'_> {
                 self.shared.deliver(group, envelope);
             } else if frame.kind == Kind::Ping {
                 // The answer may have to wait for the connection.
-                steps.carry_out();
+                steps.execute();
                 frames.connection().pong(&frame.body)?;
             } else if frame.kind == Kind::ServerHeartbeat {
-                let beat = ServerHeartbeat::decode(&frame.body).ok_or(FrameError::Misplaced(frame.kind))?;
-                self.shared.hear_beat(self.node, beat);
+                let heartbeat =
+                    ServerHeartbeat::decode(&frame.body).ok_or(FrameError::Misplaced(frame.kind))?;
+                self.shared.receive_server_heartbeat(self.node, heartbeat);
             } else if frame.kind == Kind::Address {
                 self.shared.learn_address(self.node, &frame.body);
             } else {
@@ -216,11 +219,11 @@ impl Hearing<'_> {
     }
 
     /// Returns the message if its sender is on the calling server and its receiver on this one.
-    pub(crate) fn checked(&self, group: GroupId, envelope: Envelope) -> Result<Envelope, HearingError> {
+    pub(crate) fn checked(&self, group: GroupId, envelope: Envelope) -> Result<Envelope, ReceiveError> {
         let Envelope { from, to, .. } = envelope;
         let is_honest =
             group.server_of(from) == self.node && group.server_of(to) == self.shared.identity.node;
-        if is_honest { Ok(envelope) } else { Err(HearingError::Forged { from, to }) }
+        if is_honest { Ok(envelope) } else { Err(ReceiveError::Forged { from, to }) }
     }
 
     pub(crate) fn count_bytes(&self, body: usize) {
@@ -229,15 +232,15 @@ impl Hearing<'_> {
         }
     }
 
-    fn note_end(&self, purpose: Purpose, end: Result<(), HearingError>) {
+    fn record_end(&self, purpose: Purpose, end: Result<(), ReceiveError>) {
         let Err(error) = end else { return };
         let logger = &self.shared.logger;
         let is_broken = |cause: &io::Error| cause.kind() != io::ErrorKind::InvalidData;
-        if matches!(&error, HearingError::Frame(FrameError::Broken(cause)) if is_broken(cause)) {
+        if matches!(&error, ReceiveError::Frame(FrameError::Broken(cause)) if is_broken(cause)) {
             return debug!(logger, "{error} -> wait until the peer connects again"; "peer" => %self.node);
         }
         let count = self.shared.counters.malformed.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.shared.alarms.raise(Trouble::Malformed) {
+        if self.shared.alarms.raise(Problem::Malformed) {
             warn!(logger, "closed a connection from {}: {error}", self.node; "peer" => %self.node, "purpose" => ?purpose,
                 "times" => count);
         }

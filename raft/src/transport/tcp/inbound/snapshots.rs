@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use bytes::{Buf as _, Bytes, BytesMut};
 use slog::info;
 
-use super::messages::{Hearing, HearingError};
+use super::messages::{ReceiveError, Receiver};
 use crate::{
     consensus::{Envelope, Message},
     group::GroupId,
@@ -17,7 +17,7 @@ use crate::{
         frame::{self, Frame, FrameError, FrameReader, Kind},
         security::{Reading, Writing},
         snapshot::{
-            partial::{Arrival, Origin},
+            partial::{Origin, SnapshotTransfer},
             spool::Spool,
         },
         sockets::Socket,
@@ -28,91 +28,91 @@ use crate::{
 
 /// Receives one snapshot, or the missing part of it, delivers it to the node, and acknowledges it.
 pub(crate) fn receive(
-    hearing: &Hearing<'_>,
+    receiver: &Receiver<'_>,
     socket: &Socket,
     reading: Reading,
     writing: Writing,
-) -> Result<(), HearingError> {
-    let shared = hearing.shared;
+) -> Result<(), ReceiveError> {
+    let shared = receiver.shared;
     let frames = FrameReader::new(reading, shared.options.max_message_bytes);
-    let mut conversation = Conversation { hearing, frames, writing };
+    let mut conversation = SnapshotConnection { receiver, frames, writing };
     let (group, mut envelope, origin) = conversation.head()?;
-    let place = shared.arrivals.enter(group, socket);
+    let place = shared.partial_snapshots.enter(group, socket);
     let mut unfinished = place.lock();
     let mut spool = match unfinished.take().filter(|arrival| arrival.origin == origin) {
         Some(arrival) => arrival.spool,
         None => conversation.begin(origin.size)?,
     };
-    if let Err(error) = conversation.take_in(origin.size, &mut spool) {
+    if let Err(error) = conversation.receive_chunks(origin.size, &mut spool) {
         // This is an error of the connection, so the data that was received before is still valid.
-        if matches!(error, HearingError::Frame(FrameError::Broken(_) | FrameError::Damaged)) {
-            let (sender, arrived) = (hearing.node, spool.arrived().bytes);
+        if matches!(error, ReceiveError::Frame(FrameError::Broken(_) | FrameError::Damaged)) {
+            let (sender, arrived) = (receiver.node, spool.arrived().bytes);
             info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes, and will \
                 continue when {sender} connects again", origin.size; "peer" => %sender);
-            *unfinished = Some(Arrival::new(origin, spool, shared.options.snapshot_resume_timeout));
+            *unfinished = Some(SnapshotTransfer::new(origin, spool, shared.options.snapshot_resume_timeout));
         }
         return Err(error);
     }
     drop(unfinished);
     if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
-        snapshot.data = spool.finish().map_err(HearingError::Spool)?;
+        snapshot.data = spool.finish().map_err(ReceiveError::Spool)?;
     }
     shared.deliver(group, envelope);
-    if let Some(peer) = hearing.peer() {
+    if let Some(peer) = receiver.peer() {
         add(&peer.counters.snapshots_received, 1);
     }
-    Ok(conversation.say(Kind::SnapshotReceived, &[])?)
+    Ok(conversation.send(Kind::SnapshotReceived, &[])?)
 }
 
 /// The receiver's side of the connection.
-struct Conversation<'a> {
-    hearing: &'a Hearing<'a>,
+struct SnapshotConnection<'a> {
+    receiver: &'a Receiver<'a>,
     frames: FrameReader<Reading>,
     writing: Writing,
 }
 
-impl Conversation<'_> {
-    fn next(&mut self) -> Result<Frame, HearingError> {
+impl SnapshotConnection<'_> {
+    fn next(&mut self) -> Result<Frame, ReceiveError> {
         let frame = self.frames.read_next()?;
-        self.hearing.count_bytes(frame.body.len());
+        self.receiver.count_bytes(frame.body.len());
         Ok(frame)
     }
 
     /// Reads the group, the message without the snapshot's data, and the identity of the snapshot.
-    fn head(&mut self) -> Result<(GroupId, Envelope, Origin), HearingError> {
+    fn head(&mut self) -> Result<(GroupId, Envelope, Origin), ReceiveError> {
         let mut frame = self.next()?;
         let kind = frame.kind;
-        let misplaced = || HearingError::from(FrameError::Misplaced(kind));
+        let misplaced = || ReceiveError::from(FrameError::Misplaced(kind));
         let group = frame::take_group(&mut frame, Kind::SnapshotHead).ok_or_else(misplaced)?;
         let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
-        let envelope = self.hearing.checked(group, wire::decode(frame.body)?)?;
+        let envelope = self.receiver.checked(group, wire::decode(frame.body)?)?;
         let Message::SnapshotRequest { snapshot } = &envelope.message else { return Err(misplaced()) };
-        let origin = Origin { sender: self.hearing.node, last: snapshot.last, size };
+        let origin = Origin { sender: self.receiver.node, last: snapshot.last, size };
         Ok((group, envelope, origin))
     }
 
     /// Starts to receive a new snapshot. Refuses it if it is too large.
-    fn begin(&mut self, size: u64) -> Result<Spool, HearingError> {
-        let shared = self.hearing.shared;
+    fn begin(&mut self, size: u64) -> Result<Spool, ReceiveError> {
+        let shared = self.receiver.shared;
         let max = shared.options.max_snapshot_bytes;
         if size > max {
-            self.say(Kind::SnapshotRefused, &[])?;
-            return Err(HearingError::SnapshotTooLarge { bytes: size, max });
+            self.send(Kind::SnapshotRefused, &[])?;
+            return Err(ReceiveError::SnapshotTooLarge { bytes: size, max });
         }
-        shared.spools.spool(size).map_err(HearingError::Spool)
+        shared.spools.spool(size).map_err(ReceiveError::Spool)
     }
 
     /// Receives the missing part of `size` bytes. Acknowledges each piece, so that the sender can measure the link.
-    fn take_in(&mut self, size: u64, spool: &mut Spool) -> Result<(), HearingError> {
-        self.say_what_has_come(spool)?;
+    fn receive_chunks(&mut self, size: u64, spool: &mut Spool) -> Result<(), ReceiveError> {
+        self.acknowledge(spool)?;
         loop {
             let Frame { kind, body } = self.next()?;
             if kind == Kind::SnapshotChunk {
                 self.take_chunk(size, spool, body)?;
-                self.say_what_has_come(spool)?;
+                self.acknowledge(spool)?;
             } else if kind == Kind::SnapshotEnd && spool.arrived().bytes == size {
                 let is_whole = *body == spool.arrived().checksum.to_be_bytes();
-                return if is_whole { Ok(()) } else { Err(HearingError::SnapshotDamaged) };
+                return if is_whole { Ok(()) } else { Err(ReceiveError::SnapshotDamaged) };
             } else if kind != Kind::Ping {
                 // The sender uses pings to show that it is still reading the data.
                 return Err(FrameError::Misplaced(kind).into());
@@ -121,26 +121,26 @@ impl Conversation<'_> {
     }
 
     /// Adds a piece. It must begin at the end of the received data, or at the first byte.
-    fn take_chunk(&self, size: u64, spool: &mut Spool, mut chunk: Bytes) -> Result<(), HearingError> {
-        let misplaced = || HearingError::from(FrameError::Misplaced(Kind::SnapshotChunk));
+    fn take_chunk(&self, size: u64, spool: &mut Spool, mut chunk: Bytes) -> Result<(), ReceiveError> {
+        let misplaced = || ReceiveError::from(FrameError::Misplaced(Kind::SnapshotChunk));
         let position = chunk.try_get_u64().map_err(|_short| misplaced())?;
         if position == 0 && spool.arrived().bytes > 0 {
             // The sender has different data, so start again.
-            *spool = self.hearing.shared.spools.spool(size).map_err(HearingError::Spool)?;
+            *spool = self.receiver.shared.spools.spool(size).map_err(ReceiveError::Spool)?;
         }
         let arrived = spool.arrived().bytes;
         let left = size - arrived;
         if position != arrived || chunk.is_empty() || chunk.len() as u64 > left {
             return Err(misplaced());
         }
-        spool.push(&chunk).map_err(HearingError::Spool)
+        spool.push(&chunk).map_err(ReceiveError::Spool)
     }
 
-    fn say_what_has_come(&mut self, spool: &Spool) -> io::Result<()> {
-        self.say(Kind::SnapshotWanted, &spool.arrived().encode())
+    fn acknowledge(&mut self, spool: &Spool) -> io::Result<()> {
+        self.send(Kind::SnapshotWanted, &spool.arrived().encode())
     }
 
-    fn say(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {
+    fn send(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         frame::put(&mut buffer, kind, body);
         self.writing.write_all(&buffer)?;

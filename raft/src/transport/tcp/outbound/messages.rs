@@ -18,10 +18,10 @@ use crate::{
     transport::tcp::{
         deadline::{Deadline, Stopwatch},
         frame::{FrameReader, Kind},
-        handshake::Terms,
+        handshake::PeerLimits,
         hello::Purpose,
         outbound::{Connection, dial},
-        peer::{Peer, queue::Woken, writer::Outlet},
+        peer::{Peer, queue::Woken, writer::PeerWriter},
         security::Reading,
         state::Shared,
     },
@@ -33,10 +33,10 @@ const PONG_BYTES: usize = 8;
 
 /// Sends messages to `peer` until it is closed.
 pub(crate) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>) {
-    let mut back_off = shared.back_off(peer.id.0);
+    let mut backoff = shared.backoff(peer.id.0);
     while !peer.is_closed() {
         peer.set_connected(false);
-        attempt(shared, peer, &mut back_off);
+        attempt(shared, peer, &mut backoff);
         peer.set_connected(false);
         // The waiting messages are old, and Raft will send them again. Drop them, so that the next connection starts
         // with new ones.
@@ -47,17 +47,17 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>) {
             dropped.retain(|queued| queued.group() != Some(GroupId::MAIN));
             shared.report_lost(dropped);
             shared.report_unreachable(GroupId::MAIN, peer.id);
-            peer.queue.pause(back_off.next());
+            peer.queue.pause(backoff.next());
         }
     }
 }
 
 /// Connects to the peer, and sends messages until the connection breaks.
-fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, back_off: &mut Backoff) {
+fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, backoff: &mut Backoff) {
     match dial(shared, peer, Purpose::Messages) {
         Ok(connection) => {
             peer.queue.settle();
-            peer.note_connected();
+            peer.record_connected();
             let link = Link { shared: Arc::clone(shared), peer: Arc::clone(peer), since: Stopwatch::start() };
             let end = link.carry(connection);
             if !peer.is_closed() {
@@ -71,11 +71,11 @@ fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, back_off: &mut Backoff) {
             // A successful handshake does not prove that the connection works. Reset the waiting time only if the
             // connection has lasted.
             if link.since.elapsed() >= shared.options.max_backoff {
-                back_off.reset();
+                backoff.reset();
             }
         }
         Err(error) if !peer.is_closed() => {
-            peer.note_failure(error.refusal(), &error);
+            peer.record_failure(error.refusal(), &error);
             peer.try_other_address();
         }
         Err(_) => {}
@@ -93,43 +93,43 @@ struct Link {
 impl Link {
     /// Sends messages and reads answers until one of them fails. Returns the error.
     fn carry(&self, connection: Connection) -> io::Error {
-        let Connection { reading, writing, terms, open } = connection;
-        let mut outlet = Outlet::new(writing, terms.max_message_bytes);
+        let Connection { reading, writing, limits, open } = connection;
+        let mut writer = PeerWriter::new(writing, limits.max_message_bytes);
         if let Some(address) = &self.shared.options.address {
-            outlet.introduce(address);
+            writer.announce(address);
         }
-        *self.peer.outlet.lock() = Some(outlet);
+        *self.peer.writer.lock() = Some(writer);
         let open = Arc::new(open);
         let (link, socket) = (self.clone(), Arc::clone(&open));
-        let hear = move || {
-            link.shared.threads.catch("ear", || link.hear(reading));
+        let receive = move || {
+            link.shared.threads.catch("ear", || link.receive(reading));
             // Wake the other thread, which may be waiting for messages or blocked in a write.
             link.peer.queue.interrupt();
             socket.shut();
         };
         let name = self.shared.thread_name(&format!("ear-{}", self.peer.id));
-        let end = match thread::Builder::new().name(name).spawn(hear).map(thread::JoinGuard::new) {
+        let end = match thread::Builder::new().name(name).spawn(receive).map(thread::JoinGuard::new) {
             Ok(_reader) => {
-                let end = self.speak(terms);
+                let end = self.write_loop(limits);
                 open.shut();
                 end
             }
             Err(error) => error,
         };
         open.shut();
-        *self.peer.outlet.lock() = None;
+        *self.peer.writer.lock() = None;
         end
     }
 
     /// Writes messages, and sends three pings within the idle timeout of either side.
-    fn speak(&self, terms: Terms) -> io::Error {
-        let ping_interval = self.shared.options.idle_timeout.min(terms.idle) / 3;
+    fn write_loop(&self, limits: PeerLimits) -> io::Error {
+        let ping_interval = self.shared.options.idle_timeout.min(limits.idle) / 3;
         let mut next_ping = Deadline::after(Duration::ZERO);
         loop {
             let is_time = next_ping.has_passed();
             if is_time {
-                self.shared.arrivals.drop_old();
-                self.shared.tell_what_is_over();
+                self.shared.partial_snapshots.drop_old();
+                self.shared.clear_resolved_alarms();
                 next_ping = Deadline::after(ping_interval);
             } else {
                 match self.peer.queue.wait(next_ping) {
@@ -138,10 +138,10 @@ impl Link {
                     Woken::Interruption => return io::Error::other("the peer is gone, or has moved"),
                 }
             }
-            let mut outlet = self.peer.outlet.lock();
-            let written = match &mut *outlet {
-                Some(outlet) if is_time => outlet.ask(&self.peer, self.since.micros().to_be_bytes()),
-                Some(outlet) => outlet.write(&self.peer),
+            let mut writer = self.peer.writer.lock();
+            let written = match &mut *writer {
+                Some(writer) if is_time => writer.ask(&self.peer, self.since.micros().to_be_bytes()),
+                Some(writer) => writer.write(&self.peer),
                 None => return io::Error::other("the connection is closed"),
             };
             if let Err(error) = written {
@@ -151,7 +151,7 @@ impl Link {
     }
 
     /// Reads answers until the connection ends.
-    fn hear(&self, reading: Reading) {
+    fn receive(&self, reading: Reading) {
         let mut frames = FrameReader::new(reading, PONG_BYTES);
         loop {
             match frames.read_next() {

@@ -8,9 +8,9 @@ use std::{io, sync::Arc};
 use slog::{info, warn};
 
 use super::{
-    alarms::Trouble,
+    alarms::Problem,
     dial::{DialError, reach},
-    handshake::{Terms, secure_outbound},
+    handshake::{PeerLimits, secure_outbound},
     hello::{Purpose, error::HandshakeError},
     peer::Peer,
     security::{Reading, Writing},
@@ -27,7 +27,7 @@ const MAX_LEARNED_PEERS: usize = 32;
 pub(super) struct Connection {
     pub(super) reading: Reading,
     pub(super) writing: Writing,
-    pub(super) terms: Terms,
+    pub(super) limits: PeerLimits,
     /// Dropping it closes the connection.
     pub(super) open: OpenSocket,
 }
@@ -44,12 +44,12 @@ pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Con
     };
     // The sender already combines messages, so the delay of Nagle's algorithm would only cost time.
     socket.set_nodelay(true).map_err(HandshakeError::from)?;
-    let introduction = shared.introduction();
-    let (cluster, deadline) = (shared.identity.cluster, introduction.deadline);
+    let handshake = shared.handshake();
+    let (cluster, deadline) = (shared.identity.cluster, handshake.deadline);
     let mut channel = secure_outbound(&shared.options, socket, cluster, peer.id, deadline)?;
-    let terms = introduction.call(&mut *channel, peer.id, purpose)?;
+    let limits = handshake.call(&mut *channel, peer.id, purpose)?;
     let (reading, writing) = channel.split(shared.options.idle_timeout).map_err(HandshakeError::from)?;
-    Ok(Connection { reading, writing, terms, open })
+    Ok(Connection { reading, writing, limits, open })
 }
 
 impl Shared {
@@ -60,7 +60,7 @@ impl Shared {
             return;
         }
         self.removed.write().remove(&node);
-        if self.alarms.clear(|trouble| trouble == Trouble::Unaddressed(node)).is_some() {
+        if self.alarms.clear(|problem| problem == Problem::Unaddressed(node)).is_some() {
             info!(self.logger, # "resolved", "the address of {node} is known now: {address}"; "peer" => %node);
         }
         if let Some(peer) = self.peer(node) {
@@ -86,16 +86,16 @@ impl Shared {
             self.set_peer(node, address.to_owned());
         }
         if let Some(peer) = self.peer(node) {
-            peer.note_announced(address.to_owned());
+            peer.record_announced(address.to_owned());
         }
     }
 
     fn start_peer(self: &Arc<Self>, peer: &Arc<Peer>) -> io::Result<()> {
         let (shared, own) = (Arc::clone(self), Arc::clone(peer));
         let name = self.thread_name(&format!("to-{}", peer.id));
-        self.threads.supervise(name, self.back_off(peer.id.0), move || messages::run(&shared, &own))?;
+        self.threads.supervise(name, self.backoff(peer.id.0), move || messages::run(&shared, &own))?;
         let (shared, own) = (Arc::clone(self), Arc::clone(peer));
         let name = self.thread_name(&format!("snap-{}", peer.id));
-        self.threads.supervise(name, self.back_off(peer.id.0), move || snapshots::run(&shared, &own))
+        self.threads.supervise(name, self.backoff(peer.id.0), move || snapshots::run(&shared, &own))
     }
 }

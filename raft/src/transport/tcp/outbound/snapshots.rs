@@ -26,7 +26,7 @@ use crate::{
         thread,
     },
     transport::tcp::{
-        alarms::Trouble,
+        alarms::Problem,
         deadline::{Deadline, Stopwatch},
         dial::DialError,
         frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
@@ -34,7 +34,7 @@ use crate::{
         outbound::{Connection, dial},
         peer::{Peer, message::GroupMessage, write_buffer::TooLarge},
         security::{Reading, Writing},
-        snapshot::{flow_control::Pace, prefix::Prefix, source::Source},
+        snapshot::{flow_control::FlowControl, prefix::Prefix, source::Source},
         state::Shared,
         statistics::add,
     },
@@ -55,14 +55,14 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
     if let Some(snapshot) = peer.snapshot.finish() {
         shared.report_snapshot(&snapshot, SnapshotStatus::Lost);
     }
-    let mut back_off = shared.back_off(peer.id.0);
+    let mut backoff = shared.backoff(peer.id.0);
     while let Some(snapshot) = peer.snapshot.take() {
-        let end = send(shared, peer, &snapshot, &mut back_off);
+        let end = send(shared, peer, &snapshot, &mut backoff);
         peer.snapshot.finish();
         match end {
             Ok(bytes) => {
                 add(&peer.counters.snapshots_sent, 1);
-                peer.alarms.clear(|trouble| trouble == Trouble::Snapshot);
+                peer.alarms.clear(|problem| problem == Problem::Snapshot);
                 info!(peer.logger, "{} has received a snapshot of {bytes} bytes", peer.id);
                 shared.report_snapshot(&snapshot, SnapshotStatus::Arrived);
             }
@@ -71,12 +71,12 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
             }
             Err(error) => {
                 add(&peer.counters.snapshots_failed, 1);
-                if peer.alarms.raise(Trouble::Snapshot) {
+                if peer.alarms.raise(Problem::Snapshot) {
                     let (id, address) = (peer.id, peer.address());
                     warn!(peer.logger, "cannot send a snapshot to {id} at {address}, trying again: {error}");
                 }
                 // Wait before reporting, because the node offers the snapshot again as soon as it gets this report.
-                shared.threads.sleep(back_off.next());
+                shared.threads.sleep(backoff.next());
                 shared.report_snapshot(&snapshot, SnapshotStatus::Lost);
             }
         }
@@ -112,13 +112,13 @@ fn send(
     shared: &Arc<Shared>,
     peer: &Peer,
     message: &GroupMessage,
-    back_off: &mut Backoff,
+    backoff: &mut Backoff,
 ) -> Result<u64, SendError> {
     let Message::SnapshotRequest { snapshot } = &message.envelope.message else {
         return Err(SendError::Superseded);
     };
     let mut source = Source::open(&snapshot.data).map_err(SendError::Unreadable)?;
-    let Connection { reading, writing, terms, open: _open } = dial(shared, peer, Purpose::Snapshot)?;
+    let Connection { reading, writing, limits, open: _open } = dial(shared, peer, Purpose::Snapshot)?;
     let output = Arc::new(Output { writing: Mutex::new(writing), is_reading_source: AtomicBool::new(false) });
     let mut stream = Stream {
         shared,
@@ -128,10 +128,10 @@ fn send(
         answers: FrameReader::new(reading, Prefix::ENCODED_BYTES),
         buffer: BytesMut::new(),
         next_report: Deadline::after(Duration::ZERO),
-        max_piece: terms.max_message_bytes.saturating_sub(POSITION_BYTES).max(1),
+        max_piece: limits.max_message_bytes.saturating_sub(POSITION_BYTES).max(1),
     };
-    stream.head(source.size(), terms.max_message_bytes)?;
-    let held = stream.hear(source.size())?;
+    stream.head(source.size(), limits.max_message_bytes)?;
+    let held = stream.receive(source.size())?;
     {
         let (running, ended) = bounded::<()>(0);
         let (own, pinged, reported) = (Arc::clone(shared), Arc::clone(&output), message.clone());
@@ -155,7 +155,7 @@ fn send(
         } else {
             source = output.while_reading(|| Source::open(&snapshot.data))?;
         }
-        stream.data(&mut source, back_off)?;
+        stream.data(&mut source, backoff)?;
     }
     stream.end(&source)?;
     Ok(source.size())
@@ -229,26 +229,26 @@ impl Stream<'_> {
         Ok(self.send(start, kind)?)
     }
 
-    /// Sends the remaining data. The amount of unacknowledged data is limited by [`Pace`].
-    fn data(&mut self, source: &mut Source, back_off: &mut Backoff) -> Result<(), SendError> {
-        let (mut pace, mut arrived) = (Pace::new(), source.position());
+    /// Sends the remaining data. The amount of unacknowledged data is limited by [`FlowControl`].
+    fn data(&mut self, source: &mut Source, backoff: &mut Backoff) -> Result<(), SendError> {
+        let (mut flow_control, mut arrived) = (FlowControl::new(), source.position());
         // The end of each unacknowledged piece, and when it was sent.
         let mut unanswered: VecDeque<(u64, Stopwatch)> = VecDeque::new();
         while arrived < source.size() {
             if self.peer.snapshot.is_superseded() {
                 return Err(SendError::Superseded);
             }
-            if source.left() > 0 && source.position() - arrived < pace.window() {
-                self.chunk(source, pace.piece())?;
+            if source.left() > 0 && source.position() - arrived < flow_control.window() {
+                self.chunk(source, flow_control.piece())?;
                 unanswered.push_back((source.position(), Stopwatch::start()));
                 continue;
             }
-            let held = self.hear(source.size())?;
+            let held = self.receive(source.size())?;
             while let Some((end, sent)) = unanswered.front().copied().filter(|(end, _)| *end <= held.bytes) {
                 unanswered.pop_front();
-                pace.on_answer(end - arrived, sent.elapsed());
+                flow_control.on_answer(end - arrived, sent.elapsed());
                 arrived = end;
-                back_off.reset();
+                backoff.reset();
             }
             self.report_progress();
         }
@@ -292,7 +292,7 @@ impl Stream<'_> {
     }
 
     /// Waits for the receiver's message that says how much data it has.
-    fn hear(&mut self, size: u64) -> Result<Prefix, SendError> {
+    fn receive(&mut self, size: u64) -> Result<Prefix, SendError> {
         let Frame { kind, body } = self.answers.read_next()?;
         match Prefix::decode(&body).filter(|_| kind == Kind::SnapshotWanted) {
             Some(held) => Ok(held),

@@ -15,7 +15,7 @@ use crate::{consensus::Entries, wire};
 const MIN_BYTES: usize = 512;
 
 /// Entries that are encoded when they are sent to the first peer.
-pub(crate) struct SharedEntries {
+pub(crate) struct EncodedEntries {
     entries: Entries,
     encoded: OnceLock<Encoded>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Encoded {
     pub(crate) hash: Hasher,
 }
 
-impl SharedEntries {
+impl EncodedEntries {
     /// Returns the shared form of `entries`, or `None` if they are too small. If `before` contains the same entries,
     /// returns that one.
     pub(crate) fn of(entries: &Entries, before: Option<&Arc<Self>>) -> Option<Arc<Self>> {

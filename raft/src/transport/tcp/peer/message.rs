@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{encoded_entries::SharedEntries, queue::Item};
+use super::{encoded_entries::EncodedEntries, queue::Item};
 use crate::{
     consensus::{Envelope, Message, Proposal},
     group::GroupId,
@@ -27,19 +27,19 @@ pub(crate) struct Queued {
 
 pub(crate) enum Content {
     /// A message, with its encoded entries if they are sent to other peers too.
-    Message(GroupMessage, Option<Arc<SharedEntries>>),
+    Message(GroupMessage, Option<Arc<EncodedEntries>>),
     /// A beat. It is never dropped to make room, because then all groups that the two servers share would wake up.
     ServerHeartbeat(ServerHeartbeat),
 }
 
 impl Queued {
-    pub(crate) fn message(message: GroupMessage, run: Option<Arc<SharedEntries>>) -> Self {
+    pub(crate) fn message(message: GroupMessage, run: Option<Arc<EncodedEntries>>) -> Self {
         let bytes = OVERHEAD + weight(&message.envelope.message);
         Self { content: Content::Message(message, run), bytes }
     }
 
-    pub(crate) fn beat(beat: ServerHeartbeat) -> Self {
-        Self { bytes: beat.encoded_len(), content: Content::ServerHeartbeat(beat) }
+    pub(crate) fn heartbeat(heartbeat: ServerHeartbeat) -> Self {
+        Self { bytes: heartbeat.encoded_len(), content: Content::ServerHeartbeat(heartbeat) }
     }
 
     /// Returns the group of a message, or `None` for a beat.

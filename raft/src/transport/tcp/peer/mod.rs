@@ -11,7 +11,7 @@ use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
 use slog::{Logger, debug, info, o, warn};
 
 use super::{
-    alarms::{Alarms, Trouble},
+    alarms::{Alarms, Problem},
     options::TcpOptions,
     sockets::{OpenSocket, Socket, Sockets},
     statistics::{ConnectionRefusal, Dropped, PeerCounters, PeerStatistics, add},
@@ -22,7 +22,7 @@ use crate::{
 };
 use message::{GroupMessage, Queued};
 use queue::Queue;
-use writer::Outlet;
+use writer::PeerWriter;
 
 /// A node to which this one sends messages, with its address, its queue and its statistics.
 pub(crate) struct Peer {
@@ -30,7 +30,7 @@ pub(crate) struct Peer {
     addresses: Mutex<Addresses>,
     pub(super) queue: Queue<Queued>,
     /// The open connection, or `None`. A thread that writes holds the lock.
-    pub(super) outlet: Mutex<Option<Outlet>>,
+    pub(super) writer: Mutex<Option<PeerWriter>>,
     pub(super) snapshot: SnapshotSlot,
     /// The open connections to the peer.
     pub(super) sockets: Sockets,
@@ -68,7 +68,7 @@ pub(super) struct SnapshotSlot {
 #[derive(Default)]
 struct SlotState {
     waiting: VecDeque<GroupMessage>,
-    under_way: Option<GroupMessage>,
+    in_progress: Option<GroupMessage>,
     is_closed: bool,
 }
 
@@ -78,7 +78,7 @@ impl Peer {
             id,
             addresses: Mutex::new(Addresses { set: address, announced: None, uses_announced: false }),
             queue: Queue::new(options.max_queue_messages, options.max_queue_bytes),
-            outlet: Mutex::default(),
+            writer: Mutex::default(),
             snapshot: SnapshotSlot::default(),
             sockets: Sockets::default(),
             counters: PeerCounters::default(),
@@ -108,7 +108,7 @@ impl Peer {
     }
 
     /// Notes the address that the peer has announced itself. It is tried too if the peer is not reached at another one.
-    pub(super) fn note_announced(&self, address: String) {
+    pub(super) fn record_announced(&self, address: String) {
         self.addresses.lock().announced = Some(address);
     }
 
@@ -139,7 +139,7 @@ impl Peer {
     /// Sends the queued messages without blocking. If the connection does not accept them, or another thread is
     /// writing, the peer's thread sends them.
     pub(super) fn send_queued(&self) {
-        self.queue.send(&self.outlet, |outlet| outlet.write_at_once(self));
+        self.queue.send(&self.writer, |writer| writer.try_write(self));
     }
 
     /// Sends a snapshot, unless one of the same group is already being sent.
@@ -158,15 +158,15 @@ impl Peer {
 
     pub(super) fn drop_messages(&self, reason: Dropped, count: usize) {
         if count > 0 {
-            self.counters.dropped.add(reason.word(), count as u64);
+            self.counters.dropped.add(reason.code(), count as u64);
         }
     }
 
     /// Records a failed attempt to connect.
-    pub(super) fn note_failure(&self, reason: ConnectionRefusal, error: &dyn std::error::Error) {
+    pub(super) fn record_failure(&self, reason: ConnectionRefusal, error: &dyn std::error::Error) {
         add(&self.counters.failed_attempts, 1);
-        self.counters.refused.add(reason.word(), 1);
-        if self.alarms.raise(Trouble::Disconnected(reason)) {
+        self.counters.refused.add(reason.code(), 1);
+        if self.alarms.raise(Problem::Disconnected(reason)) {
             let (peer, address, interval) = (self.id, self.address(), self.max_backoff);
             warn!(
                 self.logger,
@@ -176,11 +176,11 @@ impl Peer {
     }
 
     /// Records a successful attempt to connect.
-    pub(super) fn note_connected(&self) {
+    pub(super) fn record_connected(&self) {
         let is_first = self.counters.connections.fetch_add(1, Ordering::Relaxed) == 0;
         self.set_connected(true);
         let (peer, address) = (self.id, self.address());
-        match self.alarms.clear(|trouble| matches!(trouble, Trouble::Disconnected(_))) {
+        match self.alarms.clear(|problem| matches!(problem, Problem::Disconnected(_))) {
             Some(lasted) => {
                 info!(self.logger, # "resolved", "connected to {peer} at {address}, after {lasted:.0?} without success");
             }
@@ -224,11 +224,11 @@ impl SnapshotSlot {
     /// term, because the receiver would ignore it.
     fn put(&self, snapshot: GroupMessage) -> bool {
         let mut state = self.state.lock();
-        let under_way = state.under_way.as_ref().filter(|other| other.group == snapshot.group);
-        if state.is_closed || under_way.is_some_and(|other| other.envelope.term >= snapshot.envelope.term) {
+        let in_progress = state.in_progress.as_ref().filter(|other| other.group == snapshot.group);
+        if state.is_closed || in_progress.is_some_and(|other| other.envelope.term >= snapshot.envelope.term) {
             return false;
         }
-        let mut superseded = under_way.is_some();
+        let mut superseded = in_progress.is_some();
         if let Some(other) = state.waiting.iter_mut().find(|other| other.group == snapshot.group) {
             *other = snapshot;
             superseded = true;
@@ -245,22 +245,22 @@ impl SnapshotSlot {
         while state.waiting.is_empty() && !state.is_closed {
             self.changed.wait(&mut state);
         }
-        state.under_way = if state.is_closed { None } else { state.waiting.pop_front() };
-        state.under_way.clone()
+        state.in_progress = if state.is_closed { None } else { state.waiting.pop_front() };
+        state.in_progress.clone()
     }
 
     /// Returns whether the snapshot that is being sent is obsolete.
     pub(super) fn is_superseded(&self) -> bool {
         let state = self.state.lock();
         let is_of_group = |other: &GroupMessage| {
-            state.under_way.as_ref().is_some_and(|under_way| under_way.group == other.group)
+            state.in_progress.as_ref().is_some_and(|in_progress| in_progress.group == other.group)
         };
         state.is_closed || state.waiting.iter().any(is_of_group)
     }
 
     /// Ends the current transfer, whether it was successful or not. Returns its snapshot, if there was one.
     pub(super) fn finish(&self) -> Option<GroupMessage> {
-        self.state.lock().under_way.take()
+        self.state.lock().in_progress.take()
     }
 
     fn close(&self) {

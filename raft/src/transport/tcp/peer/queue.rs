@@ -33,7 +33,7 @@ struct State<T> {
     waiting: VecDeque<T>,
     bytes: usize,
     /// Whether the peer's thread has something to do.
-    is_handed_over: bool,
+    is_delegated: bool,
     /// Whether the connection has ended.
     is_interrupted: bool,
     /// Whether the next attempt to connect should not wait.
@@ -54,7 +54,7 @@ impl<T: Item> Queue<T> {
         let state = State {
             waiting: VecDeque::new(),
             bytes: 0,
-            is_handed_over: false,
+            is_delegated: false,
             is_interrupted: false,
             is_hurried: false,
             is_closed: false,
@@ -86,31 +86,31 @@ impl<T: Item> Queue<T> {
     /// Has the waiting messages sent. If possible, this thread does that with `write`, which must not block and returns
     /// whether everything was written. Otherwise the peer's thread sends the rest.
     ///
-    /// A thread that writes holds the lock of `outlet`, which contains the open connection.
-    pub(crate) fn send<O>(&self, outlet: &Mutex<Option<O>>, write: impl FnOnce(&mut O) -> bool) {
+    /// A thread that writes holds the lock of `writer`, which contains the open connection.
+    pub(crate) fn send<O>(&self, writer: &Mutex<Option<O>>, write: impl FnOnce(&mut O) -> bool) {
         if self.length().0 == 0 {
             return;
         }
-        let is_sent = match outlet.try_lock().as_deref_mut() {
-            Some(Some(outlet)) => write(outlet),
+        let is_sent = match writer.try_lock().as_deref_mut() {
+            Some(Some(writer)) => write(writer),
             // Either there is no connection, or another thread is writing and may have missed the new messages.
             None | Some(None) => false,
         };
         if !is_sent {
-            self.hand_over();
+            self.delegate();
         }
     }
 
     /// Wakes the peer's thread, to send the waiting messages or the rest of a started write.
-    fn hand_over(&self) {
-        self.state.lock().is_handed_over = true;
+    fn delegate(&self) {
+        self.state.lock().is_delegated = true;
         self.changed.notify_one();
     }
 
     /// Waits until the peer's thread has something to do.
     pub(crate) fn wait(&self, deadline: Deadline) -> Woken {
         let mut state = self.state.lock();
-        while !(state.is_handed_over || state.is_interrupted || state.is_closed) {
+        while !(state.is_delegated || state.is_interrupted || state.is_closed) {
             if self.changed.wait_until(&mut state, deadline.instant()).timed_out() {
                 return Woken::Time;
             }
@@ -118,7 +118,7 @@ impl<T: Item> Queue<T> {
         if state.is_interrupted || state.is_closed {
             return Woken::Interruption;
         }
-        state.is_handed_over = false;
+        state.is_delegated = false;
         Woken::Messages
     }
 
@@ -138,7 +138,7 @@ impl<T: Item> Queue<T> {
             batch.push(queued);
         }
         state.bytes -= bytes;
-        state.is_handed_over |= !state.waiting.is_empty();
+        state.is_delegated |= !state.waiting.is_empty();
     }
 
     /// Removes all messages and returns them.

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice, Write};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{encoded_entries::SharedEntries, message::GroupMessage};
+use super::{encoded_entries::EncodedEntries, message::GroupMessage};
 use crate::{
     consensus::{Entries, Envelope, Message},
     transport::{
@@ -44,13 +44,13 @@ impl FrameBuffer {
     pub(crate) fn message(
         &mut self,
         message: &GroupMessage,
-        run: Option<&SharedEntries>,
+        run: Option<&EncodedEntries>,
         max: usize,
     ) -> Result<(), TooLarge> {
         let start = frame::begin(&mut self.buffer);
         let GroupMessage { group, envelope } = message;
         let kind = frame::put_group(&mut self.buffer, *group, Kind::Message);
-        let shared = run.map(SharedEntries::encoded);
+        let shared = run.map(EncodedEntries::encoded);
         match (&envelope.message, shared) {
             (Message::AppendRequest { previous, commit, .. }, Some(_)) => {
                 let (previous, commit, entries) = (*previous, *commit, Entries::EMPTY);
@@ -74,9 +74,9 @@ impl FrameBuffer {
     }
 
     /// Adds a beat.
-    pub(crate) fn beat(&mut self, beat: &ServerHeartbeat) {
+    pub(crate) fn heartbeat(&mut self, heartbeat: &ServerHeartbeat) {
         let start = frame::begin(&mut self.buffer);
-        beat.encode(&mut self.buffer);
+        heartbeat.encode(&mut self.buffer);
         frame::end(&mut self.buffer, start, Kind::ServerHeartbeat, None);
     }
 
@@ -99,8 +99,8 @@ impl FrameBuffer {
 
     /// Writes as many bytes as possible without blocking. Returns their number, and the result of the last write. The
     /// buffer is empty if everything was written.
-    pub(crate) fn write_at_once(&mut self, writer: &mut dyn Outgoing) -> (usize, io::Result<()>) {
-        self.write_with(|slices| writer.write_at_once(slices))
+    pub(crate) fn try_write(&mut self, writer: &mut dyn Outgoing) -> (usize, io::Result<()>) {
+        self.write_with(|slices| writer.try_write(slices))
     }
 
     fn write_with(
@@ -160,7 +160,7 @@ mod tests {
     }
 
     impl Outgoing for Slow {
-        fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
             self.is_full = !self.is_full;
             if self.is_full {
                 return Err(io::ErrorKind::WouldBlock.into());
@@ -192,7 +192,7 @@ mod tests {
                 let (mut frames, mut written) = (frames(), 0);
                 let mut slow = Slow { bytes_at_once, is_full: false, taken: Vec::new() };
                 for _ in 0..parts {
-                    let (more, end) = frames.write_at_once(&mut slow);
+                    let (more, end) = frames.try_write(&mut slow);
                     written += more;
                     assert_eq!(end.is_ok(), frames.is_empty());
                 }

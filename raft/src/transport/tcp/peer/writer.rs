@@ -14,7 +14,7 @@ use super::{
     write_buffer::{FrameBuffer, TooLarge},
 };
 use crate::transport::tcp::{
-    alarms::Trouble,
+    alarms::Problem,
     frame::Kind,
     security::Writing,
     statistics::{Dropped, add},
@@ -24,10 +24,10 @@ use crate::transport::tcp::{
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The maximum size of the messages that the node's event loop encodes and writes itself. More would delay its other
 /// work.
-const MAX_BYTES_AT_ONCE: usize = 64 << 10;
+const MAX_TRY_WRITE_BYTES: usize = 64 << 10;
 
 /// The sending direction of a connection to a peer, with its buffers.
-pub(crate) struct Outlet {
+pub(crate) struct PeerWriter {
     writing: Writing,
     /// The messages that are being encoded. The vector is empty between calls, and kept to avoid allocations.
     taken: Vec<Queued>,
@@ -36,13 +36,13 @@ pub(crate) struct Outlet {
     max_message_bytes: usize,
 }
 
-impl Outlet {
+impl PeerWriter {
     pub(crate) fn new(writing: Writing, max_message_bytes: usize) -> Self {
         Self { writing, taken: Vec::new(), frames: FrameBuffer::default(), max_message_bytes }
     }
 
     /// Tells the peer the address of this node. Called before anything else is sent.
-    pub(crate) fn introduce(&mut self, address: &str) {
+    pub(crate) fn announce(&mut self, address: &str) {
         self.frames.frame(Kind::Address, address.as_bytes());
     }
 
@@ -62,15 +62,15 @@ impl Outlet {
 
     /// Writes the waiting messages as far as possible without blocking. Returns whether everything was written. If not,
     /// the peer's thread has to continue, and to handle the error if the connection has failed.
-    pub(crate) fn write_at_once(&mut self, peer: &Peer) -> bool {
+    pub(crate) fn try_write(&mut self, peer: &Peer) -> bool {
         let (_, bytes) = peer.queue.length();
-        if !self.writing.takes_at_once() || !self.frames.is_empty() || bytes > MAX_BYTES_AT_ONCE {
+        if !self.writing.can_try_write() || !self.frames.is_empty() || bytes > MAX_TRY_WRITE_BYTES {
             return false;
         }
-        self.encode(peer, MAX_BYTES_AT_ONCE);
-        let (written, _) = self.frames.write_at_once(&mut *self.writing);
+        self.encode(peer, MAX_TRY_WRITE_BYTES);
+        let (written, _) = self.frames.try_write(&mut *self.writing);
         add(&peer.counters.bytes_sent, written);
-        self.frames.is_empty() && self.writing.takes_at_once()
+        self.frames.is_empty() && self.writing.can_try_write()
     }
 
     fn encode(&mut self, peer: &Peer, max_bytes: usize) {
@@ -81,21 +81,21 @@ impl Outlet {
                 Content::Message(message, run) => {
                     match self.frames.message(&message, run.as_deref(), self.max_message_bytes) {
                         Ok(()) => sent += 1,
-                        Err(error) => note_too_large(peer, &message, &error),
+                        Err(error) => record_too_large(peer, &message, &error),
                     }
                 }
                 // Drop a beat that is too large. The peer notices that one is missing, and keeps its groups awake.
-                Content::ServerHeartbeat(beat) if beat.encoded_len() > self.max_message_bytes => {}
-                Content::ServerHeartbeat(beat) => self.frames.beat(&beat),
+                Content::ServerHeartbeat(heartbeat) if heartbeat.encoded_len() > self.max_message_bytes => {}
+                Content::ServerHeartbeat(heartbeat) => self.frames.heartbeat(&heartbeat),
             }
         }
         add(&peer.counters.messages_sent, sent);
     }
 }
 
-fn note_too_large(peer: &Peer, message: &GroupMessage, error: &TooLarge) {
-    let count = peer.counters.dropped.add(Dropped::TooLarge.word(), 1);
-    if peer.alarms.raise(Trouble::TooLarge) {
+fn record_too_large(peer: &Peer, message: &GroupMessage, error: &TooLarge) {
+    let count = peer.counters.dropped.add(Dropped::TooLarge.code(), 1);
+    if peer.alarms.raise(Problem::TooLarge) {
         let message = message.envelope.message.name();
         warn!(peer.logger, "cannot send a message to {}: {error}", peer.id; "times" => count, "message" => message);
     }
@@ -132,11 +132,11 @@ mod tests {
     }
 
     impl Outgoing for Narrow {
-        fn takes_at_once(&self) -> bool {
+        fn can_try_write(&self) -> bool {
             true
         }
 
-        fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
             let taken = slices.iter().map(|slice| slice.len()).sum::<usize>().min(self.0);
             self.0 -= taken;
             if taken == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(taken) }
@@ -146,7 +146,7 @@ mod tests {
     fn peer(room: usize) -> Peer {
         let logger = Logger::root(Discard, o!());
         let peer = Peer::new(NodeId(2), String::new(), &TcpOptions::default(), &logger);
-        *peer.outlet.lock() = Some(Outlet::new(Box::new(Narrow(room)), 1 << 20));
+        *peer.writer.lock() = Some(PeerWriter::new(Box::new(Narrow(room)), 1 << 20));
         peer
     }
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     /// Returns whether the peer's thread was woken to continue.
-    fn is_handed_over(peer: &Peer) -> bool {
+    fn is_delegated(peer: &Peer) -> bool {
         peer.queue.wait(Deadline::after(Duration::ZERO)) == Woken::Messages
     }
 
@@ -168,11 +168,11 @@ mod tests {
             let peer = peer(room);
             enqueue(&peer);
             peer.send_queued();
-            assert_eq!(is_handed_over(&peer), expected, "there is room for {room}");
+            assert_eq!(is_delegated(&peer), expected, "there is room for {room}");
             assert_eq!(peer.queue.length().0, 0, "it was taken");
-            let mut outlet = peer.outlet.lock().take().unwrap();
-            outlet.write(&peer).unwrap();
-            assert!(outlet.frames.is_empty());
+            let mut writer = peer.writer.lock().take().unwrap();
+            writer.write(&peer).unwrap();
+            assert!(writer.frames.is_empty());
         }
     }
 
@@ -193,11 +193,11 @@ mod tests {
     }
 
     impl Outgoing for Holding {
-        fn takes_at_once(&self) -> bool {
+        fn can_try_write(&self) -> bool {
             !self.holds
         }
 
-        fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
             self.holds = true;
             Ok(slices.iter().map(|slice| slice.len()).sum())
         }
@@ -206,26 +206,26 @@ mod tests {
     #[test]
     fn what_was_taken_and_is_not_sent_yet_is_handed_over() {
         let peer = peer(0);
-        *peer.outlet.lock() = Some(Outlet::new(Box::new(Holding { holds: false }), 1 << 20));
+        *peer.writer.lock() = Some(PeerWriter::new(Box::new(Holding { holds: false }), 1 << 20));
         enqueue(&peer);
         peer.send_queued();
-        assert!(is_handed_over(&peer));
-        let mut outlet = peer.outlet.lock().take().unwrap();
-        outlet.write(&peer).unwrap();
-        assert!(outlet.writing.takes_at_once(), "the rest was sent");
+        assert!(is_delegated(&peer));
+        let mut writer = peer.writer.lock().take().unwrap();
+        writer.write(&peer).unwrap();
+        assert!(writer.writing.can_try_write(), "the rest was sent");
     }
 
     #[test]
     fn what_is_sent_while_somebody_writes_or_nobody_is_connected_is_handed_over() {
         let peer = peer(1 << 20);
-        let mut outlet = peer.outlet.lock();
+        let mut writer = peer.writer.lock();
         enqueue(&peer);
         peer.send_queued();
-        assert!(is_handed_over(&peer));
-        *outlet = None;
-        drop(outlet);
+        assert!(is_delegated(&peer));
+        *writer = None;
+        drop(writer);
         peer.send_queued();
-        assert!(is_handed_over(&peer));
+        assert!(is_delegated(&peer));
         assert_eq!(peer.queue.length().0, 1);
     }
 }

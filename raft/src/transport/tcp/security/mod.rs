@@ -21,15 +21,15 @@ pub(crate) type Writing = Box<dyn Outgoing>;
 
 /// The sending direction of a connection. It can be used by a thread that may wait, and by one that may not.
 pub(crate) trait Outgoing: Write + Send {
-    /// Returns whether [`write_at_once`](Self::write_at_once) can send anything. It cannot while earlier bytes still
+    /// Returns whether [`try_write`](Self::try_write) can send anything. It cannot while earlier bytes still
     /// have to be sent with [`flush`](Write::flush).
-    fn takes_at_once(&self) -> bool {
+    fn can_try_write(&self) -> bool {
         false
     }
 
     /// Writes as many bytes as possible without blocking. Returns [`WouldBlock`](io::ErrorKind::WouldBlock) if it
     /// cannot write any.
-    fn write_at_once(&mut self, _slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    fn try_write(&mut self, _slices: &[IoSlice<'_>]) -> io::Result<usize> {
         Err(io::ErrorKind::WouldBlock.into())
     }
 }
@@ -38,7 +38,7 @@ pub(crate) trait Outgoing: Write + Send {
 pub(super) trait Channel {
     /// Returns a stream whose reads and writes fail after the deadline. The deadline applies to the whole handshake, so
     /// a peer cannot delay it by sending single bytes.
-    fn before(&mut self, deadline: Deadline) -> Box<dyn Conversation + '_>;
+    fn before(&mut self, deadline: Deadline) -> Box<dyn Stream + '_>;
 
     /// Splits the connection into its two directions, which different threads can use. A read or a write fails if the
     /// other side does nothing for `idle`.
@@ -53,18 +53,18 @@ pub(super) trait Channel {
 }
 
 /// Both directions of a connection.
-pub(super) trait Conversation: Read + Write {}
+pub(super) trait Stream: Read + Write {}
 
-impl<T: Read + Write> Conversation for T {}
+impl<T: Read + Write> Stream for T {}
 
 /// Without encryption.
 impl Channel for Socket {
-    fn before(&mut self, deadline: Deadline) -> Box<dyn Conversation + '_> {
-        Box::new(Bounded { socket: self, deadline })
+    fn before(&mut self, deadline: Deadline) -> Box<dyn Stream + '_> {
+        Box::new(SocketWithDeadline { socket: self, deadline })
     }
 
     fn split(self: Box<Self>, idle: Duration) -> io::Result<(Reading, Writing)> {
-        limit_waits(&self, idle)?;
+        set_timeouts(&self, idle)?;
         Ok((Box::new(Self::clone(&self)), self))
     }
 
@@ -78,35 +78,35 @@ impl Channel for Socket {
 }
 
 impl Outgoing for Socket {
-    fn takes_at_once(&self) -> bool {
+    fn can_try_write(&self) -> bool {
         self.supports_try_write()
     }
 
-    fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.try_write_vectored(slices)
     }
 }
 
 /// A socket whose reads and writes fail after a deadline.
-pub(super) struct Bounded<'a> {
+pub(super) struct SocketWithDeadline<'a> {
     pub(super) socket: &'a TcpStream,
     pub(super) deadline: Deadline,
 }
 
-impl Bounded<'_> {
+impl SocketWithDeadline<'_> {
     fn remaining(&self) -> io::Result<Option<Duration>> {
         self.deadline.remaining().map(Some).ok_or_else(|| io::ErrorKind::TimedOut.into())
     }
 }
 
-impl Read for Bounded<'_> {
+impl Read for SocketWithDeadline<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.socket.set_read_timeout(self.remaining()?)?;
         self.socket.read(buffer)
     }
 }
 
-impl Write for Bounded<'_> {
+impl Write for SocketWithDeadline<'_> {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         self.socket.set_write_timeout(self.remaining()?)?;
         self.socket.write(buffer)
@@ -118,7 +118,7 @@ impl Write for Bounded<'_> {
 }
 
 /// Makes reads and writes fail after they have waited for `idle`.
-pub(super) fn limit_waits(socket: &TcpStream, idle: Duration) -> io::Result<()> {
+pub(super) fn set_timeouts(socket: &TcpStream, idle: Duration) -> io::Result<()> {
     socket.set_read_timeout(Some(idle))?;
     socket.set_write_timeout(Some(idle))
 }

@@ -14,9 +14,10 @@ use std::{
 use snow::{Builder, HandshakeState};
 
 use super::{
-    Bounded, Channel, Conversation, Outgoing, Reading, Writing, limit_waits,
-    noise_records::{Opener, Sealer},
+    Channel, Outgoing, Reading, SocketWithDeadline, Stream, Writing,
+    noise_records::{Decryptor, Encryptor},
     secret::{Key, Secret},
+    set_timeouts,
 };
 use crate::transport::tcp::{
     deadline::Deadline,
@@ -27,36 +28,36 @@ use crate::transport::tcp::{
 };
 
 const NOISE: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
-/// The size of the header before the Noise message. It contains the magic bytes, the version, and the same `word` as a
+/// The size of the header before the Noise message. It contains the magic bytes, the version, and the same `code` as a
 /// greeting.
 const HEADER_LENGTH: usize = 16;
-const WORD: usize = 10;
-const GO_ON: u8 = 0;
+const CODE: usize = 10;
+const CONTINUE: u8 = 0;
 /// The size of the read buffer for encrypted data.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The maximum size of the encrypted data that is collected for one write.
 const MAX_UNSENT_BYTES: usize = 128 << 10;
 
 /// A connection whose two sides have proved that they know the secret.
-pub(crate) struct Secured {
+pub(crate) struct NoiseChannel {
     socket: Socket,
-    sealer: Sealer,
-    opener: Opener,
+    encryptor: Encryptor,
+    decryptor: Decryptor,
 }
 
-impl Secured {
+impl NoiseChannel {
     /// Performs the handshake as the caller: each side proves to the other that it knows the secret.
     pub(crate) fn call(secret: &Secret, socket: Socket, deadline: Deadline) -> Result<Self, HandshakeError> {
-        let mut hello = first_bytes(GO_ON);
+        let mut hello = first_bytes(CONTINUE);
         let noise = builder(secret.own(), &hello[..HEADER_LENGTH])?;
         let mut noise = noise.build_initiator().map_err(io::Error::other)?;
         noise.write_message(&[], &mut hello[HEADER_LENGTH..]).map_err(io::Error::other)?;
-        let mut bounded = Bounded { socket: &socket, deadline };
+        let mut bounded = SocketWithDeadline { socket: &socket, deadline };
         bounded.write_all(&hello)?;
         let answer = read_first_bytes(&mut bounded, Protection::Secret)?;
         check_version(&answer)?;
-        if answer[WORD] != GO_ON {
-            return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(answer[WORD])));
+        if answer[CODE] != CONTINUE {
+            return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(answer[CODE])));
         }
         noise.read_message(&answer[HEADER_LENGTH..], &mut []).map_err(|_| HandshakeError::Secret)?;
         Self::begin(noise, socket)
@@ -68,11 +69,12 @@ impl Secured {
         socket: Socket,
         deadline: Deadline,
     ) -> Result<Self, HandshakeError> {
-        let mut bounded = Bounded { socket: &socket, deadline };
-        let met = read_first_bytes(&mut bounded, Protection::Secret).and_then(|hello| meet(secret, &hello));
+        let mut bounded = SocketWithDeadline { socket: &socket, deadline };
+        let met =
+            read_first_bytes(&mut bounded, Protection::Secret).and_then(|hello| respond(secret, &hello));
         match met {
             Ok(mut noise) => {
-                let mut answer = first_bytes(GO_ON);
+                let mut answer = first_bytes(CONTINUE);
                 noise.write_message(&[], &mut answer[HEADER_LENGTH..]).map_err(io::Error::other)?;
                 bounded.write_all(&answer)?;
                 Self::begin(noise, socket)
@@ -83,7 +85,7 @@ impl Secured {
                 | HandshakeError::Protection { .. }
                 | HandshakeError::Version(_) = error
                 {
-                    let _told = bounded.write_all(&first_bytes(error.refusal().word()));
+                    let _told = bounded.write_all(&first_bytes(error.refusal().code()));
                 }
                 Err(error)
             }
@@ -92,16 +94,20 @@ impl Secured {
 
     fn begin(noise: HandshakeState, socket: Socket) -> Result<Self, HandshakeError> {
         let session = Arc::new(noise.into_stateless_transport_mode().map_err(io::Error::other)?);
-        Ok(Self { socket, sealer: Sealer::new(Arc::clone(&session)), opener: Opener::new(session) })
+        Ok(Self {
+            socket,
+            encryptor: Encryptor::new(Arc::clone(&session)),
+            decryptor: Decryptor::new(session),
+        })
     }
 }
 
 /// Returns the first bytes of either side, without the Noise message.
-fn first_bytes(word: u8) -> [u8; LENGTH] {
+fn first_bytes(code: u8) -> [u8; LENGTH] {
     let mut bytes = [0; LENGTH];
     bytes[..8].copy_from_slice(&Protection::SECRET_MAGIC);
-    bytes[8..WORD].copy_from_slice(&VERSION.to_be_bytes());
-    bytes[WORD] = word;
+    bytes[8..CODE].copy_from_slice(&VERSION.to_be_bytes());
+    bytes[CODE] = code;
     bytes
 }
 
@@ -113,7 +119,7 @@ fn check_version(hello: &[u8; LENGTH]) -> Result<(), HandshakeError> {
 }
 
 /// Checks that the caller knows one of the accepted secrets.
-fn meet(secret: &Secret, hello: &[u8; LENGTH]) -> Result<HandshakeState, HandshakeError> {
+fn respond(secret: &Secret, hello: &[u8; LENGTH]) -> Result<HandshakeState, HandshakeError> {
     check_version(hello)?;
     let (header, message) = hello.split_at(HEADER_LENGTH);
     for key in secret.accepted() {
@@ -132,24 +138,24 @@ fn builder<'a>(key: &'a Key, header: &'a [u8]) -> io::Result<Builder<'a>> {
     builder.psk(0, key).map_err(io::Error::other)
 }
 
-impl Channel for Secured {
-    fn before(&mut self, deadline: Deadline) -> Box<dyn Conversation + '_> {
-        let Self { socket, sealer, opener } = self;
-        Box::new(SecuredBounded { socket: Bounded { socket, deadline }, sealer, opener })
+impl Channel for NoiseChannel {
+    fn before(&mut self, deadline: Deadline) -> Box<dyn Stream + '_> {
+        let Self { socket, encryptor, decryptor } = self;
+        Box::new(NoiseWithDeadline { socket: SocketWithDeadline { socket, deadline }, encryptor, decryptor })
     }
 
     fn split(self: Box<Self>, idle: Duration) -> io::Result<(Reading, Writing)> {
-        let Self { socket, sealer, mut opener } = *self;
-        limit_waits(&socket, idle)?;
-        opener.trust();
+        let Self { socket, encryptor, mut decryptor } = *self;
+        set_timeouts(&socket, idle)?;
+        decryptor.trust();
         let reader = BufReader::with_capacity(BUFFER_BYTES, socket.clone());
-        Ok((Box::new(SecuredReading { reader, opener }), Box::new(SecuredWriting { socket, sealer })))
+        Ok((Box::new(NoiseReader { reader, decryptor }), Box::new(NoiseWriter { socket, encryptor })))
     }
 
     fn into_codec(self: Box<Self>) -> (Socket, Box<dyn Codec>) {
-        let Self { socket, sealer, mut opener } = *self;
-        opener.trust();
-        (socket, Box::new(SecuredCodec { sealer, opener }))
+        let Self { socket, encryptor, mut decryptor } = *self;
+        decryptor.trust();
+        (socket, Box::new(NoiseCodec { encryptor, decryptor }))
     }
 
     /// Every process that knows the secret is trusted, whichever node it claims to be.
@@ -159,108 +165,108 @@ impl Channel for Secured {
 }
 
 /// Both directions of a connection, for a thread that reads and writes the socket itself.
-struct SecuredCodec {
-    sealer: Sealer,
-    opener: Opener,
+struct NoiseCodec {
+    encryptor: Encryptor,
+    decryptor: Decryptor,
 }
 
-impl Codec for SecuredCodec {
+impl Codec for NoiseCodec {
     fn open(&mut self, raw: &mut Vec<u8>, plain: &mut Vec<u8>) -> io::Result<()> {
-        let taken = self.opener.open_whole(raw, plain)?;
+        let taken = self.decryptor.open_whole(raw, plain)?;
         raw.drain(..taken);
         Ok(())
     }
 
     fn seal(&mut self, mut plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()> {
         while !plain.is_empty() {
-            let sealed = self.sealer.seal(plain)?;
+            let sealed = self.encryptor.seal(plain)?;
             plain = &plain[sealed..];
         }
-        let sealed = self.sealer.unsent();
+        let sealed = self.encryptor.unsent();
         raw.extend_from_slice(sealed);
         let length = sealed.len();
-        self.sealer.note_sent(length);
+        self.encryptor.record_sent(length);
         Ok(())
     }
 }
 
 /// Both directions of a connection, with a deadline.
-struct SecuredBounded<'a> {
-    socket: Bounded<'a>,
-    sealer: &'a mut Sealer,
-    opener: &'a mut Opener,
+struct NoiseWithDeadline<'a> {
+    socket: SocketWithDeadline<'a>,
+    encryptor: &'a mut Encryptor,
+    decryptor: &'a mut Decryptor,
 }
 
-impl Read for SecuredBounded<'_> {
+impl Read for NoiseWithDeadline<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.opener.read(&mut self.socket, buffer)
+        self.decryptor.read(&mut self.socket, buffer)
     }
 }
 
-impl Write for SecuredBounded<'_> {
+impl Write for NoiseWithDeadline<'_> {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        self.sealer.seal(buffer)
+        self.encryptor.seal(buffer)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.sealer.send(&mut self.socket)
+        self.encryptor.send(&mut self.socket)
     }
 }
 
 /// The receiving direction, which decrypts.
-struct SecuredReading {
+struct NoiseReader {
     reader: BufReader<Socket>,
-    opener: Opener,
+    decryptor: Decryptor,
 }
 
-impl Read for SecuredReading {
+impl Read for NoiseReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.opener.read(&mut self.reader, buffer)
+        self.decryptor.read(&mut self.reader, buffer)
     }
 }
 
 /// The sending direction, which encrypts.
-struct SecuredWriting {
+struct NoiseWriter {
     socket: Socket,
-    sealer: Sealer,
+    encryptor: Encryptor,
 }
 
-impl Write for SecuredWriting {
+impl Write for NoiseWriter {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        if self.sealer.unsent().len() >= MAX_UNSENT_BYTES {
+        if self.encryptor.unsent().len() >= MAX_UNSENT_BYTES {
             self.flush()?;
         }
-        self.sealer.seal(buffer)
+        self.encryptor.seal(buffer)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.sealer.send(&mut self.socket)
+        self.encryptor.send(&mut self.socket)
     }
 }
 
-impl Outgoing for SecuredWriting {
+impl Outgoing for NoiseWriter {
     /// Encrypted data must be sent in order, so no more is accepted while older data is waiting.
-    fn takes_at_once(&self) -> bool {
-        self.socket.takes_at_once() && self.sealer.unsent().is_empty()
+    fn can_try_write(&self) -> bool {
+        self.socket.can_try_write() && self.encryptor.unsent().is_empty()
     }
 
-    fn write_at_once(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        if !self.takes_at_once() {
+    fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        if !self.can_try_write() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let mut taken = 0;
         for slice in slices {
             let mut rest = &slice[..];
             while !rest.is_empty() {
-                let sealed = self.sealer.seal(rest)?;
+                let sealed = self.encryptor.seal(rest)?;
                 taken += sealed;
                 rest = &rest[sealed..];
             }
         }
         // Encrypted data cannot be taken back. If the socket does not accept all of it, or has failed, the peer's
         // thread sends the rest or handles the error.
-        if let Ok(sent) = self.socket.write_at_once(&[IoSlice::new(self.sealer.unsent())]) {
-            self.sealer.note_sent(sent);
+        if let Ok(sent) = self.socket.try_write(&[IoSlice::new(self.encryptor.unsent())]) {
+            self.encryptor.record_sent(sent);
         }
         Ok(taken)
     }

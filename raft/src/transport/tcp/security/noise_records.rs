@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::transport::tcp::hello::error::Altered;
+use crate::transport::tcp::hello::error::DecryptError;
 use snow::StatelessTransportState;
 
 /// The size of a record's length field.
@@ -21,7 +21,7 @@ const TAG_BYTES: usize = 16;
 const MAX_PLAIN_BYTES: usize = 32 << 10;
 
 /// Encrypts one direction of a connection, and keeps the encrypted data until it is sent.
-pub(crate) struct Sealer {
+pub(crate) struct Encryptor {
     session: Arc<StatelessTransportState>,
     /// The number that the next record gets.
     number: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Sealer {
     sent: usize,
 }
 
-impl Sealer {
+impl Encryptor {
     pub(crate) const fn new(session: Arc<StatelessTransportState>) -> Self {
         Self { session, number: 0, sealed: Vec::new(), sent: 0 }
     }
@@ -58,7 +58,7 @@ impl Sealer {
     }
 
     /// Records that `bytes` of the [`unsent`](Self::unsent) data were sent.
-    pub(crate) fn note_sent(&mut self, bytes: usize) {
+    pub(crate) fn record_sent(&mut self, bytes: usize) {
         self.sent += bytes;
         if self.sent == self.sealed.len() {
             self.sealed.clear();
@@ -71,7 +71,7 @@ impl Sealer {
         while !self.unsent().is_empty() {
             match writer.write(self.unsent()) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(sent) => self.note_sent(sent),
+                Ok(sent) => self.record_sent(sent),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -81,7 +81,7 @@ impl Sealer {
 }
 
 /// Decrypts the other direction of a connection.
-pub(crate) struct Opener {
+pub(crate) struct Decryptor {
     session: Arc<StatelessTransportState>,
     /// The number that the next record gets.
     number: u64,
@@ -94,7 +94,7 @@ pub(crate) struct Opener {
     given: usize,
 }
 
-impl Opener {
+impl Decryptor {
     /// Creates an opener that accepts only small records. Until the other side has proved that it knows the secret, it
     /// could be replaying recorded data.
     pub(crate) const fn new(session: Arc<StatelessTransportState>) -> Self {
@@ -123,7 +123,7 @@ impl Opener {
                 // Discard the contents, because data that could not be decrypted must never be returned.
                 self.plain.clear();
                 self.given = 0;
-                return Err(Altered.into());
+                return Err(DecryptError.into());
             }
             self.number += 1;
             if has_room {
@@ -163,7 +163,7 @@ impl Opener {
         let bytes = usize::from(u16::from_be_bytes(length));
         // An empty record would look like the end of the connection. Nodes never send one.
         if bytes <= TAG_BYTES || bytes > self.max_bytes {
-            return Err(Altered.into());
+            return Err(DecryptError.into());
         }
         if self.record.len() < bytes {
             self.record.resize(bytes, 0);
@@ -195,25 +195,25 @@ mod tests {
         }
 
         /// Returns both ends of one direction.
-        fn direction(&self) -> (Sealer, Opener) {
-            let mut opener = Opener::new(Arc::clone(&self.1));
-            opener.trust();
-            (Sealer::new(Arc::clone(&self.0)), opener)
+        fn direction(&self) -> (Encryptor, Decryptor) {
+            let mut decryptor = Decryptor::new(Arc::clone(&self.1));
+            decryptor.trust();
+            (Encryptor::new(Arc::clone(&self.0)), decryptor)
         }
 
         /// Returns three records, and an opener for them.
-        fn records(&self) -> (Vec<u8>, Opener) {
-            let (mut sealer, opener) = self.direction();
+        fn records(&self) -> (Vec<u8>, Decryptor) {
+            let (mut encryptor, decryptor) = self.direction();
             for plain in ["one ", "two ", "three"] {
-                sealer.seal(plain.as_bytes()).unwrap();
+                encryptor.seal(plain.as_bytes()).unwrap();
             }
-            (sealer.unsent().to_vec(), opener)
+            (encryptor.unsent().to_vec(), decryptor)
         }
     }
 
-    fn seal_all(sealer: &mut Sealer, mut plain: &[u8]) {
+    fn seal_all(encryptor: &mut Encryptor, mut plain: &[u8]) {
         while !plain.is_empty() {
-            let sealed = sealer.seal(plain).unwrap();
+            let sealed = encryptor.seal(plain).unwrap();
             plain = &plain[sealed..];
         }
     }
@@ -224,11 +224,11 @@ mod tests {
         let plain: Vec<u8> = (0..=250).cycle().take(100_000).collect();
         let sides = Sides::new();
         for at_once in [1, 7, 100, MAX_PLAIN_BYTES, 1 << 20] {
-            let (mut sealer, mut opener) = sides.direction();
-            seal_all(&mut sealer, &plain);
-            let (mut rest, mut came, mut buffer) = (sealer.unsent(), Vec::new(), vec![0; at_once]);
+            let (mut encryptor, mut decryptor) = sides.direction();
+            seal_all(&mut encryptor, &plain);
+            let (mut rest, mut came, mut buffer) = (encryptor.unsent(), Vec::new(), vec![0; at_once]);
             while came.len() < plain.len() {
-                let count = opener.read(&mut rest, &mut buffer).unwrap();
+                let count = decryptor.read(&mut rest, &mut buffer).unwrap();
                 came.extend_from_slice(&buffer[..count]);
             }
             assert!(came == plain && rest.is_empty(), "{at_once} bytes at a time");
@@ -239,11 +239,11 @@ mod tests {
     fn records_that_come_in_pieces_are_opened_when_they_are_whole() {
         let sides = Sides::new();
         for at_once in [1, 5, 23, 100] {
-            let (sealed, mut opener) = sides.records();
+            let (sealed, mut decryptor) = sides.records();
             let (mut raw, mut plain) = (Vec::new(), Vec::new());
             for piece in sealed.chunks(at_once) {
                 raw.extend_from_slice(piece);
-                let taken = opener.open_whole(&raw, &mut plain).unwrap();
+                let taken = decryptor.open_whole(&raw, &mut plain).unwrap();
                 raw.drain(..taken);
                 assert!(raw.len() < LENGTH_BYTES + 5 + TAG_BYTES, "a whole record was left");
             }
@@ -257,11 +257,11 @@ mod tests {
         let length = sides.records().0.len();
         for at in 0..length {
             for buffer in [&mut [0; 100][..], &mut [0; 3][..]] {
-                let (mut sealed, mut opener) = sides.records();
+                let (mut sealed, mut decryptor) = sides.records();
                 sealed[at] ^= 1;
                 let mut rest = &sealed[..];
                 let mut came = Vec::new();
-                while let Ok(count @ 1..) = opener.read(&mut rest, buffer) {
+                while let Ok(count @ 1..) = decryptor.read(&mut rest, buffer) {
                     came.extend_from_slice(&buffer[..count]);
                 }
                 assert!(b"one two three".starts_with(&came) && came.len() < 13, "byte {at}: {came:?}");
@@ -274,11 +274,11 @@ mod tests {
         let sides = Sides::new();
         let record = |number: usize| number * (LENGTH_BYTES + 4 + TAG_BYTES);
         for order in [&[1][..], &[0, 0], &[1, 0]] {
-            let (sealed, mut opener) = sides.records();
+            let (sealed, mut decryptor) = sides.records();
             let moved: Vec<u8> =
                 order.iter().flat_map(|at| &sealed[record(*at)..record(at + 1)]).copied().collect();
             let (mut rest, mut buffer) = (&moved[..], [0; 100]);
-            let read = order.iter().map(|_| opener.read(&mut rest, &mut buffer));
+            let read = order.iter().map(|_| decryptor.read(&mut rest, &mut buffer));
             assert!(read.filter(Result::is_err).count() > 0, "{order:?}");
         }
     }

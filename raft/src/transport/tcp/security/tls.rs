@@ -22,7 +22,7 @@ use rustls::{
     version::TLS13,
 };
 
-use super::{Bounded, Channel, Conversation, Outgoing, Reading, Writing, limit_waits};
+use super::{Channel, Outgoing, Reading, SocketWithDeadline, Stream, Writing, set_timeouts};
 use crate::{
     consensus::NodeId,
     env::{
@@ -171,18 +171,18 @@ impl Tls {
         cluster: u64,
         peer: NodeId,
         deadline: Deadline,
-    ) -> Result<Secure, HandshakeError> {
+    ) -> Result<TlsChannel, HandshakeError> {
         let name = ServerName::try_from(self.expected_name(cluster, peer)).map_err(io::Error::other)?;
         let connection =
             ClientConnection::new(Arc::clone(&self.configs.read().client), name).map_err(io::Error::other)?;
-        Secure::begin(self.clone(), connection.into(), socket, deadline)
+        TlsChannel::begin(self.clone(), connection.into(), socket, deadline)
     }
 
     /// Performs the TLS handshake with a caller, which must have a certificate of the cluster.
-    pub(crate) fn answer(&self, socket: Socket, deadline: Deadline) -> Result<Secure, HandshakeError> {
+    pub(crate) fn answer(&self, socket: Socket, deadline: Deadline) -> Result<TlsChannel, HandshakeError> {
         let connection =
             ServerConnection::new(Arc::clone(&self.configs.read().server)).map_err(io::Error::other)?;
-        Secure::begin(self.clone(), connection.into(), socket, deadline)
+        TlsChannel::begin(self.clone(), connection.into(), socket, deadline)
     }
 }
 
@@ -203,13 +203,13 @@ impl fmt::Debug for Tls {
 }
 
 /// An encrypted connection.
-pub(crate) struct Secure {
+pub(crate) struct TlsChannel {
     tls: Tls,
     connection: Connection,
     socket: Socket,
 }
 
-impl Secure {
+impl TlsChannel {
     fn begin(
         tls: Tls,
         mut connection: Connection,
@@ -217,30 +217,30 @@ impl Secure {
         deadline: Deadline,
     ) -> Result<Self, HandshakeError> {
         while connection.is_handshaking() {
-            connection.complete_io(&mut Bounded { socket: &socket, deadline })?;
+            connection.complete_io(&mut SocketWithDeadline { socket: &socket, deadline })?;
         }
         Ok(Self { tls, connection, socket })
     }
 }
 
-impl Channel for Secure {
-    fn before(&mut self, deadline: Deadline) -> Box<dyn Conversation + '_> {
-        let socket = Bounded { socket: &self.socket, deadline };
-        Box::new(SecureBounded { connection: &mut self.connection, socket })
+impl Channel for TlsChannel {
+    fn before(&mut self, deadline: Deadline) -> Box<dyn Stream + '_> {
+        let socket = SocketWithDeadline { socket: &self.socket, deadline };
+        Box::new(TlsWithDeadline { connection: &mut self.connection, socket })
     }
 
     fn split(self: Box<Self>, idle: Duration) -> io::Result<(Reading, Writing)> {
-        limit_waits(&self.socket, idle)?;
+        set_timeouts(&self.socket, idle)?;
         let Self { connection, socket, .. } = *self;
         let connection = Arc::new(Mutex::new(connection));
         let (raw, come) = (vec![0; BUFFER_BYTES], 0..0);
         let reading =
-            SecureReading { connection: Arc::clone(&connection), socket: Socket::clone(&socket), raw, come };
-        Ok((Box::new(reading), Box::new(SecureWriting { connection, socket, raw: Vec::new() })))
+            TlsReader { connection: Arc::clone(&connection), socket: Socket::clone(&socket), raw, come };
+        Ok((Box::new(reading), Box::new(TlsWriter { connection, socket, raw: Vec::new() })))
     }
 
     fn into_codec(self: Box<Self>) -> (Socket, Box<dyn Codec>) {
-        (self.socket, Box::new(SecureCodec(self.connection)))
+        (self.socket, Box::new(TlsCodec(self.connection)))
     }
 
     fn proves(&self, claimed: &Identity) -> bool {
@@ -254,9 +254,9 @@ impl Channel for Secure {
 }
 
 /// Both directions of a connection, for a thread that reads and writes the socket itself.
-struct SecureCodec(Connection);
+struct TlsCodec(Connection);
 
-impl Codec for SecureCodec {
+impl Codec for TlsCodec {
     fn open(&mut self, raw: &mut Vec<u8>, plain: &mut Vec<u8>) -> io::Result<()> {
         let mut rest = &raw[..];
         loop {
@@ -289,19 +289,19 @@ impl Codec for SecureCodec {
 }
 
 /// Both directions of a connection, with a deadline.
-struct SecureBounded<'a> {
+struct TlsWithDeadline<'a> {
     connection: &'a mut Connection,
-    socket: Bounded<'a>,
+    socket: SocketWithDeadline<'a>,
 }
 
-impl Read for SecureBounded<'_> {
+impl Read for TlsWithDeadline<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.connection.wants_read() && self.connection.complete_io(&mut self.socket)?.0 > 0 {}
         self.connection.reader().read(buffer)
     }
 }
 
-impl Write for SecureBounded<'_> {
+impl Write for TlsWithDeadline<'_> {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let written = self.connection.writer().write(buffer)?;
         self.flush()?;
@@ -317,7 +317,7 @@ impl Write for SecureBounded<'_> {
 }
 
 /// The receiving direction, which decrypts. It does not hold the lock while it waits for data.
-struct SecureReading {
+struct TlsReader {
     connection: Arc<Mutex<Connection>>,
     socket: Socket,
     raw: Vec<u8>,
@@ -325,7 +325,7 @@ struct SecureReading {
     come: std::ops::Range<usize>,
 }
 
-impl Read for SecureReading {
+impl Read for TlsReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.connection.lock().reader().read(buffer) {
@@ -349,16 +349,16 @@ impl Read for SecureReading {
 }
 
 /// The sending direction, which encrypts. Only this side writes to the socket.
-struct SecureWriting {
+struct TlsWriter {
     connection: Arc<Mutex<Connection>>,
     socket: Socket,
     raw: Vec<u8>,
 }
 
 /// Writing without blocking is not supported, because encrypted data cannot be taken back if the socket is full.
-impl Outgoing for SecureWriting {}
+impl Outgoing for TlsWriter {}
 
-impl Write for SecureWriting {
+impl Write for TlsWriter {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let written = self.connection.lock().writer().write(buffer)?;
         self.flush()?;

@@ -17,13 +17,13 @@ const MAX_PIECE: u64 = 256 << 10;
 const MAX_WAIT: Duration = Duration::from_millis(100);
 
 /// Computes how much unacknowledged data of a snapshot may be on its way.
-pub(crate) struct Pace {
+pub(crate) struct FlowControl {
     window: u64,
     /// The time of the quickest acknowledgement.
     quickest: Duration,
 }
 
-impl Pace {
+impl FlowControl {
     pub(crate) const fn new() -> Self {
         Self { window: MIN_WINDOW, quickest: Duration::MAX }
     }
@@ -60,13 +60,13 @@ mod tests {
 
     /// Simulates a link with this bandwidth and the round-trip time `delay`. Returns the size of the window at the end.
     fn window_on(bytes_per_second: u64, delay: Duration) -> u64 {
-        let mut pace = Pace::new();
+        let mut flow_control = FlowControl::new();
         for _ in 0..2000 {
             // A piece has to wait for all the data before it.
-            let queue = Duration::from_micros(pace.window() * 1_000_000 / bytes_per_second);
-            pace.on_answer(pace.piece(), queue.max(delay));
+            let queue = Duration::from_micros(flow_control.window() * 1_000_000 / bytes_per_second);
+            flow_control.on_answer(flow_control.piece(), queue.max(delay));
         }
-        pace.window()
+        flow_control.window()
     }
 
     #[test]

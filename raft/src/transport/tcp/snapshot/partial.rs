@@ -19,7 +19,7 @@ use crate::{
 
 /// The partly received snapshots, one for each group.
 #[derive(Default)]
-pub(crate) struct Arrivals {
+pub(crate) struct PartialSnapshots {
     places: Mutex<BTreeMap<GroupId, Place>>,
 }
 
@@ -31,10 +31,10 @@ struct Place {
 }
 
 /// The partly received snapshot of a group. The thread that receives it holds the lock.
-pub(crate) type Unfinished = Arc<Mutex<Option<Arrival>>>;
+pub(crate) type Unfinished = Arc<Mutex<Option<SnapshotTransfer>>>;
 
 /// A partly received snapshot.
-pub(crate) struct Arrival {
+pub(crate) struct SnapshotTransfer {
     pub(crate) origin: Origin,
     pub(crate) spool: Spool,
     /// When the snapshot is dropped, unless its sender continues before.
@@ -51,7 +51,7 @@ pub(crate) struct Origin {
     pub(crate) size: u64,
 }
 
-impl Arrivals {
+impl PartialSnapshots {
     /// Returns the partly received snapshot of a group, for the thread that receives one on `socket`. Closes the
     /// connection that received it before, so that the thread of that connection ends.
     pub(crate) fn enter(&self, group: GroupId, socket: &Socket) -> Unfinished {
@@ -66,13 +66,13 @@ impl Arrivals {
     pub(crate) fn drop_old(&self) {
         self.places.lock().retain(|_, place| {
             let is_used = Arc::strong_count(&place.unfinished) > 1;
-            let is_kept = |arrival: &Arrival| !arrival.deadline.has_passed();
+            let is_kept = |arrival: &SnapshotTransfer| !arrival.deadline.has_passed();
             is_used || place.unfinished.lock().as_ref().is_some_and(is_kept)
         });
     }
 }
 
-impl Arrival {
+impl SnapshotTransfer {
     /// Creates a snapshot whose data is stored in `spool`. If the connection breaks, the data is kept for `time`.
     pub(crate) fn new(origin: Origin, spool: Spool, time: Duration) -> Self {
         Self { origin, spool, deadline: Deadline::after(time) }

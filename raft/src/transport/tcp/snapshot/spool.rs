@@ -50,7 +50,7 @@ impl Spools {
     /// Removes the files that an earlier process has left in the directory.
     pub(crate) fn open(directory: Option<PathBuf>) -> io::Result<Self> {
         if let Some(directory) = &directory {
-            remove_what_is_left(directory)?;
+            remove_leftovers(directory)?;
         }
         Ok(Self { directory, next: AtomicU64::new(0) })
     }
@@ -69,7 +69,7 @@ impl Spools {
     }
 }
 
-fn remove_what_is_left(directory: &Path) -> io::Result<()> {
+fn remove_leftovers(directory: &Path) -> io::Result<()> {
     let files = file_system();
     for name in files.list(directory)? {
         let path = directory.join(name);

@@ -10,7 +10,7 @@ use crate::{
 
 /// The incoming connections from peers. A new connection of the same node with the same purpose replaces the older one,
 /// which the node must have lost without this side noticing. Of two snapshots for the same group, only one is received:
-/// see [`arrivals`](crate::transport::tcp::snapshot::partial).
+/// see [`partial_snapshots`](crate::transport::tcp::snapshot::partial).
 #[derive(Clone, Default)]
 pub(crate) struct IncomingConnections(Arc<Mutex<OpenConnections>>);
 

@@ -15,17 +15,17 @@ use std::{
 use slog::{Logger, info, warn};
 
 use super::{
-    alarms::{Alarms, Trouble},
+    alarms::{Alarms, Problem},
     client::ClientAcceptor,
     deadline::Deadline,
-    handshake::{Introduction, duplicate_nodes::PeerProcesses, incarnations::Incarnations},
+    handshake::{Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations},
     hello::identity::Identity,
     options::TcpOptions,
     peer::{
         Peer,
         message::{Content, GroupMessage, Queued},
     },
-    snapshot::{partial::Arrivals, spool::Spools},
+    snapshot::{partial::PartialSnapshots, spool::Spools},
     sockets::Sockets,
     statistics::Counters,
     threads::Threads,
@@ -49,11 +49,11 @@ pub(crate) struct Shared {
     pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     pub(super) inboxes: Inboxes,
     pub(super) client_acceptor: RwLock<Option<Arc<dyn ClientAcceptor>>>,
-    pub(super) beats: RwLock<Option<Arc<dyn HeartbeatInbox>>>,
+    pub(super) heartbeat_inbox: RwLock<Option<Arc<dyn HeartbeatInbox>>>,
     pub(super) incarnations: Incarnations,
     /// A random number that tells this process apart from others with the same data.
-    pub(super) life: u64,
-    pub(super) processes: PeerProcesses,
+    pub(super) boot_id: u64,
+    pub(super) duplicates: DuplicateDetector,
     /// Nodes that are refused.
     pub(super) removed: RwLock<BTreeSet<NodeId>>,
     /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
@@ -61,13 +61,13 @@ pub(crate) struct Shared {
     /// The cluster whose node has called this server although the server belongs to no cluster, or 0.
     pub(super) claimed_by: AtomicU64,
     /// Connections whose caller has not introduced itself yet.
-    pub(super) strangers: Sockets,
+    pub(super) unauthenticated: Sockets,
     /// Connections from peers.
     pub(super) incoming: IncomingConnections,
     /// Stores arriving snapshots.
     pub(super) spools: Spools,
     /// The partly received snapshots.
-    pub(super) arrivals: Arrivals,
+    pub(super) partial_snapshots: PartialSnapshots,
     pub(super) counters: Counters,
     pub(super) alarms: Alarms,
     pub(super) threads: Arc<Threads>,
@@ -85,33 +85,33 @@ impl Shared {
     pub(super) fn deliver(&self, group: GroupId, envelope: Envelope) {
         match self.inboxes.of_replica(group, envelope.to) {
             Some(inbox) => inbox.deliver(envelope),
-            None => self.note_unattached(group, envelope.from),
+            None => self.record_unattached(group, envelope.from),
         }
     }
 
     /// Passes a beat to the server's watch, if there is one. Beats from unknown nodes are ignored.
-    pub(super) fn hear_beat(&self, from: NodeId, beat: ServerHeartbeat) {
-        let watch = self.beats.read().clone();
-        if let Some(watch) = watch.filter(|_| self.peer(from).is_some()) {
-            watch.hear(from, beat);
+    pub(super) fn receive_server_heartbeat(&self, from: NodeId, heartbeat: ServerHeartbeat) {
+        let inbox = self.heartbeat_inbox.read().clone();
+        if let Some(inbox) = inbox.filter(|_| self.peer(from).is_some()) {
+            inbox.receive(from, heartbeat);
         }
     }
 
     /// Sends a beat to another server if there is a connection. Otherwise the beat is dropped, and the receiver will
     /// notice that one is missing.
-    pub(super) fn send_server_heartbeat(&self, to: NodeId, beat: ServerHeartbeat) {
+    pub(super) fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
         if let Some(peer) = self.peer(to).filter(|peer| peer.is_connected()) {
-            self.report_lost(peer.enqueue(Queued::beat(beat)));
+            self.report_lost(peer.enqueue(Queued::heartbeat(heartbeat)));
             peer.send_queued();
         }
     }
 
     /// Records that a message was dropped because no node is attached.
-    fn note_unattached(&self, group: GroupId, from: NodeId) {
+    fn record_unattached(&self, group: GroupId, from: NodeId) {
         let count = self.counters.unattached.fetch_add(1, Ordering::Relaxed) + 1;
         // Do not warn about other groups. They are created and removed at run time, so messages for missing groups are
         // normal.
-        if group == GroupId::MAIN && self.alarms.raise(Trouble::Unattached) {
+        if group == GroupId::MAIN && self.alarms.raise(Problem::Unattached) {
             warn!(self.logger, "received messages are dropped, because no node is attached: pass the handle of the \
                 node to `TcpTransport::attach`";
                 "from" => %from, "dropped" => count);
@@ -120,22 +120,22 @@ impl Shared {
 
     /// Records that a node of `cluster` has called this server, which belongs to no cluster. `cluster` is 0 if the
     /// caller was not a node.
-    pub(super) fn note_claim(&self, cluster: u64) {
+    pub(super) fn record_claim(&self, cluster: u64) {
         if cluster != 0 {
             self.claimed_by.store(cluster, Ordering::Relaxed);
         }
     }
 
     /// Ends the warnings about missing nodes, because a node was attached.
-    pub(super) fn note_attached(&self) {
-        if self.alarms.clear(|trouble| trouble == Trouble::Unattached).is_some() {
+    pub(super) fn record_attached(&self) {
+        if self.alarms.clear(|problem| problem == Problem::Unattached).is_some() {
             info!(self.logger, # "resolved", "the node was attached, and gets the messages that come");
         }
     }
 
     /// Ends the warnings about callers if there was no such event for a minute. Called from time to time.
-    pub(super) fn tell_what_is_over(&self) {
-        if self.alarms.clear_quiet(|trouble| matches!(trouble, Trouble::Caller(_) | Trouble::Malformed)) {
+    pub(super) fn clear_resolved_alarms(&self) {
+        if self.alarms.clear_quiet(|problem| matches!(problem, Problem::Caller(_) | Problem::Malformed)) {
             info!(
                 self.logger,
                 # "resolved",
@@ -145,9 +145,9 @@ impl Shared {
     }
 
     /// Records that a message was dropped because the address of its receiver is not known.
-    pub(super) fn note_unaddressed(&self, node: NodeId) {
+    pub(super) fn record_unaddressed(&self, node: NodeId) {
         let count = self.counters.unaddressed.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.alarms.raise(Trouble::Unaddressed(node)) {
+        if self.alarms.raise(Problem::Unaddressed(node)) {
             warn!(self.logger, "cannot send messages to {node}, because its address is not known: pass it to \
                 `TcpTransport::set_peer`";
                 "peer" => %node, "dropped" => count);
@@ -183,13 +183,13 @@ impl Shared {
     }
 
     /// Returns the data that this node needs for a handshake.
-    pub(super) fn introduction(&self) -> Introduction<'_> {
+    pub(super) fn handshake(&self) -> Handshake<'_> {
         let client_acceptor = self.client_acceptor();
-        Introduction {
+        Handshake {
             own: self.identity,
-            life: self.life,
+            boot_id: self.boot_id,
             incarnations: &self.incarnations,
-            processes: &self.processes,
+            duplicates: &self.duplicates,
             removed: &self.removed,
             predecessors: &self.predecessors,
             knows_predecessors: client_acceptor
@@ -204,7 +204,7 @@ impl Shared {
 
     /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that they do not
     /// wait in step.
-    pub(super) fn back_off(&self, what: u64) -> Backoff {
+    pub(super) fn backoff(&self, what: u64) -> Backoff {
         let Identity { node, incarnation, .. } = self.identity;
         let seed = self.options.seed ^ incarnation ^ node.0.rotate_left(32) ^ what.rotate_left(16);
         Backoff::new(self.options.min_backoff, self.options.max_backoff, seed)
@@ -222,7 +222,7 @@ impl Shared {
         }
         // Do not warn about missing addresses for this node. It may not know yet that it was removed, and this node
         // then tries to answer its vote requests.
-        self.alarms.mute(Trouble::Unaddressed(node));
+        self.alarms.mute(Problem::Unaddressed(node));
         self.incoming.close_of(node);
     }
 

@@ -48,7 +48,7 @@ struct Parts {
     now: Duration,
     writer: Writer<MemStorage>,
     applier: Applier<Journal>,
-    watch: FailureDetector,
+    detector: FailureDetector,
     sent: Vec<Envelope>,
 }
 
@@ -64,7 +64,7 @@ impl Effects for Parts {
         Ok(())
     }
 
-    fn carry_out(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), StopReason> {
+    fn execute(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), StopReason> {
         let written = self.writer.run(driver.take_write_jobs())?;
         driver.on_written(written, outbox);
         let applied = self.applier.run(driver.take_apply_jobs())?;
@@ -78,7 +78,7 @@ impl Effects for Parts {
         &mut self,
         ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
     ) -> Option<T> {
-        Some(ask(GROUP, &mut self.watch))
+        Some(ask(GROUP, &mut self.detector))
     }
 }
 
@@ -127,8 +127,8 @@ impl Servers {
         let (driver, writer, applier) =
             Driver::open(config, options, Journal::default(), storage, logger).unwrap();
         let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
-        let watch = FailureDetector::new(self.lives, TICK * 10, self.now);
-        let parts = Parts { now: self.now, writer, applier, watch, sent: Vec::new() };
+        let detector = FailureDetector::new(self.lives, TICK * 10, self.now);
+        let parts = Parts { now: self.now, writer, applier, detector, sent: Vec::new() };
         let main_loop = MainLoop::new(driver, mailbox, self.now);
         self.processes[server] = Some(Process { main_loop, senders, parts });
     }
@@ -164,7 +164,7 @@ impl Servers {
     pub(super) fn pass(&mut self, ticks: usize) {
         for _ in 0..ticks {
             (0..STEPS).for_each(|_| self.step());
-            self.beat();
+            self.heartbeat();
         }
     }
 
@@ -193,7 +193,7 @@ impl Servers {
         })
     }
 
-    fn beat(&mut self) {
+    fn heartbeat(&mut self) {
         for server in 0..3 {
             let now = self.now;
             let Some(process) = self.processes[server].as_mut().filter(|_| !self.paused.contains(&server))
@@ -201,11 +201,14 @@ impl Servers {
                 continue;
             };
             let mut calls = QuiesceSignals::new();
-            let beats = process.parts.watch.turn(now, &mut calls);
+            let heartbeats = process.parts.detector.turn(now, &mut calls);
             process.call(&calls);
             let to = |id: NodeId| usize::try_from(id.0 - 1).unwrap();
-            self.on_the_way
-                .extend(beats.into_iter().map(|(id, beat)| (server, to(id), Packet::ServerHeartbeat(beat))));
+            self.on_the_way.extend(
+                heartbeats
+                    .into_iter()
+                    .map(|(id, heartbeat)| (server, to(id), Packet::ServerHeartbeat(heartbeat))),
+            );
         }
     }
 
@@ -217,7 +220,7 @@ impl Servers {
             } else if let Some(process) = &mut self.processes[to]
                 && !self.cuts.contains(&(from, to))
             {
-                process.hear(from, packet, self.now);
+                process.receive(from, packet, self.now);
             }
         }
     }
@@ -274,12 +277,12 @@ impl Process {
         }
     }
 
-    fn hear(&mut self, from: usize, packet: Packet, now: Duration) {
+    fn receive(&mut self, from: usize, packet: Packet, now: Duration) {
         match packet {
             Packet::Message(envelope) => self.senders.peers.send(PeerEvent::Message(envelope)).unwrap(),
-            Packet::ServerHeartbeat(beat) => {
+            Packet::ServerHeartbeat(heartbeat) => {
                 let mut calls = QuiesceSignals::new();
-                self.parts.watch.on_server_heartbeat(NodeId(from as u64 + 1), &beat, now, &mut calls);
+                self.parts.detector.on_server_heartbeat(NodeId(from as u64 + 1), &heartbeat, now, &mut calls);
                 self.call(&calls);
             }
         }

@@ -27,8 +27,8 @@ impl Lines {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
 
-    fn slow_turns(&self) -> SlowTurns {
-        SlowTurns::new(TICK, Logger::root(self.clone(), o!()))
+    fn stall_detector(&self) -> StallDetector {
+        StallDetector::new(TICK, Logger::root(self.clone(), o!()))
     }
 }
 
@@ -40,7 +40,7 @@ fn a_turn_that_is_longer_than_a_heartbeat_is_logged_with_what_took_long() {
     bench.senders.control.send(Control::Campaign).unwrap();
     bench.turn();
     let lines = Lines::default();
-    bench.node.effects.slow_turns = lines.slow_turns();
+    bench.node.effects.stall_detector = lines.stall_detector();
     bench.propose(1);
     bench.turn();
     assert!(lines.take().is_empty(), "nothing took long");
@@ -64,10 +64,10 @@ fn a_turn_that_is_longer_than_a_heartbeat_is_logged_with_what_took_long() {
 fn each_kind_of_call_is_named_and_warnings_are_rare() {
     let lines = Lines::default();
     for call in [Call::Apply, Call::Query, Call::Snapshot, Call::Restore, Call::Write] {
-        let mut slow_turns = lines.slow_turns();
+        let mut stall_detector = lines.stall_detector();
         for turn in 1..=10 {
-            slow_turns.times.add(call, SLOW);
-            slow_turns.end_turn(SLOW, SLOW * turn, true);
+            stall_detector.times.add(call, SLOW);
+            stall_detector.end_turn(SLOW, SLOW * turn, true);
         }
     }
     let mut lines = lines.take();
@@ -80,11 +80,11 @@ fn each_kind_of_call_is_named_and_warnings_are_rare() {
 #[test]
 fn when_no_turn_was_slow_for_a_minute_that_is_told_once() {
     let lines = Lines::default();
-    let mut slow_turns = lines.slow_turns();
-    slow_turns.end_turn(SLOW, SLOW, true);
+    let mut stall_detector = lines.stall_detector();
+    stall_detector.end_turn(SLOW, SLOW, true);
     assert_eq!(lines.take().len(), 1);
     for second in 1..100 {
-        slow_turns.end_turn(Duration::ZERO, SLOW + Duration::from_secs(second), true);
+        stall_detector.end_turn(Duration::ZERO, SLOW + Duration::from_secs(second), true);
     }
     let told = lines.take();
     assert!(told.len() == 1 && told[0].contains("keeps up again"), "{told:?}");
@@ -93,8 +93,8 @@ fn when_no_turn_was_slow_for_a_minute_that_is_told_once() {
 #[test]
 fn a_node_without_a_leader_keeps_nobody_waiting() {
     let lines = Lines::default();
-    lines.slow_turns().end_turn(SLOW, SLOW, false);
+    lines.stall_detector().end_turn(SLOW, SLOW, false);
     assert!(lines.take().is_empty());
-    lines.slow_turns().end_turn(SLOW, SLOW, true);
+    lines.stall_detector().end_turn(SLOW, SLOW, true);
     assert!(lines.take().concat().contains("lack of processor time"));
 }

@@ -13,10 +13,10 @@ use crate::{
     group::GroupId,
     runtime::{
         main_loop::clock::SystemClock,
-        watch::seats::{Registration, Registry, ToNode},
+        watch::seats::{Registration, Registry, SignalSink},
         workers::{
             Runnable,
-            beat::{Beats, Ticks},
+            beat::{TickScheduler, Ticks},
             hand_over,
         },
     },
@@ -27,7 +27,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct FailureDetector {
     /// Whether the latest news from the other server is that the leader is asleep.
-    has_lull: bool,
+    has_notice: bool,
     has_sleeper: bool,
 }
 
@@ -40,18 +40,18 @@ pub(crate) enum QuiesceSignal {
 pub(crate) type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
 
 impl FailureDetector {
-    fn on_lull(&mut self, calls: &mut QuiesceSignals) {
-        self.has_lull = true;
+    fn on_notice(&mut self, calls: &mut QuiesceSignals) {
+        self.has_notice = true;
         calls.push((GroupId, QuiesceSignal::MayQuiesce));
     }
 
     fn may_follower_quiesce(&mut self) -> bool {
-        self.has_sleeper |= self.has_lull;
-        self.has_lull
+        self.has_sleeper |= self.has_notice;
+        self.has_notice
     }
 
     fn on_death_of_leader(&mut self, calls: &mut QuiesceSignals) {
-        self.has_lull = false;
+        self.has_notice = false;
         if self.has_sleeper {
             calls.push((GroupId, QuiesceSignal::WakeUp));
         }
@@ -70,7 +70,7 @@ impl FailureDetector {
 #[derive(Clone, Default)]
 struct Follower(Arc<Mutex<Vec<QuiesceSignal>>>);
 
-impl ToNode for Follower {
+impl SignalSink for Follower {
     fn call(&self, call: QuiesceSignal) {
         self.0.lock().push(call);
     }
@@ -78,14 +78,14 @@ impl ToNode for Follower {
 
 impl Follower {
     /// Handles all calls, in the order in which they arrived. Returns whether the node is asleep then.
-    fn run(&self, seat: &Registration<Self>, mut is_quiesced: bool) -> bool {
+    fn run(&self, registration: &Registration<Self>, mut is_quiesced: bool) -> bool {
         let calls = std::mem::take(&mut *self.0.lock());
         for call in calls {
             if is_quiesced {
-                seat.ask(|_, watch| watch.wake_up());
+                registration.ask(|_, detector| detector.wake_up());
             }
             is_quiesced =
-                call == QuiesceSignal::MayQuiesce && seat.ask(|_, watch| watch.may_follower_quiesce());
+                call == QuiesceSignal::MayQuiesce && registration.ask(|_, detector| detector.may_follower_quiesce());
         }
         is_quiesced
     }
@@ -94,18 +94,18 @@ impl Follower {
 #[test]
 fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() {
     explore(3, || {
-        let (seats, follower) = (Registry::new(FailureDetector::default()), Follower::default());
-        let seat = Registration::take(&seats, GroupId, follower.clone());
-        let receiver = Arc::clone(&seats);
-        let receiver = thread::spawn(move || receiver.change(FailureDetector::on_lull));
-        let clock = thread::spawn(move || seats.change(FailureDetector::on_death_of_leader));
-        let is_quiesced = follower.run(&seat, false);
-        let is_quiesced = follower.run(&seat, is_quiesced);
+        let (registry, follower) = (Registry::new(FailureDetector::default()), Follower::default());
+        let registration = Registration::take(&registry, GroupId, follower.clone());
+        let receiver = Arc::clone(&registry);
+        let receiver = thread::spawn(move || receiver.change(FailureDetector::on_notice));
+        let clock = thread::spawn(move || registry.change(FailureDetector::on_death_of_leader));
+        let is_quiesced = follower.run(&registration, false);
+        let is_quiesced = follower.run(&registration, is_quiesced);
         receiver.join().unwrap();
         clock.join().unwrap();
-        let is_quiesced = follower.run(&seat, is_quiesced);
+        let is_quiesced = follower.run(&registration, is_quiesced);
         // If the death was noticed before the lull arrived, the next turn of the watch would notice it again.
-        assert_eq!(is_quiesced, seat.ask(|_, watch| watch.has_lull));
+        assert_eq!(is_quiesced, registration.ask(|_, detector| detector.has_notice));
     });
 }
 
@@ -113,16 +113,16 @@ fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() 
 #[test]
 fn a_node_is_woken_although_an_earlier_node_of_its_group_stopped_while_it_fell_asleep() {
     explore(3, || {
-        let seats = Registry::new(FailureDetector::default());
-        let earlier = Registration::take(&seats, GroupId, Follower::default());
+        let registry = Registry::new(FailureDetector::default());
+        let earlier = Registration::take(&registry, GroupId, Follower::default());
         let stop = thread::spawn(move || drop(earlier));
         let follower = Follower::default();
-        let seat = Registration::take(&seats, GroupId, follower.clone());
-        seats.change(FailureDetector::on_lull);
-        let is_quiesced = follower.run(&seat, false);
+        let registration = Registration::take(&registry, GroupId, follower.clone());
+        registry.change(FailureDetector::on_notice);
+        let is_quiesced = follower.run(&registration, false);
         stop.join().unwrap();
-        seats.change(FailureDetector::on_death_of_leader);
-        assert!(!follower.run(&seat, is_quiesced));
+        registry.change(FailureDetector::on_death_of_leader);
+        assert!(!follower.run(&registration, is_quiesced));
     });
 }
 
@@ -131,7 +131,7 @@ const TICK: Duration = Duration::from_millis(50);
 /// A node that needs a tick to finish a command, and falls asleep in the next one.
 struct Node {
     own: Weak<Self>,
-    beats: Beats,
+    ticker: TickScheduler,
     calls: hand_over::QuiesceSignals,
     ticks: Ticks,
     mailbox: AtomicUsize,
@@ -150,13 +150,13 @@ impl Node {
     fn start() -> Arc<Self> {
         let node = Arc::new_cyclic(|own| Self {
             own: Weak::clone(own),
-            beats: Beats::default(),
+            ticker: TickScheduler::default(),
             calls: hand_over::QuiesceSignals::default(),
             ticks: Ticks::default(),
             mailbox: AtomicUsize::new(0),
             state: Mutex::default(),
         });
-        node.beats.add(TICK, &node.runnable(), Duration::ZERO);
+        node.ticker.add(TICK, &node.runnable(), Duration::ZERO);
         node
     }
 
@@ -192,13 +192,13 @@ impl Node {
             state.is_quiesced = true;
         }
         if self.ticks.want(!state.is_quiesced) {
-            self.beats.resume(TICK, &self.runnable(), Duration::ZERO);
+            self.ticker.resume(TICK, &self.runnable(), Duration::ZERO);
         }
     }
 
     /// Lets a tick pass. Returns the number of nodes that get it.
     fn tick(&self) -> usize {
-        let due = self.beats.wait(&SystemClock::new()).unwrap();
+        let due = self.ticker.wait(&SystemClock::new()).unwrap();
         due.iter().for_each(|node| node.run());
         due.len()
     }

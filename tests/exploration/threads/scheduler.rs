@@ -7,7 +7,7 @@ use loom::sync::{Arc, atomic::AtomicUsize};
 use crate::{
     env::sync::Ordering,
     run,
-    runtime::workers::hand_over::{Calls, Queue},
+    runtime::workers::hand_over::{RunState, Queue},
 };
 
 /// Loops that only count their calls, and the queue in which they wait.
@@ -21,7 +21,7 @@ struct Process {
 
 #[derive(Default)]
 struct Loop {
-    calls: Calls,
+    calls: RunState,
     mailbox: AtomicUsize,
 }
 
