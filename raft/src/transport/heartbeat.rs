@@ -107,8 +107,8 @@ mod tests {
     fn heartbeat() -> ServerHeartbeat {
         let notice =
             |group, last| QuiesceNotice { group: GroupId(group), term: Term(0x0102), last: LogIndex(last) };
-        let asleep = vec![notice(1, 7), notice(u32::MAX, u64::MAX)];
-        ServerHeartbeat { boot_id: 0x0a0b, number: 5, asleep, awake: [2, 3].map(GroupId).to_vec() }
+        let quiesced = vec![notice(1, 7), notice(u32::MAX, u64::MAX)];
+        ServerHeartbeat { boot_id: 0x0a0b, number: 5, quiesced, awake: [2, 3].map(GroupId).to_vec() }
     }
 
     #[test]

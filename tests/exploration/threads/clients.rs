@@ -20,9 +20,9 @@ use crate::{
     explore,
     runtime::{
         Completion, Outcome, RefusalReason, ReplySender, StillPending, Ticket, UnknownReason,
-        main_loop::{channel::channel, clock::SystemClock},
-        news::Notifier,
+        clock::SystemClock, main_loop::channel::channel,
     },
+    util::notifier::Notifier,
 };
 
 /// Longer than any test. No time passes here.

@@ -9,8 +9,8 @@ use crate::{
     env::sync::{AtomicUsize, Mutex, Ordering},
     explore,
     transport::tcp::{
-        queue::{Item, Queue, Woken},
-        time::Deadline,
+        deadline::Deadline,
+        peer::queue::{Item, Queue, Woken},
     },
 };
 

@@ -28,31 +28,37 @@ use quorate_consensus as consensus;
 mod runtime {
     pub(crate) use request::{
         completion::{Completion, ReplySender},
-        outcome::{Outcome, Refusal, RefusalReason, UnknownReason},
+        outcome::{Outcome, RefusalReason, UnknownReason},
         ticket::{StillPending, Ticket},
     };
 
     pub(crate) mod request {
-        pub(crate) mod completion;
         pub(crate) mod batch;
+        pub(crate) mod completion;
         pub(crate) mod outcome;
         pub(crate) mod ticket;
 
-    pub(crate) mod metrics {
-        use std::time::Duration;
+        pub(crate) mod metrics {
+            use std::time::Duration;
 
-        /// Measures nothing.
-        pub(crate) struct RequestMetrics;
+            /// Measures nothing.
+            pub(crate) struct RequestMetrics;
 
-        impl RequestMetrics {
-            pub(crate) fn record<T>(&self, _outcome: &super::outcome::Outcome<T>, _took: Duration, _requests: usize) {}
+            impl RequestMetrics {
+                pub(crate) fn record<T>(
+                    &self,
+                    _outcome: &super::outcome::Outcome<T>,
+                    _took: Duration,
+                    _requests: usize,
+                ) {
+                }
+            }
         }
-    }
     }
 
     pub(crate) mod scheduler {
-        pub(crate) mod ticker;
         pub(crate) mod run_queue;
+        pub(crate) mod ticker;
 
         /// A main loop.
         pub(crate) trait Runnable: Send + Sync {
@@ -69,48 +75,46 @@ mod runtime {
 
     pub(crate) mod main_loop {
         pub(crate) mod channel;
+    }
 
-}
+    pub(crate) mod clock {
+        use std::time::Duration;
 
-        pub(crate) mod clock {
-            use std::time::Duration;
+        pub(crate) trait Clock {
+            fn now(&self) -> Duration;
+        }
 
-            pub(crate) trait Clock {
-                fn now(&self) -> Duration;
+        /// Every tick is due at once.
+        pub(crate) fn next_tick_at(_tick: Duration, now: Duration) -> Duration {
+            now
+        }
+
+        /// A clock that stands still.
+        #[derive(Clone, Copy, PartialEq, Eq)]
+        pub(crate) struct SystemClock;
+
+        impl SystemClock {
+            pub(crate) fn new() -> Self {
+                Self
             }
 
-            /// Every tick is due at once.
-            pub(crate) fn next_tick_at(_tick: Duration, now: Duration) -> Duration {
-                now
-            }
-
-            /// A clock that stands still.
-            #[derive(Clone, Copy, PartialEq, Eq)]
-            pub(crate) struct SystemClock;
-
-            impl SystemClock {
-                pub(crate) fn new() -> Self {
-                    Self
-                }
-
-                pub(crate) fn since(&self, _earlier: &Self) -> Duration {
-                    Duration::ZERO
-                }
-            }
-
-            impl Clock for SystemClock {
-                fn now(&self) -> Duration {
-                    Duration::ZERO
-                }
+            pub(crate) fn since(&self, _earlier: &Self) -> Duration {
+                Duration::ZERO
             }
         }
 
+        impl Clock for SystemClock {
+            fn now(&self) -> Duration {
+                Duration::ZERO
+            }
+        }
+    }
 }
 
 #[path = "../../../raft/src/util"]
 mod util {
-pub(crate) mod notifier;
-pub(crate) mod push_exact;
+    pub(crate) mod notifier;
+    pub(crate) mod push_exact;
 }
 
 mod group {
@@ -130,7 +134,9 @@ mod transport {
     pub(crate) mod tcp {
         pub(crate) mod deadline;
 
-pub(crate) mod peer { pub(crate) mod queue; }
+        pub(crate) mod peer {
+            pub(crate) mod queue;
+        }
     }
 }
 

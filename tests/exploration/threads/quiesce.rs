@@ -12,12 +12,11 @@ use crate::{
     explore,
     group::GroupId,
     runtime::{
-        main_loop::clock::SystemClock,
-        watch::seats::{Registration, Registry, SignalSink},
-        workers::{
-            Runnable,
-            beat::{TickScheduler, Ticks},
-            hand_over,
+        clock::SystemClock,
+        quiesce::registry::{Registration, Registry, SignalSink},
+        scheduler::{
+            Runnable, run_queue,
+            ticker::{TickScheduler, Ticks},
         },
     },
 };
@@ -84,8 +83,8 @@ impl Follower {
             if is_quiesced {
                 registration.ask(|_, detector| detector.wake_up());
             }
-            is_quiesced =
-                call == QuiesceSignal::MayQuiesce && registration.ask(|_, detector| detector.may_follower_quiesce());
+            is_quiesced = call == QuiesceSignal::MayQuiesce
+                && registration.ask(|_, detector| detector.may_follower_quiesce());
         }
         is_quiesced
     }
@@ -132,7 +131,7 @@ const TICK: Duration = Duration::from_millis(50);
 struct Node {
     own: Weak<Self>,
     ticker: TickScheduler,
-    calls: hand_over::QuiesceSignals,
+    calls: run_queue::RunState,
     ticks: Ticks,
     mailbox: AtomicUsize,
     state: Mutex<State>,
@@ -151,7 +150,7 @@ impl Node {
         let node = Arc::new_cyclic(|own| Self {
             own: Weak::clone(own),
             ticker: TickScheduler::default(),
-            calls: hand_over::QuiesceSignals::default(),
+            calls: run_queue::RunState::default(),
             ticks: Ticks::default(),
             mailbox: AtomicUsize::new(0),
             state: Mutex::default(),

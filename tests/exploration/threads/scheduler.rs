@@ -7,7 +7,7 @@ use loom::sync::{Arc, atomic::AtomicUsize};
 use crate::{
     env::sync::Ordering,
     run,
-    runtime::workers::hand_over::{RunState, Queue},
+    runtime::scheduler::run_queue::{Queue, RunState},
 };
 
 /// Loops that only count their calls, and the queue in which they wait.

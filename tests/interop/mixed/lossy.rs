@@ -40,7 +40,9 @@ fn delayed_messages() {
 }
 
 /// Clients propose and read at all nodes with such a network. After the faults have ended, all nodes must agree.
-fn under<NetworkConditions: FnMut(&mut Pcg64Mcg, &mut Vec<Packet>)>(conditions: impl Fn() -> NetworkConditions) {
+fn under<NetworkConditions: FnMut(&mut Pcg64Mcg, &mut Vec<Packet>)>(
+    conditions: impl Fn() -> NetworkConditions,
+) {
     for (mixture, leader) in each_leader(3).chain(each_leader(5).step_by(7)) {
         let mut conditions = conditions();
         let mut random = Pcg64Mcg::seed_from_u64(leader);

@@ -34,7 +34,7 @@ impl<W: Workload> World<W> {
         }
         self.in_each_group(|world| {
             if let Some(process) = &world.group.nodes[at].process {
-                process.control(Control::HandOverAndStop);
+                process.control(Control::TransferAndStop);
                 world.wake_soon(at);
             }
         });

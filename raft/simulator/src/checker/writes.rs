@@ -23,7 +23,7 @@ impl Checker {
             WriteJob::Compact { snapshot, .. } => {
                 self.stage_own_snapshot(id, snapshot)?;
             }
-            WriteJob::LookForRoom => {}
+            WriteJob::ReclaimSpace => {}
             WriteJob::Write(ready) => {
                 self.stage_snapshot(id, ready)?;
                 let leads = before.leads.filter(|term| *term == shown.hard_state.term);

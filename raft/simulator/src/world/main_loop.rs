@@ -68,7 +68,7 @@ impl<W: Workload> Effects for TurnEffects<'_, W> {
         Ok(())
     }
 
-    fn carry_out(&mut self, driver: &mut Driver, _outbox: &mut Vec<Envelope>) -> Result<(), Halt> {
+    fn execute(&mut self, driver: &mut Driver, _outbox: &mut Vec<Envelope>) -> Result<(), Halt> {
         self.world.take_jobs(self.at, driver)?;
         self.post()?;
         Ok(self.world.begin_jobs(self.at)?)

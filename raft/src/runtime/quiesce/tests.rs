@@ -277,7 +277,7 @@ fn what_is_too_much_for_one_beat_is_said_with_the_next_ones() {
         // The first groups have news again in every beat.
         (1..=100).for_each(|group| detector.wake_up(GroupId(group)));
         let heartbeats = detector.turn(BEAT * heartbeat, &mut QuiesceSignals::new());
-        told.extend(heartbeats[0].1.asleep.iter().map(|notice| notice.group.0));
+        told.extend(heartbeats[0].1.quiesced.iter().map(|notice| notice.group.0));
         told.extend(heartbeats[0].1.awake.iter().map(|group| group.0));
     }
     told.sort_unstable();

@@ -8,11 +8,11 @@
 //! `QUORATE_SEEDS` sets the number of seeds. To repeat a failure, set `QUORATE_SEED`. With `QUORATE_TRACE`, every step
 //! is printed.
 
-mod liveness_phase;
 mod fault_phase;
+mod liveness_phase;
 
-use harness::replay::{self, number_from_environment};
 use fault_phase::Storm;
+use harness::replay::{self, number_from_environment};
 
 const STEPS: u32 = 1200;
 

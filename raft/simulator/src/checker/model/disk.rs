@@ -48,7 +48,7 @@ impl Write {
                 must_sync: ready.must_sync,
             },
             WriteJob::Compact { snapshot, .. } => Self::Compact { last: snapshot.last },
-            WriteJob::LookForRoom => return None,
+            WriteJob::ReclaimSpace => return None,
         })
     }
 

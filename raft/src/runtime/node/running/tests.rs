@@ -32,7 +32,7 @@ use crate::{
 
 mod leases;
 mod notices;
-mod slow_turns;
+mod stalls;
 
 /// A clock that the test moves.
 #[derive(Default)]

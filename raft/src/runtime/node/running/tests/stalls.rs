@@ -5,7 +5,7 @@ use std::thread;
 use slog::{Drain, Never, OwnedKVList, Record};
 
 use super::*;
-use crate::runtime::driver::call_times::Call;
+use crate::runtime::driver::call_times::TimedCall;
 
 /// Collects the logged messages. This uses a mutex of the standard library because a drain must be unwind safe.
 #[derive(Clone, Default)]
@@ -63,7 +63,9 @@ fn a_turn_that_is_longer_than_a_heartbeat_is_logged_with_what_took_long() {
 #[test]
 fn each_kind_of_call_is_named_and_warnings_are_rare() {
     let lines = Lines::default();
-    for call in [Call::Apply, Call::Query, Call::Snapshot, Call::Restore, Call::Write] {
+    for call in
+        [TimedCall::Apply, TimedCall::Query, TimedCall::Snapshot, TimedCall::Restore, TimedCall::Write]
+    {
         let mut stall_detector = lines.stall_detector();
         for turn in 1..=10 {
             stall_detector.times.add(call, SLOW);
