@@ -9,6 +9,7 @@
 )]
 
 mod documents;
+mod environment;
 mod known_bugs;
 mod limits;
 mod monitoring;
@@ -124,7 +125,8 @@ fn banned_words() {
         let found: Vec<_> = others().iter().flat_map(lines).collect();
         expect_none(&found, &format!("instead of `{word}` write `{instead}`"));
     }
-    let getters = offences(&others(), |text| text.contains("fn get_"));
+    // `get_mut` is the standard library's name for the contents of a lock.
+    let getters = offences(&others(), |text| text.contains("fn get_") && !text.contains("fn get_mut("));
     expect_none(&getters, "name it after what it gives: `leader()`, not `get_leader()`");
 }
 

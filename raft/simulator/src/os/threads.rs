@@ -204,7 +204,7 @@ impl Kernel {
             match self.timers.first_key_value() {
                 Some((&(at, _), _)) => self.advance_to(at),
                 None => {
-                    self.fail(Failure::Deadlock { threads: self.thread_names(|slot| !self.is_killed(slot)) })
+                    self.fail(Failure::Deadlock { threads: self.thread_names(|slot| !self.is_killed(slot)) });
                 }
             }
         }
