@@ -11,6 +11,7 @@
 mod documents;
 mod environment;
 mod known_bugs;
+mod layers;
 mod limits;
 mod monitoring;
 mod source;
@@ -156,19 +157,17 @@ fn every_file_opens_with_what_it_is() {
 }
 
 #[test]
-fn every_file_of_the_library_is_on_the_map() {
+fn every_module_of_the_library_is_on_the_map() {
     let map = std::fs::read_to_string(repository().join("docs/ARCHITECTURE.md")).unwrap();
-    let is_on_map = |path: &str| {
-        let name = path.rsplit('/').next().unwrap();
-        let folders = path.match_indices('/').map(|(end, _)| format!("`{}/`", &path[..end]));
-        map.contains(&format!("`{path}`"))
-            || map.contains(&format!("`{name}`"))
-            || folders.into_iter().any(|folder| map.contains(&folder))
-    };
-    let library = sources().into_iter().filter(|file| file.path.starts_with("raft/") && is_library(file));
-    let library = library.map(|file| file.path.split_once("/src/").unwrap().1.to_owned());
-    let offences: Vec<_> = library.filter(|path| !path.ends_with("tests.rs") && !is_on_map(path)).collect();
-    expect_none(&offences, "say in docs/ARCHITECTURE.md what the file is for");
+    let files = sources();
+    // Only the folders directly in `raft/src` count. Each of them explains its own files.
+    let folders =
+        files.iter().filter_map(|file| file.path.strip_prefix("raft/src/")?.strip_suffix("/mod.rs"));
+    let is_on_map =
+        |folder: &str| map.contains(&format!("{folder}/")) || map.contains(&format!("`{folder}`"));
+    let missing = folders.filter(|folder| !folder.contains('/') && !is_on_map(folder));
+    let offences: Vec<_> = missing.map(str::to_owned).collect();
+    expect_none(&offences, "say in docs/ARCHITECTURE.md what the module is for");
 }
 
 #[test]

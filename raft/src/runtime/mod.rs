@@ -90,7 +90,7 @@ pub use status::{Counters, MemberReport, NodeStatus};
 
 /// The parts of a node that the simulator runs itself.
 pub(crate) mod simulated {
-    pub use super::{
+    pub use crate::runtime::{
         driver::{
             Driver,
             applier::Applier,

@@ -170,7 +170,18 @@ impl StorageWriter for DiskStorage {
             writer.staged.put_without_entries(self.group.id, self.hard_state, FramePurpose::Write, None);
             self.is_hard_state_dirty = false;
         }
-        writer.flush()
+        writer.flush()?;
+        debug_assert_eq!(
+            self.group.state.read().last_id().index,
+            self.last.index,
+            "a sync publishes all staged entries"
+        );
+        debug_assert_eq!(
+            self.group.state.read().hard_state,
+            self.hard_state,
+            "a sync publishes the staged hard state"
+        );
+        Ok(())
     }
 
     /// When a segment is half full, its successor should be ready. If none can be made, this returns an error, while
@@ -230,6 +241,7 @@ impl StorageWriter for DiskStorage {
 impl Drop for DiskStorage {
     fn drop(&mut self) {
         self.group.set_asks_for_snapshot(None);
+        debug_assert!(self.group.is_open(), "a group is open while it has a storage");
         self.group.set_open(false);
     }
 }

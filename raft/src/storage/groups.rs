@@ -159,7 +159,8 @@ impl Groups {
     pub(super) fn insert(&mut self, group: GroupId, state: LogState) -> Arc<GroupLog> {
         self.record_need(None, state.first_segment());
         let log = GroupLog::new(group, state);
-        self.logs.insert(group, Arc::clone(&log));
+        let replaced = self.logs.insert(group, Arc::clone(&log));
+        debug_assert!(replaced.is_none(), "a group is removed before it is created again");
         log
     }
 
@@ -173,6 +174,7 @@ impl Groups {
         }
         if let Some(before) = before {
             let count = self.needs.entry(before).or_default();
+            debug_assert!(*count > 0, "every segment that a group needs is counted");
             *count = count.saturating_sub(1);
             if *count == 0 {
                 self.needs.remove(&before);

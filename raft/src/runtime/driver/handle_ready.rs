@@ -17,6 +17,10 @@ impl Driver {
     /// Sends the messages that may leave at once, creates jobs for the writer and the applier, and keeps what has to
     /// wait for them.
     pub(crate) fn handle_ready(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
+        debug_assert!(
+            ready.number > self.membership_changes.ready,
+            "Readys come in the order of their numbers"
+        );
         self.counters.readys += 1;
         self.membership_changes.ready = ready.number;
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
@@ -62,6 +66,10 @@ impl Driver {
         let mut batch = CommittedEntries::EMPTY;
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
         for run in &runs {
+            debug_assert!(
+                run.first_id().is_none_or(|first| first.index == self.handed_out.index.next()),
+                "the applier gets every committed entry once, in order"
+            );
             self.pending_proposals.on_committed(run, leader, now, |entries, client| {
                 // Only commands have responses. If a client waits for another kind of entry, a peer has sent wrong
                 // information. The client then gets an unknown outcome.
@@ -112,6 +120,10 @@ impl Driver {
             self.compaction.on_snapshot_from_leader(last.index);
         }
         let (number, must_sync) = (ready.number, ready.must_sync);
+        debug_assert!(
+            must_sync || (ready.entries.is_empty() && restore.is_none()),
+            "entries and snapshots are always synced"
+        );
         let messages = std::mem::take(&mut ready.messages_after_write);
         self.pending_writes.push(PendingWrite { number, must_sync, messages, restore });
         let hard_state = ready.hard_state.or(self.unwritten.take());
@@ -146,6 +158,7 @@ impl Driver {
             }
         }
         if let Some(number) = last {
+            debug_assert!(number > self.membership_changes.written, "writes finish in order");
             self.raw.on_written(number);
             self.membership_changes.written = number;
             self.settle_membership_changes();
@@ -158,6 +171,7 @@ impl Driver {
             self.logger,
             "received a snapshot from the leader with the state up to entry {last}, restoring it"
         );
+        debug_assert!(last.index > self.handed_out.index, "a snapshot moves the state machine forward");
         self.handed_out = last;
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
         self.pending_proposals.on_restored(last, leader, now);

@@ -139,6 +139,7 @@ impl CommittedEntries {
     /// Adds a client that waits for `entries`. They must come after those that were added before.
     pub(crate) fn add_client(&mut self, entries: &[Entry], client: ReplySender) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        debug_assert_eq!(client.count(), entries.len(), "a client waits for one response for each entry");
         let end = last.id.index.next();
         match self.awaited.last_mut().filter(|before| before.end == first.id.index) {
             Some(before) => before.end = end,

@@ -86,6 +86,7 @@ impl GuardIssuer {
             return;
         }
         if let Some(before) = self.guard.replace(Arc::new(SharedGuard::new(token, until))) {
+            debug_assert!(before.token() <= token, "fencing tokens never decrease");
             before.end();
         }
         self.has_begun = true;

@@ -40,6 +40,10 @@ impl BudgetShare {
     /// Updates the size of the node's uncommitted commands.
     pub(crate) fn settle(&mut self, own: usize) {
         if let Some(budget) = self.budget.as_ref().filter(|_| own != self.taken) {
+            debug_assert!(
+                budget.used.load(Ordering::Relaxed) >= self.taken,
+                "the budget includes every share"
+            );
             // If the size has become smaller, this adds a negative number in two's complement. The sum itself is never
             // negative.
             budget.used.fetch_add(own.wrapping_sub(self.taken), Ordering::Relaxed);

@@ -32,7 +32,6 @@ use self::{
     log_time::LogClock,
     membership::{MembershipChanges, replay_changes},
     requests::{
-        exports::Exports,
         pending_proposals::PendingProposals,
         proposals::LeaderlessCommands,
         queries::Queries,
@@ -86,7 +85,7 @@ pub struct Driver {
     pub(super) leaderless: LeaderlessCommands,
     pub(super) pending_proposals: PendingProposals,
     pub(super) queries: Queries,
-    pub(super) exports: Exports,
+    pub(super) exports: Queries<()>,
     pub(super) membership_changes: MembershipChanges,
     pub(super) compaction: Compaction,
     pub(super) write_jobs: Vec<WriteJob>,
@@ -209,7 +208,7 @@ impl Driver {
             leaderless: LeaderlessCommands::default(),
             pending_proposals: PendingProposals::new(applied),
             queries: Queries::new(),
-            exports: Exports::default(),
+            exports: Queries::new(),
             membership_changes: MembershipChanges::new(PendingProposals::new(applied)),
             compaction,
             write_jobs: Vec::new(),
@@ -273,7 +272,8 @@ impl Driver {
         self.tick_membership_changes();
         self.queries.on_tick(now, self.raw.leader());
         self.queries.ask_again();
-        self.tick_exports();
+        self.exports.on_tick(now, self.raw.leader());
+        self.exports.ask_again();
         self.tick_disk_full();
         self.tick_alarms();
         self.tick_log_time();
@@ -309,6 +309,7 @@ impl Driver {
     pub fn has_work(&self) -> bool {
         self.raw.has_ready()
             || self.queries.is_time_to_ask()
+            || self.exports.is_time_to_ask()
             || self.unknown_commands.has_refusals()
             || self.has_leader_for_commands()
     }
@@ -323,7 +324,8 @@ impl Driver {
         self.share.settle(self.raw.uncommitted_bytes());
         self.unknown_commands.take_refusals(outbox);
         self.propose_leaderless();
-        self.ask_for_reads();
+        self.queries.ask_for_reads(&mut self.raw);
+        self.exports.ask_for_reads(&mut self.raw);
         if !self.raw.has_ready() {
             return Ok(false);
         }
@@ -334,6 +336,10 @@ impl Driver {
         }
         self.log_clock.iter_mut().for_each(|clock| clock.on_ready(&ready));
         self.handle_ready(ready, outbox);
+        debug_assert!(
+            self.handed_out.index <= self.raw.hard_state().commit,
+            "the applier gets only committed entries"
+        );
         Ok(has_new_leader || self.guards.take_begun())
     }
 
@@ -349,6 +355,10 @@ impl Driver {
 
     /// Processes a report of the writer, and puts the messages that had to wait for these writes into `outbox`.
     pub fn on_written(&mut self, report: WriteReport, outbox: &mut Vec<Envelope>) {
+        debug_assert!(
+            report.number <= self.membership_changes.ready,
+            "the writer reports only Readys that it was given"
+        );
         self.counters.readys_written += report.readys;
         self.counters.entries_written += report.entries;
         self.counters.syncs += report.syncs;
@@ -373,6 +383,11 @@ impl Driver {
         self.unanswered.commands -= report.responses;
         self.unanswered.queries -= report.answers;
         if report.snapshot_task.is_some() {
+            debug_assert!(
+                self.compaction.is_in_progress(),
+                "the applier begins only snapshots that were asked for"
+            );
+            debug_assert!(self.snapshot_task.is_none(), "one snapshot is made at a time");
             self.snapshot_task = report.snapshot_task;
         }
         if report.restored > 0 && self.is_durable {
@@ -381,6 +396,11 @@ impl Driver {
         }
         self.guards.learn_epoch(report.epoch);
         if let Some(index) = report.applied {
+            debug_assert!(index >= self.applied, "the applied index never decreases");
+            debug_assert!(
+                index <= self.handed_out.index,
+                "the applier reports only entries that it was given"
+            );
             self.applied = index;
             self.key_usage = report.key_usage;
             self.log_clock.iter_mut().for_each(|clock| clock.on_applied(report.next_deadline));

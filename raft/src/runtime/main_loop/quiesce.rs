@@ -124,6 +124,11 @@ impl MainLoop {
         if may_quiesce == Some(true) {
             // Give up the lease, because a sleeping node does not count the time that is left of it.
             self.driver.expire_lease();
+            debug_assert_eq!(
+                last,
+                self.driver.raw().status().last_index,
+                "the whole log of a quiesced leader is committed"
+            );
             self.quiesce.quiesced_at = Some((term, last));
         }
     }
@@ -140,6 +145,8 @@ impl MainLoop {
     }
 
     fn enter_quiescence(&mut self, now: Duration) {
+        debug_assert!(!self.is_quiesced(), "a node wakes up before it quiesces again");
+        debug_assert!(self.driver.can_quiesce(), "a follower quiesces only when it is idle");
         self.quiesce.quiesced_at = Some(self.driver.position());
         self.quiesce.quiesced_since = Some((now, self.driver.counters.ticks));
     }

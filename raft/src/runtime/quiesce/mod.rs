@@ -157,6 +157,7 @@ impl FailureDetector {
             heartbeats.push((*id, server.next_heartbeat(boot_id)));
         }
         dead.into_iter().for_each(|server| self.wake_dependents(server, calls));
+        debug_assert!(self.timers.len() <= self.groups.len(), "a group has at most one timer");
         while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
             calls.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
         }

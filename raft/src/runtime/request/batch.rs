@@ -56,6 +56,7 @@ impl<T> BatchCompletion<T> {
         moment: &SystemClock,
     ) -> WakeUp {
         let mut gathered = self.gathered.lock();
+        debug_assert!(positions.end <= self.count, "an outcome belongs to requests of this batch");
         gathered.open -= positions.len();
         match outcome {
             Outcome::Applied(responses) => {

@@ -75,6 +75,10 @@ impl LogWriter {
     /// Changes to another segment. All data in the current one must be durable.
     fn rotate(&mut self, prepared: SpareFile) -> Result<(), StorageError> {
         let (old, previous_end) = (Arc::clone(self.staged.segment()), self.staged.end());
+        debug_assert!(
+            self.segments.back().is_some_and(|last| Arc::ptr_eq(last, &old)),
+            "the newest segment is the one that is written"
+        );
         let header = Header {
             log: self.shared.log,
             sequence: old.sequence.saturating_add(1),
@@ -161,6 +165,7 @@ impl LogWriter {
         let needed = self.segments.iter().position(|segment| segment.sequence >= first);
         let count = needed.unwrap_or(self.segments.len().saturating_sub(1));
         if count > 0 {
+            debug_assert!(count < self.segments.len(), "the segment that is written is never removed");
             self.background.retire(self.segments.drain(..count).collect());
         }
     }
@@ -181,6 +186,10 @@ impl LogWriter {
         let bytes =
             frame::frame_bytes(FramePurpose::Gc(Mark::default()), Some(&metadata), std::iter::empty());
         self.reserve_space(bytes.unwrap_or(u64::MAX), SEAL_BYTES)?;
+        debug_assert!(
+            self.staged.is_empty(),
+            "a single frame shares its write with no other, because it may be discarded"
+        );
         let purpose = purpose(self);
         self.staged.put_without_entries(group, hard_state, purpose, Some(metadata));
         let flushed = self.flush();

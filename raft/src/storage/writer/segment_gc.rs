@@ -121,12 +121,18 @@ impl LogWriter {
             let (snapshot, base) = (state.mark.snapshot, new_base(&state, self.segment_gc.group_bytes_max));
             (state.hard_state, snapshot, base, state.description.clone(), state.last_id().index)
         };
+        debug_assert!(!self.staged.has(log.id), "a group is copied only if all of its frames are durable");
         let entries = if base.index == last {
             Entries::EMPTY
         } else {
             let reader = DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) };
             reader.entries(base.index.next(), last, usize::MAX)?
         };
+        debug_assert_eq!(
+            entries.last_id().unwrap_or(base).index,
+            last,
+            "a group is copied up to its last entry"
+        );
         let mark = Mark { snapshot, base, first_segment: self.groups.first_segment() };
         let purpose = FramePurpose::Install(mark);
         let metadata = FrameMetadata::GroupDescription(description);

@@ -131,6 +131,7 @@ impl StagedFrames {
             // These conversions cannot fail, because the sizes were checked when room was made for the frame.
             placed.extend(position.map(|position| EntryLocation { id: entry.id, position }));
         });
+        debug_assert!(self.has_room(0, 0), "a frame is staged only if it fits into the segment");
         let entries = first..self.entries.len();
         self.frames.push(StagedFrame { group, hard_state, purpose, metadata, entries });
     }
@@ -141,6 +142,7 @@ impl StagedFrames {
     /// The last page is filled up with zeros. If it were written only in part, the kernel would have to read the rest
     /// of it from disk first, because a file that was prepared long ago is no longer in its cache.
     pub(crate) fn write(&mut self) -> Result<(), OpenError> {
+        debug_assert!(self.end >= self.segment.start, "frames never overwrite the header of their segment");
         let frames = self.buffer.len();
         let end = self.end + frames as u64;
         let padding = round_up(end, PAGE as u64).min(self.segment.size).saturating_sub(end);
@@ -165,6 +167,7 @@ impl StagedFrames {
     /// Applies the written frames to `groups`, and prepares for the next ones. Returns the groups whose logs have a new
     /// beginning.
     pub(crate) fn publish(&mut self, groups: &mut Groups) -> Result<Vec<GroupId>, OpenError> {
+        debug_assert!(!self.is_half_written, "only frames that were written completely are published");
         let mut cut = Vec::new();
         for StagedFrame { group, hard_state, purpose, metadata, entries } in self.frames.drain(..) {
             let entries = self.entries.get(entries).unwrap_or_default();
@@ -192,6 +195,11 @@ impl StagedFrames {
     /// Changes to `segment` for the next frames.
     pub(crate) fn switch_to(&mut self, segment: Arc<Segment>) {
         debug_assert!(self.is_empty(), "a segment is left when all of it is durable");
+        debug_assert_eq!(
+            segment.sequence,
+            self.segment.sequence.saturating_add(1),
+            "segments have consecutive numbers"
+        );
         self.end = segment.start;
         self.segment = segment;
     }

@@ -160,6 +160,10 @@ impl<S: StateMachine> Applier<S> {
         if !matches!(job, ApplyJob::Apply(_)) {
             self.end_batch(report);
         }
+        debug_assert!(
+            self.is_in_batch || self.responses.is_empty(),
+            "the responses of a batch are sent at its end"
+        );
         let call = match &job {
             // The time for applying is the total time without that of the other jobs. So the usual case, in which there
             // are only entries to apply, needs no clock here.
@@ -251,6 +255,10 @@ impl<S: StateMachine> Applier<S> {
         let mut awaited = awaited.map(LogIndex).peekable();
         for entry in batch.runs.iter().flat_map(|run| run.iter()) {
             if entry.kind() == EntryKind::Normal && entry.id > self.contains {
+                debug_assert!(
+                    self.applying < Some(entry.id.index),
+                    "commands are applied in the order of the log"
+                );
                 self.applying = Some(entry.id.index);
                 let applied = self.state_machine.try_apply(entry.id.index, entry.data());
                 let response = applied.map_err(|error| StopReason::not_applied(entry.id.index, error))?;
@@ -284,6 +292,7 @@ impl<S: StateMachine> Applier<S> {
         // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
         // and does not compete with this thread for the processor after each one.
         drop(wakes.filter(WakeUp::is_due).collect::<Vec<_>>());
+        debug_assert!(responses.next().is_none(), "every response that was kept has a client");
         self.clients.recycle(clients);
     }
 
@@ -303,6 +312,7 @@ impl<S: StateMachine> Applier<S> {
             let mut answers = answers.drain(..);
             let client = self.clients.answers.lock().pop_front();
             if let Some(client) = client {
+                debug_assert_eq!(client.count(), answers.len(), "a client gets one answer for each query");
                 let wake = client.expecting().respond(&mut answers, &SystemClock::new());
                 wakes.extend(Some(wake).filter(WakeUp::is_due));
             }

@@ -135,7 +135,8 @@ impl PendingProposals {
     /// more than one request. The leader answers each of them separately.
     pub(crate) fn wait_for_forwards(&mut self, first: ForwardId, mut client: ReplySender) {
         for n in 0..client.count() {
-            self.forwarded.insert(first.nth(n), client.split_front(1));
+            let replaced = self.forwarded.insert(first.nth(n), client.split_front(1));
+            debug_assert!(replaced.is_none(), "each forwarded proposal has its own id");
         }
     }
 
@@ -166,6 +167,7 @@ impl PendingProposals {
         mut found: impl FnMut(&[Entry], ReplySender),
     ) {
         let Some(last) = run.last().map(|entry| entry.id) else { return };
+        debug_assert!(last.index > self.committed.index, "no entry is committed twice");
         let is_new_term = last.term > self.committed.term;
         (self.committed, self.committed_at) = (last, now);
         // The client that also waits for entries after `run`. There is at most one, because each index of a term has
@@ -226,6 +228,11 @@ impl PendingProposals {
     /// Gives clients an unknown outcome if they have waited for more than `timeout` ticks since their leader stepped
     /// down, or since the last commit.
     pub(crate) fn on_tick(&mut self, now: u64, timeout: u64) {
+        debug_assert_eq!(
+            self.entries_awaited,
+            self.in_log.iter().map(|waiter| waiter.client.count()).sum::<usize>(),
+            "`entries_awaited` counts the entries of all waiting clients"
+        );
         let committed_at = self.committed_at;
         let has_expired = |waiter: &PendingProposal| {
             let begin = waiter.lost_at.unwrap_or(committed_at).max(waiter.since);

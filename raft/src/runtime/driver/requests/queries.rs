@@ -6,7 +6,7 @@
 //! to ask again. A query that need not be linearizable is *answerable* at once.
 
 use crate::{
-    consensus::{LogIndex, NodeId, Read, ReadError, ReadId, ReadOutcome},
+    consensus::{LogIndex, NodeId, RawNode, Read, ReadError, ReadId, ReadOutcome},
     runtime::{
         driver::{Driver, jobs::Questions},
         request::{
@@ -17,12 +17,12 @@ use crate::{
     },
 };
 
-/// The queries that are not answered yet, by their stage.
-pub(crate) struct Queries {
-    unasked: Vec<Query>,
+/// The queries that are not answered yet, by their stage. `Q` is what they ask for.
+pub(crate) struct Queries<Q = Questions> {
+    unasked: Vec<Query<Q>>,
     /// Queries that arrived in the same turn share one read index.
-    asked: Vec<(ReadId, Vec<Query>)>,
-    answerable: Vec<(LogIndex, Vec<Query>)>,
+    asked: Vec<(ReadId, Vec<Query<Q>>)>,
+    answerable: Vec<(LogIndex, Vec<Query<Q>>)>,
     /// Whether to ask for a read index now.
     is_time_to_ask: bool,
     /// The total number of queries.
@@ -31,14 +31,14 @@ pub(crate) struct Queries {
 
 /// How the leader confirms that it is still the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReadKind {
+enum ReadKind {
     Index,
     Lease,
 }
 
 /// The queries of one client, and their deadline.
-struct Query {
-    questions: Questions,
+struct Query<Q> {
+    questions: Q,
     kind: ReadKind,
     client: ReplySender,
     /// The last tick in which the client still waits for the answer.
@@ -48,7 +48,7 @@ struct Query {
 /// Queries with the clients that wait for the answers.
 pub(crate) type Asked = Vec<(Questions, ReplySender)>;
 
-impl Queries {
+impl<Q> Queries<Q> {
     pub(crate) fn new() -> Self {
         Self { unasked: Vec::new(), asked: Vec::new(), answerable: Vec::new(), is_time_to_ask: false, len: 0 }
     }
@@ -57,13 +57,7 @@ impl Queries {
         self.len
     }
 
-    pub(crate) fn add(
-        &mut self,
-        questions: Questions,
-        consistency: Consistency,
-        client: ReplySender,
-        deadline: u64,
-    ) {
+    pub(crate) fn add(&mut self, questions: Q, consistency: Consistency, client: ReplySender, deadline: u64) {
         self.len += client.count();
         let kind = if consistency == Consistency::Lease { ReadKind::Lease } else { ReadKind::Index };
         let query = Query { questions, kind, client, deadline };
@@ -86,23 +80,38 @@ impl Queries {
         self.is_time_to_ask
     }
 
-    /// Returns whether the node should ask for a read index now. If it gets an id for the read, it must call
-    /// [`on_asked`](Self::on_asked).
-    pub(crate) fn take_time_to_ask(&mut self) -> bool {
-        std::mem::take(&mut self.is_time_to_ask)
-    }
-
-    pub(crate) fn has_unasked(&self, kind: ReadKind) -> bool {
+    fn has_unasked(&self, kind: ReadKind) -> bool {
         self.unasked.iter().any(|query| query.kind == kind)
     }
 
     /// Assigns the read `id` to all unasked queries of this kind. They arrived before the read began, so they can share
     /// it.
-    pub(crate) fn on_asked(&mut self, kind: ReadKind, id: ReadId) {
+    fn on_asked(&mut self, kind: ReadKind, id: ReadId) {
         let (asked, unasked) =
             std::mem::take(&mut self.unasked).into_iter().partition(|query| query.kind == kind);
         self.unasked = unasked;
+        debug_assert!(self.asked.iter().all(|(other, _)| *other != id), "each read has its own id");
         self.asked.push((id, asked));
+    }
+
+    /// Asks for read indexes. All queries of the same kind that have arrived since the last call share one.
+    pub(crate) fn ask_for_reads(&mut self, raw: &mut RawNode) {
+        if !std::mem::take(&mut self.is_time_to_ask) {
+            return;
+        }
+        // Without a leader, the queries wait until there is one or until they time out.
+        if self.has_unasked(ReadKind::Lease) {
+            let lease = raw.read_lease();
+            let read = if lease == Err(ReadError::LeaseReadsOff) { raw.read_index() } else { lease };
+            if let Ok(id) = read {
+                self.on_asked(ReadKind::Lease, id);
+            }
+        }
+        if self.has_unasked(ReadKind::Index)
+            && let Ok(id) = raw.read_index()
+        {
+            self.on_asked(ReadKind::Index, id);
+        }
     }
 
     /// Handles the outcome of a read.
@@ -116,7 +125,7 @@ impl Queries {
     }
 
     /// Takes the queries that the state machine can answer when it has applied everything up to `handed_out`.
-    pub(crate) fn take_answerable(&mut self, handed_out: LogIndex) -> Asked {
+    pub(crate) fn take_answerable(&mut self, handed_out: LogIndex) -> Vec<(Q, ReplySender)> {
         let mut taken = Vec::new();
         let mut position = 0;
         while let Some((index, _)) = self.answerable.get(position) {
@@ -136,7 +145,7 @@ impl Queries {
         if self.len == 0 {
             return;
         }
-        let is_late = |query: &Query| query.deadline < now;
+        let is_late = |query: &Query<Q>| query.deadline < now;
         let asked = self.asked.iter_mut().map(|(_, queries)| queries);
         let answerable = self.answerable.iter_mut().map(|(_, queries)| queries);
         for queries in asked.chain(answerable).chain([&mut self.unasked]) {
@@ -153,6 +162,16 @@ impl Queries {
         // A leader without a quorum may never get an outcome for its reads, so forget those without queries.
         self.asked.retain(|(_, queries)| !queries.is_empty());
         self.answerable.retain(|(_, queries)| !queries.is_empty());
+        debug_assert_eq!(
+            self.len,
+            self.asked
+                .iter()
+                .map(|(_, queries)| count(queries))
+                .chain(self.answerable.iter().map(|(_, queries)| count(queries)))
+                .sum::<usize>()
+                + count(&self.unasked),
+            "`len` counts the queries of all stages"
+        );
     }
 
     /// Drops all queries because the node stops. Dropping a [`ReplySender`] tells its client.
@@ -182,29 +201,9 @@ impl Driver {
             self.schedule_queries();
         }
     }
-
-    /// Asks for read indexes. All queries of the same kind that have arrived since the last call share one.
-    pub(crate) fn ask_for_reads(&mut self) {
-        if !self.queries.take_time_to_ask() {
-            return;
-        }
-        // Without a leader, the queries wait until there is one or until they time out.
-        if self.queries.has_unasked(ReadKind::Lease) {
-            let lease = self.raw.read_lease();
-            let read = if lease == Err(ReadError::LeaseReadsOff) { self.raw.read_index() } else { lease };
-            if let Ok(id) = read {
-                self.queries.on_asked(ReadKind::Lease, id);
-            }
-        }
-        if self.queries.has_unasked(ReadKind::Index)
-            && let Ok(id) = self.raw.read_index()
-        {
-            self.queries.on_asked(ReadKind::Index, id);
-        }
-    }
 }
 
 /// Returns the total number of queries. A client may have made several together.
-fn count(queries: &[Query]) -> usize {
+fn count<Q>(queries: &[Query<Q>]) -> usize {
     queries.iter().map(|query| query.client.count()).sum()
 }

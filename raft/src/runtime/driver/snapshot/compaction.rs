@@ -110,6 +110,10 @@ impl Compaction {
         let is_due = !self.is_in_progress && has_grown && handed_out > self.kept;
         if is_due {
             (self.is_in_progress, self.is_urgent) = (true, false);
+            debug_assert!(
+                self.cuts.back().is_none_or(|cut| cut.index <= handed_out),
+                "cuts are ordered by their indexes"
+            );
             self.cuts.push_back(Cut { index: handed_out, handed_out_bytes: self.handed_out_bytes });
             self.draw_due_after();
         }
@@ -162,6 +166,10 @@ impl Compaction {
 
     /// Plans a snapshot up to `last`. `membership` is the cluster's membership as of that entry.
     pub(crate) fn request(&self, last: EntryId, membership: Membership) -> SnapshotPlan {
+        debug_assert!(
+            !self.awaits_restore(last.index),
+            "no snapshot begins before that of the leader is restored"
+        );
         SnapshotPlan { last, membership, saver: Some(Arc::clone(&self.saver)) }
     }
 
@@ -178,6 +186,7 @@ impl Compaction {
 
     /// Notes that the current snapshot has finished or failed.
     pub(crate) fn on_ended(&mut self) {
+        debug_assert!(self.is_in_progress, "only a snapshot that has begun can end");
         self.is_in_progress = false;
     }
 
@@ -187,8 +196,10 @@ impl Compaction {
         last > self.kept
     }
 
+    /// Records that the storage has installed this node's own snapshot at `last`.
     pub(crate) fn on_kept(&mut self, last: LogIndex) {
-        self.kept = last;
+        // A newer snapshot from the leader may have arrived while the writer installed this one.
+        self.kept = self.kept.max(last);
     }
 }
 
@@ -223,7 +234,9 @@ mod tests {
             let mut is_due = |index: &u64| {
                 compaction.on_handed_out(100);
                 let is_due = compaction.take_due(LogIndex(*index));
-                compaction.on_ended();
+                if is_due {
+                    compaction.on_ended();
+                }
                 is_due
             };
             (1..=100_000).filter(&mut is_due).collect::<Vec<u64>>()
@@ -242,6 +255,8 @@ mod tests {
         assert!(compaction.take_due(LogIndex(3)));
         compaction.on_snapshot_from_leader(LogIndex(8));
         assert!(!compaction.is_news(LogIndex(3)));
+        compaction.on_kept(LogIndex(3));
+        assert!(compaction.awaits_restore(LogIndex(5)), "the older snapshot was already being installed");
     }
 
     /// Creates snapshots that end at 10, 20, … 100, with 100 bytes between each two.

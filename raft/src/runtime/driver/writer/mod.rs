@@ -134,6 +134,7 @@ impl<W: StorageWriter> Writer<W> {
 
     /// Stages jobs until the storage is full, and keeps the rest for later.
     fn write_all(&mut self, mut jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
+        debug_assert!(self.waiting.is_empty(), "no write overtakes one that waits for disk space");
         self.shortage = None;
         self.wants_sync = true;
         while let Some(job) = jobs.next() {
@@ -147,6 +148,7 @@ impl<W: StorageWriter> Writer<W> {
     }
 
     fn write(&mut self, job: WriteJob) -> Result<(), StopReason> {
+        debug_assert!(self.shortage.is_none(), "nothing is staged after a write that found no space");
         match job {
             WriteJob::Write(ready) => {
                 self.shortage = shortage_of(self.storage.stage(&ready))?;
@@ -213,6 +215,7 @@ fn shortage_of(result: Result<(), StorageError>) -> Result<Option<String>, StopR
 
 impl Staged {
     fn add(&mut self, ready: &Ready) {
+        debug_assert!(ready.number == 0 || ready.number > self.number, "Readys are staged in order");
         self.number = self.number.max(ready.number);
         self.readys += 1;
         self.entries += ready.entries.iter().map(|run| run.len() as u64).sum::<u64>();

@@ -34,6 +34,10 @@ impl PendingWrite {
 
 impl PendingWrites {
     pub(crate) fn push(&mut self, write: PendingWrite) {
+        debug_assert!(
+            self.readys.back().is_none_or(|last| last.number < write.number),
+            "pending writes are ordered by their numbers"
+        );
         // A leader repeats its question to a follower whose disk is full or slow, and gets the same answer each time.
         // Keep the answer only once, so that memory does not grow for as long as this takes.
         if let Some(last) = self.readys.back_mut()

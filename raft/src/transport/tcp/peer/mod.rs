@@ -302,7 +302,7 @@ mod tests {
         let peer = Peer::new(NodeId(2), "old".to_owned(), &TcpOptions::default(), &logger);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Socket::new(
-            TcpStream::connect_timeout(&listener.local_addr().unwrap(), std::time::Duration::from_secs(60))
+            TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(60))
                 .unwrap(),
         );
         assert!(peer.add_socket(&socket, "old").unwrap().is_some());
