@@ -25,7 +25,7 @@ use slog::{Discard, Logger, o};
 /// How large a command is.
 const COMMAND_BYTES: usize = 256;
 
-/// How many commands are under way at once.
+/// How many commands are in progress at once.
 const OUTSTANDING: [usize; 3] = [1, 64, 1_024];
 
 /// All is measured in turns, so that what else the machine does meets all alike.
@@ -62,7 +62,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What came of one number of commands under way.
+/// What came of one number of commands in progress.
 #[derive(Default)]
 struct Run {
     outstanding: usize,
@@ -81,7 +81,7 @@ impl Run {
     }
 }
 
-/// Commits for one turn, with so many commands under way at once.
+/// Commits for one turn, with so many commands in progress at once.
 fn commit(leader: &Handle<Counter>, run: &mut Run) -> Result<(), Box<dyn Error>> {
     let (done, outcomes) = unbounded();
     let begin = Instant::now();

@@ -69,7 +69,7 @@ fn main() -> Result<(), Failure> {
         }
     }
     if is_chosen("clients") {
-        // Each with a thread, and one command under way.
+        // Each with a thread, and one command in progress.
         print("clients", 64, &in_line, MemStorage::with_voters, |cluster, time| {
             cluster.load_by_clients(64, time)
         })?;

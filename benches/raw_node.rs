@@ -17,7 +17,7 @@ fn node(voters: u64) -> (RawNode, MemStorage) {
     (node.expect("new storage is sound"), storage)
 }
 
-/// Carries out everything that the node wants done; nobody hears its messages.
+/// Executes everything that the node wants done; nobody hears its messages.
 fn settle(node: &mut RawNode, storage: &mut MemStorage) {
     while node.has_ready() {
         let ready = node.ready().expect("storage in memory can be read");

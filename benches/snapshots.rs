@@ -32,7 +32,7 @@ struct CommandLine {
     /// For how long.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// How many writes are under way at once.
+    /// How many writes are in progress at once.
     #[arg(long, default_value_t = 64)]
     outstanding: usize,
     /// How much is applied between two snapshots of a node.

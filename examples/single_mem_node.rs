@@ -142,7 +142,7 @@ impl Node {
         // 4. Apply the committed entries, and answer the waiting clients. If the Ready contains a snapshot, install
         //    that first.
         for entry in ready.committed.iter().flat_map(|run| run.iter()) {
-            // A leader begins its term with a blank entry, which does not contain a command.
+            // A leader begins its term with a no-op entry, which does not contain a command.
             if entry.kind() != EntryKind::Normal {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! The memory that a replica needs while its group is asleep. A server may have tens of thousands of them.
+//! The memory that a replica needs while its group is quiesced. A server may have tens of thousands of them.
 
 use std::{
     alloc::System,
@@ -21,25 +21,29 @@ const MORE: usize = 100;
 /// Each group has a replica on each of three servers.
 const REPLICAS: usize = 3;
 
-/// The most heap memory that a sleeping replica may need, without the allocator's own data.
+/// The most heap memory that a quiesced replica may need, without the allocator's own data.
 const BYTES_MAX: usize = 8_000;
 
 #[test]
 fn a_sleeping_replica_needs_little_memory() {
     let directory = tempfile::tempdir().unwrap();
     let mut servers = Servers::start(directory.path()).unwrap();
-    let before = allocated_asleep(&mut servers, FIRST).unwrap();
-    let after = allocated_asleep(&mut servers, FIRST + MORE).unwrap();
+    let before = allocated_when_quiesced(&mut servers, FIRST).unwrap();
+    let after = allocated_when_quiesced(&mut servers, FIRST + MORE).unwrap();
     let each = (after - before) / (MORE * REPLICAS);
-    assert!(each <= BYTES_MAX, "a sleeping replica needs {each} bytes of heap memory, and not {BYTES_MAX}");
+    assert!(each <= BYTES_MAX, "a quiesced replica needs {each} bytes of heap memory, and not {BYTES_MAX}");
 }
 
-/// Adds groups until there are `groups`, and returns the allocated bytes when all of them are asleep.
-fn allocated_asleep(servers: &mut Servers, groups: usize) -> Result<usize, Failure> {
+/// Adds groups until there are `groups`, and returns the allocated bytes when all of them are quiesced.
+fn allocated_when_quiesced(servers: &mut Servers, groups: usize) -> Result<usize, Failure> {
     servers.add_groups(groups - servers.groups(), Logs::Shared)?;
     let begin = Instant::now();
-    while servers.asleep() < groups * REPLICAS {
-        assert!(begin.elapsed() < Duration::from_secs(120), "only {} replicas sleep", servers.asleep());
+    while servers.quiesced() < groups * REPLICAS {
+        assert!(
+            begin.elapsed() < Duration::from_secs(120),
+            "only {} replicas are quiesced",
+            servers.quiesced()
+        );
         thread::sleep(Duration::from_millis(20));
     }
     let stats = ALLOCATOR.stats();

@@ -136,7 +136,7 @@ impl NodeOptions {
     }
 
     /// Returns how long the answer of another node may take. This should be longer than a heartbeat and its answer take
-    /// on a slow link. It should also leave time for a detour before the receiver campaigns.
+    /// on a slow link. It should also leave time for a relay path before the receiver campaigns.
     pub(crate) fn answer_timeout(&self) -> Duration {
         Duration::from_millis(self.tick_ms) * (2 * self.heartbeat_ticks + 1)
     }

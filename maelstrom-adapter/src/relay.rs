@@ -8,11 +8,11 @@
 //! questions are not answered. From then on, it also sends its messages to other nodes, which forward them. To each
 //! message it adds that it does not hear the receiver ([`Route::heard_through`]). So the receiver also answers through
 //! other nodes, and adds through which node it has received the question. From then on, messages are only sent through
-//! that node. When the link works again, messages arrive directly. Both nodes notice it, and the detours end.
+//! that node. When the link works again, messages arrive directly. Both nodes notice it, and the relay paths end.
 //!
-//! - While all answers arrive, no message is sent on a detour, and nothing is added to any message.
+//! - While all answers arrive, no message is sent on a relay path, and nothing is added to any message.
 //! - A message is forwarded only once, so it cannot go in circles. It may arrive more than once, which Raft allows.
-//! - If a node is down, the others try to reach it on detours for about two seconds, and after that only with every
+//! - If a node is down, the others try to reach it on relay paths for about two seconds, and after that only with every
 //!   tenth question.
 
 use std::time::Duration;
@@ -23,7 +23,7 @@ const THROUGH_MAX: usize = 3;
 /// After this number of questions without an answer, a node is probably down.
 const QUESTIONS_MAX: u32 = 20;
 
-/// If a node is probably down, detours to it are only tried with every question whose number is a multiple of this.
+/// If a node is probably down, relay paths to it are only tried with every question whose number is a multiple of this.
 const QUESTIONS_APART: u32 = 10;
 
 /// What a node knows about its links. Nodes are identified by their positions in the cluster.
@@ -39,7 +39,7 @@ pub(crate) struct Relay {
 struct Peer {
     /// When a message last arrived directly from it.
     heard: Option<Duration>,
-    /// When one of its messages last arrived on a detour, and which node has forwarded it.
+    /// When one of its messages last arrived on a relay path, and which node has forwarded it.
     passed_on: Option<(Duration, usize)>,
     /// When the first question after its last message was sent to it.
     asked: Option<Duration>,
@@ -90,7 +90,7 @@ impl Relay {
         Route { through, heard_through }
     }
 
-    /// Is called when a message of the node `from` has arrived, directly or on a detour. `heard_through` is what it
+    /// Is called when a message of the node `from` has arrived, directly or on a relay path. `heard_through` is what it
     /// says about the way to `from`, as in [`Route`].
     pub(crate) fn on_receive(
         &mut self,

@@ -127,7 +127,7 @@ impl Links {
 pub(crate) enum Arrival {
     /// It is for this node.
     ForThisNode(Envelope),
-    /// It is on a detour through this node. This line has to be sent.
+    /// It is on a relay path through this node. This line has to be sent.
     ToPassOn(Vec<u8>),
 }
 
@@ -180,7 +180,7 @@ impl Transport for PeerTransport {
     }
 }
 
-/// What a line says about detours. It is empty if the message and its answers are sent directly.
+/// What a line says about relay paths. It is empty if the message and its answers are sent directly.
 #[derive(Default)]
 struct Hop<'a> {
     target: Option<&'a str>,

@@ -11,7 +11,7 @@ pub use crate::{
 };
 pub use quorate_consensus::debug_as_display;
 
-/// Failure detection between servers, which lets idle groups sleep.
+/// Failure detection between servers, which lets idle groups quiesce.
 pub mod quiesce {
     pub use crate::{
         runtime::simulated::{FailureDetector, QuiesceSignal, QuiesceSignals, SilenceAction},

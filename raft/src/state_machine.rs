@@ -116,8 +116,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::next_deadline`](crate::Replicated::next_deadline). It is called after each batch of commands. By default,
-    /// nothing happens without a command.
+    /// [`Replicated::next_deadline`](crate::Replicated::next_deadline). It is called after each batch of commands. By
+    /// default, nothing happens without a command.
     fn next_deadline(&self) -> Option<Duration> {
         None
     }
@@ -180,8 +180,8 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
-    /// Makes everything durable that was applied, together with `metadata`, in one transaction. The node calls this only if
-    /// the state machine [is durable](Self::is_durable) by itself. It also does so before each
+    /// Makes everything durable that was applied, together with `metadata`, in one transaction. The node calls this
+    /// only if the state machine [is durable](Self::is_durable) by itself. It also does so before each
     /// [`snapshot`](Self::snapshot).
     ///
     /// # Errors
@@ -190,7 +190,7 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Returns the note of the last [`commit`](Self::commit), or `None` if there was none. The node calls this once,
+    /// Returns the metadata of the last [`commit`](Self::commit), or `None` if there was none. The node calls this once,
     /// when it starts, and only if the state machine [is durable](Self::is_durable) by itself.
     ///
     /// After this call, the state must be the one of that commit. The node applies all later commands again.

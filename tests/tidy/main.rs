@@ -132,6 +132,52 @@ fn banned_words() {
 }
 
 #[test]
+fn retired_names_stay_retired() {
+    let retired = [
+        ("pass_time", "advance_time"),
+        ("due_in", "next_deadline"),
+        ("will_pass", "is_retryable"),
+        ("call_off", "cancel"),
+        ("hand_out", "handle_ready, schedule"),
+        ("put_off", "defer"),
+        ("back_off", "backoff"),
+        ("BackOff", "Backoff"),
+        ("Witness", "Tracer"),
+        ("Blank", "Noop"),
+        ("Inquiry", "EmptyAppend"),
+        ("Greeting", "Hello"),
+        ("greeting", "hello"),
+        ("Twins", "DuplicateNode"),
+        ("Outlet", "PeerWriter"),
+        ("Inlet", "LoopSender"),
+        ("Errands", "BlockingPool"),
+        ("Lookout", "HeartbeatThread"),
+        ("lookout", "heartbeat_thread"),
+        ("Seat", "Registration"),
+        ("Beat", "ServerHeartbeat"),
+        ("Lull", "QuiesceNotice"),
+        ("lull", "quiesce notice"),
+        ("is_asleep", "is_quiesced"),
+        ("is_at_rest", "can_quiesce"),
+        ("upkeep", "segment_gc"),
+        ("housekeeper", "background worker"),
+        ("Whom", "Target"),
+        ("Weather", "NetworkConditions"),
+        ("Agenda", "EventQueue"),
+        ("Observer", "Checker"),
+    ];
+    let mut found = Vec::new();
+    for file in others() {
+        // Most files contain none of the words, and searching a whole file is much faster than searching each line.
+        let text = file.lines.join("\n");
+        for (word, instead) in retired.iter().filter(|(word, _)| names(&text, word)) {
+            found.push(format!("{}: `{word}` is called `{instead}`", file.path));
+        }
+    }
+    expect_none(&found, "use the term that an engineer of this field would search for");
+}
+
+#[test]
 fn public_errors_show_their_text_through_debug() {
     let library = sources().into_iter().filter(|file| file.path.starts_with("raft/") && is_library(file));
     let mut offences = Vec::new();

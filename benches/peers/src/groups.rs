@@ -1,7 +1,7 @@
 //! Many groups on three servers in one process, with disks and TCP, beside the same groups without what they share.
 //!
-//! - `busy=64`: every group has commands of 256 bytes under way. Ours write into the log of their server; the others each have a log of
-//!   their own and a thread that writes it, as nodes that are started by themselves.
+//! - `busy=64`: every group has commands of 256 bytes in progress. Ours write into the log of their server; the others
+//!   each have a log of their own and a thread that writes it, as nodes that are started by themselves.
 //! - `one-busy`: one group is busy among 999 that are idle, beside a group that is alone on its servers.
 //!
 //! What thousands of idle groups cost, how soon they serve after a server's death, and how long a server needs to start again has no other side to

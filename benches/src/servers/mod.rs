@@ -153,9 +153,9 @@ impl Servers {
         self.groups.len()
     }
 
-    /// Returns how many nodes are asleep.
+    /// Returns how many nodes are quiesced.
     #[must_use]
-    pub fn asleep(&self) -> usize {
+    pub fn quiesced(&self) -> usize {
         let nodes = self.groups.iter().flat_map(|group| &group.nodes);
         nodes.filter(|node| node.handle().status().is_quiesced).count()
     }

@@ -30,7 +30,7 @@ impl Cluster {
         Self { nodes, cut: cut.iter().copied().collect(), now: Duration::ZERO }
     }
 
-    /// Sends a message, including detours if the sender wants them. Returns how many copies arrive.
+    /// Sends a message, including relay paths if the sender wants them. Returns how many copies arrive.
     fn send(&mut self, from: usize, to: usize, is_question: bool, messages: &mut usize) -> usize {
         let Route { through, heard_through } = self.nodes[from].on_send(to, is_question, self.now);
         let mut arrivals = Vec::new();
@@ -113,7 +113,7 @@ fn one_node_is_enough_to_pass_messages_on() {
     let mut cluster = Cluster::new(5, &[(0, 1), (1, 0)]);
     cluster.lead(0, 10);
     let exchange = &cluster.lead(0, 1)[0];
-    // In each direction, one message is lost, and two are sent on the detour.
+    // In each direction, one message is lost, and two are sent on the relay path.
     assert!(exchange.is_answered && exchange.messages == 6, "{} messages", exchange.messages);
 }
 
@@ -129,8 +129,8 @@ fn a_dead_node_is_looked_for_less_and_less() {
     for _ in 0..10 {
         all += messages(cluster.lead(1, 1));
     }
-    // There are ten questions to the node that is down, one of them on detours. The other nodes get ten questions each,
-    // and answer them.
+    // There are ten questions to the node that is down, one of them on relay paths. The other nodes get ten questions
+    // each, and answer them.
     assert_eq!(all, 10 + 3 * 2 + 10 * 3 * 2);
 }
 

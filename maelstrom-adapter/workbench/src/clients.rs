@@ -118,7 +118,7 @@ impl<T> Clients<T> {
         Some(self.idle.swap_remove(place))
     }
 
-    /// Notes that the chosen client of `row` sends a request now. Returns its number and the id of the message.
+    /// Records that the chosen client of `row` sends a request now. Returns its number and the id of the message.
     pub(crate) fn send(&mut self, row: usize, now: Instant, what: T) -> (u32, u64) {
         let client = self.rows[row].client;
         let name = &mut self.names[client as usize];

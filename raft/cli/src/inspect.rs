@@ -35,7 +35,7 @@ pub(crate) fn run(directory: &Path, json: bool, output: &mut Output) -> Result<(
     if inspection.log.is_ok() { Ok(()) } else { Err(Failure::Wrong) }
 }
 
-/// Returns the directories of states that are durable by themselves. The log only has receipts instead of their
+/// Returns the directories of states that are durable by themselves. The log only has checkpoint markers instead of their
 /// snapshots.
 fn states(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory.join("states")).into_iter().flatten().flatten();

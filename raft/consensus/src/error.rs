@@ -75,7 +75,7 @@ crate::debug_as_display!(NewError);
 /// Why a proposal was refused. It is in no log, and never will be.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// No leader is known: an election is under way, or this node is cut off.
+    /// No leader is known: an election is in progress, or this node is cut off.
     #[error("no leader is known: try again after an election timeout")]
     NoLeader,
     /// Another node leads, and this one does not forward proposals.
@@ -127,7 +127,7 @@ pub enum ConfChangeError {
         /// The leader, if it is known.
         leader: Option<NodeId>,
     },
-    /// An earlier change is not applied yet. Only one change can be under way.
+    /// An earlier change is not applied yet. Only one change can be in progress.
     #[error("the change at index {index} is not applied yet ({applied} is): wait for it")]
     InFlight {
         /// The index up to which there may be a change.
@@ -169,7 +169,7 @@ pub enum TransferError {
         /// The target.
         to: NodeId,
     },
-    /// The same transfer is under way already.
+    /// The same transfer is in progress already.
     #[error("leadership is already being handed over to {to}: wait for the outcome")]
     InProgress {
         /// The target.
@@ -191,7 +191,7 @@ pub enum ReadError {
     /// Leases are switched off.
     #[error("lease reads are off: set lease_reads on every node, or read by ReadIndex")]
     LeaseReadsOff,
-    /// No leader is known: an election is under way, or this node is cut off.
+    /// No leader is known: an election is in progress, or this node is cut off.
     #[error("no leader is known: try again after an election timeout")]
     NoLeader,
     /// Too many reads are waiting ([`Config::max_pending_reads`](super::Config::max_pending_reads)).

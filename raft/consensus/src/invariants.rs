@@ -175,7 +175,7 @@ fn check_leader(raft: &Raft, leader: &Leader) {
     let (log, first_of_term) = (&raft.log, leader.first_of_term);
     let (last, committed) = (log.last_id(), log.committed());
     assert!(raft.vote == Some(raft.id), "the leader has voted for {:?}", raft.vote);
-    // The blank entry that has opened the term is there, and only the leader itself has appended anything since.
+    // The no-op entry that has opened the term is there, and only the leader itself has appended anything since.
     assert!(last.term == raft.term, "the leader of term {} has the last entry {last}", raft.term);
     assert!(first_of_term <= last.index, "the term begins at {first_of_term}, and the log ends at {last}");
     if let Some(by) = leader.settling {

@@ -57,7 +57,7 @@
 //! The leader commits an entry of its own term when a majority of the voters has it on disk. The leader itself may be
 //! one of them. Entries of earlier terms are only committed together with an entry of the leader's own term. Even if a
 //! majority has an old entry, a later leader could still replace it (§5.4.2, Figure 8). A new leader first appends a
-//! blank entry, so that it need not wait for a client's command (§8). Followers learn the commit index from the next
+//! no-op entry, so that it need not wait for a client's command (§8). Followers learn the commit index from the next
 //! message.
 //!
 //! # Proposals and reads: `proposals.rs`, `reads.rs`

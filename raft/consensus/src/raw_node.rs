@@ -237,11 +237,11 @@ impl RawNode {
         self.call(|raft| raft.propose_conf_change(change))
     }
 
-    /// Puts a committed change of membership in force. Call this for each change among the
+    /// Puts a committed change of membership in effect. Call this for each change among the
     /// [committed](Ready::committed) entries, in their order, before the `Ready` is given back.
     ///
     /// Returns the membership as of that entry. Keep it with the state machine, since the next snapshot needs it. This
-    /// membership is now in force, unless the node has received a snapshot with a later one in the meantime.
+    /// membership is now in effect, unless the node has received a snapshot with a later one in the meantime.
     ///
     /// # Errors
     /// [`ChangeError`] if the change makes no sense in the current membership, which then stays as it is. All nodes
@@ -423,7 +423,7 @@ impl RawNode {
                 != (term, vote, has_lost_entries);
         }
         // If a change of membership is among the committed entries, the commit index must be durable too. Otherwise,
-        // after a crash, this node would not know that the change is in force, and would ask removed members for their
+        // after a crash, this node would not know that the change is in effect, and would ask removed members for their
         // votes.
         let log = &self.raft.log;
         let first = ready.committed.first().and_then(Entries::first_index);

@@ -32,7 +32,7 @@ pub struct Status {
     pub progress: Vec<(NodeId, Progress)>,
     /// On a leader, the size of the entries that are not committed yet, or not durable on its own disk.
     pub uncommitted_bytes: usize,
-    /// The number of reads that are under way. On a leader, this includes those of followers.
+    /// The number of reads that are in progress. On a leader, this includes those of followers.
     pub pending_reads: usize,
     /// The number of messages that were ignored because they came too late, since the node has started.
     pub ignored: u64,
@@ -95,7 +95,7 @@ impl RawNode {
         self.raft.hard_state()
     }
 
-    /// The membership in force.
+    /// The membership in effect.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.raft.membership
@@ -105,7 +105,7 @@ impl RawNode {
     ///
     /// A follower is idle if it knows its leader, and its whole log is committed and applied. A leader is idle if, as
     /// far as it knows, this is also true of its followers. Followers that `is_silent` names are left out, but the
-    /// others must be a quorum together with the leader. In both cases nothing else may be under way, such as a read or
+    /// others must be a quorum together with the leader. In both cases nothing else may be in progress, such as a read or
     /// a transfer.
     ///
     /// Before a driver stops ticking a leader, it must call [`expire_lease`](Self::expire_lease). While it does not
@@ -119,7 +119,7 @@ impl RawNode {
     /// a change is settled, any majority of the new voters can elect a leader, and servers that were removed may be
     /// switched off.
     ///
-    /// A change is settled soon after the leader has [put it in force](Self::apply_conf_change). Tell an operator only
+    /// A change is settled soon after the leader has [put it in effect](Self::apply_conf_change). Tell an operator only
     /// then that it is done. A node that loses leadership before that does not learn of it. In that case, look at the
     /// membership on the new leader, and propose the change again if it is missing there.
     #[must_use]

@@ -36,7 +36,7 @@ pub enum Call<'a> {
     Other,
 }
 
-/// The witnesses of a node. Release builds do not have any.
+/// The tracers of a node. Release builds do not have any.
 #[derive(Default)]
 pub(super) struct Tracers {
     #[cfg(debug_assertions)]
@@ -44,7 +44,7 @@ pub(super) struct Tracers {
 }
 
 impl RawNode {
-    /// Adds a witness to this node. Release builds ignore it.
+    /// Adds a tracer to this node. Release builds ignore it.
     #[doc(hidden)]
     #[cfg_attr(
         not(debug_assertions),
@@ -59,7 +59,7 @@ impl RawNode {
         drop(tracer);
     }
 
-    /// Returns a copy of the message for the witnesses, if there are any.
+    /// Returns a copy of the message for the tracers, if there are any.
     #[inline]
     pub(super) fn copy_for_tracers(&self, envelope: &Envelope) -> Option<Envelope> {
         #[cfg(debug_assertions)]
@@ -69,7 +69,7 @@ impl RawNode {
         is_witnessed.then(|| envelope.clone())
     }
 
-    /// Passes a call that has just ended to the witnesses.
+    /// Passes a call that has just ended to the tracers.
     #[inline]
     pub(super) fn notify_tracers(&mut self, call: &Call<'_>) {
         #[cfg(debug_assertions)]

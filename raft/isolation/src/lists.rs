@@ -174,7 +174,7 @@ fn put_in_order(versions: &mut Versions<'_>, orders: &[&[usize]], is_there: impl
     }
 }
 
-/// Notes an anomaly if a read contradicts what the same transaction has read or appended before.
+/// Records an anomaly if a read contradicts what the same transaction has read or appended before.
 fn find_internal<K: Eq + Hash + Debug, V: Eq + Debug>(judge: &mut History<'_, K, V, Vec<V>>, index: usize) {
     // For each list, the result of the last read, and the elements that were appended since.
     let mut expected = HashMap::<&K, (Option<&[V]>, Vec<&V>)>::new();

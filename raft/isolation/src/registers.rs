@@ -105,7 +105,7 @@ fn accesses<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
     accesses
 }
 
-/// Notes an anomaly if a read contradicts what the same transaction has read or written before.
+/// Records an anomaly if a read contradicts what the same transaction has read or written before.
 fn find_internal<K: Eq + Hash + Debug, V: Eq + Debug>(
     judge: &mut History<'_, K, V, Option<V>>,
     index: usize,

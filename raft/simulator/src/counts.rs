@@ -32,7 +32,7 @@ counts! {
     Groups = "further groups on the same machines",
     GroupsCreated = "groups that began later",
     GroupsRemoved = "groups removed",
-    NodesQuiesced = "nodes that fell asleep",
+    NodesQuiesced = "nodes that quiesced",
     Guards = "guards of leadership held",
     GuardedWritesRefused = "late writes of earlier leaders refused",
     Commits = "entries committed",

@@ -43,7 +43,7 @@ pub struct Failure {
 quorate::internals::debug_as_display!(Failure);
 
 impl Failure {
-    /// Searches for the smallest plan that still causes the violation. `run` carries out a plan, and records a trace if
+    /// Searches for the smallest plan that still causes the violation. `run` executes a plan, and records a trace if
     /// its second argument is true. Nothing is written to the disk.
     pub fn explain(original: Plan, violation: Violation, run: &dyn Fn(&Plan, bool) -> Report) -> Self {
         let until = processor_time() + PATIENCE;

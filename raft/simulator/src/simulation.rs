@@ -72,7 +72,8 @@ impl Simulation {
         self
     }
 
-    /// Sets the length of the storm, in which faults happen. Faults that the plan has for a later time are left out.
+    /// Sets the length of the fault phase, in which faults happen. Faults that the plan has for a later time are left
+    /// out.
     pub fn fault_phase(mut self, fault_phase: Duration) -> Self {
         self.fault_phase = Some(fault_phase);
         self
@@ -86,7 +87,7 @@ impl Simulation {
 
     /// Sets the number of further Raft groups besides the first one, on the machines of all founders. They exist from
     /// the beginning to the end, with every profile. By default, the profile and the seed decide whether there are
-    /// further groups, and these may be created and removed during the storm.
+    /// further groups, and these may be created and removed during the fault phase.
     ///
     /// [`Workload::for_another_group`] creates the workload of each further group. If these workloads need to know
     /// about each other, they can share an `Rc`.
@@ -95,14 +96,14 @@ impl Simulation {
         self
     }
 
-    /// Carries out this plan instead, and ignores all other settings. It may be the plan of a failure, or one that you
+    /// Executes this plan instead, and ignores all other settings. It may be the plan of a failure, or one that you
     /// have written.
     pub fn plan(mut self, plan: Plan) -> Self {
         self.plan = Some(plan);
         self
     }
 
-    /// Returns the plan that will be carried out.
+    /// Returns the plan that will be executed.
     #[must_use]
     pub fn to_plan(&self) -> Plan {
         if let Some(plan) = &self.plan {
@@ -130,7 +131,7 @@ impl Simulation {
     /// Returns a [`Failure`] if a guarantee of Raft or of the workload is violated.
     ///
     /// # Panics
-    /// Panics if the plan cannot be carried out, for example because its storm lasts for days.
+    /// Panics if the plan cannot be executed, for example because its fault phase lasts for days.
     #[track_caller]
     #[expect(
         clippy::needless_pass_by_value,
@@ -144,7 +145,7 @@ impl Simulation {
     ///
     /// # Panics
     /// Panics if a guarantee is violated. The message says which one, shows the smallest plan that causes it, and how
-    /// to run it again. Also panics if the plan cannot be carried out.
+    /// to run it again. Also panics if the plan cannot be executed.
     #[track_caller]
     pub fn run<W: Workload + Clone>(&self, workload: W) -> Report {
         self.try_run(workload).unwrap_or_else(|failure| fail(&failure.to_string()))
@@ -173,7 +174,7 @@ impl Simulation {
     /// Returns the [`Failure`] of the first seed that causes a violation.
     ///
     /// # Panics
-    /// Panics if a plan cannot be carried out, or if `QUORATE_SEED` or `QUORATE_SEEDS` is not a number.
+    /// Panics if a plan cannot be executed, or if `QUORATE_SEED` or `QUORATE_SEEDS` is not a number.
     #[track_caller]
     pub fn try_check<W: Workload>(
         seeds: impl IntoIterator<Item = u64>,
@@ -192,7 +193,7 @@ impl Simulation {
     /// than [`try_check`](Self::try_check).
     ///
     /// # Panics
-    /// Panics if a plan cannot be carried out, or if `QUORATE_SEED` is not a number.
+    /// Panics if a plan cannot be executed, or if `QUORATE_SEED` is not a number.
     #[track_caller]
     pub fn first_violation<W: Workload>(
         seeds: impl IntoIterator<Item = u64>,
@@ -277,7 +278,7 @@ pub struct Report {
     pub violation: Option<Violation>,
 }
 
-/// Carries out a plan. A panic in the workload or its state machine violates the guarantee [`Violation::NO_PANIC`].
+/// Executes a plan. A panic in the workload or its state machine violates the guarantee [`Violation::NO_PANIC`].
 ///
 /// A plan for [whole servers](Plan::servers) does not use the workload, because these servers have their own state.
 #[must_use]

@@ -94,7 +94,7 @@ pub trait Workload {
         Ok(())
     }
 
-    /// Carries out a plan with this workload. The simulator is compiled for each type of workload, in the crate that
+    /// Executes a plan with this workload. The simulator is compiled for each type of workload, in the crate that
     /// calls this method. If many programs use the same type, it can override this method, so that the simulator is
     /// compiled only once, in the crate of the type.
     #[doc(hidden)]

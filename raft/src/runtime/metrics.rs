@@ -83,7 +83,7 @@ impl NodeMetrics {
         self.turn.observe_duration(took);
     }
 
-    /// Has the writer carry out `jobs`, and measures it.
+    /// Has the writer execute `jobs`, and measures it.
     pub(super) fn write<W: StorageWriter>(
         &self,
         writer: &mut Writer<W>,
@@ -112,7 +112,7 @@ impl NodeMetrics {
         Ok(report)
     }
 
-    /// Has the applier carry out `jobs`, and measures it.
+    /// Has the applier execute `jobs`, and measures it.
     pub(super) fn apply(
         &self,
         applier: &mut dyn AnyApplier,

@@ -30,7 +30,7 @@
 //! unless that has [its own thread](ApplyOn::OwnThread).
 //!
 //! A [`Driver`](driver::Driver) makes all decisions. It uses no threads, channels or clocks. A
-//! [`Writer`](driver::writer::Writer) and an [`Applier`](driver::applier::Applier) carry out its jobs, on any thread.
+//! [`Writer`](driver::writer::Writer) and an [`Applier`](driver::applier::Applier) execute its jobs, on any thread.
 //! So the simulator can run all of them, and the loop itself, in one thread, and can decide how long each job takes.
 //!
 //! Only the applier and the [`Handle`] know the type of the state machine. The loop passes clients and queries on

@@ -223,8 +223,8 @@ impl StorageWriter for DiskStorage {
         writer.write_single_frame(self.group.id, self.hard_state, metadata, |writer| {
             let (base, need) = {
                 let state = self.group.state.read();
-                // The upkeep may have rewritten the group in the meantime, and moved the beginning of its log further
-                // than this.
+                // The garbage collection of segments may have rewritten the group in the meantime, and moved the
+                // beginning of its log further than this.
                 let base = if state.base().index > mark.base.index { state.base() } else { mark.base };
                 (base, state.first_needed(base.index, writer.staged.segment().sequence))
             };

@@ -105,7 +105,7 @@ pub(super) struct Groups {
     logs: BTreeMap<GroupId, Arc<GroupLog>>,
     /// The latest removed replica of each group that has lost one.
     removed: BTreeMap<GroupId, NodeId>,
-    /// The oldest segment that records a removal which no later ledger frame repeats.
+    /// The oldest segment that records a removal which no later GC frame repeats.
     removed_in: Option<u64>,
     /// For each segment, the number of groups for which it is the oldest segment that they need.
     needs: BTreeMap<u64, usize>,
@@ -213,7 +213,7 @@ impl Groups {
                 self.first_segment = self.first_segment.max(mark.first_segment);
             }
             (_, Some(FrameMetadata::Removed(_))) | (FramePurpose::Remove, _) => {
-                return Err("a frame has the wrong kind of note".to_owned());
+                return Err("a frame has the wrong kind of metadata record".to_owned());
             }
             (_, Some(FrameMetadata::GroupDescription(description))) => {
                 let contents = Contents { hard_state, purpose, description: Some(description), entries };

@@ -16,16 +16,17 @@ use crate::{
 pub struct ServerHeartbeat {
     /// A random number that the sender chose when it was started.
     pub boot_id: u64,
-    /// The number of the beat for this receiver. It grows by one each time, so that the receiver notices missing beats.
+    /// The number of the server heartbeat for this receiver. It grows by one each time, so that the receiver notices
+    /// missing server heartbeats.
     pub number: u64,
-    /// The groups whose leader is on the sender and has gone to sleep.
+    /// The groups whose leader is on the sender and has quiesced.
     pub quiesced: Vec<QuiesceNotice>,
-    /// The groups whose replica on the receiver must not sleep. The sender's replica was their sleeping leader and has
+    /// The groups whose replica on the receiver must not quiesce. The sender's replica was their quiesced leader and has
     /// woken up, or it has lost contact to its leader.
     pub awake: Vec<GroupId>,
 }
 
-/// Announces that a leader has gone to sleep. A follower may sleep too if it is in the same term and has committed all
+/// Announces that a leader has quiesced. A follower may quiesce too if it is in the same term and has committed all
 /// entries up to `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuiesceNotice {
@@ -49,9 +50,9 @@ pub trait HeartbeatTransport: Clone + Send + 'static {
     fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat);
 }
 
-/// Receives beats.
+/// Receives server heartbeats.
 pub trait HeartbeatInbox: Send + Sync {
-    /// Handles a beat from the server `from`. Must not block for long.
+    /// Handles a server heartbeat from the server `from`. Must not block for long.
     fn receive(&self, from: NodeId, heartbeat: ServerHeartbeat);
 }
 
@@ -60,7 +61,7 @@ impl ServerHeartbeat {
     const NOTICE_BYTES: usize = 20;
     const GROUP_BYTES: usize = 4;
 
-    /// Appends the encoded beat to `buffer`. `docs/wire-format.md` specifies the format.
+    /// Appends the encoded server heartbeat to `buffer`. `docs/wire-format.md` specifies the format.
     pub(crate) fn encode(&self, buffer: &mut impl BufMut) {
         buffer.put_u64(self.boot_id);
         buffer.put_u64(self.number);
@@ -73,12 +74,12 @@ impl ServerHeartbeat {
         self.awake.iter().for_each(|group| buffer.put_u32(group.0));
     }
 
-    /// Returns the size of the encoded beat.
+    /// Returns the size of the encoded server heartbeat.
     pub(crate) fn encoded_len(&self) -> usize {
         Self::HEAD_BYTES + Self::NOTICE_BYTES * self.quiesced.len() + Self::GROUP_BYTES * self.awake.len()
     }
 
-    /// Decodes a beat, or returns `None` if the bytes are invalid.
+    /// Decodes a server heartbeat, or returns `None` if the bytes are invalid.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let (boot_id, number) = (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?);
         let notices = usize::try_from(bytes.try_get_u32().ok()?).ok()?.checked_mul(Self::NOTICE_BYTES)?;
@@ -137,7 +138,7 @@ mod tests {
         let mut bytes = Vec::new();
         heartbeat().encode(&mut bytes);
         let is_whole = |length: &usize| ServerHeartbeat::decode(&bytes[..*length]).is_some();
-        // A shortened beat is only valid if it is cut between two groups at the end.
+        // A shortened server heartbeat is only valid if it is cut between two groups at the end.
         assert!((0..=bytes.len()).filter(is_whole).eq([60, 64, 68]));
         bytes[16..20].fill(0xff);
         assert_eq!(ServerHeartbeat::decode(&bytes), None);

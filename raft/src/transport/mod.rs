@@ -31,7 +31,7 @@ pub trait Transport: Send {
 
     /// Returns the group of the node, which is the main group by default.
     ///
-    /// Nodes of other groups may sleep, if their [`Host`](crate::runtime::Host) monitors the other servers.
+    /// Nodes of other groups may quiesce, if their [`Host`](crate::runtime::Host) monitors the other servers.
     fn group(&self) -> GroupId {
         GroupId::MAIN
     }

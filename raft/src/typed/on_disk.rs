@@ -111,7 +111,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         None
     }
 
-    /// Makes everything durable that was applied or restored, together with `metadata`, in one transaction. The new note
+    /// Makes everything durable that was applied or restored, together with `metadata`, in one transaction. The new metadata
     /// replaces the previous one. It contains what the library needs to continue from this commit: the index up to
     /// which the log was applied, and the sessions of clients.
     ///
@@ -119,13 +119,13 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// If the database has failed. The previous commit must then still be intact.
     fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError>;
 
-    /// Returns the note of the last commit, or `None` if there was none.
+    /// Returns the metadata of the last commit, or `None` if there was none.
     ///
     /// # Errors
     /// If the database has failed.
     fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError>;
 
-    /// Returns a consistent copy of the state, without the note, for another server or a backup.
+    /// Returns a consistent copy of the state, without the metadata, for another server or a backup.
     ///
     /// The library commits before it calls this method, so a read transaction sees the whole state. The returned
     /// closure writes the copy on another thread, while commands continue to be applied. It may be called more than

@@ -10,17 +10,17 @@
 //! Nothing waits for long. A thread defers only if it has another step to do, and carries everything out after about
 //! [`DELAY_MAX`]. If a step blocks, the messages that wait because of it are sent together with the next message from any
 //! thread to the same server. At the latest, this is the server's next heartbeat. Loops that were called wait until the
-//! step ends, so a thread [carries out](DeferScope::execute) its work before it waits for a connection.
+//! step ends, so a thread [executes](DeferScope::execute) its work before it waits for a connection.
 
 use std::{cell::RefCell, marker::PhantomData, sync::Arc, time::Duration};
 
 use crate::env::{Instant, per_thread};
 
-/// The time after which a thread carries out the deferred work, even if it has more to do. It is enough for about a
+/// The time after which a thread executes the deferred work, even if it has more to do. It is enough for about a
 /// hundred short turns of main loops.
 const DELAY_MAX: Duration = Duration::from_micros(200);
 
-/// Work that can be deferred. It is carried out once, even if it was deferred several times.
+/// Work that can be deferred. It is executed once, even if it was deferred several times.
 pub(crate) trait Work: Send + Sync {
     fn execute(&self);
 }
@@ -40,7 +40,7 @@ struct Deferred {
     has_more: bool,
 }
 
-/// Defers `work` if this thread has more to do. Returns whether it did. If not, the caller has to carry out the work
+/// Defers `work` if this thread has more to do. Returns whether it did. If not, the caller has to execute the work
 /// itself.
 pub(crate) fn defer<W: Work + 'static>(work: &Arc<W>) -> bool {
     DEFERRED.with_borrow_mut(|defer| {
@@ -56,8 +56,8 @@ pub(crate) fn defer<W: Work + 'static>(work: &Arc<W>) -> bool {
     })
 }
 
-/// The steps of a thread. While this exists, the thread can defer work. When it is dropped, the deferred work is carried
-/// out.
+/// The steps of a thread. While this exists, the thread can defer work. When it is dropped, the deferred work is
+/// executed.
 pub(crate) struct DeferScope {
     /// The steps belong to one thread.
     _thread: PhantomData<*const ()>,
@@ -75,7 +75,7 @@ impl DeferScope {
         DEFERRED.with_borrow_mut(|defer| defer.get_or_insert_default().has_more = has_more);
     }
 
-    /// Ends a step, and carries out the deferred work if it is time. `has_more` says whether another step will follow at
+    /// Ends a step, and executes the deferred work if it is time. `has_more` says whether another step will follow at
     /// once.
     pub(crate) fn end(&self, has_more: bool) {
         let may_wait = DEFERRED.with_borrow(|defer| {
@@ -87,7 +87,7 @@ impl DeferScope {
         }
     }
 
-    /// Carries out the deferred work now. A thread must call this before it waits for something.
+    /// Executes the deferred work now. A thread must call this before it waits for something.
     pub(crate) fn execute(&self) {
         // Take the list out of the cell first, because this work may call `defer` too. It is then not deferred again.
         let defer = DEFERRED.take();

@@ -79,7 +79,7 @@ fn entry(wire: proto::Entry) -> Result<Entry, WireError> {
 
 fn proposal(wire: proto::Entry) -> Result<Proposal, WireError> {
     let proposal = content(wire)?;
-    // An entry without data is the blank entry of a new leader only if a leader has created it. In a proposal, it is an
+    // An entry without data is the no-op entry of a new leader only if a leader has created it. In a proposal, it is an
     // empty command.
     let kind = if proposal.kind == EntryKind::Noop { EntryKind::Normal } else { proposal.kind };
     Ok(Proposal { kind, ..proposal })

@@ -6,7 +6,7 @@
 //!
 //! The format has no fields for some data, which is therefore sent in `context`: the id of a forwarded proposal (in the
 //! entry), the markers of a [`Message::CommitNotice`], a [`Message::ConfirmRead`] and a [`Message::VerifyMatch`] (which
-//! otherwise look like heartbeats), and the marker of an empty command (which otherwise looks like the blank entry of a
+//! otherwise look like heartbeats), and the marker of an empty command (which otherwise looks like the no-op entry of a
 //! new leader).
 
 mod from_wire;

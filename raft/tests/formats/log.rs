@@ -1,4 +1,4 @@
-//! A whole log on disk: segments, the snapshot in force, and what each kind of frame looks like.
+//! A whole log on disk: segments, the snapshot in effect, and what each kind of frame looks like.
 
 use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 

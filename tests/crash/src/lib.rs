@@ -11,10 +11,10 @@
 //! 4. All answers to clients must be linearizable, and all registers must still have their values ([`history`]).
 //!
 //! With `--groups`, the servers run many groups, and the registers are distributed among them. In each round, some of
-//! the groups are busy and the others are asleep. All groups of a server share one log on its disk.
+//! the groups are busy and the others are quiesced. All groups of a server share one log on its disk.
 //!
-//! With `--disaster-recovery`, each round destroys the cluster: a majority of its servers loses its data, and a new cluster
-//! continues with a backup or with the data of the surviving servers (`disaster_recovery`).
+//! With `--disaster-recovery`, each round destroys the cluster: a majority of its servers loses its data, and a new
+//! cluster continues with a backup or with the data of the surviving servers (`disaster_recovery`).
 //!
 //! The operating system keeps what a killed process has written. So the servers use a file system that holds writes
 //! back until they are synced. A killed process loses the rest, as in a power failure.

@@ -17,7 +17,7 @@ use crate::{
 /// How long clients continue when all servers are running again.
 const CALM: Duration = Duration::from_millis(500);
 
-/// One in this many groups has a register that is used in a round. The others are asleep.
+/// One in this many groups has a register that is used in a round. The others are quiesced.
 const BUSY_PART: u64 = 2;
 
 /// The clients, and what they have done in all rounds.
@@ -63,7 +63,7 @@ impl Rounds {
     }
 }
 
-/// Carries out the plan, and then the operation of the operator.
+/// Executes the plan, and then the operation of the operator.
 fn play(test: &mut Test<'_>, plan: &Plan, operation: Option<Operation>) -> Result<(), ServersError> {
     for step in &plan.steps {
         thread::sleep(step.after);
@@ -96,7 +96,7 @@ fn execute(test: &mut Test<'_>, action: &Action) -> Result<(), ServersError> {
     Ok(())
 }
 
-/// Asks the servers, one after another, to carry out an operation, until one succeeds.
+/// Asks the servers, one after another, to execute an operation, until one succeeds.
 fn operate(test: &mut Test<'_>, operation: Operation) {
     test.report.operations += 1;
     let (id, verb) = match operation {

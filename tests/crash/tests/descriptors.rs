@@ -44,7 +44,7 @@ fn limited(directory: &Path) -> PathBuf {
     script
 }
 
-/// Returns the greeting at the beginning of a connection, as described in `docs/wire-format.md`.
+/// Returns the hello at the beginning of a connection, as described in `docs/wire-format.md`.
 fn greeting(purpose: u8, own: u64, to: u64) -> Vec<u8> {
     let mut bytes = b"quorate\n\0\x01".to_vec();
     bytes.extend([purpose, 0]);
@@ -55,7 +55,7 @@ fn greeting(purpose: u8, own: u64, to: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns the greeting of an unknown node.
+/// Returns the hello of an unknown node.
 fn false_peer(to: u64) -> Vec<u8> {
     static INVENTED: AtomicU64 = AtomicU64::new(1000);
     greeting(MESSAGES, INVENTED.fetch_add(1, Ordering::Relaxed), to)

@@ -1,4 +1,4 @@
-//! A visitor fetches a backup in pieces, while a thread of the server writes it. If that thread panics, or the server
+//! A client fetches a backup in pieces, while a thread of the server writes it. If that thread panics, or the server
 //! stops, neither of them waits forever.
 
 use std::{io::Write, sync::Arc, time::Duration};
@@ -7,8 +7,8 @@ use loom::thread;
 
 use crate::{downloads::pieces::Download, explore};
 
-/// Explores a visitor that fetches what `write` writes, byte by byte. Another thread does `meanwhile`. Checks how many
-/// bytes the visitor gets, and whether the download is complete.
+/// Explores a client that fetches what `write` writes, byte by byte. Another thread does `meanwhile`. Checks how many
+/// bytes the client gets, and whether the download is complete.
 fn fetch(
     write: fn(&mut dyn Write) -> Result<(), String>,
     meanwhile: fn(&Download),
@@ -58,7 +58,7 @@ fn a_visitor_learns_that_the_writing_thread_has_panicked() {
 
 #[test]
 fn the_end_of_a_download_reaches_the_writing_thread_and_the_visitor() {
-    // The server stops, or it has heard nothing from the visitor for too long.
+    // The server stops, or it has heard nothing from the client for too long.
     for end in [Download::cancel, Download::expire] {
         fetch(two_bytes, end, |bytes, is_complete| assert!(bytes == 2 || !is_complete));
     }

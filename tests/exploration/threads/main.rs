@@ -2,7 +2,8 @@
 //! news may be lost, no thread may wait forever, and the end of a part must reach everyone who waits for it.
 //!
 //! The source files of the library are compiled again here, with locks and threads that stop at each step and try every
-//! possible continuation ([`env`](mod@env)). The other modules replace what these files need from the rest of the library.
+//! possible continuation ([`env`](mod@env)). The other modules replace what these files need from the rest of the
+//! library.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 

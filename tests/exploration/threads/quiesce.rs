@@ -1,4 +1,4 @@
-//! Nodes fall asleep while something happens for which they must be awake.
+//! Nodes quiesce while something happens for which they must be awake.
 
 use std::{
     sync::{Arc, Weak},
@@ -21,11 +21,11 @@ use crate::{
     },
 };
 
-/// The watch of a server with one follower, whose leader is on another server. Its rules are those of the library's
-/// watch, as far as they concern this follower.
+/// The failure detector of a server with one follower, whose leader is on another server. Its rules are those of the
+/// library's failure detector, as far as they concern this follower.
 #[derive(Default)]
 pub(crate) struct FailureDetector {
-    /// Whether the latest news from the other server is that the leader is asleep.
+    /// Whether the latest news from the other server is that the leader is quiesced.
     has_notice: bool,
     has_sleeper: bool,
 }
@@ -76,7 +76,7 @@ impl SignalSink for Follower {
 }
 
 impl Follower {
-    /// Handles all calls, in the order in which they arrived. Returns whether the node is asleep then.
+    /// Handles all calls, in the order in which they arrived. Returns whether the node is quiesced then.
     fn run(&self, registration: &Registration<Self>, mut is_quiesced: bool) -> bool {
         let calls = std::mem::take(&mut *self.0.lock());
         for call in calls {
@@ -103,7 +103,8 @@ fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() 
         receiver.join().unwrap();
         clock.join().unwrap();
         let is_quiesced = follower.run(&registration, is_quiesced);
-        // If the death was noticed before the lull arrived, the next turn of the watch would notice it again.
+        // If the death was noticed before the quiesce notice arrived, the next turn of the failure detector would
+        // notice it again.
         assert_eq!(is_quiesced, registration.ask(|_, detector| detector.has_notice));
     });
 }
@@ -127,7 +128,7 @@ fn a_node_is_woken_although_an_earlier_node_of_its_group_stopped_while_it_fell_a
 
 const TICK: Duration = Duration::from_millis(50);
 
-/// A node that needs a tick to finish a command, and falls asleep in the next one.
+/// A node that needs a tick to finish a command, and quiesces in the next one.
 struct Node {
     own: Weak<Self>,
     ticker: TickScheduler,

@@ -85,7 +85,7 @@ impl Cluster {
         self.try_change(id, &ConfChange::leave_joint()).expect("the change is taken")
     }
 
-    /// Returns the membership that is in force at a node, as text.
+    /// Returns the membership that is in effect at a node, as text.
     #[must_use]
     pub fn membership(&self, id: u64) -> String {
         self.status(id).membership.to_string()

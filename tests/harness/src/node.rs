@@ -26,7 +26,7 @@ enum Apply {
     Entries(Entries),
 }
 
-/// When a pipelined node puts a change of membership in force. `docs/ready.md` allows both.
+/// When a pipelined node puts a change of membership in effect. `docs/ready.md` allows both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeTiming {
     /// When the state machine applies the entry.
@@ -52,7 +52,7 @@ pub struct Node {
     /// The last entry that the state machine has applied, if the core was not told about it yet.
     unreported_apply: Option<LogIndex>,
     change_timing: ChangeTiming,
-    /// The results of the changes that are in force, and whose entries the state machine has not applied yet.
+    /// The results of the changes that are in effect, and whose entries the state machine has not applied yet.
     early_changes: VecDeque<Option<Membership>>,
     /// The last entry that was searched for a change when it was handed out.
     searched: LogIndex,
@@ -167,7 +167,7 @@ impl Node {
         self.io_mode = io_mode;
     }
 
-    /// Sets when the node puts changes of membership in force while it is pipelined.
+    /// Sets when the node puts changes of membership in effect while it is pipelined.
     ///
     /// # Panics
     /// Panics if there are unfinished jobs.
@@ -252,7 +252,7 @@ impl Node {
         self.report_writes(usize::MAX)
     }
 
-    /// Carries out the oldest `count` writes, and does not tell the core yet.
+    /// Executes the oldest `count` writes, and does not tell the core yet.
     pub fn write_without_report(&mut self, count: usize) {
         for _ in 0..count {
             let Some(ready) = self.writes.pop_front() else { return };
@@ -261,7 +261,7 @@ impl Node {
         }
     }
 
-    /// Reports the oldest `count` writes that were carried out, with one call. Returns the messages that waited for
+    /// Reports the oldest `count` writes that were executed, with one call. Returns the messages that waited for
     /// them.
     pub fn report_writes(&mut self, count: usize) -> Vec<Envelope> {
         let finished: Vec<_> =
@@ -295,7 +295,7 @@ impl Node {
         self.report_applied();
     }
 
-    /// Carries out the next job of the state machine, or its first `max_entries` entries, and does not tell the core
+    /// Executes the next job of the state machine, or its first `max_entries` entries, and does not tell the core
     /// yet.
     pub fn apply_without_report(&mut self, max_entries: usize) {
         self.unreported_apply = self.apply_next(max_entries).or(self.unreported_apply);
@@ -342,7 +342,7 @@ impl Node {
         }
     }
 
-    /// Puts the change in `entry` in force. Returns `None` for an invalid change, which has no effect on any node.
+    /// Puts the change in `entry` in effect. Returns `None` for an invalid change, which has no effect on any node.
     fn change(&mut self, entry: &Entry) -> Option<Membership> {
         self.raw().apply_conf_change(&ConfChange::from_data(entry.data())?).ok()
     }

@@ -55,7 +55,7 @@ const CHECKS: [Check; 19] = [
     Check { name: "log_time", target: &["-p", "simulate", "--test", "clusters"], module: Some("log_time::") },
     Check { name: "servers", target: &["-p", "simulate", "--test", "clusters"], module: Some("servers::") },
     Check { name: "maelstrom", target: &["-p", "quorate-maelstrom", "--test", "node"], module: None },
-    Check { name: "storms", target: &["-p", "quorate-consensus", "--test", "storms"], module: None },
+    Check { name: "randomized", target: &["-p", "quorate-consensus", "--test", "randomized"], module: None },
     Check {
         name: "threads",
         target: &["--manifest-path", "benches/peers/Cargo.toml", "-p", "exploration", "--test", "threads"],

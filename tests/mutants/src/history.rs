@@ -21,7 +21,7 @@ impl History {
         self.caught_by.get(mutant).map(String::as_str)
     }
 
-    /// Notes that this check has caught the mutant.
+    /// Records that this check has caught the mutant.
     pub(crate) fn note(&mut self, mutant: &str, check: &str) -> Result<(), Error> {
         self.caught_by.insert(mutant.to_owned(), check.to_owned());
         let failed = |source| Error::File { path: self.path.display().to_string(), source };

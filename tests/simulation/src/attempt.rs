@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_simulator::{Report, Violation, plan::Plan};
 
-/// Carries out a plan with the tested workload. The second argument says whether to record a trace.
+/// Executes a plan with the tested workload. The second argument says whether to record a trace.
 pub type Simulate = fn(Plan, bool) -> Report;
 
 /// How often a plan is run.
@@ -24,7 +24,7 @@ impl Times {
     }
 }
 
-/// Carries out a plan.
+/// Executes a plan.
 #[must_use]
 pub fn attempt(simulate: Simulate, plan: &Plan, times: Times, keeps_records: bool) -> Report {
     let mut report = simulate(plan.clone(), keeps_records);

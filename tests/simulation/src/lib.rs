@@ -8,7 +8,7 @@
 //! | [`batch`], [`progress`] | many simulations in several threads; the progress line |
 //! | [`summary`] | what the simulations have exercised |
 //! | [`finding`] | violations: a smaller plan, and files that show them |
-//! | [`replay`] | carries out a plan from a file |
+//! | [`replay`] | executes a plan from a file |
 //! | [`tla`] | writes what the nodes do for the model checker TLC |
 //! | [`registers`] | the library's own workload |
 

@@ -36,7 +36,7 @@ pub struct CommandLine {
     /// The number of concurrent simulations [default: one for each core].
     #[arg(long, value_name = "J")]
     pub jobs: Option<NonZeroUsize>,
-    /// Carry out this plan instead: `plan.json` of a violation.
+    /// Execute this plan instead: `plan.json` of a violation.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "from", "minutes", "nodes", "profile", "jobs"])]
     pub plan: Option<PathBuf>,
     /// Print everything that happens. Only for a plan or a single seed.

@@ -1,4 +1,4 @@
-//! Carries out a plan from a file.
+//! Executes a plan from a file.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use crate::{
     finding::{self, Known},
 };
 
-/// Why a plan was not carried out.
+/// Why a plan was not executed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplayError {
@@ -37,7 +37,7 @@ pub enum ReplayError {
         /// The error.
         source: serde_json::Error,
     },
-    /// The plan in the file cannot be carried out.
+    /// The plan in the file cannot be executed.
     #[error("the plan of {path} cannot be carried out: {source}")]
     Unsound {
         /// The path.
@@ -50,7 +50,7 @@ pub enum ReplayError {
     Output(#[from] io::Error),
 }
 
-/// Carries out the plan in a file, prints the result to `out`, and stores the trace beside the plan. If `is_traced` is
+/// Executes the plan in a file, prints the result to `out`, and stores the trace beside the plan. If `is_traced` is
 /// true, also prints everything that happens. Returns whether there was no violation.
 ///
 /// # Errors

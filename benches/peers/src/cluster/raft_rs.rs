@@ -40,7 +40,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Carries out what every node wants done and delivers their messages, until nobody wants anything.
+    /// Executes what every node wants done and delivers their messages, until nobody wants anything.
     fn settle(&mut self) -> Result<(), Failure> {
         loop {
             let mut is_quiet = true;

@@ -25,7 +25,7 @@ pub(super) trait Cluster {
     /// Where clients reach the server that leads, if one says so of itself.
     fn leader(&mut self) -> Option<String>;
 
-    /// Has clients carry out the load at that server.
+    /// Has clients execute the load at that server.
     fn load(&mut self, address: &str, load: &Load) -> Result<Measured, LoadError>;
 
     /// The servers' processes.
@@ -41,7 +41,7 @@ pub(super) struct Cost {
     pub(super) clients: f64,
 }
 
-/// Has the load carried out at the leader; again, if the leader changes meanwhile.
+/// Has the load executed at the leader; again, if the leader changes meanwhile.
 pub(super) fn measure(cluster: &mut dyn Cluster, load: &Load) -> Result<Cost, EndToEndError> {
     let mut attempt = 1;
     loop {

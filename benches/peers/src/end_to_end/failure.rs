@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-/// Why a load was not carried out.
+/// Why a load was not executed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LoadError {
     /// The connection failed.
@@ -63,7 +63,7 @@ pub(super) enum EndToEndError {
         /// Whose.
         name: &'static str,
     },
-    /// The load was not carried out.
+    /// The load was not executed.
     #[error(
         "clients of {name} failed again and again: see that the machine has room for six servers ({source})"
     )]

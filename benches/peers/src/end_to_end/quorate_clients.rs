@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// How much is read at a time.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// How many bytes a greeting has, and the head of a frame.
+/// How many bytes a hello has, and the head of a frame.
 const GREETING_BYTES: usize = 64;
 const HEAD_BYTES: usize = 9;
 
@@ -78,7 +78,7 @@ pub(super) fn run(address: &str, load: &Load) -> Result<Measured, LoadError> {
     Ok(run.end())
 }
 
-/// A connection, and the questions that are under way on it: one of each client that has it.
+/// A connection, and the questions that are in progress on it: one of each client that has it.
 struct Connection {
     stream: TcpStream,
     operation: Operation,

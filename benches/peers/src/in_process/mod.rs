@@ -2,7 +2,7 @@
 //!
 //! What both do: three voters; a log in memory that forgets what a snapshot contains; a network that hands messages
 //! over within the process, without encoding them; a state machine that keeps nothing; commands without bytes. One
-//! client keeps a fixed number of commands under way: it waits, takes all that are done, and proposes as many anew. A
+//! client keeps a fixed number of commands in progress: it waits, takes all that are done, and proposes as many anew. A
 //! command is done when it was committed, applied on the leader, and its client told.
 //!
 //! What ours does beside that: it counts what it does, how long each command takes among it; openraft can too, but that
@@ -11,7 +11,7 @@
 //! Openraft at its best: its own benchmark's settings; a store that costs less than the one there; and the fastest of
 //! its ways to propose single commands, `client_write_ff` with a callback (a future for each command, or a task, is
 //! slower). Its nodes run on tokio's runtime with two threads. In each round its client runs once among them and once on
-//! a thread of its own, and the better of the two counts: the one wins with a single command under way, the other
+//! a thread of its own, and the better of the two counts: the one wins with a single command in progress, the other
 //! with many.
 //!
 //! Many commands at a time go through `client_write_many` there, and `propose_all` here. Where there are many clients, each
@@ -42,11 +42,11 @@ const TURN: Duration = Duration::from_millis(400);
 /// What is asked of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Case {
-    /// One client keeps so many commands under way.
+    /// One client keeps so many commands in progress.
     One { outstanding: usize },
     /// The same, with so many commands proposed at a time.
     Batches { outstanding: usize, batch: usize },
-    /// So many clients have one command each under way.
+    /// So many clients have one command each in progress.
     Many { clients: usize },
     /// So many nodes have nothing to do.
     Idle { nodes: usize },

@@ -8,7 +8,7 @@
 //!   it holds more than before, an entry, less the payload: the log in the library's own storage in memory, and what
 //!   the core keeps beside it. Each payload is one allocation of its own, made by the client; both libraries keep that
 //!   and do not copy it.
-//! - `node`: one of three nodes after the election, whose only entry is the blank one of its leader: the node itself,
+//! - `node`: one of three nodes after the election, whose only entry is the no-op one of its leader: the node itself,
 //!   its storage, and all they point to. The other two are dropped before it is counted.
 //! - `allocations`: how often three nodes ask for memory for an entry that they commit, once they are warm, with the
 //!   one of its payload. Compaction is not counted.

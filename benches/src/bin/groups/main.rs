@@ -79,7 +79,7 @@ impl Arguments {
             Case::Death => {
                 let mut servers = self.servers("all", self.groups, Logs::Shared)?;
                 thread::sleep(Duration::from_secs(self.seconds));
-                println!("{} nodes sleep", servers.asleep());
+                println!("{} nodes are quiesced", servers.quiesced());
                 let times = servers.kill_one()?;
                 for share in [1, 50, 90, 99, 100] {
                     let last = times[(times.len() * share).div_ceil(100) - 1];
@@ -121,7 +121,7 @@ impl Arguments {
         let alone = self.servers("alone", 1, Logs::Shared)?;
         let among = self.servers("among", self.groups, Logs::Shared)?;
         thread::sleep(Duration::from_secs(self.seconds));
-        println!("{} nodes sleep", among.asleep());
+        println!("{} nodes are quiesced", among.quiesced());
         for _ in 0..self.rounds {
             let rate = |servers: &Servers| {
                 let load = servers.load(0..1, self.outstanding, Duration::from_millis(500))?;
@@ -141,8 +141,10 @@ impl Arguments {
             thread::sleep(Duration::from_secs(self.seconds));
             let share = 100.0 * (processor_seconds()? - before) / self.seconds as f64;
             let (memory, threads) = (of_status("VmRSS:")? / 1024.0, of_status("Threads:")?);
-            let asleep = servers.asleep();
-            println!("{share:.1} % of a core, {memory:.0} MiB, {threads} threads, {asleep} nodes sleep");
+            let quiesced = servers.quiesced();
+            println!(
+                "{share:.1} % of a core, {memory:.0} MiB, {threads} threads, {quiesced} nodes are quiesced"
+            );
         }
         std::mem::forget(servers);
         Ok(())

@@ -4,7 +4,7 @@
 //!
 //! 1. delivers what the network has let through,
 //! 2. ends requests and node starts that have timed out,
-//! 3. carries out the steps of the nemesis,
+//! 3. executes the steps of the nemesis,
 //! 4. lets idle clients send requests, at the configured rate,
 //! 5. passes the queued lines to the writer threads, and
 //! 6. waits for output of the nodes, or until one of these steps is due.

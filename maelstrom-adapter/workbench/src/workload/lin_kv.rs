@@ -107,7 +107,7 @@ impl LinKv {
         workload
     }
 
-    /// Notes that a client in row `row` was replaced, because the outcome of its write is unknown.
+    /// Records that a client in row `row` was replaced, because the outcome of its write is unknown.
     fn replaced(&mut self, row: usize) {
         let group_index = self.group_of(row);
         let group = &mut self.groups[group_index];

@@ -90,7 +90,7 @@ impl Log {
         Ok(())
     }
 
-    /// Notes that entries up to `last`, of `bytes` in all, were handed out to be applied.
+    /// Records that entries up to `last`, of `bytes` in all, were handed out to be applied.
     fn record_applying(&mut self, last: LogIndex, bytes: usize) {
         debug_assert!(
             self.batches.back().is_none_or(|(before, _)| *before < last),

@@ -218,7 +218,7 @@ impl Log {
         id
     }
 
-    /// Appends the blank entry that opens `term`.
+    /// Appends the no-op entry that opens `term`.
     pub(super) fn open_term(&mut self, term: Term) -> EntryId {
         let last = self.last_id();
         // Only the leader of a term creates entries in it, and this node has just become the leader.
@@ -356,7 +356,7 @@ impl Log {
         self.writes.are_in_progress()
     }
 
-    /// Called once for each tick. Returns since when the oldest write has been under way, if there is one.
+    /// Called once for each tick. Returns since when the oldest write has been in progress, if there is one.
     pub(super) fn tick_writes(&mut self, now: Tick) -> Option<Tick> {
         self.writes.tick(now)
     }

@@ -14,7 +14,7 @@ pub(super) struct Unstable {
     next_number: u64,
     /// The last entry that was handed out to be written.
     handed_out: LogIndex,
-    /// The writes that are under way and change the log, oldest first.
+    /// The writes that are in progress and change the log, oldest first.
     pending: SmallQueue<PendingWrite>,
     /// The log is durable up to this index.
     durable: LogIndex,
@@ -62,13 +62,13 @@ impl Unstable {
     pub(super) fn truncate(&mut self, index: LogIndex) {
         self.handed_out = self.handed_out.min(index.previous());
         self.durable = self.durable.min(index.previous());
-        // Writes that are under way now only count for the entries before `index`.
+        // Writes that are in progress now only count for the entries before `index`.
         for write in self.pending.iter_mut() {
             write.last = write.last.min(index.previous());
         }
     }
 
-    /// Called once for each tick. Returns since when the oldest write has been under way, if there is one.
+    /// Called once for each tick. Returns since when the oldest write has been in progress, if there is one.
     ///
     /// Only ticks track the time. The writes themselves need not, and there may be thousands of them between two ticks.
     pub(super) fn tick(&mut self, now: Tick) -> Option<Tick> {

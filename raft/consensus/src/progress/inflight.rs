@@ -47,7 +47,7 @@ impl Inflight {
         self.appends.front().map(|(last, _)| *last)
     }
 
-    /// Notes that an append up to `last` was sent.
+    /// Records that an append up to `last` was sent.
     pub(crate) fn push(&mut self, last: LogIndex, bytes: usize) {
         let newest = self.appends.back().map(|(newest, _)| *newest);
         debug_assert!(newest < Some(last), "an append up to {last} follows one up to {newest:?}");

@@ -136,7 +136,7 @@ impl Progress {
         self.contact.waits_for_commit(committed.min(self.matched))
     }
 
-    /// Notes that an append up to `last` with `bytes` of entries was sent.
+    /// Records that an append up to `last` with `bytes` of entries was sent.
     pub(crate) fn on_append_sent(&mut self, last: LogIndex, bytes: usize) {
         debug_assert!(self.may_append(), "an append up to {last} is sent, and has to wait: {:?}", self.state);
         // The answer to this append tells what the leader wanted to find out.
@@ -176,12 +176,12 @@ impl Progress {
         let latest = self.next.previous();
         let is_answer = match &self.state {
             ProgressState::Replicate { .. } => rejected > self.matched || rejected == latest,
-            // It answers the probe itself, or the inquiry after it.
+            // It answers the probe itself, or the empty append after it.
             ProgressState::Probe { sent } => rejected == latest || *sent == Some(rejected),
             ProgressState::Snapshot { .. } => false,
         };
         if !is_answer {
-            // The rejection is probably late. If it is not, the answer to an inquiry will show that.
+            // The rejection is probably late. If it is not, the answer to an empty append will show that.
             if matches!(self.state, ProgressState::Replicate { .. }) {
                 self.empty_append = EmptyAppend::Due;
             }
@@ -210,7 +210,7 @@ impl Progress {
         self.losses = self.losses.wrapping_add(1);
         // None of its acknowledgements counts any longer, because its disk may now have other entries at any index.
         self.matched = LogIndex::ZERO;
-        // A snapshot that is under way replaces the follower's log anyway.
+        // A snapshot that is in progress replaces the follower's log anyway.
         if !matches!(self.state, ProgressState::Snapshot { .. }) {
             self.probe_from(candidate.next());
         }
@@ -302,7 +302,7 @@ impl Progress {
         self.state = ProgressState::Replicate { inflight: window };
     }
 
-    /// Notes that a snapshot was sent.
+    /// Records that a snapshot was sent.
     pub(crate) fn on_snapshot_sent(&mut self, snapshot: Arc<Snapshot>, now: Tick) {
         let (last, matched) = (snapshot.last, self.matched);
         debug_assert!(last.index > matched, "the follower has {matched}, and is sent the snapshot of {last}");

@@ -37,7 +37,7 @@ pub enum Transition {
     Auto,
     /// Always through a joint configuration, which the leader leaves by itself.
     Implicit,
-    /// Always through a joint configuration, which stays in force until [`ConfChange::leave_joint`] is proposed.
+    /// Always through a joint configuration, which stays in effect until [`ConfChange::leave_joint`] is proposed.
     Explicit,
 }
 
@@ -56,10 +56,10 @@ pub enum ChangeStep {
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// A joint configuration is in force.
+    /// A joint configuration is in effect.
     #[error("a joint configuration is in force: leave it first")]
     AlreadyJoint,
-    /// No joint configuration is in force.
+    /// No joint configuration is in effect.
     #[error("no joint configuration is in force: there is nothing to leave")]
     NotJoint,
     /// The change would leave no voters.

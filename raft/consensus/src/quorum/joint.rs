@@ -13,7 +13,7 @@ pub struct Joint {
 }
 
 impl Joint {
-    /// Whether a change of membership is under way, so that two majorities are needed.
+    /// Whether a change of membership is in progress, so that two majorities are needed.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.nodes().is_empty()

@@ -5,7 +5,7 @@ use crate::types::NodeId;
 /// A set of voters, in which any majority can decide.
 ///
 /// An empty set agrees to everything: every election is won. The outgoing half of a [`Joint`](super::Joint)
-/// configuration is empty unless a change of membership is under way.
+/// configuration is empty unless a change of membership is in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Voters {
     /// Sorted, without duplicates.

@@ -84,7 +84,7 @@ impl Raft {
         self.role.as_leader().is_some_and(|leader| self.change_barrier(leader) > self.log.applied())
     }
 
-    /// Puts a committed change in force. This is called for each change, in the order of the log.
+    /// Puts a committed change in effect. This is called for each change, in the order of the log.
     pub(crate) fn apply_conf_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
         if self.log.is_restoring() {
             return self.apply_overtaken_change(change);
@@ -108,7 +108,7 @@ impl Raft {
     }
 
     /// Applies a change that is older than the snapshot that this node has received meanwhile. The membership of the
-    /// snapshot stays in force. But the state machine is still where the change is in the log, and that is where it
+    /// snapshot stays in effect. But the state machine is still where the change is in the log, and that is where it
     /// would continue after a crash if the snapshot is not on disk yet. So its membership is tracked separately.
     fn apply_overtaken_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
         debug_assert!(
@@ -169,7 +169,7 @@ impl Raft {
         let Some(leader) = self.role.as_leader().filter(|leader| leader.settling.is_none()) else {
             return self.settled;
         };
-        // A change that was handed out has not even begun to settle until the driver puts it in force. This node may
+        // A change that was handed out has not even begun to settle until the driver puts it in effect. This node may
         // have stepped down by then.
         let (change, applying) = (self.log.latest_change(), self.log.applying());
         let is_in_force = change <= leader.applied_change.max(self.log.applied());

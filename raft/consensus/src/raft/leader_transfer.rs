@@ -13,7 +13,7 @@ use crate::{
     types::{LogIndex, NodeId, Tick},
 };
 
-/// A transfer that is under way.
+/// A transfer that is in progress.
 pub(crate) struct PendingTransfer {
     pub(crate) to: NodeId,
     /// When the target has this entry, it has nearly caught up. From then on the leader refuses new proposals, until
@@ -26,7 +26,7 @@ pub(crate) struct PendingTransfer {
 }
 
 impl Raft {
-    /// Starts a transfer to `to`, and cancels another one that is under way. If the leader names itself, the transfer
+    /// Starts a transfer to `to`, and cancels another one that is in progress. If the leader names itself, the transfer
     /// is only cancelled. A follower can ask its leader for a transfer to itself.
     pub(crate) fn transfer_leader(&mut self, to: NodeId) -> Result<(), TransferError> {
         let (id, last) = (self.id, self.log.last_index());

@@ -81,7 +81,7 @@ pub(super) struct Raft {
     pub(super) vote: Option<NodeId>,
     /// Up to this index, changes of membership were settled when this node last led: see `membership.rs`.
     pub(super) settled: LogIndex,
-    /// The transfer that was under way when this node stepped down. Its outcome is known when there is a leader again.
+    /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a leader again.
     pub(super) awaited_transfer: Option<PendingTransfer>,
     pub(super) logger: Logger,
     pub(super) random: Pcg64Mcg,

@@ -385,7 +385,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Notes that a follower has answered, and returns its progress.
+    /// Records that a follower has answered, and returns its progress.
     pub(crate) fn heard_from(&mut self, from: NodeId) -> Result<&mut Progress, StepError> {
         let now = self.now;
         let progress = self.role.progress_mut(from).ok_or(StepError::UnknownPeer { from })?;

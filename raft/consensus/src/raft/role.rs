@@ -48,16 +48,16 @@ pub(crate) struct Leader {
     pub(crate) progress: ProgressTracker,
     pub(crate) reads: LeaderReads,
     pub(crate) accepted: AcceptedForwards,
-    /// The transfer of leadership that is under way.
+    /// The transfer of leadership that is in progress.
     pub(crate) transfer: Option<PendingTransfer>,
     /// Whether this leader has sent a `TimeoutNow` in this term. The message may arrive long after the transfer was
     /// given up, and then the voters do not wait until a lease has ended. So from then on this leader has no lease.
     pub(crate) has_sent_timeout_now: bool,
     /// Until this entry is committed, the latest changes of membership are not settled: see `membership.rs`.
     pub(crate) settling: Option<LogIndex>,
-    /// The latest change of membership that this leader has put in force. It may not be reported as applied yet.
+    /// The latest change of membership that this leader has put in effect. It may not be reported as applied yet.
     pub(crate) applied_change: LogIndex,
-    /// The blank entry with which the leader has opened its term. All later entries are of this term too, and all
+    /// The no-op entry with which the leader has opened its term. All later entries are of this term too, and all
     /// earlier ones are not.
     pub(crate) first_of_term: LogIndex,
     /// The size of all entries after `uncommitted_after`. They are not committed yet, or not durable on this node.
@@ -228,7 +228,7 @@ impl Raft {
         debug!(self.logger, "stands for election in term {}", self.term);
     }
 
-    /// Becomes the leader of the current term, and opens the term with a blank entry (§8).
+    /// Becomes the leader of the current term, and opens the term with a no-op entry (§8).
     pub(crate) fn become_leader(&mut self) {
         debug_assert!(matches!(self.role, Role::Candidate(_)), "a {} was elected", self.role.kind());
         // A node that has not applied a committed change of membership counts the votes of the wrong voters.
@@ -262,7 +262,7 @@ impl Raft {
             applied_change: LogIndex::ZERO,
             first_of_term: opening.index,
             uncommitted_bytes: 0,
-            // The blank entry does not count against the limit for proposals.
+            // The no-op entry does not count against the limit for proposals.
             uncommitted_after: opening.index,
             heartbeat_sent: self.now,
             last_at_heartbeat: last.index,

@@ -62,7 +62,7 @@ fn forwarded_command_is_applied_once() {
     assert!(matches!(cluster.node(2).forwards[..], [Forward { outcome: ForwardOutcome::Appended(_), .. }]));
 }
 
-/// Reads: a leader commits a blank entry at the beginning of its term, to find out which entries are committed.
+/// Reads: a leader commits a no-op entry at the beginning of its term, to find out which entries are committed.
 #[test]
 fn leader_opens_its_term_with_a_blank_entry() {
     let mut cluster = Cluster::of(3);

@@ -5,7 +5,7 @@ use std::{fmt::Display, str::FromStr};
 use goldenscript::Command;
 use quorate_consensus::{EntryId, LogIndex, NodeId};
 
-/// Why a command cannot be carried out.
+/// Why a command cannot be executed.
 pub(crate) type Refusal = Box<dyn std::error::Error>;
 
 /// A command's arguments. Those with a key are options; each must be asked for, or [`finish`](Self::finish) fails.

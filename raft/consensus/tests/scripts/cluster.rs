@@ -38,7 +38,7 @@ impl Cluster {
         if word == "all" { Ok(self.servers.keys().copied().collect()) } else { Vec::parse(word) }
     }
 
-    /// Calls a node, and carries out what it then wants done.
+    /// Calls a node, and executes what it then wants done.
     pub(crate) fn call<T>(&mut self, id: NodeId, call: impl FnOnce(&mut RawNode) -> T) -> Result<T, Refusal> {
         let server = self.servers.get_mut(&id).ok_or_else(|| format!("there is no {id}"))?;
         let result = server.call(&self.journal, call)?;
@@ -73,7 +73,7 @@ impl Cluster {
         self.settle(id)
     }
 
-    /// Delivers what is selected and under way now; not what it causes.
+    /// Delivers what is selected and in progress now; not what it causes.
     pub(crate) fn deliver(&mut self, selection: &Selection) -> Result<(), Refusal> {
         self.network.take(selection).into_iter().try_for_each(|envelope| self.deliver_one(envelope))
     }

@@ -14,7 +14,7 @@ use crate::{
     show,
 };
 
-/// One script under way.
+/// One script in progress.
 #[derive(Default)]
 pub(crate) struct Script {
     cluster: Cluster,

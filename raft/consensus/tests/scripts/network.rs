@@ -69,7 +69,7 @@ impl Network {
         }
     }
 
-    /// Takes out what is under way now and selected.
+    /// Takes out what is in progress now and selected.
     pub(crate) fn take(&mut self, selection: &Selection) -> Vec<Envelope> {
         let most = selection.count.unwrap_or(usize::MAX);
         let mut taken = Vec::new();

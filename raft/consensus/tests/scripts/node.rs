@@ -1,4 +1,4 @@
-//! One node with its disk and its state machine, and how it carries out a Ready.
+//! One node with its disk and its state machine, and how it executes a Ready.
 
 use std::collections::VecDeque;
 
@@ -132,7 +132,7 @@ impl Server {
         journal.write(format!("{}@{} {line}", self.id(), self.term()));
     }
 
-    /// Carries out whatever it wants done, unless it is slow. Returns what it sends.
+    /// Executes whatever it wants done, unless it is slow. Returns what it sends.
     pub(crate) fn settle(&mut self, journal: &Journal) -> Result<Vec<Envelope>, Refusal> {
         let mut sent = Vec::new();
         while !self.is_slow && self.raw.as_ref().is_some_and(RawNode::has_ready) {

@@ -5,7 +5,7 @@ use quorate_consensus::{LogIndex, Membership, Snapshot};
 
 use crate::arguments::Refusal;
 
-/// Remembers every command, and since when which membership is in force.
+/// Remembers every command, and since when which membership is in effect.
 #[derive(Clone, Default)]
 pub(crate) struct Machine {
     pub(crate) commands: Vec<(LogIndex, String)>,

@@ -53,7 +53,7 @@ impl Database {
         self.states[self.states.len().saturating_sub(1 + back)].clone()
     }
 
-    /// Carries out one step, unless this is done at the end.
+    /// Executes one step, unless this is done at the end.
     fn step(&mut self, running: &mut Running, random: &mut Random) {
         let mut seen = match self.isolation {
             Isolation::Strict | Isolation::Serial => return,
@@ -115,7 +115,7 @@ fn apply(state: &mut State, steps: &[Step<char, u32, Vec<u32>>]) {
     }
 }
 
-/// Carries out all steps, and fills in the results of the reads.
+/// Executes all steps, and fills in the results of the reads.
 pub(crate) fn run(state: &mut State, steps: &mut [Step<char, u32, Vec<u32>>]) {
     for step in steps {
         match step {

@@ -1,8 +1,9 @@
 //! The operators of the cluster. They change the membership and transfer leadership, and try until it is done.
 //!
-//! The operators' wishes wait in a queue. They send the first one to the leader, and send it again if it was refused,
-//! if there is no answer, or if another node has become leader, until a leader reports that it is done. Then they begin
-//! the next one. If a node has lost its disk, its replacement comes before every wish that is not begun yet.
+//! The operations of operators wait in a queue. They send the first one to the leader, and send it again if it was
+//! refused, if there is no answer, or if another node has become leader, until a leader reports that it is done. Then
+//! they begin the next one. If a node has lost its disk, its replacement comes before every operation that is not begun
+//! yet.
 //!
 //! Operators rely on these reports. When a leader reports that a node was removed, they switch that node off for good,
 //! usually at once. The node that has sent the report may be the next one to fail.
@@ -39,11 +40,11 @@ const TRANSFER: Duration = Duration::from_secs(3);
 const LINGERING: u32 = 300;
 const AFTERLIFE: Duration = Duration::from_secs(3);
 
-/// The wishes of the operators, and how far they have got.
+/// The operations of the operators, and how far they have got.
 #[derive(Default)]
 pub(crate) struct Operators {
     pub(super) ops: VecDeque<AdminOp>,
-    /// The first wish was sent to a leader, so it may come into force at any time.
+    /// The first operation was sent to a leader, so it may come into force at any time.
     pub(super) is_begun: bool,
     change: PendingOp,
     /// The node that should become leader, and when the operators stop trying.
@@ -215,7 +216,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Sends the first wish to the leader, or drops it if the leader's membership shows that it is done.
+    /// Sends the first operation to the leader, or drops it if the leader's membership shows that it is done.
     fn administer(&mut self, at: usize, membership: &Membership) {
         self.drive_transfer(at);
         if self.group.operators.change.is_in_progress(self.now) {
@@ -319,7 +320,7 @@ impl<W: Workload> World<W> {
         self.retire_those_due();
     }
 
-    /// Drops all wishes that were not begun, and switches off all removed nodes at once.
+    /// Drops all operations that were not begun, and switches off all removed nodes at once.
     pub(super) fn forget_ops(&mut self) {
         let now = self.now;
         let operators = &mut self.group.operators;

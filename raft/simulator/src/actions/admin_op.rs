@@ -143,7 +143,7 @@ impl<W: Workload> World<W> {
         self.start_newcomer(at, Duration::ZERO);
     }
 
-    /// Drops wishes for nodes that have gone for good, up to the first one that can still be fulfilled.
+    /// Drops operations for nodes that have gone for good, up to the first one that can still be fulfilled.
     pub(super) fn check_newcomers(&mut self) {
         while let Some(op) = self.group.operators.ops.front()
             && op.goal.newcomers().any(|id| self.position(id).is_some_and(|at| self.is_gone(at)))

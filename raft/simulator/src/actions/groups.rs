@@ -82,7 +82,7 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    /// Notes that a machine has deleted all files of a node.
+    /// Records that a machine has deleted all files of a node.
     pub(crate) fn record_deleted(&mut self, at: usize) {
         let node = &mut self.group.nodes[at];
         (node.is_retired, node.is_deleted) = (true, true);

@@ -1,4 +1,4 @@
-//! Carries out the actions of a plan: faults, their ends, and the work of operators.
+//! Executes the actions of a plan: faults, their ends, and the work of operators.
 //!
 //! | file | |
 //! |---|---|
@@ -80,10 +80,10 @@ enum Fault {
 
 /// The step that ends an action.
 const END: usize = 0;
-/// The number that stands for operators in the agenda. Their work is not an action of the plan.
+/// The number that stands for operators in the event queue. Their work is not an action of the plan.
 const OPERATORS: usize = usize::MAX;
 
-/// Whether an action could be carried out, and the reason if not.
+/// Whether an action could be executed, and the reason if not.
 type Done = Result<(), &'static str>;
 
 impl<W: Workload> World<W> {

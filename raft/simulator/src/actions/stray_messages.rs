@@ -13,7 +13,7 @@ use quorate::{Echo, Entries, EntryId, Envelope, LogIndex, Message, NodeId, Term}
 
 /// Values from here on are absolute terms. Smaller values are relative to the current term.
 const ABSOLUTE: u64 = u64::MAX / 2;
-/// The last index that a stranger claims to have in its log when it campaigns. No real log is that long.
+/// The last index that a non-member claims to have in its log when it campaigns. No real log is that long.
 const FAR: LogIndex = LogIndex(1 << 40);
 
 impl<W: Workload> World<W> {
@@ -55,7 +55,7 @@ impl<W: Workload> World<W> {
     }
 }
 
-/// Returns the message that a stranger sends. It makes no false statement about the log or about committed entries.
+/// Returns the message that a non-member sends. It makes no false statement about the log or about committed entries.
 fn message(claim: Claim, term: Term) -> Message {
     let last = EntryId { term, index: FAR };
     match claim {

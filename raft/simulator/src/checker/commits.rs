@@ -48,7 +48,7 @@ impl Commits {
         })
     }
 
-    /// Notes that a leader has committed its log up to `id`. Returns the newly committed entries.
+    /// Records that a leader has committed its log up to `id`. Returns the newly committed entries.
     pub(super) fn extend(
         &mut self,
         id: EntryId,
@@ -103,7 +103,7 @@ impl Commits {
 }
 
 impl Checker {
-    /// Notes the commit index of a node. Counts it if no node has known it before.
+    /// Records the commit index of a node. Counts it if no node has known it before.
     pub(super) fn record_commit(
         &mut self,
         id: NodeId,

@@ -37,7 +37,7 @@ struct Elected {
 }
 
 impl Elections {
-    /// Notes a vote. Checks that the voter has not voted for another candidate in the same term.
+    /// Records a vote. Checks that the voter has not voted for another candidate in the same term.
     pub(super) fn vote(
         &mut self,
         voter: NodeId,
@@ -53,7 +53,7 @@ impl Elections {
         })
     }
 
-    /// Notes that a node campaigns, and the last entry of its log.
+    /// Records that a node campaigns, and the last entry of its log.
     pub(super) fn stand(&mut self, candidate: NodeId, term: Term, last: EntryId) {
         self.claims.insert((term, candidate), last);
         if self.claims.len() > REMEMBERED_MAX {
@@ -76,7 +76,7 @@ impl Elections {
         self.votes.retain(|(_, voter), _| *voter != node);
     }
 
-    /// Notes that a node leads a term. Returns whether this was not known before.
+    /// Records that a node leads a term. Returns whether this was not known before.
     pub(super) fn lead(&mut self, node: NodeId, term: Term, log: &Log) -> Result<bool, BrokenGuarantee> {
         if let Some(first) = self.leaders.get(&term) {
             let first = first.node;
@@ -109,7 +109,7 @@ impl Elections {
         id.term == term || self.leaders.get(&term).is_none_or(|leader| leader.log.may_hold(id))
     }
 
-    /// Notes that a leader tells a node to campaign.
+    /// Records that a leader tells a node to campaign.
     pub(super) fn record_timeout_now(&mut self, node: NodeId, term: Term, counts: &mut Counts) {
         if self.timeout_now_sent.is_some_and(|told| told != (term, node)) {
             counts.count(Count::TransfersFailed);
@@ -117,7 +117,7 @@ impl Elections {
         self.timeout_now_sent = Some((term, node));
     }
 
-    /// Notes that a node was elected, and counts whether a transfer of leadership has succeeded.
+    /// Records that a node was elected, and counts whether a transfer of leadership has succeeded.
     pub(super) fn end_transfer(&mut self, elected: NodeId, counts: &mut Counts) {
         if let Some((_, node)) = self.timeout_now_sent.take() {
             counts.count(if node == elected { Count::Transfers } else { Count::TransfersFailed });
@@ -126,7 +126,7 @@ impl Elections {
 }
 
 impl Checker {
-    /// Notes that a node leads a term, or creates entries in it. Returns the term if this was not known before.
+    /// Records that a node leads a term, or creates entries in it. Returns the term if this was not known before.
     pub(super) fn record_leader(&mut self, id: NodeId, term: Term) -> Result<Option<Term>, BrokenGuarantee> {
         let Self { nodes, elections, .. } = self;
         let log = &nodes.entry(id).or_default().log;

@@ -18,7 +18,7 @@ use quorate::{FencingToken, NodeId, Term};
 /// one on the fastest.
 const RATE_MAX: i32 = 100_000;
 
-/// What the observer knows about guards.
+/// What the checker knows about guards.
 pub(super) struct Guards {
     /// Whether all clocks keep the bound that guards rely on.
     clocks_agree: bool,
@@ -91,7 +91,7 @@ impl Checker {
         })
     }
 
-    /// Notes that the guard of a node has ended.
+    /// Records that the guard of a node has ended.
     pub(crate) fn on_guard_ended(&mut self, id: NodeId, token: FencingToken) -> Result<(), BrokenGuarantee> {
         let ended = self.guards.held.remove(&id);
         ensure(ended == Some(token), ONE_GUARD, || {

@@ -1,4 +1,4 @@
-//! The guarantees that the observer checks. A [`Violation`](crate::Violation) shows their names.
+//! The guarantees that the checker checks. A [`Violation`](crate::Violation) shows their names.
 //!
 //! The names must not change. A smaller plan counts as the same failure only if it violates the guarantee with the same
 //! name.
@@ -8,7 +8,7 @@
 pub(super) const ELECTION_SAFETY: &str = "election safety";
 /// §5.2: a node votes for at most one candidate in a term, even if its process is restarted.
 pub(super) const ONE_VOTE: &str = "one vote per term";
-/// §5.2; thesis §4.2.1: a leader has the votes of a quorum of a configuration that it has in force. Learners and
+/// §5.2; thesis §4.2.1: a leader has the votes of a quorum of a configuration that it has in effect. Learners and
 /// removed nodes have no vote, and do not campaign.
 pub(super) const ELECTED_BY_QUORUM: &str = "election by a quorum";
 /// Figure 2, "updated on stable storage before responding": a vote, a leader's term and acknowledged entries are
@@ -23,7 +23,7 @@ pub(super) const LOG_MATCHING: &str = "log matching";
 pub(super) const LEADER_COMPLETENESS: &str = "leader completeness";
 /// §5.4.2: only a leader decides that entries are committed, and only together with an entry of its own term.
 pub(super) const COMMITMENT: &str = "commitment";
-/// §5.3: a committed entry is durable on a quorum of the configuration in force. In a joint configuration, it is
+/// §5.3: a committed entry is durable on a quorum of the configuration in effect. In a joint configuration, it is
 /// durable on a quorum of both sets.
 pub(super) const DURABLE_ON_QUORUM: &str = "durability on a quorum";
 /// §5.4.3, Figure 3: no two state machines apply different entries at the same index. Each applies all entries, in

@@ -19,7 +19,7 @@ impl Limits {
         Self { config, heaviest: OWN_ENTRY_BYTES }
     }
 
-    /// Notes the size of an entry.
+    /// Records the size of an entry.
     pub(super) fn weigh(&mut self, entry: &Entry) {
         self.heaviest = self.heaviest.max(entry.size());
     }

@@ -68,7 +68,7 @@ impl Forgotten {
 }
 
 impl Checker {
-    /// Notes that a node's disk is replaced by an older backup of itself.
+    /// Records that a node's disk is replaced by an older backup of itself.
     pub(crate) fn on_disk_restored(&mut self, id: NodeId) {
         let node = self.node(id);
         let held = node.disk.durable();
@@ -117,7 +117,7 @@ impl Checker {
         is_repaired
     }
 
-    /// Notes that a node handles a message, in which a leader may tell it that it has lost entries.
+    /// Records that a node handles a message, in which a leader may tell it that it has lost entries.
     pub(crate) fn on_heard(&mut self, id: NodeId, envelope: &Envelope) {
         let Some(forgotten) = self.forgotten.get_mut(&id) else { return };
         let (Message::Heartbeat { commit, .. } | Message::CommitNotice { commit }) = &envelope.message else {
@@ -131,7 +131,7 @@ impl Checker {
         }
     }
 
-    /// Notes after a turn of a node's loop whether it has learned of its missing entries. It has if it follows the
+    /// Records after a turn of a node's loop whether it has learned of its missing entries. It has if it follows the
     /// leader that has told it.
     pub(super) fn record_knowledge(&mut self, id: NodeId, shown: &Shown<'_>) {
         let Some(forgotten) = self.forgotten.get_mut(&id) else { return };
@@ -146,7 +146,7 @@ impl Checker {
         };
     }
 
-    /// Notes that the node's process has ended. What it had not stored is forgotten again.
+    /// Records that the node's process has ended. What it had not stored is forgotten again.
     pub(super) fn forget_what_is_not_durable(&mut self, id: NodeId) {
         if let Some(forgotten) = self.forgotten.get_mut(&id)
             && forgotten.knowledge != Knowledge::Durable

@@ -21,7 +21,7 @@ use quorate::{
 /// After how many turns of a node its complete state is checked. This takes time, so it is not done after every turn.
 const LOOK_EVERY: u64 = 64;
 
-/// What a driver has done in one turn, before any of it is carried out or sent.
+/// What a driver has done in one turn, before any of it is executed or sent.
 pub(crate) struct Turn<'a> {
     pub(crate) driver: &'a Driver,
     pub(crate) writes: &'a [WriteJob],

@@ -54,14 +54,14 @@ impl Memberships {
         self.at(LogIndex(u64::MAX))
     }
 
-    /// Notes that an operator was told that this membership is in force. If there were several equal ones, the earliest
-    /// counts, because it allows fewer conclusions.
+    /// Records that an operator was told that this membership is in effect. If there were several equal ones, the
+    /// earliest counts, because it allows fewer conclusions.
     fn report(&mut self, membership: &Membership) {
         let like_it = self.sequence[self.reported..].iter().position(|(_, made)| made == membership);
         self.reported += like_it.unwrap_or_default();
     }
 
-    /// Returns the membership that was last reported, and all later ones that may be in force already.
+    /// Returns the membership that was last reported, and all later ones that may be in effect already.
     pub(super) fn since_report(&self) -> impl Iterator<Item = &Membership> {
         self.sequence[self.reported..].iter().map(|(_, membership)| membership)
     }
@@ -77,7 +77,7 @@ impl Memberships {
         self.sequence[first..=last].iter().any(|(_, membership)| is_quorum(membership, &holds))
     }
 
-    /// Notes that a change of membership is committed.
+    /// Records that a change of membership is committed.
     pub(super) fn change(
         &mut self,
         id: EntryId,
@@ -124,7 +124,7 @@ impl Checker {
         self.memberships.latest().contains(id)
     }
 
-    /// Notes that an operator was told that a change is done, with this membership as the result.
+    /// Records that an operator was told that a change is done, with this membership as the result.
     pub(crate) fn on_reported(&mut self, membership: &Membership) {
         self.memberships.report(membership);
     }

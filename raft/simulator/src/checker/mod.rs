@@ -1,6 +1,6 @@
 //! Watches everything that happens in a cluster, and reports when a guarantee of Raft is violated.
 //!
-//! The observer knows what no node can know: what each disk certainly contains, which entries were ever created, and
+//! The checker knows what no node can know: what each disk certainly contains, which entries were ever created, and
 //! what is committed. After each step it compares this with the node's state, and with everything that the node writes,
 //! applies and sends. The guarantees are listed in `guarantees`.
 //!
@@ -67,7 +67,7 @@ use quorate::{
     storage::DiskStorage,
 };
 
-/// Everything that the observer knows.
+/// Everything that the checker knows.
 pub(super) struct Checker {
     nodes: BTreeMap<NodeId, Observed>,
     entries: Entries,
@@ -84,7 +84,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// Creates the observer of a new group with these founding members.
+    /// Creates the checker of a new group with these founding members.
     pub(super) fn new(plan: &Plan, founders: Membership) -> Self {
         Self {
             nodes: BTreeMap::new(),
@@ -104,7 +104,7 @@ impl Checker {
         self.nodes.entry(id).or_default()
     }
 
-    /// Notes that a process was started, and checks what it has read from its disk.
+    /// Records that a process was started, and checks what it has read from its disk.
     pub(super) fn on_started(
         &mut self,
         id: NodeId,
@@ -153,18 +153,18 @@ impl Checker {
         difference.map_or(Ok(()), |difference| Err(BrokenGuarantee::new(SPECIFICATION, difference)))
     }
 
-    /// Notes that a disk begins to write everything that the driver has requested.
+    /// Records that a disk begins to write everything that the driver has requested.
     pub(super) fn on_begun(&mut self, id: NodeId) {
         self.node(id).disk.begin();
     }
 
-    /// Notes that `readys` of the begun `Ready`s were written, and whether the requested snapshot came into force.
+    /// Records that `readys` of the begun `Ready`s were written, and whether the requested snapshot came into force.
     /// Returns up to where the log is durable, if that has changed.
     pub(super) fn on_written(&mut self, id: NodeId, readys: u64, is_compacted: bool) -> Option<LogIndex> {
         self.node(id).disk.finish(readys, is_compacted)
     }
 
-    /// Notes that a process has ended. Returns the token of the guard that it held.
+    /// Records that a process has ended. Returns the token of the guard that it held.
     pub(super) fn on_stopped(&mut self, id: NodeId) -> Option<FencingToken> {
         let node = self.node(id);
         node.disk.stop();
@@ -178,7 +178,7 @@ impl Checker {
         self.nodes.get(&id).is_some_and(|node| node.disk.durable().log.last() > EntryId::ZERO)
     }
 
-    /// Notes that a node's disk was lost, with everything that the node had promised.
+    /// Records that a node's disk was lost, with everything that the node had promised.
     pub(super) fn on_disk_lost(&mut self, id: NodeId) {
         let node = self.node(id);
         let lost = node.lost.take().or_else(|| Some(node.disk.durable().log.clone()));
@@ -187,7 +187,7 @@ impl Checker {
         self.forgotten.remove(&id);
     }
 
-    /// Notes that a node's log was damaged on its disk.
+    /// Records that a node's log was damaged on its disk.
     pub(super) fn on_damaged(&mut self, id: NodeId) {
         self.node(id).may_be_damaged = true;
     }

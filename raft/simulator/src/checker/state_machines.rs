@@ -76,7 +76,7 @@ impl Checker {
         Ok(last)
     }
 
-    /// Notes that a state machine has applied everything up to `index`.
+    /// Records that a state machine has applied everything up to `index`.
     pub(crate) fn on_applied(&mut self, id: NodeId, index: LogIndex) -> Result<(), BrokenGuarantee> {
         let node = self.node(id);
         let before = node.applied.replace(index);
@@ -92,8 +92,8 @@ impl Checker {
         })
     }
 
-    /// Notes that a state machine has failed after it had applied everything up to `reached`. It may have answered reads
-    /// in the same turn.
+    /// Records that a state machine has failed after it had applied everything up to `reached`. It may have answered
+    /// reads in the same turn.
     pub(crate) fn on_apply_failed(&mut self, id: NodeId, reached: LogIndex) {
         let node = self.node(id);
         // A state machine that stores its state itself may be ahead of a log that has lost entries.

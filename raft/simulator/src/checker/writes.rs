@@ -10,7 +10,7 @@ use crate::violation::{BrokenGuarantee, ensure};
 use quorate::{Entry, EntryKind, LogIndex, NodeId, Ready, Snapshot, Term, internals::WriteJob};
 
 impl Checker {
-    /// Notes a write that was requested. If it shows that the node was elected, returns the term.
+    /// Records a write that was requested. If it shows that the node was elected, returns the term.
     pub(super) fn stage(
         &mut self,
         id: NodeId,

@@ -44,7 +44,7 @@ pub(super) fn sentences<W: StorageWriter>() -> Vec<Sentence<W>> {
     ]
 }
 
-/// Checks that the log begins after the snapshot, and that the snapshot is in force.
+/// Checks that the log begins after the snapshot, and that the snapshot is in effect.
 fn begins_behind<W: StorageWriter>(storage: &W, snapshot: &Snapshot) -> Finding {
     let reader = storage.reader();
     let last = snapshot.last;

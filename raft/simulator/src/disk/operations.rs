@@ -15,7 +15,7 @@ use super::{
 };
 use quorate::storage::{File, FileSystem, OpenMode};
 
-/// Carries out an operation that either happens completely or fails.
+/// Executes an operation that either happens completely or fails.
 fn perform<T>(
     machine: &Mutex<Machine>,
     operation: Operation,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use super::{Fault, Operation};
 
-/// How many operations a simulated file system has carried out, and how many faults there were.
+/// How many operations a simulated file system has executed, and how many faults there were.
 ///
 /// A test that tries many faults should check these numbers. If a fault never happened, the test has proved nothing
 /// about it.

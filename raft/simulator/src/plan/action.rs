@@ -54,9 +54,9 @@ pub enum JointTransition {
     Explicit,
 }
 
-/// The message of a stranger, which is a node that is not a member of the cluster.
+/// The message of a non-member, which is a node that is not a member of the cluster.
 ///
-/// Strangers have valid credentials, for example because they were members before. They do not lie about what is
+/// Non-members have valid credentials, for example because they were members before. They do not lie about what is
 /// committed, because Raft has to trust a leader in that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -56,8 +56,8 @@ pub struct MachineSettings {
     /// The longest time for writing the snapshot afterwards, on its own thread.
     #[serde(with = "serde_micros")]
     pub writing: Duration,
-    /// The size of a snapshot on a link with a [bandwidth](NetworkConditions::bandwidth). It does not depend on the real size of
-    /// the state, so a snapshot can take minutes without using memory.
+    /// The size of a snapshot on a link with a [bandwidth](NetworkConditions::bandwidth). It does not depend on the
+    /// real size of the state, so a snapshot can take minutes without using memory.
     pub snapshot_bytes: u64,
     /// Which nodes store their state [durably by themselves](quorate::StateMachine::is_durable), if the workload has
     /// such state machines. It is a set of bits: bit number `id % 64` stands for a node.
@@ -99,7 +99,7 @@ pub struct ClientSettings {
     pub timeout: Duration,
     /// How many of a thousand answers are lost.
     pub lost: u32,
-    /// The maximum number of requests of all clients in the storm.
+    /// The maximum number of requests of all clients in the fault phase.
     pub requests: u64,
     /// In addition to these clients, every leader gets a request for a linearizable read in each tick, until the end.
     #[serde(default)]

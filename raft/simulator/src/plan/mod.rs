@@ -1,6 +1,6 @@
 //! Describes everything that happens in one simulation, as data.
 //!
-//! A [`Plan`] is drawn from a seed and a profile before the simulation starts, and then carried out. It can be stored,
+//! A [`Plan`] is drawn from a seed and a profile before the simulation starts, and then executed. It can be stored,
 //! read again, and made smaller, because a plan without one of its actions is a valid plan too.
 
 mod action;
@@ -57,10 +57,10 @@ pub struct Plan {
     pub clock_rates: Vec<i32>,
     /// The clients of the cluster.
     pub clients: ClientSettings,
-    /// The length of the storm, in which faults happen.
+    /// The length of the fault phase, in which faults happen.
     #[serde(with = "serde_micros")]
     pub fault_phase: Duration,
-    /// The time after the storm in which the cluster must recover.
+    /// The time after the fault phase in which the cluster must recover.
     #[serde(with = "serde_micros")]
     pub liveness_phase: Duration,
     /// The nodes belong to whole [`Server`](quorate::Server)s, which found their cluster, join it and replace each
@@ -97,11 +97,11 @@ pub struct GroupSettings {
     pub voters: Vec<NodeId>,
     /// How many clients it has.
     pub clients: usize,
-    /// Whether a thread waits for leadership on each of its nodes. Such a group never falls asleep.
+    /// Whether a thread waits for leadership on each of its nodes. Such a group never quiesces.
     #[serde(default)]
     pub keeps_guard: bool,
     /// The workload needs this group, so it is never removed when a plan is made smaller. Its clients are as busy as
-    /// those of the first group. Clients of other groups take long breaks, in which the group may fall asleep.
+    /// those of the first group. Clients of other groups take long breaks, in which the group may quiesce.
     #[serde(default)]
     pub is_needed: bool,
 }

@@ -1,4 +1,4 @@
-//! Checks whether a plan can be carried out, because it may have been written by hand.
+//! Checks whether a plan can be executed, because it may have been written by hand.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const NODES_MAX: u64 = 100;
 const BANDWIDTH: (u64, u64) = (1_000, u64::MAX);
 const CLIENTS_MAX: u64 = 1000;
 
-/// Why a plan cannot be carried out.
+/// Why a plan cannot be executed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
@@ -51,9 +51,9 @@ pub enum PlanError {
         /// Its value.
         time: Duration,
     },
-    /// An action would begin after the storm, when all faults have ended.
+    /// An action would begin after the fault phase, when all faults have ended.
     #[error(
-        "actions[{number}] begins at {at:?}, after the storm: leave it out, or have the storm last longer"
+        "actions[{number}] begins at {at:?}, after the fault phase: leave it out, or have the fault phase last longer"
     )]
     AfterFaultPhase {
         /// Its position in the list of actions, counted from 0.
@@ -78,7 +78,7 @@ pub enum PlanError {
 quorate::internals::debug_as_display!(PlanError);
 
 impl Plan {
-    /// Checks whether the plan can be carried out.
+    /// Checks whether the plan can be executed.
     ///
     /// # Errors
     /// Returns a [`PlanError`] that describes what is wrong, and how to correct it.
@@ -94,7 +94,7 @@ impl Plan {
         self.nodes.options().validate()?;
         lasting("nodes.tick", self.nodes.tick)?;
         lasting("clients.pause", self.clients.pause)?;
-        lasting("clients.patience", self.clients.timeout)?;
+        lasting("clients.timeout", self.clients.timeout)?;
         short("disks.sync_min", self.disks.sync_min)?;
         short("disks.sync_max", self.disks.sync_max)?;
         short("fault_phase", self.fault_phase)?;
@@ -249,7 +249,7 @@ mod tests {
             ("network.bandwidth is 9", |plan| plan.network.bandwidth = Some(9)),
             ("clock_rates[0] is -1000001", |plan| plan.clock_rates = vec![-1_000_001]),
             ("clients.pause", |plan| plan.clients.pause = Duration::ZERO),
-            ("clients.patience", |plan| plan.clients.timeout = Duration::ZERO),
+            ("clients.timeout", |plan| plan.clients.timeout = Duration::ZERO),
             ("tick", |plan| plan.nodes.tick = Duration::ZERO),
             ("election_ticks", |plan| plan.nodes.election_ticks = 0),
             ("check_quorum", |plan| (plan.nodes.lease_reads, plan.nodes.check_quorum) = (true, false)),

@@ -1,4 +1,4 @@
-//! Reduces the size of the cluster, the number of requests, and the length of the storm.
+//! Reduces the size of the cluster, the number of requests, and the length of the fault phase.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use super::Search;
 use crate::plan::Plan;
 
 impl Search<'_> {
-    /// Ends the storm at the time of the violation, and removes all later actions.
+    /// Ends the fault phase at the time of the violation, and removes all later actions.
     pub(super) fn end_with_the_violation(&mut self) {
         let end = self.violation.at + Duration::from_millis(1);
         self.keeps(|plan| end_fault_phase(plan, end.min(plan.fault_phase)));
     }
 
-    /// Tries a shorter storm, fewer clients, fewer requests, and fewer nodes.
+    /// Tries a shorter fault phase, fewer clients, fewer requests, and fewer nodes.
     pub(super) fn shrink_cluster(&mut self) {
         let fault_phase = u64::try_from(self.plan.fault_phase.as_millis()).unwrap_or(u64::MAX);
         self.lower(fault_phase, 0, |plan, millis| end_fault_phase(plan, Duration::from_millis(millis)));

@@ -6,7 +6,7 @@
 //! | file | what it simplifies |
 //! |---|---|
 //! | `actions` | the actions: fewer of them, with shorter pauses and round durations |
-//! | `cluster` | the size: a shorter storm, fewer nodes, fewer clients with fewer requests |
+//! | `cluster` | the size: a shorter fault phase, fewer nodes, fewer clients with fewer requests |
 //! | `surroundings` | the conditions: a good network, constant disks, true clocks, default settings |
 
 mod actions;
@@ -30,7 +30,7 @@ pub struct Shrunk {
 
 /// Makes a plan smaller that causes `violation`.
 ///
-/// `breaks` carries out a plan, and returns the violation that it causes. It must be deterministic. At most `runs`
+/// `breaks` executes a plan, and returns the violation that it causes. It must be deterministic. At most `runs`
 /// plans are tried. Their order depends only on the results of `breaks`. To stop early, for example after a timeout,
 /// `breaks` can return that there was no violation. Then the search soon ends with the smallest plan so far.
 pub fn shrink(

@@ -11,7 +11,7 @@ pub(super) struct Log {
     terms: Vec<Term>,
     /// The log is durable up to here. Only the leader needs this, and only of itself.
     durable: LogIndex,
-    /// Writes under way: their numbers, and up to where each makes the log durable.
+    /// Writes in progress: their numbers, and up to where each makes the log durable.
     writes: VecDeque<(u64, LogIndex)>,
     /// The number of the next write.
     pub(super) next_write: u64,

@@ -29,7 +29,7 @@ pub(crate) struct SpecificationTracer {
     /// The write with which a candidate's own vote becomes durable: amendment 5.
     vote_write: Option<u64>,
     /// The last entry of a snapshot from which the state machine has not been restored yet. Until then, the changes of
-    /// membership that are applied are older than the configuration in force.
+    /// membership that are applied are older than the configuration in effect.
     restoring: Option<LogIndex>,
     has_lease_reads: bool,
     priority: i64,

@@ -26,7 +26,7 @@ pub(crate) struct Recorder {
     last: EntryId,
     /// The commit index of the node.
     committed: LogIndex,
-    /// The writes under way, and the message that the node sends itself with each of them: its vote as a candidate, or
+    /// The writes in progress, and the message that the node sends itself with each of them: its vote as a candidate, or
     /// its acknowledgement as a leader. It arrives when the write is durable.
     writes: VecDeque<(u64, Message)>,
     /// A candidate has not sent its own vote yet.

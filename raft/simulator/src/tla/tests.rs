@@ -21,7 +21,7 @@ impl Cluster {
         Self { nodes, journal }
     }
 
-    /// Carries out everything that there is to do, one message after the other.
+    /// Executes everything that there is to do, one message after the other.
     fn settle(&mut self) {
         let mut network = VecDeque::new();
         loop {

@@ -63,7 +63,7 @@ pub enum What {
     Stopped(String),
     /// It was paused, or continues.
     Paused(bool),
-    /// It has fallen asleep, or woken up: see `docs/sleep.md`.
+    /// It has quiesced, or woken up: see `docs/quiescence.md`.
     Quiesced(bool),
     /// A client has sent a request, or has learned its outcome.
     Client {
@@ -159,7 +159,7 @@ impl fmt::Display for What {
             Self::Stopped(why) => write!(f, "stopped: {why}"),
             Self::Paused(true) => f.write_str("stands still"),
             Self::Paused(false) => f.write_str("goes on"),
-            Self::Quiesced(true) => f.write_str("falls asleep"),
+            Self::Quiesced(true) => f.write_str("quiesces"),
             Self::Quiesced(false) => f.write_str("wakes up"),
             Self::Client { client, text } => write!(f, "client {client}: {text}"),
             Self::Action(words) => f.write_str(words),

@@ -50,8 +50,8 @@
 //!
 //! Traces show commands and replies as JSON, because replicated types do not have to implement `Debug`.
 //!
-//! The simulation does not cover states in a database ([`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine)), or programs with
-//! different [versions](Replicated::VERSION) of the state. It never calls `begin_version`.
+//! The simulation does not cover states in a database ([`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine)), or
+//! programs with different [versions](Replicated::VERSION) of the state. It never calls `begin_version`.
 
 mod calls;
 mod erased;

@@ -19,9 +19,9 @@ use quorate::{
 
 /// How many of a thousand requests are sent to a random node instead.
 const ASTRAY: u32 = 100;
-/// How long clients wait between two requests after the storm, if they have already sent as many as the plan has.
+/// How long clients wait between two requests after the fault phase, if they have already sent as many as the plan has.
 const LEISURE: Duration = Duration::from_millis(500);
-/// In further groups, how many of a thousand pauses are long breaks in which the group may fall asleep, and the maximum
+/// In further groups, how many of a thousand pauses are long breaks in which the group may quiesce, and the maximum
 /// length of these.
 const BREAKS: u32 = 150;
 const BREAK: Duration = Duration::from_secs(8);
@@ -48,7 +48,7 @@ struct Client {
     command: Option<Bytes>,
     /// The node that it considers the leader.
     leader: Option<NodeId>,
-    /// Whether one of its requests was successful since the storm ended.
+    /// Whether one of its requests was successful since the fault phase ended.
     is_served: bool,
 }
 
@@ -86,7 +86,7 @@ impl<W: Workload> Clients<W> {
         Self { workload, clients: (0..count).map(client).collect(), told: Arc::default(), requests: 0 }
     }
 
-    /// Returns whether every client had a successful request since the storm ended, and waits for nothing.
+    /// Returns whether every client had a successful request since the fault phase ended, and waits for nothing.
     pub(super) fn are_served(&self) -> bool {
         self.clients.iter().all(|client| client.is_served && client.asked.is_none())
     }
@@ -187,7 +187,7 @@ impl<W: Workload> World<W> {
         let committed = self.group.checker.committed();
         state.asked = Some(Asked { node, began: self.now, consistency, committed });
         let number = state.number;
-        // After the storm every client must get an answer, even if it is very impatient and the network is slow.
+        // After the fault phase every client must get an answer, even if it is very impatient and the network is slow.
         let least = if self.is_liveness_phase { self.plan.liveness_phase / 8 } else { Duration::ZERO };
         let timeout = self.plan.clients.timeout.max(least);
         self.plan_event(self.now + timeout, Event::ClientPatience { client, number });

@@ -1,6 +1,7 @@
-//! Machines monitor each other, so that idle groups can sleep. This runs the real [`FailureDetector`], and simulates its signals.
+//! Machines monitor each other, so that idle groups can quiesce. This runs the real [`FailureDetector`], and simulates
+//! its signals.
 //!
-//! If there is only one group, there is no monitoring, because this group never sleeps.
+//! If there is only one group, there is no monitoring, because this group never quiesces.
 
 use super::{Event, Step, World, jobs::STALL};
 use crate::{counts::Count, random::Random, trace::What, workload::Workload};
@@ -97,7 +98,7 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    /// Wakes nodes on a machine, as its watch has decided.
+    /// Wakes nodes on a machine, as its failure detector has decided.
     fn call(&mut self, at: usize, calls: &QuiesceSignals) {
         let present = self.group.number;
         for (group, call) in calls {
@@ -110,10 +111,10 @@ impl<W: Workload> World<W> {
         self.look_at(present);
     }
 
-    /// Notes after a turn of a node's loop whether the node fell asleep, or woke up.
-    pub(super) fn record_quiescence(&mut self, at: usize, was_asleep: bool) {
+    /// Records after a turn of a node's loop whether the node quiesced, or woke up.
+    pub(super) fn record_quiescence(&mut self, at: usize, was_quiesced: bool) {
         let is_quiesced = self.is_quiesced(at);
-        if is_quiesced != was_asleep {
+        if is_quiesced != was_quiesced {
             if is_quiesced {
                 self.counts.count(Count::NodesQuiesced);
             }
@@ -129,7 +130,7 @@ impl<W: Workload> World<W> {
             .is_some_and(|main_loop| main_loop.is_quiesced())
     }
 
-    /// Returns a member of the current group that is awake although there is nothing to do and its group may sleep.
+    /// Returns a member of the current group that is awake although there is nothing to do and its group may quiesce.
     pub(super) fn find_unquiesced(&self) -> Option<NodeId> {
         let (nodes, network) = (&self.plan.nodes, &self.plan.network);
         // If signals are often lost, or are hardly sent more often than necessary, groups are woken without any other

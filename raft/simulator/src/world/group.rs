@@ -1,4 +1,4 @@
-//! A group: its nodes on some of the machines, its clients, and its observer.
+//! A group: its nodes on some of the machines, its clients, and its checker.
 //!
 //! The world works with one group at a time. What happens to a machine happens to the nodes of all groups on it, so in
 //! that case the world goes through all groups.
@@ -38,17 +38,17 @@ pub(crate) struct Group<W: Workload> {
     /// The node whose log was damaged, until it is started and has detected it.
     pub(crate) damaged: Option<usize>,
     pub(super) clients: Clients<W>,
-    /// Whether a thread waits for leadership on each node. Such a group never falls asleep, because guards need
+    /// Whether a thread waits for leadership on each node. Such a group never quiesces, because guards need
     /// heartbeats.
     pub(super) keeps_guard: bool,
     /// Whether anything has happened that progress depends on, since progress was last checked.
     pub(super) is_disturbed: bool,
-    /// What every member must have applied after the storm before the clients stop. It is everything that was committed
-    /// when the storm ended.
+    /// What every member must have applied after the fault phase before the clients stop. It is everything that was
+    /// committed when the fault phase ended.
     pub(super) goal: Option<LogIndex>,
     /// Whether each client stops after its next successful request.
     pub(super) is_idle: bool,
-    /// Whether the group has recovered after the storm.
+    /// Whether the group has recovered after the fault phase.
     pub(super) is_done: bool,
 }
 
@@ -77,7 +77,7 @@ impl<W: Workload> Group<W> {
         }
     }
 
-    /// Returns whether its clients take long breaks, in which it may fall asleep.
+    /// Returns whether its clients take long breaks, in which it may quiesce.
     pub(super) fn takes_breaks(&self, plan: &Plan) -> bool {
         self.number.checked_sub(1).is_some_and(|further| !plan.groups[further].is_needed)
     }

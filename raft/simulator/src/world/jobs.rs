@@ -18,7 +18,7 @@ use quorate::{
 pub(super) const STALL: Duration = Duration::from_millis(5);
 
 impl<W: Workload> World<W> {
-    /// Takes the jobs that a driver has given out. The observer checks them.
+    /// Takes the jobs that a driver has given out. The checker checks them.
     pub(super) fn take_jobs(&mut self, at: usize, driver: &mut Driver) -> Step {
         let node = &mut self.group.nodes[at];
         let Some(process) = &mut node.process else { return Ok(()) };
@@ -173,7 +173,7 @@ impl<W: Workload> World<W> {
         self.begin_apply(at)
     }
 
-    /// Lets the state machine carry out its jobs.
+    /// Lets the state machine execute its jobs.
     fn apply(&mut self, at: usize) -> Step {
         let node = &mut self.group.nodes[at];
         let Some(process) = &mut node.process else { return Ok(()) };
@@ -187,7 +187,7 @@ impl<W: Workload> World<W> {
             }
             Err(reason) => {
                 self.group.checker.on_apply_failed(id, process.applier.reached());
-                // Check the answers from this turn before the observer forgets the process.
+                // Check the answers from this turn before the checker forgets the process.
                 self.receive_outcomes()?;
                 return self.on_failed(at, &reason);
             }

@@ -125,7 +125,7 @@ impl<W: Workload> World<W> {
         if let Some(driver) = process.driver()
             && let Err(broken) = self.group.checker.on_started(id, driver, &process.writer, is_durable)
         {
-            // The power may have failed while the observer was reading the disk.
+            // The power may have failed while the checker was reading the disk.
             return if self.machines[at].files.is_down() { Ok(false) } else { Err(broken.at(id)) };
         }
         let mut process = process;
@@ -384,7 +384,7 @@ impl<W: Workload> World<W> {
         self.on_shutdown(at);
     }
 
-    /// Notes that a node of the current group has no process any more.
+    /// Records that a node of the current group has no process any more.
     fn record_end(&mut self, at: usize, why: &str) {
         let node = &mut self.group.nodes[at];
         node.boot += 1;
@@ -397,7 +397,7 @@ impl<W: Workload> World<W> {
         self.record(Some(id), What::Stopped(why.to_owned()));
     }
 
-    /// Notes that a machine has no process any more.
+    /// Records that a machine has no process any more.
     fn on_shutdown(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         machine.boot += 1;

@@ -18,7 +18,7 @@ use quorate::{EntryId, LogIndex, NodeId, StateMachine, internals::Applier};
 const PERIOD: Duration = Duration::from_millis(100);
 
 impl<W: Workload> World<W> {
-    /// Ends the storm, and repairs everything.
+    /// Ends the fault phase, and repairs everything.
     pub(super) fn begin_liveness_phase(&mut self) -> Step {
         self.is_liveness_phase = true;
         self.end_all_actions()?;
@@ -90,7 +90,7 @@ impl<W: Workload> World<W> {
         let member = status.membership.members().find(behind)?;
         let applied = self.group.checker.applied(member);
         Some(format!(
-            "{member} has applied its log up to {applied:?}, but {goal} was committed when the calm phase began"
+            "{member} has applied its log up to {applied:?}, but {goal} was committed when the liveness phase began"
         ))
     }
 

@@ -20,7 +20,7 @@ pub(super) const WAKING: Duration = Duration::from_micros(50);
 struct TurnEffects<'a, W: Workload> {
     world: &'a mut World<W>,
     at: usize,
-    /// The messages that were sent in this turn. They are put on the network after the observer has seen what will be
+    /// The messages that were sent in this turn. They are put on the network after the checker has seen what will be
     /// written.
     sent: Vec<Envelope>,
 }
@@ -78,7 +78,7 @@ impl<W: Workload> Effects for TurnEffects<'_, W> {
         self.world.begin_snapshot(self.at, task);
     }
 
-    /// The first group does not sleep. This is the same on servers.
+    /// The first group does not quiesce. This is the same on servers.
     fn with_failure_detector<T>(
         &mut self,
         ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
@@ -125,7 +125,7 @@ impl<W: Workload> World<W> {
             return Ok(());
         }
         let Some(mut main_loop) = process.main_loop.take() else { return Ok(()) };
-        let was_asleep = main_loop.is_quiesced();
+        let was_quiesced = main_loop.is_quiesced();
         let is_tick = main_loop.until_next_tick(self.machines[at].clock.shows(self.now)).is_zero();
         if is_tick && self.plan.clients.steady_reads && self.group.number == 0 {
             // This comes before the tick, like the confirmation for a leadership guard. So one heartbeat serves both.
@@ -140,7 +140,7 @@ impl<W: Workload> World<W> {
         }
         match turned {
             Ok(()) => {
-                self.record_quiescence(at, was_asleep);
+                self.record_quiescence(at, was_quiesced);
                 self.work_as_leader(at)?;
                 self.plan_next_turn(at);
             }
@@ -225,7 +225,7 @@ impl<W: Workload> World<W> {
         let mut recorders = Recorders { now: self.now, trace: &mut self.trace, counts: &mut self.counts };
         let event_queue = &mut self.event_queue;
         let add = |then, packet| event_queue.add(then, (sender.group, Event::Arrival(packet)));
-        // Strangers send no snapshots, so nothing is read from a disk and this cannot fail.
+        // Non-members send no snapshots, so nothing is read from a disk and this cannot fail.
         let _arrives = self.network.send(envelope, sender, &mut recorders, add);
     }
 
@@ -251,7 +251,7 @@ impl<W: Workload> World<W> {
                 let message = format!("message #{} was damaged on the network, and accepted", packet.number);
                 return Err(BrokenGuarantee::new("integrity of messages", message).into());
             }
-            // After the storm, messages that were held back do not arrive any more.
+            // After the fault phase, messages that were held back do not arrive any more.
             Ok(_) if packet.is_late && self.is_liveness_phase => Fate::Lost,
             Ok(envelope) => self.deliver(&packet, envelope),
             Err(fate) => fate,

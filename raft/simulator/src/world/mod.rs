@@ -12,7 +12,7 @@
 //! | `jobs` | the work of disks and state machines |
 //! | `network`, `link` | messages between nodes; one direction between two nodes |
 //! | `clients` | the clients of the cluster |
-//! | `watching` | machines monitor each other, so that groups can sleep |
+//! | `watching` | machines monitor each other, so that groups can quiesce |
 //! | `liveness_phase` | the end, when the cluster must recover |
 
 mod clients;
@@ -82,7 +82,7 @@ pub(crate) struct World<W: Workload> {
     /// The planned events, each with its group.
     event_queue: EventQueue<(usize, Event<W>)>,
     logger: Logger,
-    /// Whether the storm is over.
+    /// Whether the fault phase is over.
     is_liveness_phase: bool,
     is_done: bool,
 }
@@ -117,7 +117,7 @@ pub(crate) enum Event<W: Workload> {
     Action(usize),
     /// The action continues with its next step, or ends.
     ActionStep { number: usize, step: usize },
-    /// The storm is over.
+    /// The fault phase is over.
     Calm,
     /// Checks whether the cluster has recovered.
     LookAround,
@@ -178,7 +178,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Carries out the whole plan.
+    /// Executes the whole plan.
     pub(crate) fn run(&mut self) -> Result<(), Violation> {
         self.begin();
         let mut at_once = 0;

@@ -36,10 +36,10 @@ pub(crate) struct Process<S: StateMachine> {
     pub(super) copying_until: Duration,
 }
 
-/// Jobs that wait while others are being carried out.
+/// Jobs that wait while others are being executed.
 pub(super) struct Queue<J> {
     pub(super) waiting: Vec<J>,
-    /// The jobs that are being carried out together.
+    /// The jobs that are being executed together.
     pub(super) in_progress: Vec<J>,
 }
 
@@ -102,7 +102,7 @@ impl<J> Queue<J> {
         Self { waiting: Vec::new(), in_progress: Vec::new() }
     }
 
-    /// Begins all waiting jobs together, unless others are being carried out. Returns whether it did.
+    /// Begins all waiting jobs together, unless others are being executed. Returns whether it did.
     pub(super) fn begin(&mut self) -> bool {
         if !self.in_progress.is_empty() || self.waiting.is_empty() {
             return false;

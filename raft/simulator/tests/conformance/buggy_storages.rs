@@ -349,7 +349,7 @@ impl Storage for FlawedReader {
     }
 }
 
-/// Puts a snapshot in force as soon as it is saved.
+/// Puts a snapshot in effect as soon as it is saved.
 struct HastySaver(MemStorage);
 
 impl SnapshotSaver for HastySaver {
@@ -382,7 +382,7 @@ impl SnapshotSaver for CarelessSaver {
     }
 }
 
-/// Reads each piece from the snapshot that is in force at that moment.
+/// Reads each piece from the snapshot that is in effect at that moment.
 struct Newest(MemStorage, u64);
 
 impl SnapshotSource for Newest {

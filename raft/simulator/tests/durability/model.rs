@@ -211,25 +211,25 @@ impl Model {
         is_sure.then_some(HardState { vote: None, ..latest })
     }
 
-    /// Notes that a change was attempted. It may become durable at any time from now on.
+    /// Records that a change was attempted. It may become durable at any time from now on.
     pub(crate) fn attempt(&mut self, change: impl FnOnce(&mut State)) {
         let mut next = self.latest().clone();
         change(&mut next);
         self.possible.push(next);
     }
 
-    /// Notes that everything that was attempted is acknowledged.
+    /// Records that everything that was attempted is acknowledged.
     pub(crate) fn acknowledge(&mut self) {
         self.possible.drain(..self.possible.len() - 1);
     }
 
-    /// Notes that a write was acknowledged after an earlier one had failed. The earlier one may or may not have taken
+    /// Records that a write was acknowledged after an earlier one had failed. The earlier one may or may not have taken
     /// effect.
     pub(crate) fn acknowledge_after_failure(&mut self, write: &Write) {
         self.possible.iter_mut().for_each(|state| state.write(write));
     }
 
-    /// Notes that the log was opened with these contents. From now on, they must not be lost.
+    /// Records that the log was opened with these contents. From now on, they must not be lost.
     pub(crate) fn observe(&mut self, found: State) {
         assert!(
             self.possible.iter().any(|state| *state == found || state.clone().cut(found.base) == found),

@@ -92,7 +92,7 @@ impl Node {
         self.carry_out(action)
     }
 
-    /// Notes that the effects of an action may become durable from now on.
+    /// Records that the effects of an action may become durable from now on.
     fn begin(&mut self, action: &Action) {
         match action {
             Action::Stage(write) => self.model.attempt(|state| state.write(write)),

@@ -152,7 +152,7 @@ impl WholeNode {
         self.driver().on_message(envelope(from, 1, term, message)).unwrap();
     }
 
-    /// Creates the jobs for everything that the node wants done, and carries out none of them.
+    /// Creates the jobs for everything that the node wants done, and executes none of them.
     pub(crate) fn hand_out(&mut self) -> Result<(), StopReason> {
         let driver = &mut self.process.as_mut().unwrap().driver;
         while driver.has_work() {
@@ -161,7 +161,7 @@ impl WholeNode {
         Ok(())
     }
 
-    /// Carries out all writes, with one sync. Entries for the state machine have to wait.
+    /// Executes all writes, with one sync. Entries for the state machine have to wait.
     pub(crate) fn write(&mut self) -> Result<(), StopReason> {
         self.hand_out()?;
         let Process { driver, writer, .. } = self.process.as_mut().unwrap();

@@ -80,7 +80,7 @@ impl WriteReport {
 pub enum ApplyJob {
     /// Apply committed entries, and pass the responses to the clients.
     Apply(CommittedEntries),
-    /// Answer queries. Jobs are carried out in order, and the entries that these queries must see were in earlier jobs.
+    /// Answer queries. Jobs are executed in order, and the entries that these queries must see were in earlier jobs.
     Answer(Asked),
     /// Replace the state with a snapshot from the leader.
     Restore {

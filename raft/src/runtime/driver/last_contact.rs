@@ -41,7 +41,7 @@ impl Driver {
         if let Some((_, heard)) = self.last_contact.heard.iter_mut().find(|(known, _)| *known == node) {
             *heard = now;
         } else if self.raw.membership().contains(node) {
-            // Record only members. Otherwise a stranger could fill the memory with any number of ids.
+            // Record only members. Otherwise a non-member could fill the memory with any number of ids.
             // A group has few members, and a server may have thousands of groups. So allocate no memory for more members.
             self.last_contact.heard.reserve_exact(1);
             self.last_contact.heard.push((node, now));

@@ -79,7 +79,7 @@ impl LogClock {
         }
     }
 
-    /// Notes the leader and the new entries in a `Ready`.
+    /// Records the leader and the new entries in a `Ready`.
     pub(super) fn on_ready(&mut self, ready: &Ready) {
         if let Some(leadership) = ready.leadership {
             self.has_leader = leadership.leader.is_some();
@@ -158,7 +158,7 @@ impl Driver {
         }
     }
 
-    /// Returns the time after which a leader that falls asleep now must wake up: if its state waits for a time, or if
+    /// Returns the time after which a leader that quiesces now must wake up: if its state waits for a time, or if
     /// operators are warned of keys that may have expired by then.
     pub(crate) fn wake_after(&self) -> Option<Duration> {
         let has_many_keys = self.key_usage.is_some_and(KeyUsage::is_high);

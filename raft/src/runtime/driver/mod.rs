@@ -62,7 +62,7 @@ use memory_budget::BudgetShare;
 /// A node together with the clients that wait for it. The driver makes all decisions of the runtime, and never blocks.
 ///
 /// The driver creates **jobs** for a [`Writer`], which owns the storage, and for an [`Applier`], which owns the state
-/// machine. Its caller has them carried out and passes the reports back. A [`Node`](super::Node) does this with
+/// machine. Its caller has them executed and passes the reports back. A [`Node`](super::Node) does this with
 /// threads, channels and a clock, and a simulation with its own schedule:
 ///
 /// ```text
@@ -75,7 +75,7 @@ use memory_budget::BudgetShare;
 /// }
 /// ```
 ///
-/// The writer and the applier must each carry out and report their jobs in order. One report may cover many jobs. If an
+/// The writer and the applier must each execute and report their jobs in order. One report may cover many jobs. If an
 /// entry must be durable before it is applied, the driver creates the second job only after the report of the first. So
 /// each job may take as long as it needs, and meanwhile the node goes on receiving, sending and ticking.
 ///
@@ -315,7 +315,7 @@ impl Driver {
     }
 
     /// Processes one [`Ready`](crate::Ready): puts messages into `outbox`, and creates jobs. Send the messages before
-    /// the jobs are carried out. Then there may be [more to do](Self::has_work). Returns whether the leader has changed
+    /// the jobs are executed. Then there may be [more to do](Self::has_work). Returns whether the leader has changed
     /// or a leadership guard has begun, so that the status should be published.
     ///
     /// # Errors
@@ -391,7 +391,8 @@ impl Driver {
             self.snapshot_task = report.snapshot_task;
         }
         if report.restored > 0 && self.is_durable {
-            // The storage now contains the whole state that came from the leader. Replace it with a receipt soon.
+            // The storage now contains the whole state that came from the leader. Replace it with a checkpoint marker
+            // soon.
             self.compaction.hurry();
         }
         self.guards.learn_epoch(report.epoch);

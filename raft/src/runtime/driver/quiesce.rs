@@ -1,4 +1,4 @@
-//! Decides whether a node is idle, so that it may sleep, and whether a follower misses its leader's heartbeats.
+//! Decides whether a node is idle, so that it may quiesce, and whether a follower misses its leader's heartbeats.
 
 use super::Driver;
 use crate::consensus::{LogIndex, NodeId, RoleKind, Term};
@@ -29,7 +29,7 @@ impl Driver {
     }
 
     /// Returns whether nothing has arrived from `node` for an election timeout. A leader does not wait for such a node
-    /// before it sleeps.
+    /// before it quiesces.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         self.last_contact
             .last(node)
@@ -44,19 +44,19 @@ impl Driver {
         let heard = self.raw.leader().and_then(|leader| self.last_contact.last(leader));
         let since = heard.unwrap_or_default().max(self.last_contact.leadership_since);
         // With `Config::thrifty`, a leader leaves out a heartbeat if the follower has just answered, so heartbeats may be
-        // two intervals apart. The news that the leader sleeps arrives up to one interval later. Both take longer if
-        // the delay of the network varies.
+        // two intervals apart. The news that the leader has quiesced arrives up to one interval later. Both take longer
+        // if the delay of the network varies.
         let timeout = (3 * self.last_contact.heartbeat_ticks).max(self.last_contact.election_ticks / 3);
         self.counters.ticks > since + timeout
     }
 
-    /// Returns the election timeout in ticks. A leader sleeps when it has been idle for that long. It is also the
-    /// maximum number of missed ticks that a follower catches up on after it has slept.
+    /// Returns the election timeout in ticks. A leader quiesces when it has been idle for that long. It is also the
+    /// maximum number of missed ticks that a follower catches up on after it has woken up.
     pub(crate) const fn election_ticks(&self) -> u64 {
         self.last_contact.election_ticks
     }
 
-    /// Makes up for ticks that the node has slept through, so that it votes and starts an election as early as if it
+    /// Makes up for ticks that the node has missed, so that it votes and starts an election as early as if it
     /// had been awake. Stops when the node starts an election, because the other nodes have to receive its messages
     /// first.
     pub(crate) fn catch_up(&mut self, ticks: u64) {

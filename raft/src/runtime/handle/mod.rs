@@ -372,7 +372,7 @@ impl<S: StateMachine> Handle<S> {
     #[must_use]
     pub fn leadership(&self) -> LeadershipChanges {
         let changes = LeadershipChanges::new(&self.senders.shared, self.clock);
-        // A sleeping leader sends no heartbeats, so it would have no guard.
+        // A quiesced leader sends no heartbeats, so it would have no guard.
         self.tell(Control::Quiesce(QuiesceSignal::WakeUp));
         changes
     }

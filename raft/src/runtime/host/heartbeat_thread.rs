@@ -1,4 +1,4 @@
-//! Runs the watch of a server: sends its beats, and passes on those that arrive.
+//! Runs the failure detector of a server: sends its server heartbeats, and passes on those that arrive.
 
 use std::{
     convert::Infallible,
@@ -33,8 +33,8 @@ pub(crate) struct HeartbeatThread {
 }
 
 impl HeartbeatThread {
-    /// Starts a watch. If there is a `transport`, it exchanges beats with the servers that this reaches, one in every
-    /// `interval`. A server is considered dead after `timeout` without a beat.
+    /// Starts a failure detector. If there is a `transport`, it exchanges server heartbeats with the servers that this
+    /// reaches, one in every `interval`. A server is considered dead after `timeout` without a server heartbeat.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
@@ -53,7 +53,7 @@ impl HeartbeatThread {
             transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
         }
         let run = move || run(&own, transport.as_ref(), interval, &end);
-        thread::Builder::new().name("quorate-watch".to_owned()).spawn(run)?;
+        thread::Builder::new().name("quorate-heartbeat".to_owned()).spawn(run)?;
         Ok(heartbeat_thread)
     }
 
@@ -62,7 +62,7 @@ impl HeartbeatThread {
         &self.registry
     }
 
-    /// Wakes the nodes whose time has come, and sends the next beats.
+    /// Wakes the nodes whose time has come, and sends the next server heartbeats.
     fn turn(&self, transport: Option<&impl HeartbeatTransport>) {
         let now = self.clock.now();
         let heartbeats = self.registry.change(|detector, calls| detector.turn(now, calls));

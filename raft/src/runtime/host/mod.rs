@@ -99,16 +99,17 @@ impl Host {
         }
     }
 
-    /// Lets idle groups sleep. This applies to nodes that are started after this call with a [sender of a
+    /// Lets idle groups quiesce. This applies to nodes that are started after this call with a [sender of a
     /// group](crate::TcpTransport::sender_of) of this transport, except for the main group.
     ///
-    /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the only member of its group.
+    /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the only member
+    /// of its group.
     ///
-    /// A sleeping group needs no processor time. Instead, this server exchanges one signal with each other server in
+    /// A quiesced group needs no processor time. Instead, this server exchanges one signal with each other server in
     /// every `heartbeat`, for all groups together. A server is considered dead if nothing has arrived from it for an
     /// `election_timeout`. Set both to the same times as the nodes': [`heartbeat_ticks`](Config::heartbeat_ticks) and
     /// [`election_ticks`](Config::election_ticks). All servers must call this. Otherwise the groups that they share do
-    /// not sleep.
+    /// not quiesce.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.

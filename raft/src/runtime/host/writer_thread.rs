@@ -1,7 +1,7 @@
 //! The thread that writes for all nodes of a host, and the queues of its jobs.
 //!
-//! Each node has a **lane**, which contains its write jobs and its storage. A lane with jobs is in the thread's queue
-//! once. The thread works in rounds. It takes all lanes in the queue, and has each storage
+//! Each node has a **write queue**, which contains its write jobs and its storage. A write queue with jobs is in the
+//! thread's list once. The thread works in rounds. It takes all write queues in the thread's list, and has each storage
 //! [stage](crate::StorageWriter::stage) its jobs. Then it has each storage [sync](crate::StorageWriter::sync), and
 //! reports the result to the node. If the storages are parts of one log, the first sync makes the writes of all of them
 //! durable, and the others have nothing left to do.
@@ -57,24 +57,24 @@ pub(crate) struct WriterThread {
 trait WriteQueue: Send + Sync {
     fn waiting(&self) -> &Mutex<Waiting>;
 
-    /// Returns the thread's queue, to which the lane is added when it has jobs.
+    /// Returns the thread's list, to which the write queue is added when it has jobs.
     fn queue(&self) -> &Sender<Arc<dyn WriteQueue>>;
 
     /// Has the storage stage the waiting jobs.
     fn stage(&self);
 
-    /// Makes the staged jobs durable, and reports that to the node. Returns whether the lane has more jobs, and must be
-    /// part of the next round too.
+    /// Makes the staged jobs durable, and reports that to the node. Returns whether the write queue has more jobs, and
+    /// must be part of the next round too.
     fn sync(&self) -> bool;
 }
 
-/// The node's end of its lane.
+/// The node's end of its write queue.
 pub(crate) struct WriteQueueSender {
     write_queue: Arc<dyn WriteQueue>,
     end: Ended,
 }
 
-/// A lane that accepts no more jobs.
+/// A write queue that accepts no more jobs.
 pub(crate) struct ClosedWriteQueue {
     write_queue: Arc<dyn WriteQueue>,
     end: Ended,
@@ -90,12 +90,12 @@ struct NodeWriteQueue<W: StorageWriter> {
 #[derive(Default)]
 struct Waiting {
     jobs: VecDeque<WriteJob>,
-    /// Whether the lane is in the queue, or is already part of the current or the next round.
+    /// Whether the write queue is in the thread's list, or is already part of the current or the next round.
     is_queued: bool,
     is_closed: bool,
 }
 
-/// Everything that is needed to carry out the jobs of one node.
+/// Everything that is needed to execute the jobs of one node.
 struct WriterState<W: StorageWriter> {
     writer: Writer<W>,
     /// Started when the current round began for this node.
@@ -131,7 +131,7 @@ impl WriterThread {
         Ok(WriteQueueSender { write_queue: Arc::new(write_queue), end })
     }
 
-    /// Returns the sending end of the thread's queue. Starts the thread if it is not running yet.
+    /// Returns the sending end of the thread's list. Starts the thread if it is not running yet.
     fn queue(&self) -> io::Result<Sender<Arc<dyn WriteQueue>>> {
         let mut queue = self.queue.lock();
         if let Some(queue) = &*queue {
@@ -172,8 +172,8 @@ fn write_for_all(queue: &Receiver<Arc<dyn WriteQueue>>, pool: &Arc<BlockingPool>
     }
 }
 
-/// Has another thread stage the jobs of this lane, which then adds the lane to the queue again. Returns `false` if no
-/// thread could be started.
+/// Has another thread stage the jobs of this write queue, which then adds the write queue to the thread's list again.
+/// Returns `false` if no thread could be started.
 fn stage_elsewhere(write_queue: &Arc<dyn WriteQueue>, pool: &Arc<BlockingPool>) -> bool {
     let write_queue = Arc::clone(write_queue);
     let stage = move || {
@@ -189,13 +189,13 @@ impl WriteQueueSender {
         self.change(|waiting| waiting.jobs.extend(jobs));
     }
 
-    /// Closes the lane to new jobs. The waiting jobs are carried out, and then the storage is dropped.
+    /// Closes the write queue to new jobs. The waiting jobs are executed, and then the storage is dropped.
     pub(crate) fn close(self) -> ClosedWriteQueue {
         self.change(|waiting| waiting.is_closed = true);
         ClosedWriteQueue { write_queue: self.write_queue, end: self.end }
     }
 
-    /// Changes the waiting jobs, and adds the lane to the thread's queue.
+    /// Changes the waiting jobs, and adds the write queue to the thread's list.
     fn change(&self, change: impl FnOnce(&mut Waiting)) {
         let mut waiting = self.write_queue.waiting().lock();
         change(&mut waiting);
@@ -209,7 +209,7 @@ impl WriteQueueSender {
 }
 
 impl ClosedWriteQueue {
-    /// Waits until all jobs are carried out and the storage is dropped, at most for `timeout`. Returns whether this has
+    /// Waits until all jobs are executed and the storage is dropped, at most for `timeout`. Returns whether this has
     /// happened. After a timeout, the waiting jobs are dropped. The storage is dropped when it has finished its current
     /// job.
     pub(crate) fn join(self, timeout: Duration) -> bool {
@@ -284,7 +284,7 @@ impl Waiting {
         self.jobs.iter().any(|job| matches!(job, WriteJob::Write(ready) if ready.snapshot.is_some()))
     }
 
-    /// Takes the jobs that one node may have carried out in one round.
+    /// Takes the jobs that one node may have executed in one round.
     fn take_jobs(&mut self) -> VecDeque<WriteJob> {
         let mut bytes = 0;
         let exceeds = |job: &WriteJob| {

@@ -39,7 +39,7 @@ impl CommitNotices {
         self.awaited.retain(|(node, least)| !messages.iter().any(|envelope| tells(envelope, *node, *least)));
     }
 
-    /// Notes that a client of `node` waits until this entry is committed, or a later one.
+    /// Records that a client of `node` waits until this entry is committed, or a later one.
     pub(crate) fn expect(&mut self, node: NodeId, least: LogIndex) {
         self.awaited.retain(|(other, _)| *other != node);
         self.awaited.push((node, least));

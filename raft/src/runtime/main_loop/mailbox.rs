@@ -131,7 +131,7 @@ pub enum Control {
     SnapshotMade(Box<SnapshotMade>),
     /// The shared log has to keep old files only because of this node.
     CompactionNeeded,
-    /// A call from the server's watch.
+    /// A call from the server's failure detector.
     Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.
     TransferAndStop,
@@ -160,8 +160,8 @@ pub struct Senders {
 
 /// The channel for requests from clients, until it is closed.
 ///
-/// A client waits for each request, so none may be left in the channel when the node stops. When the gate is closed, no
-/// further request can get in. Then the loop can refuse all that are still in the channel.
+/// A client waits for each request, so none may be left in the channel when the node stops. When the channel is closed,
+/// no further request can get in. Then the loop can refuse all that are still in the channel.
 pub struct RequestSender {
     sender: Sender<Request>,
     waker: LoopWaker,
@@ -307,7 +307,7 @@ impl RequestSender {
     /// know](crate::StateMachine::check) is refused at once.
     ///
     /// # Errors
-    /// Returns the request if there is no room, or if the gate is closed.
+    /// Returns the request if there is no room, or if the channel is closed.
     pub fn send(&self, request: Request) -> Result<(), TrySendError<Request>> {
         self.put(request)?;
         self.waker.call();

@@ -62,19 +62,19 @@ pub trait Effects {
     /// Returns an error if the transport panicked.
     fn send(&mut self, messages: &mut Vec<Envelope>) -> Result<(), Self::Halt>;
 
-    /// Takes the driver's jobs, and carries them out or passes them to other threads. Jobs that are carried out at once
+    /// Takes the driver's jobs, and carries them out or passes them to other threads. Jobs that are executed at once
     /// are reported to the driver, which may put more messages into `outbox`. Jobs that finish later are reported to
     /// the mailbox.
     ///
     /// # Errors
-    /// Returns an error if a job that was carried out at once has failed.
+    /// Returns an error if a job that was executed at once has failed.
     fn execute(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), Self::Halt>;
 
     /// Has a snapshot made outside the loop. The result goes to the mailbox.
     fn make_snapshot(&mut self, task: SnapshotTask);
 
-    /// Calls `ask` with the server's watch for the node's group. Returns `None` if there is no watch, which is the
-    /// default. Such a node never sleeps.
+    /// Calls `ask` with the server's failure detector for the node's group. Returns `None` if there is no failure
+    /// detector, which is the default. Such a node never quiesces.
     fn with_failure_detector<T>(
         &mut self,
         _ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
@@ -106,10 +106,10 @@ impl MainLoop {
     /// 4. one **tick**, if it is due. Even if the loop is very late, it is only one. It comes after the messages, so
     ///    that a node that was suspended hears from its leader before its election timeout ends;
     /// 5. **requests from clients**, up to a limit, so that the peers get their turn again;
-    /// 6. one [`Ready`](crate::Ready) of the node: messages are sent, and then jobs are carried out.
+    /// 6. one [`Ready`](crate::Ready) of the node: messages are sent, and then jobs are executed.
     ///
     /// Commit notices wait for some turns, because an append often carries the same information before that. A
-    /// [sleeping](Self::is_quiesced) node gets no ticks.
+    /// [quiesced](Self::is_quiesced) node gets no ticks.
     ///
     /// # Errors
     /// Returns an error if the node must stop, because the program has stopped it or because a part of it has failed.
@@ -213,7 +213,7 @@ impl MainLoop {
         self.mailbox.shared.notifier.tell();
     }
 
-    /// Frees unused memory while the node is asleep, and every few ticks otherwise. A server may have thousands of idle
+    /// Frees unused memory while the node is quiesced, and every few ticks otherwise. A server may have thousands of idle
     /// nodes.
     fn shrink_if_idle(&mut self, is_tick: bool) {
         if self.is_quiesced() || is_tick && self.driver.counters.ticks.is_multiple_of(TICKS_TO_SHRINK) {

@@ -1,7 +1,7 @@
-//! Lets a node fall asleep and wakes it up. The documentation of the module [`detector`](crate::runtime::quiesce) explains
+//! Lets a node quiesce and wakes it up. The documentation of the module [`quiesce`](crate::runtime::quiesce) explains
 //! why this is safe.
 //!
-//! A sleeping node gets no ticks. Its loop still takes a turn whenever something arrives. The node wakes up only if
+//! A quiesced node gets no ticks. Its loop still takes a turn whenever something arrives. The node wakes up only if
 //! that changes its state. For example, a query that its state machine can answer at once does not wake it.
 
 use std::time::Duration;
@@ -16,18 +16,18 @@ use crate::{
     transport::heartbeat::QuiesceNotice,
 };
 
-/// Whether a node is asleep, and the information with which it decides that.
+/// Whether a node is quiesced, and the information with which it decides that.
 #[derive(Default)]
 pub(super) struct QuiesceState {
-    /// The term and the last index of the node when it fell asleep. `None` while it is awake.
+    /// The term and the last index of the node when it quiesced. `None` while it is awake.
     quiesced_at: Option<(Term, LogIndex)>,
     /// Whether something has arrived since the last turn that must wake the node.
     must_wake: bool,
-    /// Whether the watch has reported since the last turn that the leader is asleep.
+    /// Whether the failure detector has reported since the last turn that the leader is quiesced.
     may_quiesce: bool,
     /// The number of ticks since the last message or request.
     quiet_ticks: u64,
-    /// The time when this follower last fell asleep, and its count of ticks at that time. Cleared when it hears from
+    /// The time when this follower last quiesced, and its count of ticks at that time. Cleared when it hears from
     /// its leader again.
     quiesced_since: Option<(Duration, u64)>,
 }
@@ -37,19 +37,19 @@ impl QuiesceState {
         self.quiesced_at.is_some()
     }
 
-    /// Notes that something has arrived for which the node must be awake.
+    /// Records that something has arrived for which the node must be awake.
     pub(super) fn request_wakeup(&mut self) {
         self.must_wake = true;
         self.quiet_ticks = 0;
     }
 
-    /// Notes a request from a client. Only when the request has been processed is it known whether the node must wake
+    /// Records a request from a client. Only when the request has been processed is it known whether the node must wake
     /// up for it.
     pub(super) fn on_request(&mut self) {
         self.quiet_ticks = 0;
     }
 
-    /// Handles a call from the watch.
+    /// Handles a call from the failure detector.
     pub(super) fn on_signal(&mut self, call: QuiesceSignal) {
         match call {
             QuiesceSignal::WakeUp => self.request_wakeup(),
@@ -59,12 +59,12 @@ impl QuiesceState {
 }
 
 impl MainLoop {
-    /// Returns whether the node is asleep. It then needs no ticks, and no turns until something arrives.
+    /// Returns whether the node is quiesced. It then needs no ticks, and no turns until something arrives.
     pub fn is_quiesced(&self) -> bool {
         self.quiesce.is_quiesced()
     }
 
-    /// Notes a message that will be processed next.
+    /// Records a message that will be processed next.
     pub(super) fn record_message(&mut self, envelope: &Envelope) {
         let raw = self.driver.raw();
         if envelope.message.shows_leader() {
@@ -72,7 +72,7 @@ impl MainLoop {
             // more.
             self.quiesce.quiesced_since = None;
         }
-        // Answers to heartbeats that this leader has sent before it fell asleep do not wake it.
+        // Answers to heartbeats that this leader has sent before it quiesced do not wake it.
         let is_late_answer = matches!(envelope.message, Message::HeartbeatResponse { .. })
             && raw.role() == RoleKind::Leader
             && envelope.term == raw.hard_state().term;
@@ -81,7 +81,7 @@ impl MainLoop {
         }
     }
 
-    /// Wakes the node up or lets it fall asleep at the end of a turn, if necessary. Returns whether this has changed.
+    /// Wakes the node up or lets it quiesce at the end of a turn, if necessary. Returns whether this has changed.
     pub(super) fn update_quiescence<E: Effects>(&mut self, is_tick: bool, effects: &mut E) -> bool {
         let was_quiesced = self.is_quiesced();
         let must_wake = std::mem::take(&mut self.quiesce.must_wake);
@@ -122,7 +122,7 @@ impl MainLoop {
             detector.may_leader_quiesce(QuiesceNotice { group, term, last }, &members, driver.wake_after())
         });
         if may_quiesce == Some(true) {
-            // Give up the lease, because a sleeping node does not count the time that is left of it.
+            // Give up the lease, because a quiesced node does not count the time that is left of it.
             self.driver.expire_lease();
             debug_assert_eq!(
                 last,
@@ -151,10 +151,10 @@ impl MainLoop {
         self.quiesce.quiesced_since = Some((now, self.driver.counters.ticks));
     }
 
-    /// Asks the watch what to do because nothing was heard from a leader. It may be asleep or dead, or there may be
-    /// none.
+    /// Asks the failure detector what to do because nothing was heard from a leader. It may be quiesced or dead, or
+    /// there may be none.
     fn ask_for_leader<E: Effects>(&mut self, effects: &mut E) {
-        // A node that was just woken must not fall asleep again because of an old report that its leader is asleep.
+        // A node that was just woken must not quiesce again because of an old report that its leader is quiesced.
         let may_quiesce = self.quiesce.quiesced_since.is_none() && self.can_quiesce();
         let (raw, at) = (self.driver.raw(), may_quiesce.then(|| self.driver.position()));
         let silence = effects.with_failure_detector(|group, detector| {
@@ -169,7 +169,7 @@ impl MainLoop {
         }
     }
 
-    /// Catches up on the ticks that the node has slept through, because the leader's server has died. It gets no more
+    /// Catches up on the ticks that the node has missed, because the leader's server has died. It gets no more
     /// than an election timeout. Otherwise the nodes of many groups would all start elections at the same time.
     fn catch_up(&mut self, now: Duration) {
         let Some((since, ticks)) = self.quiesce.quiesced_since.take() else { return };

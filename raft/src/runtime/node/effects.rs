@@ -38,7 +38,7 @@ pub(crate) struct NodeEffects<W: StorageWriter, C> {
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) writer: WriteExecutor<W>,
     pub(crate) applier: ApplyExecutor,
-    /// The clients of the job that the applier is carrying out.
+    /// The clients of the job that the applier is executing.
     pub(crate) clients: Arc<Clients>,
     /// The channel to the loop, for the thread that makes a snapshot.
     pub(crate) to_control: LoopSender<Control>,
@@ -49,7 +49,7 @@ pub(crate) struct NodeEffects<W: StorageWriter, C> {
     pub(crate) snapshots: Arc<BlockingPool>,
     /// The latest snapshot that was begun.
     pub(crate) snapshot: Option<(TaskHandle, Cancellation)>,
-    /// The node's registration with the server's watch, if the node may sleep.
+    /// The node's registration with the server's failure detector, if the node may quiesce.
     pub(crate) registration: Option<Registration<LoopSender<Control>>>,
 }
 

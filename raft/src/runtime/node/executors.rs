@@ -1,4 +1,4 @@
-//! Decides where the driver's jobs are carried out: in line, or on a thread outside the loop.
+//! Decides where the driver's jobs are executed: in line, or on a thread outside the loop.
 
 use std::{io, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// The place where write jobs are carried out.
+/// The place where write jobs are executed.
 pub(crate) enum WriteExecutor<W: StorageWriter> {
     /// The loop itself carries them out, before it continues.
     InLine(Box<Writer<W>>),
@@ -26,7 +26,7 @@ pub(crate) enum WriteExecutor<W: StorageWriter> {
     Thread(WriteQueueSender),
 }
 
-/// The place where the state machine's jobs are carried out.
+/// The place where the state machine's jobs are executed.
 pub(crate) enum ApplyExecutor {
     /// The loop itself carries them out, before it continues.
     InLine(Box<dyn AnyApplier>),

@@ -165,7 +165,7 @@ impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
             // If the transport panics now, there is nothing left to do about it.
             let _sent = self.main_loop.send_notices(&mut self.effects);
         }
-        // Leave the watch now. Followers may be asleep because they rely on this node, and must wake up.
+        // Leave the failure detector now. Followers may be quiesced because they rely on this node, and must wake up.
         self.effects.registration = None;
         // Publish the reason first, so that a client that learns of the stop can ask for it.
         self.shared.record_stopped(reason);

@@ -117,13 +117,13 @@ fn run(
     Ok((senders, applier_thread, end))
 }
 
-/// Lets the node sleep while it is idle, if its host watches the other servers.
+/// Lets the node quiesce while it is idle, if its host watches the other servers.
 fn register(
     host: &Host,
     group: GroupId,
     control: &LoopSender<Control>,
 ) -> Option<Registration<LoopSender<Control>>> {
-    // The main group never sleeps, because it manages the servers and their groups.
+    // The main group never quiesces, because it manages the servers and their groups.
     let heartbeat_thread = host.heartbeat_thread().filter(|_| group != GroupId::MAIN);
     heartbeat_thread
         .map(|heartbeat_thread| Registration::take(heartbeat_thread.registry(), group, control.clone()))

@@ -1,41 +1,41 @@
-//! Watches other servers for all groups together, so that idle groups can sleep.
+//! Detects failures of other servers for all groups together, so that idle groups can quiesce.
 //!
 //! A server may have thousands of groups, and most of them are idle most of the time. If each of them had its own ticks
-//! and heartbeats, these would keep a processor busy. So an idle group **sleeps**: its nodes get no ticks, and send
+//! and heartbeats, these would keep a processor busy. So an idle group **quiesces**: its nodes get no ticks, and send
 //! nothing.
 //!
 //! Instead of heartbeats for each group, the servers exchange one signal for all groups: every two servers that share a
-//! group send each other a [`ServerHeartbeat`] in every heartbeat interval. The [`FailureDetector`] of each server creates and processes
-//! these. It uses no clock, thread or network, so the simulator can run it too.
+//! group send each other a [`ServerHeartbeat`] in every heartbeat interval. The [`FailureDetector`] of each server
+//! creates and processes these. It uses no clock, thread or network, so the simulator can run it too.
 //!
-//! # Falling asleep
+//! # Quiescing
 //!
-//! 1. A leader that has been idle for an election timeout gives up its lease and sleeps. With the next beat, its server
-//!    tells the followers' servers about that, with a [`QuiesceNotice`].
-//! 2. A follower whose server receives the lull sleeps too, if it is in the same term and has the same log, and all of
-//!    that is committed. Otherwise it stays awake.
+//! 1. A leader that has been idle for an election timeout gives up its lease and quiesces. With the next server
+//!    heartbeat, its server tells the followers' servers about that, with a [`QuiesceNotice`].
+//! 2. A follower whose server receives the quiesce notice quiesces too, if it is in the same term and has the same log,
+//!    and all of that is committed. Otherwise it stays awake.
 //!
 //! # Waking up
 //!
-//! A sleeping node wakes up when it receives anything that it cannot handle at once: a command, a read, or a message
+//! A quiesced node wakes up when it receives anything that it cannot handle at once: a command, a read, or a message
 //! from another node. Its server also wakes it when
 //!
 //! - **the server of a member dies or comes back**, if the node is the leader. For a follower, only the leader's server
-//!   counts. A server is considered dead when no beat has arrived for an election timeout. If its process was
-//!   restarted, or if a beat was lost, it is considered dead and back again at once, because some news may have been
-//!   lost;
-//! - **the leader's server reports that the leader has woken up**. It always does that after a lull;
+//!   counts. A server is considered dead when no server heartbeat has arrived for an election timeout. If its process was
+//!   restarted, or if a server heartbeat was lost, it is considered dead and back again at once, because some news may
+//!   have been lost;
+//! - **the leader's server reports that the leader has woken up**. It always does that after a quiesce notice;
 //! - **a follower's server reports that the follower is awake and receives no heartbeats**. A follower reports this
 //!   after a few ticks without heartbeats, long before it starts an election. The leader then wakes up and sends
 //!   heartbeats;
 //! - **the log needs a timestamp**, if the node is the leader and its state waits for a time.
 //!
-//! # Why no group sleeps when it is needed
+//! # Why no group stays quiesced when it is needed
 //!
-//! A follower sleeps only while its leader's server is alive and the last news from it about the group is a lull. If
-//! any news is lost, the follower's server notices the missing beat, and wakes all nodes that rely on the other server.
-//! So if the leader wakes up, stops, or dies, each follower wakes up too. If it then hears nothing, it starts an
-//! election.
+//! A follower stays quiesced only while its leader's server is alive and the last news from it about the group is a
+//! quiesce notice. If any news is lost, the follower's server notices the missing server heartbeat, and wakes all nodes
+//! that rely on the other server. So if the leader wakes up, stops, or dies, each follower wakes up too. If it then
+//! hears nothing, it starts an election.
 //!
 //! In all other cases, at least one node of the group is awake, and it wakes the others. A follower that is awake and
 //! hears nothing reports that to the leader's server, or to all servers if it knows no leader. A candidate asks for
@@ -43,13 +43,13 @@
 //!
 //! # Why it is safe
 //!
-//! For a node, sleeping is the same as a pause in which its process is suspended. The guarantees of Raft do not depend
-//! on time, except for lease reads. A leader gives up its lease before it sleeps. After it has woken up, it answers
+//! For a node, quiescence is the same as a pause in which its process is suspended. The guarantees of Raft do not depend
+//! on time, except for lease reads. A leader gives up its lease before it quiesces. After it has woken up, it answers
 //! lease reads only when a quorum has answered a new heartbeat. When the leader has died, a follower catches up on
-//! ticks that it has slept through, so that it can vote sooner. It never gets more ticks than the time that has really
+//! ticks that it has missed, so that it can vote sooner. It never gets more ticks than the time that has really
 //! passed, so it keeps the promise on which leases rely.
 //!
-//! If a program uses leadership guards, the leader does not sleep, because guards need heartbeats.
+//! If a program uses leadership guards, the leader does not quiesce, because guards need heartbeats.
 
 mod peer;
 pub(crate) mod registry;
@@ -69,33 +69,33 @@ use crate::{
     transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
 };
 
-/// The maximum number of groups whose lulls are remembered. Further groups stay awake. So a faulty server cannot fill
-/// the memory of the others.
+/// The maximum number of groups whose quiesce notices are remembered. Further groups stay awake. So a faulty server
+/// cannot fill the memory of the others.
 const GROUPS_MAX: usize = 1 << 18;
 
-/// The information of one server about the others, and about its own sleeping nodes.
+/// The information of one server about the others, and about its own quiesced nodes.
 pub struct FailureDetector {
     /// A random number that distinguishes this process from earlier ones on the same server.
     boot_id: u64,
-    /// The time without a beat after which a server is considered dead.
+    /// The time without a server heartbeat after which a server is considered dead.
     timeout: Duration,
     servers: BTreeMap<NodeId, Peer>,
     groups: BTreeMap<GroupId, Group>,
-    /// The sleeping leaders that must wake up at a certain time, the earliest first.
+    /// The quiesced leaders that must wake up at a certain time, the earliest first.
     timers: BTreeSet<(Duration, GroupId)>,
     /// The time of the last turn.
     now: Duration,
 }
 
-/// The state of a group whose node on this server is asleep or may fall asleep.
+/// The state of a group whose node on this server is quiesced or may quiesce.
 #[derive(Default)]
 struct Group {
-    /// The lull, if the latest news from a leader's server is that the leader is asleep.
+    /// The quiesce notice, if the latest news from a leader's server is that the leader is quiesced.
     notice: Option<(NodeId, QuiesceNotice)>,
     quiesced: Option<QuiescedNode>,
 }
 
-/// A sleeping node, and the servers on which it relies.
+/// A quiesced node, and the servers on which it relies.
 enum QuiescedNode {
     /// A leader, with the servers of all other members, and the time at which it must wake up.
     Leader { members: Box<[NodeId]>, wake_at: Option<Duration> },
@@ -103,12 +103,12 @@ enum QuiescedNode {
     Follower(NodeId),
 }
 
-/// The reason why the watch calls a node.
+/// The reason why the failure detector calls a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuiesceSignal {
     /// The node must wake up.
     WakeUp,
-    /// The node's leader is asleep, so the node may fall asleep too.
+    /// The node's leader is quiesced, so the node may quiesce too.
     MayQuiesce,
 }
 
@@ -118,7 +118,7 @@ pub type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
 /// What a follower must do if it hears nothing from its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SilenceAction {
-    /// Sleep too, because the leader is asleep.
+    /// Quiesce too, because the leader is quiesced.
     Quiesce,
     /// Stay awake. The leader was asked to wake up.
     Wait,
@@ -127,7 +127,7 @@ pub enum SilenceAction {
 }
 
 impl FailureDetector {
-    /// Creates the watch of a server that starts at `now`. `boot_id` must be a random number.
+    /// Creates the failure detector of a server that starts at `now`. `boot_id` must be a random number.
     #[must_use]
     pub fn new(boot_id: u64, timeout: Duration, now: Duration) -> Self {
         Self {
@@ -140,8 +140,8 @@ impl FailureDetector {
         }
     }
 
-    /// Must be called in every heartbeat interval. Returns a beat for each server that shares a group with this one.
-    /// Adds the nodes that must wake up to `calls`.
+    /// Must be called in every heartbeat interval. Returns a server heartbeat for each server that shares a group with
+    /// this one. Adds the nodes that must wake up to `calls`.
     pub fn turn(&mut self, now: Duration, calls: &mut QuiesceSignals) -> Vec<(NodeId, ServerHeartbeat)> {
         // If this process was suspended, the other servers have probably considered it dead, and their nodes may have
         // elected other leaders.
@@ -164,7 +164,7 @@ impl FailureDetector {
         heartbeats
     }
 
-    /// Processes a beat from another server. Adds the nodes that it concerns to `calls`.
+    /// Processes a server heartbeat from another server. Adds the nodes that it concerns to `calls`.
     pub fn on_server_heartbeat(
         &mut self,
         from: NodeId,
@@ -187,7 +187,8 @@ impl FailureDetector {
         }
     }
 
-    /// Asks for the idle leader of `notice.group` on this server whether it may sleep. If it may, its followers are told.
+    /// Asks for the idle leader of `notice.group` on this server whether it may quiesce. If it may, its followers are
+    /// told.
     ///
     /// `members` are the servers of all other members. The flag says whether the leader relies on that member. It does
     /// not rely on members that do not answer. The leader is woken after about `wake_after` at the latest.
@@ -212,7 +213,7 @@ impl FailureDetector {
         may_quiesce
     }
 
-    /// Asks for an idle follower on this server whether it may sleep. `leader` is the server of its leader. `at`
+    /// Asks for an idle follower on this server whether it may quiesce. `leader` is the server of its leader. `at`
     /// contains the follower's term and the last entry of its log, all of which is committed.
     pub fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
         let is_alive = self.servers.get(&leader).is_some_and(Peer::is_alive);
@@ -248,7 +249,7 @@ impl FailureDetector {
         if server.is_dead() { SilenceAction::LeaderIsDead } else { SilenceAction::Wait }
     }
 
-    /// Notes that the node on this server has woken up or stopped. If it is a sleeping leader, its followers are told.
+    /// Records that the node on this server has woken up or stopped. If it is a quiesced leader, its followers are told.
     pub fn wake_up(&mut self, group: GroupId) {
         let Some(known) = self.groups.get_mut(&group) else { return };
         let quiesced = known.quiesced.take();
@@ -269,13 +270,13 @@ impl FailureDetector {
         self.groups.remove(&group);
     }
 
-    /// Returns the number of sleeping nodes.
+    /// Returns the number of quiesced nodes.
     #[must_use]
     pub fn quiesced_count(&self) -> usize {
         self.groups.values().filter(|group| group.quiesced.is_some()).count()
     }
 
-    /// Returns the other server. If it is new, the two servers exchange beats from now on.
+    /// Returns the other server. If it is new, the two servers exchange server heartbeats from now on.
     fn server(&mut self, id: NodeId) -> &mut Peer {
         self.servers.entry(id).or_insert_with(|| Peer::new(self.now))
     }
@@ -295,15 +296,15 @@ impl FailureDetector {
             return;
         }
         let group = self.groups.entry(notice.group).or_default();
-        // Ignore a lull from an older term. That leader may not know yet that it was replaced.
+        // Ignore a quiesce notice from an older term. That leader may not know yet that it was replaced.
         if group.notice.is_none_or(|(_, known)| known.term <= notice.term) {
             group.notice = Some((from, notice));
             calls.push((notice.group, QuiesceSignal::MayQuiesce));
         }
     }
 
-    /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a beat from it was
-    /// lost.
+    /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a server heartbeat
+    /// from it was lost.
     fn wake_dependents(&mut self, server: NodeId, calls: &mut QuiesceSignals) {
         for (id, group) in &mut self.groups {
             group.notice.take_if(|(leader, _)| *leader == server);

@@ -1,4 +1,4 @@
-//! Another server: whether it is alive, and what the next beat tells it.
+//! Another server: whether it is alive, and what the next server heartbeat tells it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,27 +7,27 @@ use crate::{
     transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
 };
 
-/// The maximum number of groups in one beat. The others follow in the next beats, so that a beat never delays the
-/// messages behind it for long.
+/// The maximum number of groups in one server heartbeat. The others follow in the next server heartbeats, so that a
+/// server heartbeat never delays the messages behind it for long.
 const UPDATES_MAX: usize = 4096;
 
-/// Another server with which beats are exchanged.
+/// Another server with which server heartbeats are exchanged.
 pub(super) struct Peer {
     liveness: Liveness,
-    /// The last beat that arrived from it.
+    /// The last server heartbeat that arrived from it.
     heard: Option<LastHeartbeat>,
-    /// The number of the last beat that was sent to it.
+    /// The number of the last server heartbeat that was sent to it.
     sent: u64,
     /// The news for this server: the latest for each group.
     updates: BTreeMap<GroupId, GroupUpdate>,
-    /// The group to continue with, if there is too much for one beat.
+    /// The group to continue with, if there is too much for one server heartbeat.
     next_group: GroupId,
 }
 
 /// Whether a server is alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Liveness {
-    /// This server has sent beats to it since this time, and none has arrived from it yet.
+    /// This server has sent server heartbeats to it since this time, and none has arrived from it yet.
     Unknown(Duration),
     Alive,
     Dead,
@@ -64,8 +64,8 @@ impl Peer {
         self.liveness == Liveness::Dead
     }
 
-    /// Returns whether the server has just died. This is the case if no beat has arrived for too long, or if this
-    /// process was suspended and could not receive any.
+    /// Returns whether the server has just died. This is the case if no server heartbeat has arrived for too long, or
+    /// if this process was suspended and could not receive any.
     pub(super) fn check_timeout(&mut self, now: Duration, timeout: Duration, was_suspended: bool) -> bool {
         let was_alive = self.is_alive();
         let since = match (self.liveness, &self.heard) {
@@ -79,15 +79,15 @@ impl Peer {
         was_alive && self.is_dead()
     }
 
-    /// Returns whether a later beat of the same process has already arrived.
+    /// Returns whether a later server heartbeat of the same process has already arrived.
     pub(super) fn is_old(&self, heartbeat: &ServerHeartbeat) -> bool {
         self.heard
             .as_ref()
             .is_some_and(|heard| heard.boot_id == heartbeat.boot_id && heard.number >= heartbeat.number)
     }
 
-    /// Processes a beat. Returns whether the nodes that rely on the server must wake up, because it was not alive
-    /// before, or because a beat was lost.
+    /// Processes a server heartbeat. Returns whether the nodes that rely on the server must wake up, because it was not
+    /// alive before, or because a server heartbeat was lost.
     pub(super) fn receive(&mut self, heartbeat: &ServerHeartbeat, now: Duration) -> bool {
         let was_alive = self.is_alive();
         let (boot_id, number) = (heartbeat.boot_id, heartbeat.number);

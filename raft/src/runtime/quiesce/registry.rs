@@ -1,7 +1,7 @@
-//! The nodes that the watch of a server can call.
+//! The nodes that the failure detector of a server can call.
 //!
-//! A thread calls nodes only after it has released the watch. So a node may get a call late, and after a newer one.
-//! Therefore it asks the watch again before it falls asleep.
+//! A thread calls nodes only after it has released the failure detector. So a node may get a call late, and after a
+//! newer one. Therefore it asks the failure detector again before it quiesces.
 //!
 //! `tests/exploration/threads/` tries every order in which threads can execute this.
 
@@ -12,11 +12,11 @@ use crate::{env::sync::Mutex, group::GroupId};
 
 /// A channel into the loop of a node.
 pub(crate) trait SignalSink {
-    /// Passes on a call of the watch.
+    /// Passes on a call of the failure detector.
     fn call(&self, call: QuiesceSignal);
 }
 
-/// The watch of a server, and the registered nodes.
+/// The failure detector of a server, and the registered nodes.
 pub(crate) struct Registry<N> {
     detector: Mutex<FailureDetector>,
     nodes: Mutex<BTreeMap<GroupId, Arc<N>>>,
@@ -34,7 +34,7 @@ impl<N: SignalSink> Registry<N> {
         Arc::new(Self { detector: Mutex::new(detector), nodes: Mutex::default() })
     }
 
-    /// Has `change` change the watch, and then calls the nodes that it has added to the list.
+    /// Has `change` change the failure detector, and then calls the nodes that it has added to the list.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut FailureDetector, &mut QuiesceSignals) -> T) -> T {
         let mut calls = QuiesceSignals::new();
         let result = change(&mut self.detector.lock(), &mut calls);
@@ -70,8 +70,9 @@ impl<N: SignalSink> Drop for Registration<N> {
         // Another node of the same group may have been registered in its place.
         if nodes.get(&self.group).is_some_and(|node| Arc::ptr_eq(node, &self.node)) {
             let left = nodes.remove(&self.group);
-            // Keep the nodes locked until the watch has forgotten this one. Otherwise another node of the group could
-            // register and fall asleep meanwhile, and the watch would forget that one and never wake it.
+            // Keep the nodes locked until the failure detector has forgotten this one. Otherwise another node of the
+            // group could register and quiesce meanwhile, and the failure detector would forget that one and never wake
+            // it.
             self.registry.detector.lock().leave(self.group);
             drop(nodes);
             // Drop this after the lock is released, because this may drop the node itself.

@@ -1,4 +1,4 @@
-//! Watches that exchange beats, step by step.
+//! Watches that exchange server heartbeats, step by step.
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
@@ -16,7 +16,7 @@ struct Servers {
     now: Duration,
     /// The servers whose nodes were called, and the reasons.
     calls: Vec<(u64, QuiesceSignal)>,
-    /// Pairs of sender and receiver between which all beats are lost.
+    /// Pairs of sender and receiver between which all server heartbeats are lost.
     cuts: Vec<(u64, u64)>,
 }
 
@@ -24,7 +24,7 @@ impl Servers {
     fn new() -> Self {
         let watches = (1..=3).map(|boot_id| FailureDetector::new(boot_id, TIMEOUT, Duration::ZERO)).collect();
         let mut servers = Self { watches, now: Duration::ZERO, calls: Vec::new(), cuts: Vec::new() };
-        assert!((1..=3).all(|server| !servers.leader_sleeps(server)), "nothing is known of the others yet");
+        assert!((1..=3).all(|server| !servers.leader_quiesces(server)), "nothing is known of the others yet");
         servers.turns(3);
         servers.calls.clear();
         servers
@@ -34,7 +34,7 @@ impl Servers {
         &mut self.watches[usize::try_from(server - 1).unwrap()]
     }
 
-    /// Each server sends its beats. They arrive, except where the connection is cut.
+    /// Each server sends its server heartbeats. They arrive, except where the connection is cut.
     fn turn(&mut self) {
         self.now += BEAT;
         for from in 1..=3 {
@@ -64,16 +64,16 @@ impl Servers {
         self.calls.extend(calls.iter().map(|(_, call)| (server, *call)));
     }
 
-    fn leader_sleeps(&mut self, server: u64) -> bool {
+    fn leader_quiesces(&mut self, server: u64) -> bool {
         let members: Vec<_> =
             (1..=3).filter(|other| *other != server).map(|other| (NodeId(other), true)).collect();
         self.detector(server).may_leader_quiesce(NOTICE, &members, None)
     }
 
-    /// Creates servers where the leader on server 1 is asleep, and so are the followers on servers 2 and 3.
-    fn asleep() -> Self {
+    /// Creates servers where the leader on server 1 is quiesced, and so are the followers on servers 2 and 3.
+    fn quiesced() -> Self {
         let mut servers = Self::new();
-        assert!(servers.leader_sleeps(1));
+        assert!(servers.leader_quiesces(1));
         servers.turn();
         assert_eq!(servers.take_calls(), [(2, QuiesceSignal::MayQuiesce), (3, QuiesceSignal::MayQuiesce)]);
         assert!(servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE));
@@ -107,10 +107,10 @@ impl Servers {
 }
 
 #[test]
-fn a_follower_sleeps_only_if_it_stands_where_its_leader_does() {
+fn a_follower_quiesces_only_if_it_stands_where_its_leader_does() {
     let mut servers = Servers::new();
     assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "the leader is awake");
-    assert!(servers.leader_sleeps(1));
+    assert!(servers.leader_quiesces(1));
     servers.turn();
     let detector = servers.detector(2);
     assert!(!detector.may_follower_quiesce(NodeId(1), QuiesceNotice { last: LogIndex(8), ..NOTICE }));
@@ -121,12 +121,12 @@ fn a_follower_sleeps_only_if_it_stands_where_its_leader_does() {
 
 #[test]
 fn followers_wake_up_when_their_leader_does_or_stops() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.detector(1).wake_up(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [2, 3]);
-    assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "that lull is over");
-    let mut servers = Servers::asleep();
+    assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "that quiesce notice is over");
+    let mut servers = Servers::quiesced();
     servers.detector(1).leave(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [2, 3]);
@@ -134,7 +134,7 @@ fn followers_wake_up_when_their_leader_does_or_stops() {
 
 #[test]
 fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.cuts = vec![(1, 2), (1, 3)];
     servers.turns(9);
     assert_eq!(servers.woken(), [0; 0], "not yet");
@@ -146,11 +146,11 @@ fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
     );
     servers.detector(2).wake_up(GROUP);
 
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.cuts = vec![(3, 1), (3, 2)];
     servers.turns(11);
     assert_eq!(servers.woken(), [1], "the other follower does not rely on server 3");
-    // The leader continues without this server, and falls asleep again.
+    // The leader continues without this server, and quiesces again.
     servers.detector(1).wake_up(GROUP);
     let members = [(NodeId(2), true), (NodeId(3), true)];
     assert!(!servers.detector(1).may_leader_quiesce(NOTICE, &members, None));
@@ -164,19 +164,19 @@ fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
 
 #[test]
 fn a_process_that_is_replaced_quickly_counts_as_dead() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.restart(1);
     servers.turn();
     assert_eq!(servers.woken(), [2, 3]);
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.restart(3);
     servers.turn();
     assert_eq!(servers.woken(), [1, 2], "the new process has told them that it knows no leader");
 }
 
 #[test]
-fn a_beat_that_is_missing_wakes_those_who_may_have_missed_something() {
-    let mut servers = Servers::asleep();
+fn a_heartbeat_that_is_missing_wakes_those_who_may_have_missed_something() {
+    let mut servers = Servers::quiesced();
     servers.cuts = vec![(1, 2)];
     servers.detector(1).wake_up(GROUP);
     servers.turn();
@@ -187,9 +187,9 @@ fn a_beat_that_is_missing_wakes_those_who_may_have_missed_something() {
 }
 
 #[test]
-fn a_beat_that_comes_late_or_twice_changes_nothing() {
+fn a_heartbeat_that_comes_late_or_twice_changes_nothing() {
     let mut servers = Servers::new();
-    assert!(servers.leader_sleeps(1));
+    assert!(servers.leader_quiesces(1));
     let now = servers.now + BEAT;
     let heartbeats = servers.detector(1).turn(now, &mut QuiesceSignals::new());
     let (to, notice) = heartbeats[0].clone();
@@ -203,8 +203,8 @@ fn a_beat_that_comes_late_or_twice_changes_nothing() {
 }
 
 #[test]
-fn whatever_a_beat_says_it_is_taken_in() {
-    let mut servers = Servers::asleep();
+fn whatever_a_heartbeat_says_it_is_taken_in() {
+    let mut servers = Servers::quiesced();
     for (boot_id, number) in [(1, u64::MAX), (1, 0), (9, u64::MAX), (9, 0), (1, 1)] {
         servers.deliver(1, 2, &ServerHeartbeat { boot_id, number, ..ServerHeartbeat::default() });
     }
@@ -213,7 +213,7 @@ fn whatever_a_beat_says_it_is_taken_in() {
 
 #[test]
 fn a_process_that_stood_still_wakes_all_its_nodes() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.now += TIMEOUT;
     let now = servers.now;
     let mut calls = QuiesceSignals::new();
@@ -223,7 +223,7 @@ fn a_process_that_stood_still_wakes_all_its_nodes() {
 
 #[test]
 fn a_follower_that_hears_nothing_wakes_its_leader() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.detector(2).wake_up(GROUP);
     let members = || [1, 3].map(NodeId).into_iter();
     let at = |last| Some((Term(3), LogIndex(last)));
@@ -239,7 +239,7 @@ fn a_follower_that_hears_nothing_wakes_its_leader() {
 
 #[test]
 fn a_node_that_knows_no_leader_wakes_everybody() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     servers.detector(2).leave(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [0; 0], "the leader goes on without it");
@@ -249,7 +249,7 @@ fn a_node_that_knows_no_leader_wakes_everybody() {
 }
 
 #[test]
-fn a_leader_that_was_replaced_puts_nobody_to_sleep() {
+fn a_leader_that_was_replaced_puts_nobody_to_quiesce() {
     let mut servers = Servers::new();
     let newer = QuiesceNotice { term: Term(4), ..NOTICE };
     assert!(servers.detector(3).may_leader_quiesce(newer, &[(NodeId(1), true), (NodeId(2), true)], None));
@@ -261,7 +261,7 @@ fn a_leader_that_was_replaced_puts_nobody_to_sleep() {
 }
 
 #[test]
-fn what_is_too_much_for_one_beat_is_said_with_the_next_ones() {
+fn what_is_too_much_for_one_heartbeat_is_said_with_the_next_ones() {
     let mut detector = FailureDetector::new(1, TIMEOUT, Duration::ZERO);
     let member = [(NodeId(2), false)];
     let groups = 1..=10_000;
@@ -274,7 +274,7 @@ fn what_is_too_much_for_one_beat_is_said_with_the_next_ones() {
     }
     let mut told = Vec::new();
     for heartbeat in 1..=3 {
-        // The first groups have news again in every beat.
+        // The first groups have news again in every server heartbeat.
         (1..=100).for_each(|group| detector.wake_up(GroupId(group)));
         let heartbeats = detector.turn(BEAT * heartbeat, &mut QuiesceSignals::new());
         told.extend(heartbeats[0].1.quiesced.iter().map(|notice| notice.group.0));
@@ -285,9 +285,9 @@ fn what_is_too_much_for_one_beat_is_said_with_the_next_ones() {
     assert!(told.into_iter().eq(groups));
 }
 
-/// Whichever beats are lost, no follower sleeps for long while its leader is awake.
+/// Whichever server heartbeats are lost, no follower quiesces for long while its leader is awake.
 #[test]
-fn a_leader_that_is_awake_has_no_sleeping_followers_whatever_was_lost() {
+fn a_leader_that_is_awake_has_no_quiesced_followers_whatever_was_lost() {
     for seed in 0..500 {
         let mut random = Pcg64::seed_from_u64(seed);
         let mut servers = Servers::new();
@@ -303,7 +303,7 @@ fn a_leader_that_is_awake_has_no_sleeping_followers_whatever_was_lost() {
                     servers.detector(1).wake_up(GROUP);
                     is_quiesced[0] = false;
                 } else {
-                    is_quiesced[0] = servers.leader_sleeps(1);
+                    is_quiesced[0] = servers.leader_quiesces(1);
                 }
             }
             servers.turn();

@@ -205,7 +205,7 @@ impl ReplySender {
         }
     }
 
-    /// Notes that the command may take effect from now on. If the client is dropped after this, the outcome is unknown.
+    /// Records that the command may take effect from now on. If the client is dropped after this, the outcome is unknown.
     pub(crate) fn mark_in_doubt(&mut self) {
         self.is_in_doubt = true;
     }

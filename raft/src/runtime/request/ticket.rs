@@ -101,7 +101,7 @@ impl<T> Ticket<T> {
         }
     }
 
-    /// Notes that this thread has proposed the command of this ticket. Returns whether the thread will probably wait
+    /// Records that this thread has proposed the command of this ticket. Returns whether the thread will probably wait
     /// for the outcome at once, because it did so the last time.
     pub(crate) fn record_request_start(&self) -> bool {
         LAST_ASKED.set(Some(self.slot.begin));

@@ -24,7 +24,7 @@ const CALLED: u8 = 1;
 const RUNS: u8 = 2;
 
 impl RunState {
-    /// Notes that something was sent to the loop. If this returns `true`, the caller must have the loop run: it must
+    /// Records that something was sent to the loop. If this returns `true`, the caller must have the loop run: it must
     /// put the loop into a queue, or [begin](Self::begin) to run it.
     pub(crate) fn call(&self) -> bool {
         // This ordering ensures that the thread that runs the loop next sees what the caller has put into the loop's
@@ -109,7 +109,7 @@ impl<T> Queue<T> {
         item
     }
 
-    /// Notes that a worker has found other work and does not look for more.
+    /// Records that a worker has found other work and does not look for more.
     pub(crate) fn stop_looking(&self) {
         let mut state = self.state.lock();
         state.looking -= 1;

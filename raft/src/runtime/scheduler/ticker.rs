@@ -1,7 +1,7 @@
 //! The clock for all main loops: it calls each loop when its next tick is due, and so also detects workers that are
 //! stuck.
 //!
-//! Loops of sleeping nodes are removed from its list, so that thousands of them cost nothing. They are added again when
+//! Loops of quiesced nodes are removed from its list, so that thousands of them cost nothing. They are added again when
 //! their nodes wake up.
 
 use std::{
@@ -18,14 +18,14 @@ use crate::{
 /// Whether a loop is called in its ticks.
 #[derive(Default)]
 pub(crate) struct Ticks {
-    /// The loop needs no ticks, because its node is asleep.
+    /// The loop needs no ticks, because its node is quiesced.
     are_unwanted: AtomicBool,
     /// The loop was removed from the list because of that. Changes only while the list is locked.
     are_off: AtomicBool,
 }
 
 impl Ticks {
-    /// Notes whether the loop needs ticks. Only the thread that runs the loop may call this. Returns whether the loop
+    /// Records whether the loop needs ticks. Only the thread that runs the loop may call this. Returns whether the loop
     /// needs them again, and must be [resumed](TickScheduler::resume).
     pub(crate) fn want(&self, are_wanted: bool) -> bool {
         self.are_unwanted.swap(!are_wanted, Ordering::AcqRel) && are_wanted
@@ -76,7 +76,7 @@ impl TickScheduler {
         }
     }
 
-    /// Waits for the next tick, and returns the loops that must be called. If all nodes are asleep, this returns an
+    /// Waits for the next tick, and returns the loops that must be called. If all nodes are quiesced, this returns an
     /// empty list in each tick, so that the caller still notices stuck workers. Returns `None` after
     /// [`close`](Self::close).
     pub(crate) fn wait(&self, clock: &SystemClock) -> Option<Vec<Arc<dyn Runnable>>> {

@@ -100,7 +100,7 @@ impl<'a> Own<'a> {
         self.pool.queue.has_some() || !self.due.is_empty()
     }
 
-    /// Notes that a loop has postponed some work.
+    /// Records that a loop has postponed some work.
     pub(super) fn remember(&mut self, runnable: Arc<dyn Runnable>) {
         if self.postponing.is_empty() {
             self.until = self.now + POSTPONED;

@@ -50,8 +50,8 @@ pub struct NodeStatus {
     pub key_usage: Option<KeyUsage>,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,
-    /// Whether the node is asleep because its group is idle. The rest of the status is then from the time when it fell
-    /// asleep.
+    /// Whether the node is quiesced because its group is idle. The rest of the status is then from the time when it
+    /// quiesced.
     pub is_quiesced: bool,
     /// The time since the node last received a message from each other member, in whole ticks. A member from which it
     /// has never received one is missing.
@@ -131,7 +131,8 @@ pub struct MemberReport {
 }
 
 impl NodeStatus {
-    /// Returns whether anything has changed since `before` that [`Handle::status_changes`](super::Handle::status_changes) reports.
+    /// Returns whether anything has changed since `before` that
+    /// [`Handle::status_changes`](super::Handle::status_changes) reports.
     pub(super) fn differs_from(&self, before: &Self) -> bool {
         self.watched() != before.watched()
     }

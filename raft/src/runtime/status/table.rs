@@ -26,8 +26,8 @@ impl fmt::Display for NodeStatus {
             return write!(f, "{} {reason}", core.id);
         }
         let (last, committed, applied) = (core.last_index, core.hard_state.commit, core.applied);
-        let asleep = if self.is_quiesced { ", asleep" } else { "" };
-        write!(f, "{} ({}, term {}{asleep}): ", core.id, core.role, core.hard_state.term)?;
+        let quiesced = if self.is_quiesced { ", quiesced" } else { "" };
+        write!(f, "{} ({}, term {}{quiesced}): ", core.id, core.role, core.hard_state.term)?;
         write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
         self.write_members(f)?;
         self.problems().iter().try_for_each(|problem| write!(f, "\n  ! {problem}"))

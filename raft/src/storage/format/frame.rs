@@ -179,7 +179,7 @@ pub(crate) struct EntryHead {
     data: u32,
     pub(crate) id: EntryId,
     context: u32,
-    /// The kind of the entry, or `None` if this is the frame's note.
+    /// The kind of the entry, or `None` if this is the frame's metadata record.
     kind: Option<EntryKind>,
 }
 
@@ -194,7 +194,7 @@ impl EntryHead {
         Self { checksum: 0, data, id: entry.id, context, kind: Some(entry.kind()) }
     }
 
-    /// Returns the header of a note with the given size.
+    /// Returns the header of a metadata record with the given size.
     fn of_metadata(bytes: usize) -> Self {
         let data = u32::try_from(bytes).unwrap_or(u32::MAX);
         Self { checksum: 0, data, id: EntryId::ZERO, context: 0, kind: None }
@@ -247,7 +247,7 @@ impl EntryHead {
         checksum(seed, &bytes[4..]) == self.checksum
     }
 
-    /// Returns the entry that is encoded in `bytes`, without copying its payload. Returns `None` for a note.
+    /// Returns the entry that is encoded in `bytes`, without copying its payload. Returns `None` for a metadata record.
     pub(crate) fn entry(&self, bytes: &bytes::Bytes) -> Option<Entry> {
         let data = Self::BYTES + self.context as usize;
         let context = Context::new(bytes.slice(Self::BYTES..data));

@@ -23,12 +23,12 @@ pub(crate) struct GroupDescription {
 pub(crate) enum FrameMetadata {
     /// The description of the group, in frames that set the beginning of its log.
     GroupDescription(GroupDescription),
-    /// The removed replicas, which must never be created again. All other frames with a note use this one.
+    /// The removed replicas, which must never be created again. All other frames with a metadata record use this one.
     Removed(Vec<(GroupId, NodeId)>),
 }
 
 impl FrameMetadata {
-    /// Returns the size of the encoded note.
+    /// Returns the size of the encoded metadata record.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::GroupDescription(GroupDescription { membership, .. }) => {
@@ -56,7 +56,7 @@ impl FrameMetadata {
         }
     }
 
-    /// Decodes the note of a frame with this purpose, or returns `None` if it is invalid.
+    /// Decodes the metadata record of a frame with this purpose, or returns `None` if it is invalid.
     pub(crate) fn take(purpose: FramePurpose, bytes: &[u8]) -> Option<Self> {
         match purpose {
             FramePurpose::Compact(_) | FramePurpose::Install(_) => {

@@ -100,7 +100,7 @@ impl<'a> Scan<'a> {
         &self.entries
     }
 
-    /// Returns the note of the last frame that was read.
+    /// Returns the metadata record of the last frame that was read.
     pub(crate) const fn take_metadata(&mut self) -> Option<FrameMetadata> {
         self.metadata.take()
     }

@@ -1,9 +1,9 @@
 //! Work that must not delay commits: preparing the next segment, and removing files that are no longer needed.
 //!
-//! When the current segment is half full, the housekeeper makes sure that a spare file is ready to become the next one.
-//! If the disk is full, making the spare file fails at this point, while the current segment still has room. The
-//! housekeeper does not start earlier, because filling a whole new file with zeros is expensive. Until then, an old
-//! segment may become free, which can be reused without that.
+//! When the current segment is half full, the background worker makes sure that a spare file is ready to become the
+//! next one. If the disk is full, making the spare file fails at this point, while the current segment still has room.
+//! The background worker does not start earlier, because filling a whole new file with zeros is expensive. Until then,
+//! an old segment may become free, which can be reused without that.
 
 use std::{
     collections::VecDeque,
@@ -42,7 +42,7 @@ pub(crate) struct BackgroundWorker {
     thread: Option<JoinHandle<()>>,
 }
 
-/// A task of the housekeeper.
+/// A task of the background worker.
 enum Task {
     /// Make a spare file.
     Prepare,
@@ -72,8 +72,8 @@ struct Spares {
 }
 
 impl BackgroundWorker {
-    /// Creates the housekeeper. `ready` are the spare files that were found when the log was opened. `next_number` is a
-    /// number that no existing file has.
+    /// Creates the background worker. `ready` are the spare files that were found when the log was opened.
+    /// `next_number` is a number that no existing file has.
     pub(crate) fn new(
         shared: Arc<Shared>,
         segment_bytes: u64,
@@ -92,7 +92,7 @@ impl BackgroundWorker {
         let (tasks, receiver) = unbounded();
         let working = Working(Arc::clone(&runner));
         let work = move || receiver.iter().for_each(|order| working.0.execute(order));
-        let spawned = thread::Builder::new().name("log housekeeping".to_owned()).spawn(work);
+        let spawned = thread::Builder::new().name("log-background".to_owned()).spawn(work);
         let thread = spawned.context("start a thread for", &runner.shared.directory)?;
         Ok(Self { runner, tasks: Some(tasks), thread: Some(thread) })
     }

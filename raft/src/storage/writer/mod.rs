@@ -159,7 +159,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Hands the segments that the log no longer needs to the housekeeper.
+    /// Hands the segments that the log no longer needs to the background worker.
     fn retire_segments(&mut self) {
         let first = self.groups.first_segment();
         let needed = self.segments.iter().position(|segment| segment.sequence >= first);

@@ -56,8 +56,8 @@ pub(crate) struct SegmentGc {
 }
 
 impl LogWriter {
-    /// Does the same as [`reserve_space`](Self::reserve_space). Also stages some of the data that has to be written again, so
-    /// that it shares a flush with the new frame.
+    /// Does the same as [`reserve_space`](Self::reserve_space). Also stages some of the data that has to be written
+    /// again, so that it shares a flush with the new frame.
     pub(crate) fn reserve_space_and_collect(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
         self.reserve_space(bytes, reserve)?;
         // A group's data is copied from its durable state, so no earlier frame of the group may be staged.

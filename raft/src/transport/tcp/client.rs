@@ -1,8 +1,8 @@
 //! Callers that are not nodes: clients, and servers that do not belong to the cluster yet.
 //!
-//! Visitors connect to the same port as the nodes, and prove in the same way that they belong to the cluster. The
-//! transport does not read their requests. It passes each connection to a [`ClientAcceptor`], with a non-blocking socket, so
-//! that one thread can serve many visitors.
+//! Clients connect to the same port as the nodes, and prove in the same way that they belong to the cluster. The
+//! transport does not read their requests. It passes each connection to a [`ClientAcceptor`], with a non-blocking
+//! socket, so that one thread can serve many clients.
 
 use std::{io, time::Duration};
 
@@ -19,17 +19,17 @@ use super::{
 };
 use crate::consensus::NodeId;
 
-/// Serves visitors.
+/// Serves clients.
 pub(crate) trait ClientAcceptor: Send + Sync {
-    /// Accepts a new visitor. Must not block.
+    /// Accepts a new client. Must not block.
     fn accept(&self, visitor: ClientConnection);
 
     /// Returns whether the transport was told all [predecessors](super::TcpTransport::supersede) of the cluster. Until
-    /// then, visitors that expect another cluster are asked to try again later.
+    /// then, clients that expect another cluster are asked to try again later.
     fn knows_predecessors(&self) -> bool;
 }
 
-/// The connection of a visitor, after the handshake.
+/// The connection of a client, after the handshake.
 pub(crate) struct ClientConnection {
     /// The socket, which is non-blocking.
     pub(crate) socket: Socket,
@@ -46,7 +46,7 @@ impl ClientConnection {
     }
 }
 
-/// A connection that this process has made to a server as a visitor.
+/// A connection that this process has made to a server as a client.
 pub(crate) struct ServerConnection {
     pub(crate) reading: Reading,
     pub(crate) writing: Writing,

@@ -41,7 +41,7 @@ pub enum Kind {
     SnapshotEnd = 9,
     /// The address at which the caller can be reached.
     Address = 10,
-    /// A request of a visitor, such as a client.
+    /// A request of a client, or of a server that has not joined yet.
     Request = 11,
     /// The answer to a `Request`.
     Answer = 12,

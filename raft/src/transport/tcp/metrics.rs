@@ -86,7 +86,8 @@ fn describe_transport(transport: &TransportStatistics, page: &mut Page<'_>) {
     let refused = |reason: &ConnectionRefusal| (reason.name(), transport.refused(*reason));
     page.counters("quorate_tcp_incoming_refused", help, "reason", ConnectionRefusal::ALL.iter().map(refused));
     let help = "Connections that were closed because there were too many of their kind";
-    let crowded = [("strangers", transport.unauthenticated_closed), ("peers", transport.connections_refused)];
+    let crowded =
+        [("unauthenticated", transport.unauthenticated_closed), ("peers", transport.connections_refused)];
     page.counters("quorate_tcp_unauthenticated_closed", help, "kind", crowded);
     let help =
         "Messages that were dropped because no inbox was attached, or because the node has no known address";

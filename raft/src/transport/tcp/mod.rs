@@ -5,12 +5,12 @@
 //! - Connections are used in one direction. Each node opens a connection to each peer to send messages, and receives
 //!   messages on the connections that its peers open. So the nodes never have to choose between two connections, and a
 //!   node that can only connect, or only accept connections, still works in one direction. The other direction of a
-//!   connection only carries the answer to the greeting and the answers to pings.
+//!   connection only carries the answer to the hello and the answers to pings.
 //! - Both sides check the version of the protocol, the cluster, the node, and the incarnation of its storage
 //!   ([`Identity`]). If a node comes back with an empty disk under its old id, all peers that have met it before refuse
 //!   it. They remember it across their own restarts in the file [`TcpOptions::incarnations`]. A peer that has never
 //!   been connected to the node cannot notice the loss, so give a node with an empty disk a new id in any case.
-//! - Each process chooses a random number when it starts, and sends it in its greetings. If two processes alternately
+//! - Each process chooses a random number when it starts, and sends it in its hellos. If two processes alternately
 //!   connect with the id and the storage of the same node, somebody has started a copy of its data directory. This is
 //!   dangerous, because together they could vote twice. All peers then log an error, and accept neither process until
 //!   one of them is stopped.
@@ -223,7 +223,7 @@ impl TcpTransport {
         Self::listen(listen, identity, options, &logger)
     }
 
-    /// Creates a transport that only accepts visitors, for a server that does not know yet which node it will be.
+    /// Creates a transport that only accepts clients, for a server that does not know yet which node it will be.
     pub(crate) fn bind_for_clients(
         listen: impl ToSocketAddrs,
         options: TcpOptions,

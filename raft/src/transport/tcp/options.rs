@@ -111,7 +111,8 @@ pub struct TcpOptions {
     /// answer even if it does not know this node yet, or knows an old address.
     pub address: Option<String>,
 
-    /// A secret that only the nodes of the cluster know. This is the simplest way to keep strangers out. Default: none.
+    /// A secret that only the nodes of the cluster know. This is the simplest way to keep unauthorized callers out.
+    /// Default: none.
     ///
     /// With a secret, all connections between nodes are encrypted and authenticated.
     pub secret: Option<Secret>,

@@ -25,7 +25,7 @@ macro_rules! reasons {
                 match self { $(Self::$variant => $label,)+ }
             }
 
-            /// Returns the number of the reason, which is used in greetings and for counting.
+            /// Returns the number of the reason, which is used in hellos and for counting.
             pub(super) const fn code(self) -> u8 {
                 match self { $(Self::$variant => $code,)+ }
             }
@@ -34,7 +34,7 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Why a connection was refused or failed. The numbers are those in the answer to a greeting.
+    /// Why a connection was refused or failed. The numbers are those in the answer to a hello.
     ConnectionRefusal {
         /// Nothing answers at the address.
         Unanswered = 0 "unanswered",
@@ -46,7 +46,7 @@ reasons! {
         Silent = 3 "silent",
         /// The other side does not speak this protocol.
         Foreign = 4 "foreign",
-        /// The greeting was damaged on the network.
+        /// The hello was damaged on the network.
         Damaged = 5 "damaged",
         /// The releases support no common version of the protocol.
         Version = 6 "version",
@@ -57,11 +57,11 @@ reasons! {
         /// The node has lost its data.
         Incarnation = 9 "incarnation",
         /// The node's incarnation could not be stored.
-        IncarnationNotSaved = 10 "unremembered",
+        IncarnationNotSaved = 10 "incarnation_not_saved",
         /// The node did not prove its identity.
         Certificate = 11 "certificate",
         /// Two processes run with the node's id and data.
-        DuplicateNode = 12 "twins",
+        DuplicateNode = 12 "duplicate_node",
         /// The nodes have different secrets.
         Secret = 13 "secret",
         /// The nodes use different protections. For example, only one of them uses a secret or TLS.
@@ -90,7 +90,7 @@ reasons! {
 }
 
 impl ConnectionRefusal {
-    /// Returns the reason with this number, from the answer to a greeting.
+    /// Returns the reason with this number, from the answer to a hello.
     pub(super) fn of(code: u8) -> Self {
         Self::ALL.iter().copied().find(|reason| reason.code() == code).unwrap_or(Self::Unknown)
     }
@@ -207,7 +207,7 @@ pub struct PeerStatistics {
     pub failed_attempts: u64,
     /// The number of messages that were sent to the peer, without snapshots.
     pub messages_sent: u64,
-    /// The number of bytes that were sent to the peer, including snapshots but not greetings.
+    /// The number of bytes that were sent to the peer, including snapshots but not hellos.
     pub bytes_sent: u64,
     /// The number of messages that were received from the peer, without snapshots.
     pub messages_received: u64,

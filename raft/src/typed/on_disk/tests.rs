@@ -62,7 +62,7 @@ impl OnDiskStateMachine for Lines {
     }
 }
 
-/// Opens the state machine as a node does. Also returns the note that it finds.
+/// Opens the state machine as a node does. Also returns the metadata that it finds.
 fn open(states: &Path, node: u64) -> (DurableMachine<Lines>, Option<Vec<u8>>) {
     let place = States::new(Arc::new(LocalFileSystem), states.to_owned()).place(GroupId(7), NodeId(node));
     let mut machine = DurableMachine::begin(OnDisk::new(Lines::open), place).unwrap();

@@ -13,7 +13,7 @@ use crate::runtime::cluster::{Journal, options, outcome};
 
 const GROUPS: u32 = 20;
 
-/// Notes on which thread it writes.
+/// Records on which thread it writes.
 struct Disk<W> {
     inner: W,
     threads: Arc<Mutex<Vec<String>>>,

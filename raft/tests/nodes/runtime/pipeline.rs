@@ -307,7 +307,7 @@ fn a_state_machine_that_falls_behind_is_handed_no_more_than_is_allowed() {
     parts.config.max_applying_bytes = 1;
     let node = parts.start_alone();
     let handle = node.handle();
-    // The blank entry of its term is applied before this.
+    // The no-op entry of its term is applied before this.
     assert_eq!(outcome(handle.propose("x")), Outcome::Applied(1));
     parts.machine.gate.close();
     let first = handle.propose("x");

@@ -83,7 +83,7 @@ fn something_else_at_the_address_is_not_taken_for_the_peer() {
     station.transport.set_peer(NodeId(2), address);
     eventually("it is refused", || {
         let refused = |reason| station.peer(2).refused(reason);
-        // It closes with our greeting unread, which may overtake what it has said.
+        // It closes with our hello unread, which may overtake what it has said.
         (refused(ConnectionRefusal::Foreign) + refused(ConnectionRefusal::Broken) > 0).then_some(())
     });
     assert!(!station.peer(2).is_connected);

@@ -1,4 +1,4 @@
-//! Groups that three servers share, and that sleep when they have nothing to do.
+//! Groups that three servers share, and that quiesce when they have nothing to do.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -31,12 +31,12 @@ struct Servers {
 }
 
 impl Servers {
-    /// Three servers whose groups sleep.
-    fn asleep() -> Self {
+    /// Three servers whose groups quiesce.
+    fn quiesced() -> Self {
         let workers = Workers::new(2).unwrap();
         let mut servers = Self { workers, servers: BTreeMap::new(), storages: BTreeMap::new(), lives: 0 };
         SERVERS.into_iter().for_each(|id| servers.start(id));
-        servers.wait_for_sleep();
+        servers.wait_for_quiesce();
         servers
     }
 
@@ -69,8 +69,8 @@ impl Servers {
         self.servers.values().flat_map(|server| server.nodes.values()).map(Node::handle)
     }
 
-    fn wait_for_sleep(&self) {
-        eventually("all sleep", || self.handles().all(|node| node.status().is_quiesced).then_some(()));
+    fn wait_for_quiesce(&self) {
+        eventually("all quiesce", || self.handles().all(|node| node.status().is_quiesced).then_some(()));
     }
 
     /// Proposes in a group, on any server, until it is applied.
@@ -98,25 +98,25 @@ fn groups() -> impl Iterator<Item = GroupId> {
 }
 
 #[test]
-fn groups_that_sleep_count_no_time_until_they_are_wanted() {
-    let servers = Servers::asleep();
+fn groups_that_quiesce_count_no_time_until_they_are_wanted() {
+    let servers = Servers::quiesced();
     let ticks = || servers.handles().map(|node| node.status().counters.ticks).sum::<u64>();
     // A machine that is held up may take a server for dead, and wake its groups.
     eventually("no node is ticked", || {
         let before = ticks();
-        thread::sleep(Duration::from_millis(300));
+        thread::quiesce(Duration::from_millis(300));
         (ticks() == before).then_some(())
     });
     groups().for_each(|group| servers.apply(group, b"a"));
-    servers.wait_for_sleep();
+    servers.wait_for_quiesce();
 }
 
 #[test]
 fn groups_wake_up_when_a_server_dies_and_when_it_comes_back() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     drop(servers.servers.remove(&2));
     groups().for_each(|group| servers.apply(group, b"without it"));
-    servers.wait_for_sleep();
+    servers.wait_for_quiesce();
     servers.start(2);
     for group in groups() {
         let has_all = || {
@@ -125,24 +125,24 @@ fn groups_wake_up_when_a_server_dies_and_when_it_comes_back() {
         };
         eventually("it catches up", || has_all().then_some(()));
     }
-    servers.wait_for_sleep();
+    servers.wait_for_quiesce();
 }
 
 #[test]
 fn a_leader_that_stops_while_its_server_goes_on_is_replaced() {
-    let mut servers = Servers::asleep();
+    let mut servers = Servers::quiesced();
     let group = GroupId(3);
     let leader = servers.leader(group);
     // Dropped, it does not hand leadership on.
     drop(servers.servers.get_mut(&leader).unwrap().nodes.remove(&group));
     servers.apply(group, b"after it");
     servers.start_node(leader, group);
-    servers.wait_for_sleep();
+    servers.wait_for_quiesce();
 }
 
 #[test]
-fn a_leader_that_sleeps_wakes_up_for_its_guard() {
-    let servers = Servers::asleep();
+fn a_leader_that_quiesces_wakes_up_for_its_guard() {
+    let servers = Servers::quiesced();
     let group = GroupId(5);
     let node = servers.servers[&servers.leader(group)].nodes[&group].handle();
     assert!(matches!(node.leadership().next(), Some(LeadershipChange::Started(_))));

@@ -124,7 +124,7 @@ fn a_stranger_who_repeats_what_a_node_has_said_is_not_let_in() {
     caller.transport.set_peer(NodeId(1), listener.local_addr().unwrap().to_string());
     let mut recorded = vec![0; 64];
     listener.accept().unwrap().0.read_exact(&mut recorded).unwrap();
-    // Behind it something as long as a greeting that is encrypted.
+    // Behind it something as long as a hello that is encrypted.
     recorded.extend([0, 80]);
     recorded.resize(recorded.len() + 80, 7);
     let said = until_closed(stranger(&station, &recorded));

@@ -87,7 +87,7 @@ fn j17_newer_snapshot_after_a_broken_off_one() {
     let mut newer = snapshot_of(2, 1, 9);
     newer.term = Term(2);
     let came = eventually("it comes", || {
-        // It may find the first one still under way, and be left out.
+        // It may find the first one still in progress, and be left out.
         one.send(newer.clone());
         two.record(|record| arrived(record, 1, 2))
     });

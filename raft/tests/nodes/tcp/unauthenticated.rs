@@ -18,7 +18,7 @@ use crate::tcp::{
     wait::eventually,
 };
 
-/// The bytes of a greeting, as the table has them.
+/// The bytes of a hello, as the table has them.
 #[derive(Clone, Copy)]
 pub(crate) struct Hello {
     pub(crate) version: u16,

@@ -24,7 +24,7 @@ use simulations::{
 
 use super::{number_of_seeds, replay};
 
-/// The maximum length of the storms in this test. `cargo simulate` uses those of the profiles.
+/// The maximum length of the fault phases in this test. `cargo simulate` uses those of the profiles.
 const STORM: Duration = Duration::from_secs(12);
 
 /// Plans that once caused a violation, with a description of it. They make sure that the bugs do not return.
@@ -74,22 +74,22 @@ const CHANGE_IS_REPORTED_TOO_EARLY: &str = "nobody was elected after a change th
 const STRANGER_ENDS_ELECTIONS: &str = "one message of a non-member ended all elections";
 
 /// A state machine applied an entry and answered a read. Then its disk was full, in the same turn, and the node stopped.
-/// The observer took the answer for one of a node that had applied nothing.
+/// The checker took the answer for one of a node that had applied nothing.
 const ANSWERED_BEFORE_IT_FAILED: &str =
-    "the observer did not know what a state machine had applied before it failed";
+    "the checker did not know what a state machine had applied before it failed";
 
 /// A thrifty leader left out some heartbeats, and the delay of the others varied. Its followers thought that they had
-/// missed heartbeats, and woke the leader whenever it had fallen asleep.
-const THRIFTY_GROUPS_NEVER_SLEEP: &str = "an idle group of a thrifty leader never slept on a slow network";
+/// missed heartbeats, and woke the leader whenever it had quiesced.
+const THRIFTY_GROUPS_NEVER_SLEEP: &str = "an idle group of a thrifty leader never quiesced on a slow network";
 
 /// The leader's heartbeats were rare. So its followers thought that they had missed some before they were told that it
-/// had fallen asleep, and woke it.
-const SLEEPERS_MISS_RARE_HEARTBEATS: &str = "an idle group with rare heartbeats never slept for long";
+/// had quiesced, and woke it.
+const SLEEPERS_MISS_RARE_HEARTBEATS: &str = "an idle group with rare heartbeats never quiesced for long";
 
-/// A disk had been full for a while. The node checks for free space more and more rarely, but the observer expected it
+/// A disk had been full for a while. The node checks for free space more and more rarely, but the checker expected it
 /// to continue at once when there was some.
 const FULL_DISK_IS_NOTICED_LATE: &str =
-    "the observer expected a node to notice at once that its disk had space";
+    "the checker expected a node to notice at once that its disk had space";
 
 /// A server had moved to another address, and told the others when it connected to them. One of them then had the
 /// directory confirmed for the first time. It still contained the old address, and the server used that one from then on.
@@ -115,7 +115,7 @@ const LOSS_IS_FORGOTTEN: &str = "a node voted again after a restart, though it h
 /// index only counts up to where an append has shown that the logs are equal.
 const RESTORED_ENTRIES: &str = "a restored node took another entry for the committed one";
 
-/// Returns the plan of a case with a shorter storm.
+/// Returns the plan of a case with a shorter fault phase.
 fn short(case: Case) -> Plan {
     let mut plan = case.plan();
     plan.fault_phase = plan.fault_phase.min(STORM);
@@ -124,7 +124,7 @@ fn short(case: Case) -> Plan {
     plan
 }
 
-/// Describes a violation, with the command that carries out the same plan and shows it.
+/// Describes a violation, with the command that executes the same plan and shows it.
 fn story(violation: &Violation, plan: &Plan) -> String {
     format!("{violation}\n  run it again: {}", replay(plan))
 }

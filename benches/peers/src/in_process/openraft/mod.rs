@@ -108,7 +108,7 @@ impl Cluster {
         Ok(Self { nodes, leader, of_nodes, of_client })
     }
 
-    /// One client keeps the commands of `case` under way for about so long.
+    /// One client keeps the commands of `case` in progress for about so long.
     pub(super) fn load(&self, client: Client, case: Case, time: Duration) -> Result<Load, Failure> {
         let leader = self.leader.clone();
         let load = async move {
@@ -197,7 +197,7 @@ async fn start() -> Result<Vec<Raft>, Failure> {
     Ok(nodes)
 }
 
-/// Keeps `batches` batches of `size` commands under way: waits for the oldest, and proposes another.
+/// Keeps `batches` batches of `size` commands in progress: waits for the oldest, and proposes another.
 async fn load_in_batches(leader: Raft, batches: usize, size: usize, time: Duration) -> Result<Load, Failure> {
     let mut under_way = VecDeque::with_capacity(batches);
     let mut load = Load::begin()?;
@@ -217,7 +217,7 @@ async fn load_in_batches(leader: Raft, batches: usize, size: usize, time: Durati
     Ok(load.ended(now))
 }
 
-/// Keeps so many commands under way: waits until one is done, takes all that are, and proposes as many anew.
+/// Keeps so many commands in progress: waits until one is done, takes all that are, and proposes as many anew.
 async fn load(leader: Raft, outstanding: usize, time: Duration) -> Result<Load, Failure> {
     let (told, mut outcomes) = unbounded_channel();
     let mut load = Load::begin()?;

@@ -75,8 +75,8 @@ impl Raft {
         if size > max { Err(ProposeError::TooLarge { size, max }) } else { Ok(()) }
     }
 
-    // Always inlined, as `reserve_uncommitted_bytes` and `InMemoryLog::push` are. This saves 2 % of the instructions for an entry in large
-    // batches.
+    // Always inlined, as `reserve_uncommitted_bytes` and `InMemoryLog::push` are. This saves 2 % of the instructions
+    // for an entry in large batches.
     #[inline(always)]
     fn append_proposal(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
         self.reserve_uncommitted_bytes(proposal.size())?;

@@ -42,7 +42,7 @@ impl Raft {
         if pending < self.config.max_pending_reads { Ok(()) } else { Err(ReadError::Busy { pending }) }
     }
 
-    /// The number of reads that are under way, including those that a leader handles for its followers.
+    /// The number of reads that are in progress, including those that a leader handles for its followers.
     pub(crate) fn pending_reads(&self) -> usize {
         self.reads.len() + self.role.as_leader().map_or(0, |leader| leader.reads.len())
     }
@@ -135,7 +135,7 @@ impl Raft {
         self.replicate_to_reader(reader, index);
     }
 
-    /// Notes that the reader needs the log up to `index`.
+    /// Records that the reader needs the log up to `index`.
     fn replicate_to_reader(&mut self, reader: NodeId, index: LogIndex) {
         if let Some(progress) = self.role.progress_mut(reader) {
             progress.contact.on_read(index);

@@ -1,4 +1,4 @@
-//! The reads that are under way on a node.
+//! The reads that are in progress on a node.
 
 use std::collections::VecDeque;
 
@@ -50,7 +50,7 @@ pub(crate) enum Reader {
 }
 
 impl LeaderReads {
-    /// The number of reads that are under way.
+    /// The number of reads that are in progress.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len() + self.early.len()
     }
@@ -188,7 +188,7 @@ impl LeaderReads {
         Echo::of_round(self.round)
     }
 
-    /// The reads of this node's own clients that are under way.
+    /// The reads of this node's own clients that are in progress.
     pub(crate) fn local_ids(&self) -> impl Iterator<Item = ReadId> {
         let asked = self.waiting.iter().map(|read| &read.asked).chain(&self.early);
         asked.filter_map(|asked| match &asked.reader {

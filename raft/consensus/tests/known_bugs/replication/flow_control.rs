@@ -53,7 +53,7 @@ fn commands_that_are_proposed_together_are_accepted_together_or_not_at_all() {
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
 }
 
-/// An earlier version of this library had this bug: the size of the blank entry at the beginning of a term was
+/// An earlier version of this library had this bug: the size of the no-op entry at the beginning of a term was
 /// subtracted without having been added.
 #[test]
 fn h1_blank_entry_is_no_proposal() {

@@ -111,7 +111,7 @@ fn candidate_waits_a_whole_timeout_before_it_stands_again() {
     assert_eq!(cluster.term(1), 2);
 }
 
-/// Leaders: a new leader informs all other servers immediately. Deviation: it sends the append of its blank entry
+/// Leaders: a new leader informs all other servers immediately. Deviation: it sends the append of its no-op entry
 /// instead of an empty one.
 #[test]
 fn new_leader_tells_everybody_at_once() {

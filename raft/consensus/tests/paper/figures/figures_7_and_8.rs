@@ -82,7 +82,7 @@ fn figure_7_leader_is_elected_by_those_not_ahead_of_it() {
     cluster.assert_agreement();
 }
 
-/// (a): S1 leads term 2, and has replicated its entry to S2. This is the blank entry at the beginning of the term.
+/// (a): S1 leads term 2, and has replicated its entry to S2. This is the no-op entry at the beginning of the term.
 fn frame_a() -> Cluster {
     let mut cluster = Cluster::with_logs_and_config(&[&[1], &[1], &[1], &[1], &[1]], |config| {
         (config.pre_vote, config.check_quorum) = (false, false);

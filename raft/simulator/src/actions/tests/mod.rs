@@ -17,7 +17,7 @@ use super::super::{
 };
 use quorate::NodeId;
 
-/// A time long after every storm.
+/// A time long after every fault phase.
 const FOR_EVER: Duration = Duration::from_secs(100_000);
 
 fn seconds(seconds: u64) -> Duration {
@@ -39,7 +39,7 @@ fn plan(voters: u64, actions: impl IntoIterator<Item = (u64, Action)>) -> Plan {
     plan
 }
 
-/// Carries out a plan, and checks that there is no violation.
+/// Executes a plan, and checks that there is no violation.
 fn execute(plan: Plan) -> Report {
     let report = run(plan, Adding::new(), true);
     assert_eq!(report.violation, None, "{}", report.trace);

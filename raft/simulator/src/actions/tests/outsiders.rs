@@ -1,4 +1,4 @@
-//! Tests with strangers, with disks that were replaced, and with operators who rely on reports.
+//! Tests with non-members, with disks that were replaced, and with operators who rely on reports.
 
 use super::{
     super::super::{

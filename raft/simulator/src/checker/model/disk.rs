@@ -26,7 +26,7 @@ pub(crate) struct Disk {
 pub(crate) struct Contents {
     pub(crate) hard_state: HardState,
     pub(crate) log: Log,
-    /// The last entry of the snapshot that is in force.
+    /// The last entry of the snapshot that is in effect.
     pub(crate) snapshot: EntryId,
 }
 
@@ -104,17 +104,17 @@ impl Disk {
         self.pending.is_empty()
     }
 
-    /// Notes a write that a driver has requested.
+    /// Records a write that a driver has requested.
     pub(crate) fn stage(&mut self, write: Option<Write>) {
         self.pending.extend(write);
     }
 
-    /// Notes that the disk has begun all requested writes.
+    /// Records that the disk has begun all requested writes.
     pub(crate) fn begin(&mut self) {
         self.begun = self.pending.len();
     }
 
-    /// Notes that `readys` more `Ready`s were written, and whether the requested snapshot came into force. Returns up
+    /// Records that `readys` more `Ready`s were written, and whether the requested snapshot came into force. Returns up
     /// to where the log is durable, if that has changed.
     pub(crate) fn finish(&mut self, readys: u64, is_compacted: bool) -> Option<LogIndex> {
         let before = self.durable.log.last();
@@ -143,7 +143,7 @@ impl Disk {
         (last != before).then_some(last.index)
     }
 
-    /// Notes that the process has ended. Writes that were not begun will never happen.
+    /// Records that the process has ended. Writes that were not begun will never happen.
     pub(crate) fn stop(&mut self) {
         self.pending.truncate(self.begun);
     }

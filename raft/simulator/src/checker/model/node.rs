@@ -20,7 +20,7 @@ pub(crate) struct Observed {
     pub(crate) log: Log,
     /// The changes of membership in its log that it does not know to be committed.
     pub(crate) changes: Vec<LogIndex>,
-    /// The last snapshot that it has received from a leader. The membership in the snapshot is in force at once.
+    /// The last snapshot that it has received from a leader. The membership in the snapshot is in effect at once.
     pub(crate) installed: LogIndex,
     /// The last entry that was given out to be applied.
     pub(crate) handed_out: EntryId,
@@ -41,7 +41,7 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    /// Returns the entry up to which changes of membership are in force.
+    /// Returns the entry up to which changes of membership are in effect.
     pub(crate) fn effective(&self) -> LogIndex {
         self.handed_out.index.max(self.installed)
     }

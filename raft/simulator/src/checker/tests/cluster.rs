@@ -1,4 +1,4 @@
-//! A cluster whose nodes report to an observer whatever a test says.
+//! A cluster whose nodes report to an checker whatever a test says.
 
 use std::collections::BTreeMap;
 
@@ -120,7 +120,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets a node request a write, which is not carried out yet.
+    /// Lets a node request a write, which is not executed yet.
     pub(super) fn stage(&mut self, id: u64, job: WriteJob) -> Result<(), BrokenGuarantee> {
         let written = if let WriteJob::Write(ready) = &job { ready.hard_state } else { None };
         let (before, role) = (self.state_of(id), self.role_of(id));

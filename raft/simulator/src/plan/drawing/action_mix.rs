@@ -46,7 +46,7 @@ pub(super) enum Kind {
 
 /// The actions of a profile.
 pub(super) struct ActionMix {
-    /// The minimum and maximum length of the storm.
+    /// The minimum and maximum length of the fault phase.
     pub(super) fault_phase: (Duration, Duration),
     /// The minimum and maximum number of actions.
     pub(super) actions: (u64, u64),

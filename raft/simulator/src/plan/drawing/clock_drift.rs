@@ -65,7 +65,7 @@ impl Clocks {
 /// Returns the greatest r in millionths, for this election timeout.
 fn lease_rate_max(election_ticks: u32) -> i32 {
     let (lease, timeout) = (f64::from(election_ticks) * 0.75 + 2.0, f64::from(election_ticks) - 2.0);
-    // This follows from (1 + r) / (1 - r) < patience / lease.
+    // This follows from (1 + r) / (1 - r) < timeout / lease.
     let rate = (timeout - lease) / (timeout + lease);
     #[expect(clippy::cast_possible_truncation, reason = "less than a million")]
     let millionths = (rate.max(0.0) * 1e6) as i32;

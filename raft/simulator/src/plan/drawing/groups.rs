@@ -16,12 +16,12 @@ use quorate::NodeId;
 const SEVERAL: u32 = 150;
 /// The maximum number of groups besides the first.
 const GROUPS_MAX: usize = 3;
-/// How many of a thousand groups are created during the storm, and how many are removed during it.
+/// How many of a thousand groups are created during the fault phase, and how many are removed during it.
 const BEGUN_LATER: u32 = 400;
 const REMOVED: u32 = 350;
 /// How often the nodes of a group move at most.
 const MOVES_MAX: u64 = 4;
-/// How many of a thousand plans have a leader that is down during the whole storm.
+/// How many of a thousand plans have a leader that is down during the whole fault phase.
 const ABSENCES: u32 = 200;
 /// The maximum number of clients of each group. Most groups have little to do.
 const CLIENTS_MAX: usize = 2;
@@ -141,7 +141,7 @@ fn draw_absence(plan: &mut Plan, random: &mut Random) {
     }
 }
 
-/// Chooses when groups are created and removed, for those that do not exist during the whole storm.
+/// Chooses when groups are created and removed, for those that do not exist during the whole fault phase.
 fn draw_lives(plan: &mut Plan, random: &mut Random) {
     for group in 1..=plan.groups.len() {
         let middle = random.duration(Duration::ZERO, plan.fault_phase);

@@ -9,7 +9,7 @@ use quorate::NodeId;
 /// The maximum number of voters.
 const VOTERS_MAX: usize = 7;
 const LEARNERS_MAX: usize = 3;
-/// Ids from here on are only used by strangers.
+/// Ids from here on are only used by non-members.
 const STRANGERS: u64 = 1000;
 
 /// The voters, the learners, and the nodes that can be added.

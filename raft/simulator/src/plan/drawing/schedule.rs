@@ -31,7 +31,7 @@ struct Schedule<'a> {
     has_copies: bool,
 }
 
-/// Draws the actions in the storm of a plan, ordered by time.
+/// Draws the actions in the fault phase of a plan, ordered by time.
 pub(super) fn draw(plan: &Plan, mix: &ActionMix, clocks: &Clocks, random: &mut Random) -> Vec<Planned> {
     let count = mix.actions.0 + random.below(mix.actions.1 - mix.actions.0 + 1);
     // If a cluster would never recover from a fault, this can only be seen if the next fault does not follow at once.
@@ -247,7 +247,7 @@ impl Schedule<'_> {
         Some(Action::ClockJump { target: self.target(), by })
     }
 
-    /// Returns the length of a fault: usually about an election timeout, sometimes a large part of the storm.
+    /// Returns the length of a fault: usually about an election timeout, sometimes a large part of the fault phase.
     fn lasts(&mut self) -> Duration {
         let is_long = self.random.per_mille(100);
         let usual = self.plan.nodes.election_timeout() * if is_long { 4 } else { 1 };

@@ -166,7 +166,7 @@ fn happening(group: usize, what: &What) -> Happening<'_> {
         What::Started => Happening::Started,
         What::Stopped(text) => Happening::Stopped { text },
         What::Paused(on) => Happening::Paused { on: *on },
-        What::Quiesced(true) => Happening::Action { text: "falls asleep" },
+        What::Quiesced(true) => Happening::Action { text: "quiesces" },
         What::Quiesced(false) => Happening::Action { text: "wakes up" },
         What::Client { client, text } => Happening::Client { client: *client, text },
         What::Action(text) => Happening::Action { text },

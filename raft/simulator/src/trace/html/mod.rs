@@ -31,7 +31,7 @@ const PARTS: [(&str, &str); 9] = [
 ];
 const DATA: &str = "/* data */";
 
-/// Returns a page that shows the report's trace. `plan` is the plan that was carried out.
+/// Returns a page that shows the report's trace. `plan` is the plan that was executed.
 #[must_use]
 pub fn html(plan: &Plan, report: &Report) -> String {
     let page = PARTS.iter().fold(PAGE.to_owned(), |page, (mark, part)| page.replacen(mark, part, 1));

@@ -242,7 +242,7 @@ impl Network {
         Ok(arrives)
     }
 
-    /// Notes in the trace that a message is sent. Returns the number by which the trace refers to it.
+    /// Records in the trace that a message is sent. Returns the number by which the trace refers to it.
     fn record_sent(&mut self, envelope: &Envelope, bytes: &[u8], recorders: &mut Recorders<'_>) -> u64 {
         let number = self.next_number;
         self.next_number += 1;

@@ -1,4 +1,4 @@
-//! Carries out jobs with the state machine: applies batches, answers queries, and begins snapshots.
+//! Executes jobs with the state machine: applies batches, answers queries, and begins snapshots.
 
 use std::{
     any::Any,
@@ -39,7 +39,7 @@ use crate::{
     util::resource_errors::wait_out,
 };
 
-/// Owns the state machine, and carries out the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
+/// Owns the state machine, and executes the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
 pub struct Applier<S: StateMachine> {
     state_machine: S,
     clients: Arc<Clients>,
@@ -57,7 +57,7 @@ pub struct Applier<S: StateMachine> {
     failure: Option<StopReason>,
 }
 
-/// The clients of the job that is being carried out. Other threads can access them, to answer them if the state machine
+/// The clients of the job that is being executed. Other threads can access them, to answer them if the state machine
 /// hangs.
 #[derive(Default)]
 pub(crate) struct Clients {
@@ -115,7 +115,7 @@ impl<S: StateMachine> Applier<S> {
         Arc::clone(&self.clients)
     }
 
-    /// Carries out `jobs`, in the order in which the driver created them. Entries of adjacent jobs form one batch.
+    /// Executes `jobs`, in the order in which the driver created them. Entries of adjacent jobs form one batch.
     ///
     /// # Errors
     /// [`StopReason`] if the state machine could not be restored, does not know a command, or panicked. It is never
@@ -213,11 +213,12 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
-    /// the log only needs a receipt.
+    /// the log only needs a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
         if self.state_machine.is_durable() && !plan.is_copy() {
             self.commit(plan.last)?;
-            // If the log has lost entries, the state may be ahead of `plan.last`, and so is the data for the receipt.
+            // If the log has lost entries, the state may be ahead of `plan.last`, and so is the data for the checkpoint
+            // marker.
             let is_ahead = plan.last < self.contains;
             let rest: SnapshotWriter =
                 if is_ahead { Box::new(|_| Ok(())) } else { self.state_machine.checkpoint_marker() };

@@ -86,7 +86,7 @@ impl Node {
         self.driver.on_message(envelope).unwrap();
     }
 
-    /// Processes all `Ready`s without carrying out their jobs. Returns the messages that were sent.
+    /// Processes all `Ready`s without executing their jobs. Returns the messages that were sent.
     fn handle_ready(&mut self) -> Vec<&'static str> {
         while self.driver.has_work() {
             let mut outbox = Vec::new();
@@ -96,7 +96,7 @@ impl Node {
         self.events()
     }
 
-    /// Carries out all write jobs. Returns what happened.
+    /// Executes all write jobs. Returns what happened.
     fn write(&mut self) -> Vec<&'static str> {
         let report = self.writer.run(self.driver.take_write_jobs()).unwrap();
         let mut outbox = Vec::new();

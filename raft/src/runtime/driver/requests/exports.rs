@@ -24,8 +24,9 @@ pub struct Export {
     pub last: EntryId,
     /// The membership of the cluster as of that entry.
     pub membership: Membership,
-    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads. This may take long, because the node goes
-    /// on applying commands. The old state stays in memory until this has finished or is dropped.
+    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads. This may take
+    /// long, because the node goes on applying commands. The old state stays in memory until this has finished or is
+    /// dropped.
     pub write: SnapshotWriter,
 }
 

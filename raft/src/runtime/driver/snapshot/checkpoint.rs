@@ -1,13 +1,14 @@
 //! State machines that store their state themselves, for example in a database. This module checks that their state
 //! fits the log.
 //!
-//! Such a state machine stores a note together with its state. The note says which entries of the log the state
-//! contains. When the log is compacted, the storage gets a **receipt** instead of a snapshot. The receipt records that
-//! the state machine had committed everything up to this entry. It also contains the data that the library keeps
-//! besides the user's state. So a [survey](crate::recovery) can read these without the user's program.
+//! Such a state machine stores metadata together with its state. The metadata says which entries of the log the state
+//! contains. When the log is compacted, the storage gets a **checkpoint marker** instead of a snapshot. The checkpoint
+//! marker records that the state machine had committed everything up to this entry. It also contains the data that the
+//! library keeps besides the user's state. So a [survey](crate::recovery) can read these without the user's program.
 //!
-//! The state machine always commits before the receipt is written. So even after a crash, the state is never behind the
-//! receipt. If it is, the data were lost or replaced by an older copy, and the node must not start with them.
+//! The state machine always commits before the checkpoint marker is written. So even after a crash, the state is never
+//! behind the checkpoint marker. If it is, the data were lost or replaced by an older copy, and the node must not start
+//! with them.
 
 use std::io::{self, Read};
 
@@ -19,10 +20,10 @@ use crate::{
     state_machine::{StateError, StateMachine},
 };
 
-/// The first bytes of every receipt.
+/// The first bytes of every checkpoint marker.
 const CHECKPOINT_MARKER: &[u8] = b"quorate: the state machine keeps its state durably by itself";
 
-/// Returns a writer for a receipt. `write_rest` writes its last part.
+/// Returns a writer for a checkpoint marker. `write_rest` writes its last part.
 pub(crate) fn checkpoint_marker(write_rest: SnapshotWriter) -> SnapshotWriter {
     Box::new(move |output| {
         output.write_all(CHECKPOINT_MARKER)?;
@@ -30,12 +31,13 @@ pub(crate) fn checkpoint_marker(write_rest: SnapshotWriter) -> SnapshotWriter {
     })
 }
 
-/// Returns whether `data` is a receipt.
+/// Returns whether `data` is a checkpoint marker.
 pub(crate) fn is_checkpoint_marker(data: &SnapshotData) -> io::Result<bool> {
     open_checkpoint_marker(data).map(|rest| rest.is_some())
 }
 
-/// If `data` is a receipt, returns a reader of the part that the [state machine](StateMachine::checkpoint_marker) has written.
+/// If `data` is a checkpoint marker, returns a reader of the part that the [state
+/// machine](StateMachine::checkpoint_marker) has written.
 pub(crate) fn open_checkpoint_marker(data: &SnapshotData) -> io::Result<Option<Box<dyn Read + Send>>> {
     if data.size() < CHECKPOINT_MARKER.len() as u64 {
         return Ok(None);
@@ -56,7 +58,7 @@ pub(crate) struct RecoveredState {
     /// The last entry that the stored state of the state machine contains. Index 0 if the state machine does not store
     /// its state itself.
     pub(crate) contains: EntryId,
-    /// The index of the last entry in the current snapshot or receipt.
+    /// The index of the last entry in the current snapshot or checkpoint marker.
     pub(crate) kept: LogIndex,
 }
 

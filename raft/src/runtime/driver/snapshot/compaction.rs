@@ -136,7 +136,7 @@ impl Compaction {
         options: &Options,
     ) -> (u64, Option<NodeId>) {
         let last = snapshot.last.index;
-        // The snapshot may only be a small receipt. So also consider the sizes of the snapshots that were sent.
+        // The snapshot may only be a small checkpoint marker. So also consider the sizes of the snapshots that were sent.
         let sent = followers.iter().filter_map(|(_, progress)| progress.snapshot.as_ref());
         let largest = sent.map(|sent| sent.data.size()).fold(snapshot.data.size(), u64::max);
         // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than clients
@@ -184,7 +184,7 @@ impl Compaction {
         self.is_in_progress
     }
 
-    /// Notes that the current snapshot has finished or failed.
+    /// Records that the current snapshot has finished or failed.
     pub(crate) fn on_ended(&mut self) {
         debug_assert!(self.is_in_progress, "only a snapshot that has begun can end");
         self.is_in_progress = false;

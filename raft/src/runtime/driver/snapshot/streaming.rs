@@ -1,10 +1,11 @@
 //! Snapshots for followers, if the state machine stores its state itself.
 //!
-//! The storage of such a node contains only a [receipt](super::checkpoint), and no snapshot that could be sent. When
-//! a follower needs a snapshot, the consensus algorithm asks the storage for one, and gets the answer that it is not
-//! ready yet. The driver notices this, and has the state machine [begin](crate::runtime::driver::jobs::ApplyJob::BeginSnapshot) a copy
-//! of its current state. When the consensus algorithm asks again, it gets the copy. The copy is written directly to the
-//! follower's connection, and never to this node's disk.
+//! The storage of such a node contains only a [checkpoint marker](super::checkpoint), and no snapshot that could be
+//! sent. When a follower needs a snapshot, the consensus algorithm asks the storage for one, and gets the answer that
+//! it is not ready yet. The driver notices this, and has the state machine
+//! [begin](crate::runtime::driver::jobs::ApplyJob::BeginSnapshot) a copy of its current state. When the consensus
+//! algorithm asks again, it gets the copy. The copy is written directly to the follower's connection, and never to this
+//! node's disk.
 
 use std::{
     io::{self, BufWriter, Read, Write},
@@ -57,7 +58,7 @@ impl StreamedSnapshots {
         desk.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
     }
 
-    /// Takes the copy that replaces the receipt `kept`, for a log that begins at `first`.
+    /// Takes the copy that replaces the checkpoint marker `kept`, for a log that begins at `first`.
     fn fetch(&self, kept: &Snapshot, first: LogIndex) -> Result<Snapshot, StorageError> {
         let mut desk = self.0.lock();
         let ready = desk.ready.take().map(|ready| ready.0);
@@ -68,7 +69,7 @@ impl StreamedSnapshots {
     }
 }
 
-/// The storage that the consensus algorithm reads. It returns copies of the state instead of receipts.
+/// The storage that the consensus algorithm reads. It returns copies of the state instead of checkpoint markers.
 pub(crate) struct StreamingStorage<S> {
     pub(crate) storage: S,
     pub(crate) copies: StreamedSnapshots,

@@ -33,7 +33,7 @@ mod transfers;
 /// The messages that were sent.
 type Outgoing = Vec<Envelope>;
 
-/// A node whose jobs are carried out at once.
+/// A node whose jobs are executed at once.
 struct Member {
     driver: Driver,
     writer: Writer<MemStorage>,
@@ -62,7 +62,7 @@ impl Member {
         Self { driver, writer, applier }
     }
 
-    /// Sends the node's messages and carries out its write jobs, but not its apply jobs.
+    /// Sends the node's messages and executes its write jobs, but not its apply jobs.
     fn write(&mut self, outgoing: &mut Outgoing) {
         loop {
             self.driver.run(outgoing).unwrap();
@@ -74,7 +74,7 @@ impl Member {
         }
     }
 
-    /// Sends the node's messages and carries out all of its jobs.
+    /// Sends the node's messages and executes all of its jobs.
     fn run(&mut self, outgoing: &mut Outgoing) {
         loop {
             self.write(outgoing);

@@ -29,7 +29,7 @@ struct Schedule {
 }
 
 impl Slow {
-    /// Collects the node's messages and jobs, without carrying out the jobs.
+    /// Collects the node's messages and jobs, without executing the jobs.
     fn handle_ready(&mut self, network: &mut Vec<Envelope>) {
         let mut outgoing = Outgoing::default();
         self.member.driver.run(&mut outgoing).unwrap();

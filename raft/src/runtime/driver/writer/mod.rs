@@ -1,4 +1,4 @@
-//! Carries out jobs with the storage: writes several `Ready`s with one sync (group commit).
+//! Executes jobs with the storage: writes several `Ready`s with one sync (group commit).
 //!
 //! A full storage is not an error. Writes then wait here, in their order, until there is room. They are not reported as
 //! durable, so no entry is acknowledged too early. Installing a snapshot does not have to wait: it contains only data
@@ -15,7 +15,7 @@ use crate::{
     runtime::error::{Part, StopReason},
 };
 
-/// Owns the storage, and carries out the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
+/// Owns the storage, and executes the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
 pub struct Writer<W: StorageWriter> {
     storage: W,
     /// Jobs that wait for room, oldest first.
@@ -70,7 +70,7 @@ impl<W: StorageWriter> Writer<W> {
         self.storage.waits_for_device()
     }
 
-    /// Carries out `jobs`, in the order in which the driver created them, with one sync for all (group commit).
+    /// Executes `jobs`, in the order in which the driver created them, with one sync for all (group commit).
     ///
     /// If the storage is full, the report says so, and covers only what was written. The other jobs are kept until a
     /// later call.

@@ -1,4 +1,4 @@
-//! Groups of nodes that fall asleep and wake up, in simulated time.
+//! Groups of nodes that quiesce and wake up, in simulated time.
 
 mod servers;
 
@@ -21,10 +21,10 @@ use crate::{
 const DEFAULT: fn(&mut Config) = |_| {};
 const WITH_LEASES: fn(&mut Config) = |config| config.lease_reads = true;
 
-/// Returns a sleeping group and its leader.
-fn asleep(config: fn(&mut Config)) -> (Servers, usize) {
+/// Returns a quiesced group and its leader.
+fn quiesced(config: fn(&mut Config)) -> (Servers, usize) {
     let mut servers = Servers::new(config);
-    servers.until_asleep();
+    servers.until_quiesced();
     let leader = servers.leader().unwrap();
     (servers, leader)
 }
@@ -34,8 +34,8 @@ fn others(leader: usize) -> [usize; 2] {
 }
 
 #[test]
-fn a_group_with_nothing_to_do_sleeps_and_goes_on_sleeping() {
-    let (mut servers, leader) = asleep(DEFAULT);
+fn a_group_with_nothing_to_do_quiesces_and_goes_on_quiesced() {
+    let (mut servers, leader) = quiesced(DEFAULT);
     let ticks = servers.ticks();
     servers.pass(1000);
     assert_eq!(servers.ticks(), ticks, "nobody counts time");
@@ -48,14 +48,14 @@ fn a_group_with_nothing_to_do_sleeps_and_goes_on_sleeping() {
 
 #[test]
 fn a_command_wakes_the_group_and_waits_for_nothing() {
-    let (mut servers, leader) = asleep(DEFAULT);
+    let (mut servers, leader) = quiesced(DEFAULT);
     for (round, server) in [leader, others(leader)[0]].into_iter().enumerate() {
         let mut ticket = servers.propose(server, "a");
         servers.pass(1);
         assert!(matches!(ticket.try_take(), Some(Outcome::Applied(count)) if count == round + 1));
         servers.pass(1);
         assert!((0..3).all(|server| !servers.is_quiesced(server)));
-        let timeout = servers.until_asleep();
+        let timeout = servers.until_quiesced();
         assert!((ELECTION_TICKS..2 * ELECTION_TICKS).contains(&timeout), "{timeout}");
     }
     assert_eq!(servers.leader(), Some(leader));
@@ -63,7 +63,7 @@ fn a_command_wakes_the_group_and_waits_for_nothing() {
 
 #[test]
 fn a_question_that_the_state_machine_answers_at_once_wakes_nobody() {
-    let (mut servers, leader) = asleep(DEFAULT);
+    let (mut servers, leader) = quiesced(DEFAULT);
     for server in 0..3 {
         let mut ticket = servers.query(server, Consistency::Local);
         servers.pass(1);
@@ -78,7 +78,7 @@ fn a_question_that_the_state_machine_answers_at_once_wakes_nobody() {
 
 #[test]
 fn a_leader_whose_guard_is_held_stays_awake() {
-    let (mut servers, leader) = asleep(DEFAULT);
+    let (mut servers, leader) = quiesced(DEFAULT);
     let process = servers.process(leader);
     process.senders.want_guard();
     process.senders.control.send(Control::Quiesce(QuiesceSignal::WakeUp)).unwrap();
@@ -93,23 +93,23 @@ fn a_leader_whose_guard_is_held_stays_awake() {
 fn after_the_death_of_its_leaders_server_every_group_soon_serves_again() {
     for seed in 0..100 {
         let mut servers = Servers::with_seed(DEFAULT, seed);
-        servers.until_asleep();
+        servers.until_quiesced();
         let leader = servers.leader().unwrap();
         servers.kill(leader);
         let ticks = servers.apply("after it");
         assert!(2 * ticks <= 5 * ELECTION_TICKS, "seed {seed}: {ticks} ticks");
-        servers.until_asleep();
+        servers.until_quiesced();
         // The server comes back, and receives the entries that it has missed.
         servers.start(leader);
         let has_all = |servers: &Servers| servers.process(leader).main_loop.driver().applied.0 > 2;
         servers.until("it catches up", has_all);
-        servers.until_asleep();
+        servers.until_quiesced();
     }
 }
 
 #[test]
 fn a_leader_whose_followers_die_stops_leading() {
-    let (mut servers, leader) = asleep(DEFAULT);
+    let (mut servers, leader) = quiesced(DEFAULT);
     others(leader).into_iter().for_each(|server| servers.kill(server));
     servers.until("it steps down", |servers| servers.leader().is_none());
     servers.pass(100);
@@ -119,20 +119,20 @@ fn a_leader_whose_followers_die_stops_leading() {
 #[test]
 fn a_process_that_is_replaced_within_a_moment_finds_the_group_awake() {
     for server in 0..3 {
-        let (mut servers, _) = asleep(DEFAULT);
+        let (mut servers, _) = quiesced(DEFAULT);
         servers.start(server);
         let knows_leader =
             |servers: &Servers| servers.process(server).main_loop.driver().raw().leader().is_some();
         let ticks = servers.until("it knows who leads", knows_leader);
         assert!(ticks <= 2 * ELECTION_TICKS + 2, "{ticks} ticks");
         servers.apply("more");
-        servers.until_asleep();
+        servers.until_quiesced();
     }
 }
 
 #[test]
 fn a_follower_that_cannot_hear_the_leaders_server_gets_no_votes_while_the_leader_is_alive() {
-    let (mut servers, leader) = asleep(DEFAULT);
+    let (mut servers, leader) = quiesced(DEFAULT);
     let [deaf, last_contact] = others(leader);
     servers.cuts = vec![(leader, deaf), (deaf, leader)];
     servers.pass(300);
@@ -142,15 +142,15 @@ fn a_follower_that_cannot_hear_the_leaders_server_gets_no_votes_while_the_leader
         Some(NodeId(leader as u64 + 1))
     );
     servers.cuts.clear();
-    servers.until_asleep();
+    servers.until_quiesced();
 }
 
 #[test]
-fn a_leader_has_no_lease_from_the_moment_when_it_falls_asleep() {
+fn a_leader_has_no_lease_from_the_moment_when_it_quiesces() {
     let mut servers = Servers::new(WITH_LEASES);
-    let leader_is_asleep =
+    let leader_is_quiesced =
         |servers: &Servers| servers.leader().is_some_and(|leader| servers.is_quiesced(leader));
-    servers.until("the leader sleeps", leader_is_asleep);
+    servers.until("the leader quiesces", leader_is_quiesced);
     let mut ticket = servers.query(servers.leader().unwrap(), Consistency::Lease);
     servers.step();
     assert!(ticket.try_take().is_none(), "nobody can have answered it yet");
@@ -160,11 +160,11 @@ fn a_leader_has_no_lease_from_the_moment_when_it_falls_asleep() {
 
 #[test]
 fn a_leader_that_was_replaced_while_it_slept_answers_no_read_by_its_lease() {
-    let (mut servers, leader) = asleep(WITH_LEASES);
+    let (mut servers, leader) = quiesced(WITH_LEASES);
     let mut ticket = servers.query(leader, Consistency::Lease);
     servers.pass(1);
     assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))), "it asks the others first");
-    servers.until_asleep();
+    servers.until_quiesced();
     let [one, other] = others(leader);
     servers.cuts = vec![(leader, one), (leader, other), (one, leader), (other, leader)];
     let mut ticket = servers.query(leader, Consistency::Lease);
@@ -175,10 +175,10 @@ fn a_leader_that_was_replaced_while_it_slept_answers_no_read_by_its_lease() {
     );
 }
 
-/// After any sequence of faults, commands are applied again and the group falls asleep again. No lease read ever misses
+/// After any sequence of faults, commands are applied again and the group quiesces again. No lease read ever misses
 /// a command that was acknowledged before the read.
 #[test]
-fn groups_wake_up_and_fall_asleep_in_any_storm() {
+fn groups_wake_up_and_quiesce_under_random_faults() {
     for seed in 0..20 {
         let mut random = Pcg64::seed_from_u64(seed);
         let mut servers = Servers::new(if seed % 2 == 0 { WITH_LEASES } else { DEFAULT });
@@ -226,8 +226,8 @@ fn groups_wake_up_and_fall_asleep_in_any_storm() {
                 servers.start(server);
             }
         }
-        servers.apply("after the storm");
-        servers.until_asleep();
+        servers.apply("after the faults");
+        servers.until_quiesced();
     }
 }
 
@@ -241,8 +241,8 @@ fn random_alive(servers: &Servers, random: &mut Pcg64) -> usize {
 }
 
 #[test]
-fn a_node_without_a_quorum_refuses_and_does_not_sleep() {
-    let (mut servers, leader) = asleep(DEFAULT);
+fn a_node_without_a_quorum_refuses_and_does_not_quiesce() {
+    let (mut servers, leader) = quiesced(DEFAULT);
     others(leader).into_iter().for_each(|server| servers.kill(server));
     servers.pass(100);
     let mut ticket = servers.propose(leader, "in vain");

@@ -2,14 +2,14 @@
 //! copy of a node's directory is started on another machine.
 //!
 //! The two processes do not know of each other, and together they can vote twice in the same term. Each process chooses
-//! a random number when it starts, and sends it in its greetings. After a restart, a node has a new number, and the old
+//! a random number when it starts, and sends it in its hellos. After a restart, a node has a new number, and the old
 //! one is never used again. So if two numbers alternate, there are two processes.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{consensus::NodeId, env::sync::Mutex, transport::tcp::deadline::Deadline};
 
-/// How often an earlier process must have returned. A single return may be a delayed greeting from before a restart.
+/// How often an earlier process must have returned. A single return may be a delayed hello from before a restart.
 const RETURNS: u32 = 3;
 /// The maximum number of processes that are remembered for a node.
 const PROCESSES_MAX: usize = 4;
@@ -17,7 +17,7 @@ const PROCESSES_MAX: usize = 4;
 /// The processes of each peer that have connected recently.
 pub(crate) struct DuplicateDetector {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// How long a process is considered running after its last greeting. This is longer than the time between two of
+    /// How long a process is considered running after its last hello. This is longer than the time between two of
     /// its attempts to connect.
     memory: Duration,
 }
@@ -35,7 +35,7 @@ impl DuplicateDetector {
         Self { peers: Mutex::default(), memory }
     }
 
-    /// Records a greeting of a process of `node`. Returns whether another process of that node is running too.
+    /// Records a hello of a process of `node`. Returns whether another process of that node is running too.
     pub(crate) fn is_duplicate(&self, node: NodeId, boot_id: u64) -> bool {
         self.peers.lock().entry(node).or_default().receive(boot_id, Deadline::after(self.memory))
     }

@@ -1,6 +1,6 @@
 //! The handshake: both sides introduce themselves and check each other before they send anything else.
 //!
-//! The caller sends its greeting first, and the other side answers with its own. Each side closes the connection if it
+//! The caller sends its hello first, and the other side answers with its own. Each side closes the connection if it
 //! does not accept the other.
 
 pub(crate) mod duplicate_nodes;
@@ -181,7 +181,7 @@ impl Handshake<'_> {
         }
     }
 
-    /// Checks a visitor that expects the cluster `theirs`, or any cluster if that is 0.
+    /// Checks a client that expects the cluster `theirs`, or any cluster if that is 0.
     fn check_client(&self, theirs: u64) -> Result<(), HandshakeError> {
         let ours = self.own.cluster;
         let is_ours =
@@ -189,7 +189,7 @@ impl Handshake<'_> {
         match (self.accepts_clients, is_ours) {
             (true, true) => Ok(()),
             (true, false) if self.knows_predecessors => Err(HandshakeError::Cluster { theirs, ours }),
-            // A server that is still starting may accept this visitor a moment later.
+            // A server that is still starting may accept this client a moment later.
             _ => Err(HandshakeError::NotReady { cluster: 0 }),
         }
     }
@@ -246,7 +246,7 @@ impl Handshake<'_> {
     }
 
     fn receive(&self, channel: &mut dyn Channel) -> Result<Hello, HandshakeError> {
-        // Inside an encrypted connection, the greeting has the same format.
+        // Inside an encrypted connection, the hello has the same format.
         let bytes = read_first_bytes(&mut *channel.before(self.deadline), Protection::None)?;
         Hello::from_bytes(&bytes).map_err(|no_greeting| match no_greeting {
             InvalidHello::Foreign => HandshakeError::Foreign,

@@ -18,7 +18,7 @@ pub(crate) enum HandshakeError {
     Silent,
     #[error("the program at this address does not use this protocol: check the address")]
     Foreign,
-    #[error("its greeting was damaged on the network")]
+    #[error("its hello was damaged on the network")]
     Damaged,
     #[error(
         "it uses version {0} of the protocol, and this node version {VERSION}: run releases that support the same \

@@ -1,6 +1,6 @@
-//! The greeting, which is the first message in each direction of a connection.
+//! The hello, which is the first message in each direction of a connection.
 //!
-//! `docs/wire-format.md` specifies the format. All greetings have the same length, so no memory is allocated for an
+//! `docs/wire-format.md` specifies the format. All hellos have the same length, so no memory is allocated for an
 //! unknown caller.
 
 pub(crate) mod error;
@@ -15,7 +15,7 @@ use crate::consensus::NodeId;
 use error::HandshakeError;
 use identity::Identity;
 
-/// The size of a greeting.
+/// The size of a hello.
 pub(super) const LENGTH: usize = 64;
 /// The version of the protocol.
 pub(super) const VERSION: u16 = 1;
@@ -26,12 +26,12 @@ const MAGIC: [u8; 8] = *b"quorate\n";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Hello {
     pub(super) version: u16,
-    /// In the caller's greeting, its [`Purpose`]. In the answer, 0 to accept the connection, or else the reason for
+    /// In the caller's hello, its [`Purpose`]. In the answer, 0 to accept the connection, or else the reason for
     /// refusing it.
     pub(super) code: u8,
     pub(super) own: Identity,
     pub(super) other: NodeId,
-    /// The maximum size of a message that the sender of the greeting accepts.
+    /// The maximum size of a message that the sender of the hello accepts.
     pub(super) max_message_bytes: u32,
     /// How long the sender waits for data before it considers the connection broken, in milliseconds.
     pub(super) idle_millis: u32,
@@ -43,7 +43,7 @@ pub(super) struct Hello {
 /// How a connection is protected. Its first bytes show this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Protection {
-    /// The greeting is not encrypted.
+    /// The hello is not encrypted.
     None,
     /// Both sides first prove that they know the secret.
     Secret,
@@ -77,10 +77,10 @@ impl fmt::Display for Protection {
     }
 }
 
-/// Why a greeting could not be decoded.
+/// Why a hello could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum InvalidHello {
-    /// The bytes are not a greeting.
+    /// The bytes are not a hello.
     Foreign,
     /// The checksum does not match.
     Damaged,
@@ -139,7 +139,7 @@ impl Hello {
         bytes
     }
 
-    /// Decodes a greeting. A greeting of another version is decoded as far as the versions agree, which is up to
+    /// Decodes a hello. A hello of another version is decoded as far as the versions agree, which is up to
     /// `code`.
     pub(super) fn from_bytes(bytes: &[u8; LENGTH]) -> Result<Self, InvalidHello> {
         if bytes[..8] != MAGIC {
@@ -176,7 +176,7 @@ pub(super) fn read_first_bytes(
         }
     }
     match Protection::of(&bytes[..come]) {
-        // Check this even if the greeting is incomplete, because a refusal over TLS is shorter.
+        // Check this even if the hello is incomplete, because a refusal over TLS is shorter.
         Some(theirs) if theirs != ours => Err(HandshakeError::Protection { theirs, ours }),
         _ => end.map(|()| bytes).map_err(HandshakeError::from),
     }

@@ -45,7 +45,7 @@ pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, unauthenticated: OpenSo
     }
 }
 
-/// Performs the handshake. Returns `None` for a visitor, which the reception serves from then on.
+/// Performs the handshake. Returns `None` for a client, which the acceptor serves from then on.
 fn accept(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, Writing)>, HandshakeError> {
     socket.set_nodelay(true)?;
     let handshake = shared.handshake();

@@ -1,4 +1,4 @@
-//! The messages and beats that are sent to a peer.
+//! The messages and server heartbeats that are sent to a peer.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) struct GroupMessage {
     pub(crate) envelope: Envelope,
 }
 
-/// A queued message or beat.
+/// A queued message or server heartbeat.
 pub(crate) struct Queued {
     pub(crate) content: Content,
     bytes: usize,
@@ -28,7 +28,8 @@ pub(crate) struct Queued {
 pub(crate) enum Content {
     /// A message, with its encoded entries if they are sent to other peers too.
     Message(GroupMessage, Option<Arc<EncodedEntries>>),
-    /// A beat. It is never dropped to make room, because then all groups that the two servers share would wake up.
+    /// A server heartbeat. It is never dropped to make room, because then all groups that the two servers share would
+    /// wake up.
     ServerHeartbeat(ServerHeartbeat),
 }
 
@@ -42,7 +43,7 @@ impl Queued {
         Self { bytes: heartbeat.encoded_len(), content: Content::ServerHeartbeat(heartbeat) }
     }
 
-    /// Returns the group of a message, or `None` for a beat.
+    /// Returns the group of a message, or `None` for a server heartbeat.
     pub(crate) const fn group(&self) -> Option<GroupId> {
         match &self.content {
             Content::Message(message, _) => Some(message.group),

@@ -107,7 +107,7 @@ impl Peer {
         self.queue.hurry();
     }
 
-    /// Notes the address that the peer has announced itself. It is tried too if the peer is not reached at another one.
+    /// Records the address that the peer has announced itself. It is tried too if the peer is not reached at another one.
     pub(super) fn record_announced(&self, address: String) {
         self.addresses.lock().announced = Some(address);
     }
@@ -302,8 +302,7 @@ mod tests {
         let peer = Peer::new(NodeId(2), "old".to_owned(), &TcpOptions::default(), &logger);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Socket::new(
-            TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(60))
-                .unwrap(),
+            TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(60)).unwrap(),
         );
         assert!(peer.add_socket(&socket, "old").unwrap().is_some());
         peer.move_to("new".to_owned());

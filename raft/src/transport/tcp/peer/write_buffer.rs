@@ -73,7 +73,7 @@ impl FrameBuffer {
         Ok(())
     }
 
-    /// Adds a beat.
+    /// Adds a server heartbeat.
     pub(crate) fn heartbeat(&mut self, heartbeat: &ServerHeartbeat) {
         let start = frame::begin(&mut self.buffer);
         heartbeat.encode(&mut self.buffer);

@@ -1,8 +1,8 @@
 //! Writes messages to the connection of a peer.
 //!
-//! The thread that holds the outlet writes to the connection. Usually this is the node's event loop, which avoids
+//! The thread that holds the [`PeerWriter`] writes to the connection. Usually this is the node's event loop, which avoids
 //! waking another thread. If the connection does not accept all messages without blocking, the peer's thread writes the
-//! rest. Only the thread that holds the outlet takes messages from the queue, so they are sent in order.
+//! rest. Only the thread that holds the writer takes messages from the queue, so they are sent in order.
 
 use std::io;
 
@@ -84,7 +84,8 @@ impl PeerWriter {
                         Err(error) => record_too_large(peer, &message, &error),
                     }
                 }
-                // Drop a beat that is too large. The peer notices that one is missing, and keeps its groups awake.
+                // Drop a server heartbeat that is too large. The peer notices that one is missing, and keeps its groups
+                // awake.
                 Content::ServerHeartbeat(heartbeat) if heartbeat.encoded_len() > self.max_message_bytes => {}
                 Content::ServerHeartbeat(heartbeat) => self.frames.heartbeat(&heartbeat),
             }

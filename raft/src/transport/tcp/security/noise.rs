@@ -29,7 +29,7 @@ use crate::transport::tcp::{
 
 const NOISE: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 /// The size of the header before the Noise message. It contains the magic bytes, the version, and the same `code` as a
-/// greeting.
+/// hello.
 const HEADER_LENGTH: usize = 16;
 const CODE: usize = 10;
 const CONTINUE: u8 = 0;

@@ -95,7 +95,7 @@ pub(crate) struct Decryptor {
 }
 
 impl Decryptor {
-    /// Creates an opener that accepts only small records. Until the other side has proved that it knows the secret, it
+    /// Creates a decryptor that accepts only small records. Until the other side has proved that it knows the secret, it
     /// could be replaying recorded data.
     pub(crate) const fn new(session: Arc<StatelessTransportState>) -> Self {
         Self { session, number: 0, max_bytes: 256, record: Vec::new(), plain: Vec::new(), given: 0 }
@@ -201,7 +201,7 @@ mod tests {
             (Encryptor::new(Arc::clone(&self.0)), decryptor)
         }
 
-        /// Returns three records, and an opener for them.
+        /// Returns three records, and a decryptor for them.
         fn records(&self) -> (Vec<u8>, Decryptor) {
             let (mut encryptor, decryptor) = self.direction();
             for plain in ["one ", "two ", "three"] {

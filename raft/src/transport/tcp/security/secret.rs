@@ -17,7 +17,8 @@ const CONTEXT: &[u8] = b"quorate secret 1\0";
 /// The pre-shared key of the Noise protocol, which is derived from a secret.
 pub(crate) type Key = [u8; 32];
 
-/// A secret that only the nodes of a cluster know. Set it with [`TcpOptions::secret`](crate::transport::tcp::TcpOptions::secret).
+/// A secret that only the nodes of a cluster know. Set it with
+/// [`TcpOptions::secret`](crate::transport::tcp::TcpOptions::secret).
 ///
 /// Each node proves to its peers that it knows the secret, without sending it. All data after that is encrypted and
 /// authenticated. A process that does not know the secret can neither read nor send anything.

@@ -76,7 +76,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Returns the reception that serves visitors, if there is one.
+    /// Returns the acceptor that serves clients, if there is one.
     pub(super) fn client_acceptor(&self) -> Option<Arc<dyn ClientAcceptor>> {
         self.client_acceptor.read().clone()
     }
@@ -89,7 +89,8 @@ impl Shared {
         }
     }
 
-    /// Passes a beat to the server's watch, if there is one. Beats from unknown nodes are ignored.
+    /// Passes a server heartbeat to the server's failure detector, if there is one. Server heartbeats from unknown
+    /// nodes are ignored.
     pub(super) fn receive_server_heartbeat(&self, from: NodeId, heartbeat: ServerHeartbeat) {
         let inbox = self.heartbeat_inbox.read().clone();
         if let Some(inbox) = inbox.filter(|_| self.peer(from).is_some()) {
@@ -97,8 +98,8 @@ impl Shared {
         }
     }
 
-    /// Sends a beat to another server if there is a connection. Otherwise the beat is dropped, and the receiver will
-    /// notice that one is missing.
+    /// Sends a server heartbeat to another server if there is a connection. Otherwise the server heartbeat is dropped,
+    /// and the receiver will notice that one is missing.
     pub(super) fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
         if let Some(peer) = self.peer(to).filter(|peer| peer.is_connected()) {
             self.report_lost(peer.enqueue(Queued::heartbeat(heartbeat)));

@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Where a greeting says what the connection is for, and what stands there for a snapshot.
+/// Where a hello says what the connection is for, and what stands there for a snapshot.
 const PURPOSE: usize = 10;
 const SNAPSHOT: u8 = 3;
 const GREETING: usize = 64;

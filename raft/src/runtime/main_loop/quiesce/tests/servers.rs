@@ -186,9 +186,9 @@ impl Servers {
         panic!("this does not happen: {what}")
     }
 
-    /// Waits until all running nodes are asleep.
-    pub(super) fn until_asleep(&mut self) -> usize {
-        self.until("all sleep", |servers| {
+    /// Waits until all running nodes are quiesced.
+    pub(super) fn until_quiesced(&mut self) -> usize {
+        self.until("all quiesce", |servers| {
             (0..3).all(|server| servers.processes[server].is_none() || servers.is_quiesced(server))
         })
     }

@@ -212,7 +212,7 @@ impl Oracle {
         }
     }
 
-    /// No disk loses anything in a storm. So a leader never discards an acknowledgement, however late a rejection is.
+    /// No disk loses anything in a run. So a leader never discards an acknowledgement, however late a rejection is.
     fn check_matched(&mut self, leader: &Node, status: &Status) {
         // A follower that is removed and added again begins anew.
         let membership = self.memberships.position(leader.changes_applied());

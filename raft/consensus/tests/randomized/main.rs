@@ -1,12 +1,12 @@
-//! A cluster in a storm, from a seed.
+//! A cluster under random faults, from a seed.
 //!
 //! A seed decides everything: how many nodes, how they are configured, and then, one step at a time, which
 //! message arrives, late, twice or never, whose clock ticks, who crashes and loses what it had not written,
 //! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to lead.
 //! It also decides the order of the calls that `docs/ready.md` leaves to the driver: how many writes and entries are
-//! finished together, how late they are reported, and when a change of membership is put in force.
+//! finished together, how late they are reported, and when a change of membership is put in effect.
 //! After each step the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes.
-//! Then the storm ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say but
+//! Then the fault phase ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say but
 //! heartbeats.
 //!
 //! `QUORATE_SEEDS` says how many seeds to try; `QUORATE_SEED` tries one, which is how a failure is replayed.
@@ -54,7 +54,7 @@ fn play(seed: u64) -> World {
 /// What plays a seed again.
 fn command(seed: u64) -> String {
     let pinned = profile::pinned().map(|name| format!("QUORATE_PROFILE={name} ")).unwrap_or_default();
-    format!("QUORATE_SEED={seed} {pinned}cargo test -p quorate-consensus --test storms break_no_promise")
+    format!("QUORATE_SEED={seed} {pinned}cargo test -p quorate-consensus --test randomized break_no_promise")
 }
 
 /// Plays these seeds; how often each thing happened.
@@ -79,7 +79,7 @@ fn play_batch(seeds: &[u64]) -> Counts {
 }
 
 #[test]
-fn storms_break_no_promise_and_end_in_agreement() {
+fn random_schedules_break_no_promise_and_end_in_agreement() {
     let (first, count) = match number_from_environment("QUORATE_SEED") {
         Some(seed) => (seed, 1),
         None => (1, number_from_environment("QUORATE_SEEDS").unwrap_or(SEEDS)),

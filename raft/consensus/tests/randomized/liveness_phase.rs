@@ -1,4 +1,4 @@
-//! After the storm: nothing fails any more, and the cluster must come to rest.
+//! After the fault phase: nothing fails any more, and the cluster must come to rest.
 
 use harness::Node;
 use quorate_consensus::{ConfChange, Envelope, Membership, NodeId, Proposed, RawNode, Status};
@@ -8,7 +8,7 @@ use crate::world::World;
 impl World {
     /// So many ticks are many election timeouts, a few of which may end in split votes.
     const TICKS_MAX: u32 = 400;
-    /// Far more messages than a tick can need, beside what the storm has left.
+    /// Far more messages than a tick can need, beside what the fault phase has left.
     const MESSAGES_MAX: usize = 5_000;
 
     /// Ends all faults and waits for agreement.

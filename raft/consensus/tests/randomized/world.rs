@@ -152,7 +152,7 @@ impl World {
     /// Takes one Ready of a node and sends what leaves by it. Whether there was one.
     pub(crate) fn process(&mut self, at: usize) -> bool {
         if self.nodes[at].leads() {
-            // Before it goes on: what it was elected by may soon be no longer in force.
+            // Before it goes on: what it was elected by may soon be no longer in effect.
             self.oracle.check_node(&self.nodes[at], &mut self.counts);
         }
         let id = self.nodes[at].id();

@@ -1,4 +1,4 @@
-//! What the storms have exercised: a test that exercises nothing proves nothing.
+//! What the runs have exercised: a test that exercises nothing proves nothing.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -79,7 +79,7 @@ impl Counts {
         *self.counted.entry(what).or_default() += 1;
     }
 
-    /// Adds what happened in another storm.
+    /// Adds what happened in another run.
     pub(crate) fn add(&mut self, other: &Self) {
         other.counted.iter().for_each(|(what, times)| *self.counted.entry(what).or_default() += times);
     }

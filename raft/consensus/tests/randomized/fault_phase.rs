@@ -1,4 +1,4 @@
-//! One step of the storm: the scheduler's dice.
+//! One step of the fault phase: the scheduler's dice.
 
 use quorate_consensus::{Membership, NodeId, RawNode, SnapshotStatus};
 use rand::Rng;
@@ -148,7 +148,7 @@ impl World {
         self.perhaps_act(at);
     }
 
-    /// How many jobs a disk or a state machine carries out together.
+    /// How many jobs a disk or a state machine executes together.
     fn few(&mut self) -> usize {
         if self.chance(80) { 1 } else { self.dice(4) }
     }

@@ -1,10 +1,10 @@
-//! What kind of storm a seed brings: how large the cluster is, what it is told to do, and which faults it meets.
+//! What kind of run a seed brings: how large the cluster is, what it is told to do, and which faults it meets.
 
 use quorate_consensus::{Config, Membership, NodeId};
 use rand::Rng;
 use rand_pcg::Pcg64Mcg;
 
-/// One kind of storm.
+/// One kind of run.
 #[derive(Clone, Copy)]
 pub(crate) struct Profile {
     pub(crate) name: &'static str,

@@ -22,7 +22,7 @@ pub(crate) struct Memberships {
     removed: BTreeSet<NodeId>,
     /// How far each node knew the log to be committed as of its last Ready, and the changes in its log beyond.
     uncommitted: BTreeMap<NodeId, (LogIndex, Vec<LogIndex>)>,
-    /// Snapshots that were delivered to each node: one that it takes is in force before it is restored.
+    /// Snapshots that were delivered to each node: one that it takes is in effect before it is restored.
     delivered: BTreeMap<NodeId, Vec<LogIndex>>,
 }
 
@@ -186,15 +186,15 @@ impl Memberships {
         );
     }
 
-    /// Whoever stands for election has put in force every change that it knows to be committed: by applying it, or by a
-    /// snapshot, which is in force before it is restored.
+    /// Whoever stands for election has put in effect every change that it knows to be committed: by applying it, or by a
+    /// snapshot, which is in effect before it is restored.
     pub(crate) fn check_candidate(&self, status: &Status) {
         let expected = self.at(status.hard_state.commit);
         assert_eq!(&status.membership, expected, "{} stands with a change to apply", status.id);
     }
 
     /// A node has just been elected: by a quorum of voters, and by a membership that is not too old. Of the changes
-    /// that earlier leaders committed, all but the last are in force at it; by an older membership, its voters and
+    /// that earlier leaders committed, all but the last are in effect at it; by an older membership, its voters and
     /// those of another leader might have none in common.
     pub(crate) fn check_elected(
         &self,
@@ -212,7 +212,7 @@ impl Memberships {
         assert!(applied + 1 >= committed, "{id} leads term {term} by an outdated membership: {in_force}");
     }
 
-    /// Whether the node knows that a change is committed, and has not put it in force.
+    /// Whether the node knows that a change is committed, and has not put it in effect.
     pub(crate) fn has_change_to_apply(&self, node: &Node) -> bool {
         self.position(node.status().hard_state.commit) > self.position(node.changes_applied())
     }
