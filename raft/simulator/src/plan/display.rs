@@ -19,7 +19,7 @@ impl fmt::Display for Action {
                 write!(f, "{} cut off one by one, back as {}, for {all:?}", Nodes(go), Nodes(back))
             }
             Self::DegradeNetwork { conditions, lasts } => {
-                write!(f, "a bad network ({conditions}), for {lasts:?}")
+                write!(f, "bad network ({conditions}), for {lasts:?}")
             }
             Self::StrayMessage { from, to, claim, ahead } => {
                 write!(f, "{from}, which is not a member, sends {to} {claim}, {ahead} terms ahead")
@@ -49,7 +49,7 @@ impl fmt::Display for Action {
                 write!(f, "state machine of {target} slow ({batch:?} a batch), for {lasts:?}")
             }
             Self::FailSync { target, down } => {
-                write!(f, "disk of {target} fails to sync, back after {down:?}")
+                write!(f, "{target} fails to sync, back after {down:?}")
             }
             Self::FlipBit { target, down, .. } => {
                 write!(f, "a bit of {target}'s log flips, back after {down:?}")

@@ -50,7 +50,7 @@ fn j11_replaced_entries_do_not_come_back() {
         // Both writes are in the queue when the disk fails.
         let replacement = append(EntryId::new(1, 4), run_after(4, &[2; 3]), 4);
         node.hear(2, 1, append(EntryId::new(1, 4), run_after(4, &[1; 3]), 4));
-        node.hand_out().unwrap();
+        node.handle_ready().unwrap();
         node.hear(3, 2, replacement.clone());
         node.files.fail_next(Operation::SyncData, Fault::Broken);
         assert!(node.write().is_err());

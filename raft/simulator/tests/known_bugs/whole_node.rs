@@ -153,7 +153,7 @@ impl WholeNode {
     }
 
     /// Creates the jobs for everything that the node wants done, and executes none of them.
-    pub(crate) fn hand_out(&mut self) -> Result<(), StopReason> {
+    pub(crate) fn handle_ready(&mut self) -> Result<(), StopReason> {
         let driver = &mut self.process.as_mut().unwrap().driver;
         while driver.has_work() {
             driver.run(&mut self.sent)?;
@@ -163,7 +163,7 @@ impl WholeNode {
 
     /// Executes all writes, with one sync. Entries for the state machine have to wait.
     pub(crate) fn write(&mut self) -> Result<(), StopReason> {
-        self.hand_out()?;
+        self.handle_ready()?;
         let Process { driver, writer, .. } = self.process.as_mut().unwrap();
         let written = writer.run(driver.take_write_jobs())?;
         driver.on_written(written, &mut self.sent);

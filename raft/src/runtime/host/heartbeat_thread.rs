@@ -81,7 +81,7 @@ impl SignalSink for LoopSender<Control> {
     }
 }
 
-/// Takes a turn in every interval, until the lookout is dropped.
+/// Takes a turn in every interval, until the heartbeat thread is dropped.
 fn run(
     heartbeat_thread: &Weak<HeartbeatThread>,
     transport: Option<&impl HeartbeatTransport>,

@@ -8,7 +8,7 @@
 //! - if a loop sends something to other loops in the same process, the same thread runs these next;
 //! - an idle worker looks for work for a moment before it sleeps;
 //! - if a thread calls many loops one after another, for example because many messages have arrived, it wakes a worker
-//!   once for all of them (`put_off.rs`);
+//!   once for all of them (`deferred.rs`);
 //! - a client's thread that waits for each of its commands may run loops meanwhile, if the node allows that
 //!   ([`ApplyOn::AnyThread`](super::ApplyOn::AnyThread)). It then also runs the other loops to which these send
 //!   something.

@@ -104,7 +104,7 @@ fn groups_that_quiesce_count_no_time_until_they_are_wanted() {
     // A machine that is held up may take a server for dead, and wake its groups.
     eventually("no node is ticked", || {
         let before = ticks();
-        thread::quiesce(Duration::from_millis(300));
+        thread::sleep(Duration::from_millis(300));
         (ticks() == before).then_some(())
     });
     groups().for_each(|group| servers.apply(group, b"a"));
