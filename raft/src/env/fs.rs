@@ -1,5 +1,5 @@
 //! Files outside the log, such as secrets and backups, like [`std::fs`]. They are in the process's default
-//! [file system](super::file_system).
+//! [file system](super::file_system()).
 //!
 //! All functions fail with the error of the operating system.
 
