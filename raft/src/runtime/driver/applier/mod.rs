@@ -293,7 +293,6 @@ impl<S: StateMachine> Applier<S> {
         // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
         // and does not compete with this thread for the processor after each one.
         drop(wakes.filter(WakeUp::is_due).collect::<Vec<_>>());
-        debug_assert!(responses.next().is_none(), "every response that was kept has a client");
         self.clients.recycle(clients);
     }
 

@@ -217,6 +217,7 @@ fn a_forward_that_is_appended_and_committed_in_one_ready_is_answered() {
     node.driver.pending_proposals.wait_for_forwards(id, completion.into());
     let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, 1), "a")]).unwrap();
     let ready = Ready {
+        number: 1,
         committed: vec![entries],
         forwards: vec![Forward { id, outcome: ForwardOutcome::Appended(EntryId::new(1, 1)) }],
         ..Ready::default()
