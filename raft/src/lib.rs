@@ -65,12 +65,12 @@
 //!
 //! # Layers
 //!
-//! Most programs need only [`Server`] and [`Client`](server::Client). They are built from layers, and each layer can be
+//! Most programs need only [`Server`] and [`Client`]. They are built from layers, and each layer can be
 //! used without the ones above it:
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`server`] | Servers that form a cluster by themselves, and clients for other programs |
+//! | [`server`], [`client`] | Servers that form a cluster by themselves, and the handles through which programs use it |
 //! | [`typed`], [`sessions`] | State machines made of serde types, and commands that are applied exactly once even if they are sent again |
 //! | [`runtime`] | A [`Node`] drives the core with threads. Its [`Handle`] takes commands and queries, changes the membership, and says who [leads](runtime::leadership) |
 //! | [`storage`] | The log: in files ([`DiskStorage`], and [`DiskLog`] for many groups), or in memory ([`MemStorage`]) |
@@ -94,10 +94,19 @@ pub(crate) mod util;
 compile_error!("quorate runs on Unix systems only. Its core, the crate quorate-consensus, runs anywhere.");
 
 pub mod backup;
+pub mod client;
+mod cluster;
 #[cfg(feature = "dashboard")]
 mod dashboard;
+mod data_dir;
 mod env;
+mod error;
 mod group;
+mod metadata;
+mod protocol;
+mod replica;
+mod rpc;
+mod task;
 // The guide has no code. It is compiled for the documentation, and to test its examples.
 #[cfg(any(doc, doctest))]
 pub mod guide;
@@ -105,7 +114,6 @@ pub mod guide;
 pub mod internals;
 pub mod logging;
 pub mod metrics;
-mod readable;
 pub mod recovery;
 pub mod runtime;
 pub mod server;
@@ -117,13 +125,14 @@ pub mod typed;
 pub mod wire;
 
 // The items of the core are documented as part of this crate, so the module itself gets no second copy.
+pub use client::{Client, Group, Pending};
 pub use group::GroupId;
 #[doc(no_inline)]
 pub use quorate_consensus as consensus;
 #[doc(inline)]
 pub use quorate_consensus::*;
 pub use runtime::{
-    Handle, Node, Options, Outcome, Ticket,
+    Consistency, Handle, Node, Options, Outcome, Ticket,
     leadership::{FencingToken, LeadershipChange, LeadershipGuard},
 };
 pub use server::{Server, ServerBuilder};

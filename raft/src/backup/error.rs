@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use crate::server::SuccessorError;
+use crate::data_dir::RestoredClusterError;
 
 /// Why a backup cannot be taken, read or restored. Each message says what to do.
 #[derive(thiserror::Error)]
@@ -32,5 +32,7 @@ pub enum BackupError {
     NotTaken(String),
     /// The directory for the restored cluster cannot be created.
     #[error(transparent)]
-    Successor(#[from] SuccessorError),
+    RestoredCluster(#[from] RestoredClusterError),
 }
+
+quorate_consensus::debug_as_display!(BackupError);

@@ -50,8 +50,8 @@ pub(crate) use self::{
 };
 use crate::{
     consensus::{EntryId, SnapshotWriter},
+    data_dir::{Predecessor, RestoredCluster, read_metadata},
     env::{file_system, fs::File, sync::Mutex},
-    server::{predecessor::Predecessor, successor::Successor},
 };
 
 /// A complete backup file, which was verified when it was opened. Its `Display` implementation prints the contents as a
@@ -128,7 +128,7 @@ impl Backup {
         progress: impl FnMut(Progress) + Send + 'static,
     ) -> Result<(), BackupError> {
         let predecessor = self.predecessor()?;
-        let mut successor = Successor::begin(file_system(), into.as_ref(), predecessor)?;
+        let mut successor = RestoredCluster::begin(file_system(), into.as_ref(), predecessor)?;
         let groups_total = self.places.len() as u64;
         let meter =
             Arc::new(Mutex::new(Meter { at: Progress { groups_total, ..Progress::default() }, progress }));
@@ -154,8 +154,9 @@ impl Backup {
         let failed = |error| failed(&self.path, error);
         let main = self.places.first().ok_or_else(|| failed(RecordError::Damaged("it has no main group")))?;
         let mut state = State::open(&self.path, *main).map_err(|error| failed(error.into()))?;
-        Predecessor::read(self.summary.cluster.cluster, &mut state)
-            .map_err(|error| BackupError::Damaged { path: self.path.clone(), reason: error.to_string() })
+        let metadata = read_metadata(&mut state)
+            .map_err(|error| BackupError::Damaged { path: self.path.clone(), reason: error.to_string() })?;
+        Ok(Predecessor { cluster: self.summary.cluster.cluster, free_node: metadata.members.free_node() })
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::records::{Kind, RecordError};
-use crate::{group::GroupId, server::report::hexadecimal};
+use crate::{group::GroupId, protocol::hexadecimal};
 
 /// The cluster of a backup, as it was when the backup was taken.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

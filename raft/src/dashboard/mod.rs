@@ -2,16 +2,16 @@
 //!
 //! [`ServerBuilder::dashboard`](crate::ServerBuilder::dashboard) describes the page. A separate thread serves it:
 //!
-//! - [`visitors`] handles the connections of the browsers, and [`http`] parses their requests.
+//! - [`connections`] handles the connections of the browsers, and [`http`] parses their requests.
 //! - [`pages`] selects the page for a request, and checks who may read it.
 //! - [`view`] requests the reports of all servers every few seconds and combines them. [`history`] computes the data of
 //!   the plots.
 
 mod history;
 mod http;
+mod http_server;
 mod pages;
 mod view;
-mod visitors;
 
 use std::{
     collections::BTreeMap,
@@ -25,23 +25,23 @@ use std::{
 use mio::Waker;
 use slog::{Logger, error, warn};
 
-use self::{http::Response, pages::Pages, visitors::Visitors};
+use self::{http::Response, http_server::HttpServer, pages::Pages};
 use crate::{
     consensus::NodeId,
-    server::{GroupOverview, ServerReport},
+    protocol::{GroupOverview, ServerReport},
 };
 
-/// The cluster that the page shows.
-pub(crate) trait Cluster: Send + Sync + 'static {
+/// The source of the data that the page shows.
+pub(crate) trait DataSource: Send + Sync + 'static {
     /// Returns the report of this server.
     fn report(&self) -> ServerReport;
 
     /// Returns the addresses of all servers of the cluster.
     fn addresses(&self) -> BTreeMap<NodeId, String>;
 
-    /// Requests the report of the server at `address`. Does not block. `answered` is called with the report or an error
+    /// Requests the report of the server at `address`. Does not block. `on_report` is called with the report or an error
     /// message.
-    fn ask(&self, address: &str, answered: Box<dyn FnOnce(Result<ServerReport, String>) + Send>);
+    fn request_report(&self, address: &str, on_report: Box<dyn FnOnce(Result<ServerReport, String>) + Send>);
 
     fn groups(&self) -> Vec<GroupOverview>;
 
@@ -59,7 +59,7 @@ pub(crate) struct Dashboard {
 impl Dashboard {
     pub(crate) fn start(
         listener: TcpListener,
-        cluster: Arc<dyn Cluster>,
+        cluster: Arc<dyn DataSource>,
         logger: Logger,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
@@ -70,7 +70,7 @@ impl Dashboard {
                  operators reach it, or give `dashboard` an address such as 127.0.0.1:8080"
             );
         }
-        let (visitors, waker) = Visitors::new(listener)?;
+        let (connections, waker) = HttpServer::new(listener)?;
         let pages = parking_lot::Mutex::new(Pages::new(cluster));
         let serve = move || {
             // Programs can add their own metrics, and that code may panic.
@@ -80,7 +80,7 @@ impl Dashboard {
                     Response::text("500 Internal Server Error", "An internal error has occurred (panic).\n")
                 })
             };
-            if let Err(error) = visitors.serve(answer, || pages.lock().round()) {
+            if let Err(error) = connections.serve(answer, || pages.lock().round()) {
                 error!(
                     logger,
                     "the dashboard has stopped, because waiting for connections has failed: {error}; restart this \

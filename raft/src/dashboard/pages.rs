@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    Cluster,
+    DataSource,
     http::{Request, Response},
     view::View,
 };
@@ -29,14 +29,14 @@ const WATCHED: Duration = Duration::from_secs(7);
 
 /// Serves all pages.
 pub(super) struct Pages {
-    cluster: Arc<dyn Cluster>,
+    cluster: Arc<dyn DataSource>,
     view: View,
     /// The last contents of the page, and when they were computed.
     shown: Option<(Instant, Bytes)>,
 }
 
 impl Pages {
-    pub(super) fn new(cluster: Arc<dyn Cluster>) -> Self {
+    pub(super) fn new(cluster: Arc<dyn DataSource>) -> Self {
         Self { view: View::new(Arc::clone(&cluster)), cluster, shown: None }
     }
 

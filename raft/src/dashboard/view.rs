@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use serde::Serialize;
 
 use super::{
-    Cluster,
+    DataSource,
     history::{History, Point, STEP, Work},
 };
 use crate::{
     consensus::NodeId,
     env::{Instant, sync::Mutex, unix_millis},
+    protocol::{EventReport, GroupOverview, ServerReport},
     runtime::Totals,
-    server::{EventReport, GroupOverview, ServerReport},
 };
 
 /// The maximum age of a report. An older one means that the server has not answered the last request.
@@ -29,7 +29,7 @@ const SAME_EVENT_MS: u64 = 10_000;
 
 /// Collects the reports of all servers.
 pub(super) struct View {
-    cluster: Arc<dyn Cluster>,
+    cluster: Arc<dyn DataSource>,
     /// The node id of this server.
     own: u64,
     /// The state of the other servers. Other threads update it when answers arrive.
@@ -98,7 +98,7 @@ struct ShownGroup {
 }
 
 impl View {
-    pub(super) fn new(cluster: Arc<dyn Cluster>) -> Self {
+    pub(super) fn new(cluster: Arc<dyn DataSource>) -> Self {
         let own = cluster.report().node;
         Self {
             cluster,
@@ -125,7 +125,7 @@ impl View {
         for (NodeId(node), address) in addresses.into_iter().filter(|(node, _)| node.0 != self.own) {
             let known = Arc::clone(&self.known);
             let note = move |answer| known.lock().entry(node).or_default().note(answer);
-            self.cluster.ask(&address, Box::new(note));
+            self.cluster.request_report(&address, Box::new(note));
         }
     }
 

@@ -7,7 +7,8 @@ use std::{
 
 use crate::{
     consensus::{NodeId, StorageError},
-    server::{ServerError, SuccessorError},
+    data_dir::RestoredClusterError,
+    error::ServerError,
     storage::OpenError,
 };
 
@@ -64,8 +65,8 @@ pub enum RecoveryError {
     /// A server is running with this data.
     #[error("a server is running with the data in {}: stop it first", .0.display())]
     InUse(PathBuf),
-    /// The data has changed since the survey.
-    #[error("the data in {} has changed since the survey: survey all directories again", .0.display())]
+    /// The data has changed since the inspection.
+    #[error("the data in {} has changed since the inspection: inspect all directories again", .0.display())]
     Changed(PathBuf),
     /// The log of a surviving server cannot be read.
     #[error(transparent)]
@@ -75,8 +76,10 @@ pub enum RecoveryError {
     Storage(#[from] StorageError),
     /// The new directory cannot be created.
     #[error(transparent)]
-    Successor(#[from] SuccessorError),
+    RestoredCluster(#[from] RestoredClusterError),
 }
+
+quorate_consensus::debug_as_display!(RecoveryError);
 
 impl RecoveryError {
     pub(super) fn read(path: &Path, source: io::Error) -> Self {

@@ -5,13 +5,13 @@
 //! the data of the survivors. It starts with one server, and the others join it with empty directories.
 //!
 //! ```no_run
-//! use quorate::recovery::{Plan, survey};
+//! use quorate::recovery::{Plan, inspect};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! // All servers are stopped. These directories are left of five.
-//! let plan = Plan::of(vec![survey("data/2")?, survey("data/5")?])?;
+//! let plan = Plan::of(vec![inspect("data/2")?, inspect("data/5")?])?;
 //! println!("{plan}"); // from where each group goes on, and what may be lost
-//! plan.carry_out("data/new", |done, of| eprintln!("{done} of {of} groups"))?;
+//! plan.execute("data/new", |done, of| eprintln!("{done} of {of} groups"))?;
 //! # Ok(())
 //! # }
 //! ```
@@ -28,16 +28,17 @@
 //! So no committed entry is lost that any survivor has. Entries that only the lost servers had are lost.
 //! `docs/recovery.md` contains the proof, and describes what recovery cannot guarantee.
 
-mod carry_out;
 mod error;
+mod execute;
+mod inspect;
 mod plan;
-pub(crate) mod survey;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::inspect::inspect_in;
 pub use self::{
     error::RecoveryError,
+    inspect::{DataDirReport, GroupDataReport, Run, inspect},
     plan::{Choice, LostGroup, Plan},
-    survey::{GroupSurvey, Run, Survey, survey},
 };

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     error::RecoveryError,
-    survey::{GroupSurvey, Survey, SurveyedServer},
+    inspect::{DataDirReport, GroupDataReport, ServerIdentity},
 };
 use crate::{
     consensus::{EntryId, NodeId},
@@ -17,12 +17,12 @@ use crate::{
 /// A plan for recovering a cluster: the surviving server whose data is used for each group, and what may be lost. The
 /// `Display` implementation prints a table, followed by warnings.
 ///
-/// Creating a plan changes nothing. [`carry_out`](Self::carry_out) creates the directory of the new cluster's first
+/// Creating a plan changes nothing. [`execute`](Self::execute) creates the directory of the new cluster's first
 /// server.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    pub(super) surveys: Vec<Survey>,
-    pub(super) server: SurveyedServer,
+    pub(super) reports: Vec<DataDirReport>,
+    pub(super) server: ServerIdentity,
     pub(super) choices: Vec<Choice>,
     pub(super) lost: Vec<LostGroup>,
 }
@@ -42,7 +42,7 @@ pub struct Choice {
     /// The lost servers that may have committed later entries without the survivors. Such entries are lost. If the list
     /// is empty, nothing is lost.
     pub missing: Vec<NodeId>,
-    /// The index of the chosen survey.
+    /// The index of the chosen report.
     pub(super) from: usize,
 }
 
@@ -59,34 +59,34 @@ pub struct LostGroup {
 }
 
 impl Plan {
-    /// Creates a plan from the surveys of **all** surviving servers of a cluster, including the damaged ones. Even a
+    /// Creates a plan from the reports of **all** surviving servers of a cluster, including the damaged ones. Even a
     /// damaged server may know that an entry is committed, and the chosen server must have that entry.
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`] if the surveys do not belong together, or if none contains the main group, without
+    /// Returns a [`RecoveryError`] if the reports do not belong together, or if none contains the main group, without
     /// which no cluster can run.
-    pub fn of(surveys: Vec<Survey>) -> Result<Self, RecoveryError> {
-        let server = check(&surveys)?.clone();
-        let all: Vec<_> = surveys.iter().enumerate().collect();
+    pub fn of(reports: Vec<DataDirReport>) -> Result<Self, RecoveryError> {
+        let server = check(&reports)?.clone();
+        let all: Vec<_> = reports.iter().enumerate().collect();
         let main = choose(GroupId::MAIN, String::new(), &all).map_err(RecoveryError::MainGroupLost)?;
         let (mut choices, mut lost) = (vec![main], Vec::new());
-        let cluster = surveys.get(choices[0].from).and_then(|survey| survey.cluster.as_ref());
+        let cluster = reports.get(choices[0].from).and_then(|report| report.cluster.as_ref());
         let cluster = cluster.ok_or_else(|| RecoveryError::MainGroupLost("it cannot be read".to_owned()))?;
-        for (group, entry) in cluster.catalogue.groups() {
+        for (group, entry) in cluster.groups.groups() {
             // Ignore replicas that have left the group, because they may have missed all later entries.
-            let belongs = |survey: &Survey| {
-                let (Some(server), Some(held)) = (&survey.server, survey.groups.get(&group)) else {
+            let belongs = |report: &DataDirReport| {
+                let (Some(server), Some(held)) = (&report.server, report.groups.get(&group)) else {
                     return true;
                 };
-                cluster.catalogue.last_replica_on(group, server.node).is_none_or(|left| left < held.replica)
+                cluster.groups.last_replica_on(group, server.node).is_none_or(|left| left < held.replica)
             };
-            let of_group: Vec<_> = all.iter().copied().filter(|(_, survey)| belongs(survey)).collect();
+            let of_group: Vec<_> = all.iter().copied().filter(|(_, report)| belongs(report)).collect();
             match choose(group, entry.name.clone(), &of_group) {
                 Ok(choice) => choices.push(choice),
                 Err(reason) => lost.push(LostGroup { group, name: entry.name.clone(), reason }),
             }
         }
-        Ok(Self { surveys, server, choices, lost })
+        Ok(Self { reports, server, choices, lost })
     }
 
     /// Returns the choice for each group. The first one is the main group.
@@ -105,13 +105,13 @@ impl Plan {
     /// Returns the directory with the data of a choice.
     #[must_use]
     pub fn directory_of(&self, choice: &Choice) -> &Path {
-        self.surveys.get(choice.from).map_or(Path::new(""), Survey::directory)
+        self.reports.get(choice.from).map_or(Path::new(""), DataDirReport::directory)
     }
 
     /// Returns the directories that are needed on this machine to carry out the plan.
     pub fn directories(&self) -> impl Iterator<Item = &Path> {
         let needed: BTreeSet<_> = self.choices.iter().map(|choice| choice.from).collect();
-        needed.into_iter().filter_map(|from| self.surveys.get(from)).map(Survey::directory)
+        needed.into_iter().filter_map(|from| self.reports.get(from)).map(DataDirReport::directory)
     }
 
     /// Returns whether the survivors are a majority of every group. In that case no recovery is needed, and these
@@ -122,19 +122,19 @@ impl Plan {
     }
 }
 
-/// Checks that the surveys are of different servers of the same cluster. Returns the identity of one of them.
-fn check(surveys: &[Survey]) -> Result<&SurveyedServer, RecoveryError> {
+/// Checks that the reports are of different servers of the same cluster. Returns the identity of one of them.
+fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
     let mut stores = BTreeMap::new();
-    let mut first: Option<(&Survey, &SurveyedServer)> = None;
-    for survey in surveys {
-        let Some(server) = &survey.server else { continue };
-        if let Some(other) = stores.insert(server.store, &survey.directory) {
-            let [one, other] = [other, &survey.directory].map(Clone::clone);
+    let mut first: Option<(&DataDirReport, &ServerIdentity)> = None;
+    for report in reports {
+        let Some(server) = &report.server else { continue };
+        if let Some(other) = stores.insert(server.store, &report.directory) {
+            let [one, other] = [other, &report.directory].map(Clone::clone);
             return Err(RecoveryError::SameServer { node: server.node, one, other });
         }
-        let (known, before) = *first.get_or_insert((survey, server));
+        let (known, before) = *first.get_or_insert((report, server));
         if before.cluster != server.cluster {
-            let [one, other] = [known, survey].map(|survey| survey.directory.clone());
+            let [one, other] = [known, report].map(|report| report.directory.clone());
             return Err(RecoveryError::OtherCluster { one, other });
         }
     }
@@ -145,19 +145,19 @@ fn check(surveys: &[Survey]) -> Result<&SurveyedServer, RecoveryError> {
 }
 
 /// Chooses the surviving server for a group, or returns why none can be used.
-fn choose(group: GroupId, name: String, surveys: &[(usize, &Survey)]) -> Result<Choice, String> {
-    let replicas = || surveys.iter().filter_map(|(from, survey)| Some((*from, survey.groups.get(&group)?)));
+fn choose(group: GroupId, name: String, reports: &[(usize, &DataDirReport)]) -> Result<Choice, String> {
+    let replicas = || reports.iter().filter_map(|(from, report)| Some((*from, report.groups.get(&group)?)));
     // Ignore replicas without any entry, because they know nothing about the group.
     let held: Vec<_> = replicas().filter(|(_, held)| held.last().is_some()).collect();
     let committed = held.iter().filter_map(|(_, held)| held.last_committed()).max_by_key(|id| id.index);
     let is_candidate =
-        |held: &GroupSurvey| held.damage.is_none() && committed.is_none_or(|id| held.holds(id));
+        |held: &GroupDataReport| held.damage.is_none() && committed.is_none_or(|id| held.holds(id));
     // §5.4.1: the log with the highest last term and index contains all committed entries that any of these logs has.
     let best = held.iter().filter(|(_, held)| is_candidate(held)).max_by_key(|(_, held)| held.last());
     let Some((from, best, last)) = best.and_then(|(from, held)| Some((*from, held, held.last()?))) else {
-        return Err(why_lost(&held, committed, surveys));
+        return Err(why_lost(&held, committed, reports));
     };
-    let is_whole = |held: &GroupSurvey| held.damage.is_none() && !held.has_lost_entries;
+    let is_whole = |held: &GroupDataReport| held.damage.is_none() && !held.has_lost_entries;
     let is_here = |node| replicas().any(|(_, held)| held.replica == node && is_whole(held));
     let is_lossy = best.is_quorum(|node| !is_here(node));
     let voters = best.voters.0.iter().chain(&best.voters.1).copied();
@@ -167,15 +167,15 @@ fn choose(group: GroupId, name: String, surveys: &[(usize, &Survey)]) -> Result<
 }
 
 fn why_lost(
-    held: &[(usize, &GroupSurvey)],
+    held: &[(usize, &GroupDataReport)],
     committed: Option<EntryId>,
-    surveys: &[(usize, &Survey)],
+    reports: &[(usize, &DataDirReport)],
 ) -> String {
-    let directories = |is_meant: &dyn Fn(&GroupSurvey) -> bool| {
+    let directories = |is_meant: &dyn Fn(&GroupDataReport) -> bool| {
         let meant = held.iter().filter(|(_, held)| is_meant(held)).map(|(from, _)| from);
-        let of = |from| surveys.iter().find(|(at, _)| at == from);
+        let of = |from| reports.iter().find(|(at, _)| at == from);
         let named: Vec<_> =
-            meant.filter_map(of).map(|(_, survey)| survey.directory.display().to_string()).collect();
+            meant.filter_map(of).map(|(_, report)| report.directory.display().to_string()).collect();
         named.join(", ")
     };
     let damaged = directories(&|held| held.damage.is_some());

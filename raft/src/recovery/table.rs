@@ -1,10 +1,10 @@
-//! Prints surveys and plans as tables.
+//! Prints reports and plans as tables.
 
 use std::fmt;
 
 use super::{
+    inspect::{DataDirReport, GroupDataReport},
     plan::{Choice, Plan},
-    survey::{GroupSurvey, Survey},
 };
 use crate::{
     consensus::{EntryId, NodeId},
@@ -31,7 +31,7 @@ impl<const COLUMNS: usize> fmt::Display for Rows<COLUMNS> {
 }
 
 /// Prints one line for the server, one for each group, and one for the damage.
-impl fmt::Display for Survey {
+impl fmt::Display for DataDirReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.directory.display())?;
         match &self.server {
@@ -45,8 +45,8 @@ impl fmt::Display for Survey {
     }
 }
 
-impl Survey {
-    fn row(&self, group: GroupId, held: &GroupSurvey) -> [String; 5] {
+impl DataDirReport {
+    fn row(&self, group: GroupId, held: &GroupDataReport) -> [String; 5] {
         let state = match &held.damage {
             // The damage is printed once, below the table.
             Some(damage) if self.damage.as_ref() == Some(damage) => "damaged".to_owned(),
@@ -72,8 +72,8 @@ impl fmt::Display for Plan {
         for lost in &self.lost {
             write!(f, "\n  ! the group {} is lost: {}", lost.name, lost.reason)?;
         }
-        for survey in &self.surveys {
-            if let Some(damage) = &survey.damage {
+        for report in &self.reports {
+            if let Some(damage) = &report.damage {
                 write!(f, "\n  ! not used: {damage}")?;
             }
         }

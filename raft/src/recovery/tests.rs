@@ -2,31 +2,28 @@
 
 use std::path::PathBuf;
 
-use super::{GroupSurvey, Plan, RecoveryError, Run, Survey, survey::SurveyedServer};
-use crate::{
-    consensus::NodeId,
-    group::GroupId,
-    server::predecessor::{Cluster, example},
-};
+use super::{DataDirReport, GroupDataReport, Plan, RecoveryError, Run, inspect::ServerIdentity};
+use crate::{consensus::NodeId, data_dir::example, group::GroupId, metadata::ClusterMetadata};
 
 /// The group "orders", which has replicas on all three servers.
 const ORDERS: GroupId = GroupId(1);
 
-fn cluster() -> (SurveyedServer, Cluster) {
-    let (founders, cluster) = example(3, "orders");
-    let server = SurveyedServer { cluster: 7, node: NodeId(1), address: String::new(), store: 1, founders };
+fn cluster() -> (ServerIdentity, ClusterMetadata) {
+    let (initial_members, cluster) = example(3, "orders");
+    let server =
+        ServerIdentity { cluster: 7, node: NodeId(1), address: String::new(), store: 1, initial_members };
     (server, cluster)
 }
 
 /// Returns a log. `terms` contains each term with its number of entries, and the first `committed` entries are known to
 /// be committed.
-fn log(node: u64, committed: u64, terms: &[(u64, u64)]) -> GroupSurvey {
+fn log(node: u64, committed: u64, terms: &[(u64, u64)]) -> GroupDataReport {
     let mut next = 1;
     let runs = terms.iter().map(|&(term, count)| {
         next += count;
         Run { term, first: next - count, last: next - 1 }
     });
-    GroupSurvey {
+    GroupDataReport {
         replica: NodeId(node),
         committed,
         entries: runs.collect(),
@@ -36,13 +33,13 @@ fn log(node: u64, committed: u64, terms: &[(u64, u64)]) -> GroupSurvey {
     }
 }
 
-/// Returns the survey of server `node`, with these data of the main group and of "orders".
-fn left_of(node: u64, main: GroupSurvey, orders: Option<GroupSurvey>) -> Survey {
+/// Returns the report of server `node`, with these data of the main group and of "orders".
+fn left_of(node: u64, main: GroupDataReport, orders: Option<GroupDataReport>) -> DataDirReport {
     let (server, cluster) = cluster();
     let orders = orders.map(|orders| (ORDERS, orders));
-    Survey {
+    DataDirReport {
         directory: PathBuf::from(node.to_string()),
-        server: Some(SurveyedServer { node: NodeId(node), store: node, ..server }),
+        server: Some(ServerIdentity { node: NodeId(node), store: node, ..server }),
         log: Some(node),
         groups: [(GroupId::MAIN, main)].into_iter().chain(orders).collect(),
         cluster: Some(cluster),
@@ -51,8 +48,8 @@ fn left_of(node: u64, main: GroupSurvey, orders: Option<GroupSurvey>) -> Survey 
 }
 
 /// Returns the chosen directory for each group.
-fn chosen(surveys: Vec<Survey>) -> Vec<String> {
-    let plan = Plan::of(surveys).unwrap();
+fn chosen(reports: Vec<DataDirReport>) -> Vec<String> {
+    let plan = Plan::of(reports).unwrap();
     plan.choices().iter().map(|choice| plan.directory_of(choice).display().to_string()).collect()
 }
 

@@ -1,7 +1,5 @@
 //! Configures and starts a server.
 
-mod starting;
-
 use std::{
     fmt,
     marker::PhantomData,
@@ -12,12 +10,13 @@ use std::{
 
 use slog::Logger;
 
-pub(super) use self::starting::{bind, founders};
-use super::{Server, error::ServerError, skipping::Skipped};
+use super::Server;
 use crate::{
     consensus::{Config, NodeId},
-    env::file_system,
+    env,
+    error::ServerError,
     logging::default_logger,
+    replica::SkippedCommands,
     runtime::Options,
     storage::{DiskOptions, FileSystem},
     transport::{
@@ -37,32 +36,32 @@ pub struct ServerBuilder<R> {
 
 /// The settings of a server. They do not depend on the type of its state.
 pub(super) struct Settings {
-    directory: PathBuf,
-    listen: Option<String>,
-    advertise: Option<String>,
-    secret: Option<Result<Secret, SecretError>>,
-    way: Way,
-    takes_over: bool,
-    rejoins: bool,
-    skipped: Skipped,
-    timeout: Option<Duration>,
-    tuning: Tuning,
+    pub(super) directory: PathBuf,
+    pub(super) listen: Option<String>,
+    pub(super) advertise: Option<String>,
+    pub(super) secret: Option<Result<Secret, SecretError>>,
+    pub(super) mode: BootstrapMode,
+    pub(super) takes_over: bool,
+    pub(super) rejoins: bool,
+    pub(super) skipped: SkippedCommands,
+    pub(super) timeout: Option<Duration>,
+    pub(super) config: ServerConfig,
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<String>,
-    file_system: Arc<dyn FileSystem>,
-    logger: Logger,
+    pub(super) file_system: Arc<dyn FileSystem>,
+    pub(super) logger: Logger,
     /// The latest version of the state that the program supports.
-    known_version: u32,
+    pub(super) known_version: u32,
 }
 
 /// The settings of a server that have a default. The fields are the options of the library's lower layers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Tuning {
+pub struct ServerConfig {
     /// The configuration of Raft. The server chooses the node's id and the random seed itself.
-    pub config: Config,
+    pub raft: Config,
     /// The options of the node's runtime.
-    pub options: Options,
+    pub node: Options,
     /// The options of the log on disk.
     pub disk: DiskOptions,
     /// The options of the network. The server chooses itself where it keeps the files for it.
@@ -71,22 +70,28 @@ pub struct Tuning {
     /// idle for longest. Default: the number of files that the process may open (`ulimit -n`), less those that the node
     /// needs, and at most 16,384.
     pub max_clients: Option<usize>,
+    /// The leader cancels the join of a server that has not answered for this time, and removes it. The server must then
+    /// be started with an empty directory. Default: 3 minutes.
+    ///
+    /// If this is too small, a new server whose machine is rebooted before it has caught up must begin again. If it is
+    /// too large, a server that is lost stays listed for longer, which delays nothing else.
+    pub join_timeout: Duration,
 }
 
 /// How a new server becomes a member of a cluster.
-enum Way {
+pub(super) enum BootstrapMode {
     /// It becomes a new cluster with one server.
     Alone,
-    Found(Vec<String>),
+    Create(Vec<String>),
     /// It joins with the help of one of these servers. If the list is empty, it waits until a cluster adds it.
     Join(Vec<String>),
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for BootstrapMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Alone => f.write_str("it creates a new cluster without other servers"),
-            Self::Found(addresses) => write!(f, "it creates the cluster of {}", addresses.join(", ")),
+            Self::Create(addresses) => write!(f, "it creates the cluster of {}", addresses.join(", ")),
             Self::Join(members) if members.is_empty() => f.write_str("it waits until a cluster adds it"),
             Self::Join(members) => write!(f, "it joins the cluster of {}", members.join(", ")),
         }
@@ -95,28 +100,29 @@ impl fmt::Display for Way {
 
 impl Settings {
     fn new(directory: &Path, known_version: u32) -> Self {
-        let tuning = Tuning {
-            config: Config::new(NodeId(1), 0),
-            options: Options::default(),
+        let config = ServerConfig {
+            raft: Config::new(NodeId(1), 0),
+            node: Options::default(),
             disk: DiskOptions::default(),
             // A server receives snapshots into files, so only its disk limits their size.
             tcp: TcpOptions { max_snapshot_bytes: u64::MAX, ..TcpOptions::default() },
             max_clients: None,
+            join_timeout: Duration::from_secs(180),
         };
         Self {
             directory: directory.to_owned(),
             listen: None,
             advertise: None,
             secret: None,
-            way: Way::Alone,
+            mode: BootstrapMode::Alone,
             takes_over: false,
             rejoins: false,
-            skipped: Skipped::new(),
+            skipped: SkippedCommands::new(),
             timeout: None,
-            tuning,
+            config,
             #[cfg(feature = "dashboard")]
             dashboard: None,
-            file_system: file_system(),
+            file_system: env::file_system(),
             logger: default_logger(),
             known_version,
         }
@@ -169,14 +175,14 @@ impl<R: State> ServerBuilder<R> {
     /// The certificates of servers need the DNS name [`Tls::SERVER`](crate::transport::tcp::Tls::SERVER).
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::transport::tcp::Tls) -> Self {
-        self.settings.tuning.tcp.tls = Some(tls.for_servers());
+        self.settings.config.tcp.tls = Some(tls.for_servers());
         self
     }
 
     /// Allows the server to listen without a secret at an address that other machines can reach. **Everyone who can
     /// reach the address can then read and change all data.** Use this only in a network that nobody else can reach.
     pub fn insecure(mut self) -> Self {
-        self.settings.tuning.tcp.insecure = true;
+        self.settings.config.tcp.insecure = true;
         self
     }
 
@@ -186,7 +192,7 @@ impl<R: State> ServerBuilder<R> {
     /// This has an effect only when the server is started for the first time. Without this and without
     /// [`join`](Self::join), the server creates a new cluster with itself as the only member. You can add others later.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
-        self.settings.way = Way::Found(addresses.into_iter().map(Into::into).collect());
+        self.settings.mode = BootstrapMode::Create(addresses.into_iter().map(Into::into).collect());
         self
     }
 
@@ -195,9 +201,11 @@ impl<R: State> ServerBuilder<R> {
     ///
     /// This has an effect only when the server is started for the first time.
     pub fn join(mut self, member: impl Into<String>) -> Self {
-        match &mut self.settings.way {
-            Way::Join(members) => members.push(member.into()),
-            Way::Alone | Way::Found(_) => self.settings.way = Way::Join(vec![member.into()]),
+        match &mut self.settings.mode {
+            BootstrapMode::Join(members) => members.push(member.into()),
+            BootstrapMode::Alone | BootstrapMode::Create(_) => {
+                self.settings.mode = BootstrapMode::Join(vec![member.into()])
+            }
         }
         self
     }
@@ -206,7 +214,7 @@ impl<R: State> ServerBuilder<R> {
     ///
     /// This has an effect only when the server is started for the first time.
     pub fn wait_to_be_added(mut self) -> Self {
-        self.settings.way = Way::Join(Vec::new());
+        self.settings.mode = BootstrapMode::Join(Vec::new());
         self
     }
 
@@ -283,9 +291,9 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Changes the settings that have a default: see [`Tuning`].
-    pub fn tune(mut self, change: impl FnOnce(&mut Tuning)) -> Self {
-        change(&mut self.settings.tuning);
+    /// Changes the settings that have a default: see [`ServerConfig`].
+    pub fn configure(mut self, change: impl FnOnce(&mut ServerConfig)) -> Self {
+        change(&mut self.settings.config);
         self
     }
 
@@ -307,9 +315,9 @@ impl<R: State> ServerBuilder<R> {
     pub fn start(self, state: R) -> Result<Server<R>, ServerError> {
         #[cfg(feature = "dashboard")]
         let browsers = self.settings.listen_for_browsers()?;
-        let server = self.settings.prepare()?.start(state)?;
+        let server = self.settings.enter_cluster()?.start(state)?;
         #[cfg(feature = "dashboard")]
-        server.running.lock().serve_dashboard(&server.operator, browsers)?;
+        server.serve_dashboard(browsers)?;
         Ok(server)
     }
 }

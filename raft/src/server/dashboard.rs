@@ -6,19 +6,15 @@ use std::{
     sync::Arc,
 };
 
-use super::{
-    GroupOverview, Server, ServerBuilder, ServerError, ServerReport,
-    builder::Settings,
-    groups::Groups,
-    operator::Operator,
-    protocol::{Answer, Request},
-    running::Running,
-};
+use super::{Server, ServerBuilder, builder::Settings};
 use crate::{
+    client::report_in,
+    cluster::Cluster,
     consensus::NodeId,
-    dashboard::{Cluster, Dashboard},
+    dashboard::{Dashboard, DataSource},
+    error::ServerError,
     group::GroupId,
-    runtime::Outcome,
+    protocol::{GroupOverview, Request, ServerReport},
     typed::State,
 };
 
@@ -53,58 +49,42 @@ impl<R: State> Server<R> {
     /// Returns the address of the [dashboard](ServerBuilder::dashboard).
     #[must_use]
     pub fn dashboard_address(&self) -> Option<SocketAddr> {
-        self.running.lock().dashboard.as_ref().map(Dashboard::address)
+        self.threads.lock().dashboard.as_ref().map(Dashboard::address)
     }
-}
 
-impl Running {
     /// Serves the dashboard on this port, if there is one.
-    pub(super) fn serve_dashboard(
-        &mut self,
-        operator: &Arc<Operator>,
-        browsers: Option<TcpListener>,
-    ) -> Result<(), ServerError> {
+    pub(super) fn serve_dashboard(&self, browsers: Option<TcpListener>) -> Result<(), ServerError> {
         let Some(listener) = browsers else { return Ok(()) };
-        let shown = Shown { operator: Arc::clone(operator), groups: Arc::clone(&self.groups) };
-        let logger = self.groups.ground.logger.clone();
-        let dashboard = Dashboard::start(listener, Arc::new(shown), logger).map_err(ServerError::Thread)?;
-        self.dashboard = Some(dashboard);
+        let (source, logger) = (Arc::clone(&self.cluster), self.cluster.context.logger.clone());
+        self.threads.lock().dashboard =
+            Some(Dashboard::start(listener, source, logger).map_err(ServerError::Thread)?);
         Ok(())
     }
 }
 
-/// Gives the dashboard access to the cluster.
-struct Shown {
-    operator: Arc<Operator>,
-    groups: Arc<Groups>,
-}
-
-impl Cluster for Shown {
+impl DataSource for Cluster {
     fn report(&self) -> ServerReport {
-        self.operator.report(&self.groups)
+        self.report()
     }
 
     fn addresses(&self) -> BTreeMap<NodeId, String> {
-        self.operator.book.addresses()
+        self.context.metadata.addresses()
     }
 
-    fn ask(&self, address: &str, answered: Box<dyn FnOnce(Result<ServerReport, String>) + Send>) {
-        let line = self.groups.ground.lines.to(address);
-        line.send(&Request::Report).on_done(move |outcome| {
-            answered(match outcome {
-                Outcome::Applied(Answer::Report(json)) => serde_json::from_slice(&json)
-                    .map_err(|error| format!("its report is not understood: {error}")),
-                Outcome::Applied(_) => Err("its release does not support reports".to_owned()),
-                _ => Err(line.trouble()),
-            });
+    fn request_report(&self, address: &str, on_report: Box<dyn FnOnce(Result<ServerReport, String>) + Send>) {
+        let connection = self.pool.to(address);
+        connection.send(&Request::Report).on_done(move |outcome| {
+            on_report(
+                outcome.applied().ok_or_else(|| connection.last_error().to_string()).and_then(report_in),
+            );
         });
     }
 
     fn groups(&self) -> Vec<GroupOverview> {
-        self.groups.overview(GroupId::MAIN, usize::MAX)
+        self.overview(GroupId::MAIN, usize::MAX)
     }
 
     fn metrics(&self) -> String {
-        self.operator.main.metrics().render()
+        self.main.node.metrics().render()
     }
 }

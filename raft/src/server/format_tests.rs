@@ -9,15 +9,15 @@ use std::{collections::BTreeSet, fmt::Debug};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    catalogue::{Catalogue, GroupChange},
+    catalogue::{GroupChange, PlacementTable},
     codec::{decode, encode},
     data_directory::{Record, Stage},
-    directory::{Change, Newcomer},
-    founding::{Founder, Founders, Position},
-    protocol::{Admission, Answer, GroupRequest, Reason, Request, Response, Servers, SkipVote},
-    rejoining::Spared,
-    successor::Succession,
-    versions::Knowledge,
+    directory::{MemberChange, NewMember},
+    founding::{BootstrapState, InitialMember, InitialMembers},
+    protocol::{Admission, GroupRequest, Reason, Request, Response, Servers, SkipVote},
+    rejoining::SpareVote,
+    successor::Supersede,
+    versions::VersionSupport,
 };
 use crate::{consensus::NodeId, group::GroupId};
 
@@ -30,16 +30,20 @@ const GROUP_CHANGES: [&str; 1] = ["server-group-changes-1"];
 const SUCCESSIONS: [&str; 1] = ["server-successions-1"];
 const CATALOGUES: [&str; 1] = ["server-catalogues-1"];
 
-fn founder(number: u64) -> Founder {
-    Founder { address: format!("10.0.0.{number}:7000"), store: 1000 + number, created_ms: 1_700_000_000_000 }
+fn founder(number: u64) -> InitialMember {
+    InitialMember {
+        address: format!("10.0.0.{number}:7000"),
+        store: 1000 + number,
+        created_ms: 1_700_000_000_000,
+    }
 }
 
-fn founders() -> Founders {
-    Founders::new([founder(1), founder(2)]).unwrap()
+fn founders() -> InitialMembers {
+    InitialMembers::new([founder(1), founder(2)]).unwrap()
 }
 
-fn newcomer() -> Newcomer {
-    Newcomer { address: "10.0.0.4:7000".to_owned(), store: 1004, takes_over: true }
+fn new_member() -> NewMember {
+    NewMember { address: "10.0.0.4:7000".to_owned(), store: 1004, takes_over: true }
 }
 
 fn admission() -> Admission {
@@ -47,22 +51,23 @@ fn admission() -> Admission {
     Admission { node: 4, founders: founders(), addresses }
 }
 
-fn positions() -> [Position; 4] {
+fn positions() -> [BootstrapState; 4] {
     let addresses: BTreeSet<_> = [1, 2].map(|number| founder(number).address).into();
     [
-        Position::Willing { founder: founder(1), addresses },
-        Position::Bound(founders()),
-        Position::Founded(founders()),
-        Position::Joining { store: 1004 },
+        BootstrapState::Willing { founder: founder(1), addresses },
+        BootstrapState::Bound(founders()),
+        BootstrapState::Founded(founders()),
+        BootstrapState::Joining { store: 1004 },
     ]
 }
 
 fn requests() -> Vec<Request> {
     let from = founder(1).address;
-    let request = |position| Request::Position { from: from.clone(), position, clock_ms: 1_800_000_000_000 };
+    let request =
+        |position| Request::BootstrapState { from: from.clone(), position, clock_ms: 1_800_000_000_000 };
     let mut requests: Vec<_> = positions().into_iter().map(request).collect();
     requests.extend([
-        Request::Join { newcomer: newcomer(), clock_ms: 1_800_000_000_000 },
+        Request::Join { new_member: new_member(), clock_ms: 1_800_000_000_000 },
         Request::Invite(admission()),
         Request::Transfer { to: 1 },
         Request::Servers,
@@ -81,7 +86,7 @@ fn requests() -> Vec<Request> {
         GroupRequest::Transfer { to: 1 },
     ];
     requests.extend(of_group.map(|request| request.to(GroupId(300))));
-    requests.push(Request::Return { cluster: 7, newcomer: newcomer(), clock_ms: 1_800_000_000_000 });
+    requests.push(Request::Return { cluster: 7, new_member: new_member(), clock_ms: 1_800_000_000_000 });
     requests
         .extend([Request::Versions(vec![GroupId(300)]), Request::PromiseVersions(vec![(GroupId(300), 2)])]);
     requests.extend([None, Some(GroupId(300))].map(|group| Request::Backup { group }));
@@ -94,7 +99,7 @@ fn requests() -> Vec<Request> {
     requests
 }
 
-fn answers() -> Vec<Answer> {
+fn answers() -> Vec<Response> {
     let responses = [
         Response::Applied("reply".into()),
         Response::Opened { index: 300, nonce: 9 },
@@ -122,35 +127,41 @@ fn answers() -> Vec<Answer> {
     ];
     let (address, leader) = (founder(1).address, Some(founder(2).address));
     let mut answers = vec![
-        Answer::Position { position: Position::Joining { store: 1004 }, clock_ms: 1_800_000_000_000 },
-        Answer::Admitted(admission()),
-        Answer::Done,
-        Answer::Servers(Servers { addresses: vec![address], leader: leader.clone() }),
-        Answer::Seen(Some("reply".into())),
-        Answer::Seen(None),
-        Answer::State("state".into()),
-        Answer::Unknown,
-        Answer::Impossible("why".to_owned()),
-        Answer::Removed,
-        Answer::NoMember,
-        Answer::NotUnderstood,
+        Response::BootstrapState {
+            position: BootstrapState::Joining { store: 1004 },
+            clock_ms: 1_800_000_000_000,
+        },
+        Response::Admitted(admission()),
+        Response::Done,
+        Response::Servers(Servers { addresses: vec![address], leader: leader.clone() }),
+        Response::Seen(Some("reply".into())),
+        Response::Seen(None),
+        Response::State("state".into()),
+        Response::Unknown,
+        Response::Impossible("why".to_owned()),
+        Response::Removed,
+        Response::NoMember,
+        Response::NotUnderstood,
     ];
-    answers.extend(responses.map(Answer::Applied));
-    answers.extend(reasons.map(|reason| Answer::Refused { reason, leader: leader.clone() }));
-    answers.extend([SkipVote::Skips, SkipVote::WasNotTold, SkipVote::HasApplied].map(Answer::Skip));
+    answers.extend(responses.map(Response::Applied));
+    answers.extend(reasons.map(|reason| Response::Refused { reason, leader: leader.clone() }));
+    answers.extend([SkipVote::Skips, SkipVote::WasNotTold, SkipVote::HasApplied].map(Response::Skip));
     answers.extend([
-        Answer::Group(GroupId(300)),
-        Answer::Led(vec![(GroupId(300), 1000)]),
-        Answer::NoGroup,
-        Answer::GroupRemoved,
-        Answer::Versions(vec![Knowledge { known: 3, needed: 2 }]),
-        Answer::Refused { reason: Reason::VersionPending, leader },
-        Answer::Download(7),
-        Answer::Piece { bytes: "piece".into(), is_last: true },
-        Answer::Spared(Spared { spared: vec![GroupId(300)], held: Some(vec![GroupId(300), GroupId::MAIN]) }),
-        Answer::Applied(Response::Done),
-        Answer::SeenAt { reply: Some("reply".into()), index: 300 },
-        Answer::SeenAt { reply: None, index: 300 },
+        Response::Group(GroupId(300)),
+        Response::Led(vec![(GroupId(300), 1000)]),
+        Response::NoGroup,
+        Response::GroupRemoved,
+        Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
+        Response::Refused { reason: Reason::VersionPending, leader },
+        Response::Download(7),
+        Response::Piece { bytes: "piece".into(), is_last: true },
+        Response::SpareVote(SpareVote {
+            spared: vec![GroupId(300)],
+            held: Some(vec![GroupId(300), GroupId::MAIN]),
+        }),
+        Response::Applied(Response::Done),
+        Response::SeenAt { reply: Some("reply".into()), index: 300 },
+        Response::SeenAt { reply: None, index: 300 },
     ]);
     answers
 }
@@ -164,15 +175,15 @@ fn identities() -> Vec<Record> {
 /// The commands for the directory of servers. They are stored in the log.
 fn changes() -> Vec<Change> {
     vec![
-        Change::Register(newcomer()),
-        Change::Admit(4),
-        Change::Dismiss(2),
-        Change::Forget(2),
-        Change::BeginEpoch(1_800_000_000_000),
+        MemberChange::Register(new_member()),
+        MemberChange::Admit(4),
+        MemberChange::Dismiss(2),
+        MemberChange::Forget(2),
+        MemberChange::BeginEpoch(1_800_000_000_000),
     ]
 }
 
-/// The commands for the catalogue of groups. They are stored in the log.
+/// The commands for the placement table of groups. They are stored in the log.
 fn group_changes() -> Vec<GroupChange> {
     vec![
         GroupChange::Create { name: "orders".to_owned(), servers: vec![1, 2], clock_ms: 1_800_000_000_000 },
@@ -227,13 +238,13 @@ fn the_catalogue_of_groups_understands_changes_of_every_version() {
 #[test]
 fn a_successor_begins_with_a_command_of_every_version() {
     let groups = vec![(GroupId(1), GroupId(300))];
-    let succession = Succession { predecessor: 7, node: 4, store: 1004, clock_ms: 1_800_000_000_000, groups };
+    let succession = Supersede { predecessor: 7, node: 4, store: 1004, clock_ms: 1_800_000_000_000, groups };
     check(&SUCCESSIONS, &[succession]);
 }
 
 #[test]
 fn a_catalogue_comes_back_from_snapshots_of_every_version() {
-    let (mut catalogue, servers) = (Catalogue::default(), BTreeSet::from([1, 2, 4]));
+    let (mut catalogue, servers) = (PlacementTable::default(), BTreeSet::from([1, 2, 4]));
     let create =
         |name: &str| GroupChange::Create { name: name.to_owned(), servers: vec![1, 2], clock_ms: 1_000 };
     for change in [

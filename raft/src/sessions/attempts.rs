@@ -9,13 +9,12 @@ use std::{
 
 use super::{
     error::SessionError,
-    pause::Pause,
     response::{SessionRefusal, SessionResponse},
-    route::Pausing,
 };
 use crate::{
     env::thread,
     runtime::{Clock, Outcome, Refusal, RefusalReason, StillPending, SystemClock, Ticket},
+    task::{Sleep, sleep},
     util::backoff::Backoff,
 };
 
@@ -39,11 +38,6 @@ pub(crate) trait Repeatable<R> {
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         reason.is_retryable()
     }
-
-    /// Returns the future that a task awaits before the next attempt.
-    fn pause(&self, length: Duration) -> Pausing {
-        Box::pin(Pause::new(length))
-    }
 }
 
 /// All attempts to have one command applied. A thread can [wait](Self::wait) for the response, and a task can
@@ -53,20 +47,22 @@ pub(crate) struct Attempts<R, C> {
     /// The current attempt, while its outcome is not known.
     ticket: Option<Ticket<SessionResponse<R>>>,
     /// The pause of a task before the next attempt.
-    pause: Option<Pausing>,
+    pause: Option<Sleep>,
     /// Whether the outcome of an earlier attempt is unknown, so that the command may have been applied.
     is_in_doubt: bool,
     /// The reason why the last attempt was refused, if the reason is temporary.
     refusal: Option<Refusal>,
-    back_off: Backoff,
+    backoff: Backoff,
+    /// Whether further attempts may be made.
+    may_retry: bool,
 }
 
 impl<R, C: Repeatable<R>> Attempts<R, C> {
     /// Makes the first attempt.
     pub(crate) fn begin(command: C, seed: u64) -> Self {
         let ticket = Some(command.propose());
-        let back_off = Backoff::new(FIRST_PAUSE, LAST_PAUSE, seed);
-        Self { command, ticket, pause: None, is_in_doubt: false, refusal: None, back_off }
+        let backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE, seed);
+        Self { command, ticket, pause: None, is_in_doubt: false, refusal: None, backoff, may_retry: true }
     }
 
     pub(crate) fn command(&self) -> &C {
@@ -75,6 +71,11 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
 
     pub(crate) fn command_mut(&mut self) -> &mut C {
         &mut self.command
+    }
+
+    /// Lets the attempt that is in progress be the last one.
+    pub(crate) fn make_no_more(&mut self) {
+        self.may_retry = false;
     }
 
     /// Ends the attempts. Returns the command, and the attempt that is in progress.
@@ -93,11 +94,14 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         let remaining = || timeout.saturating_sub(clock.now());
         self.pause = None;
         loop {
+            if self.ticket.is_none() && !self.may_retry {
+                return Err(self.timeout_error());
+            }
             let begin = clock.now();
             let ticket = self.ticket.take().unwrap_or_else(|| self.command.propose());
             match ticket.wait(remaining()) {
                 Ok(outcome) => {
-                    if let Some(end) = self.judge(outcome) {
+                    if let Some(end) = self.classify(outcome) {
                         return end;
                     }
                 }
@@ -107,19 +111,19 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
                 }
             }
             // Make the pauses shorter near the deadline, so that the last attempt is not made long before it.
-            let pause = self.back_off.next().min(remaining() / 2);
+            let pause = self.backoff.next().min(remaining() / 2);
             // If the deadline comes during an attempt, it is unknown whether the command will be applied. So make
             // another attempt only if there is enough time for it, judging by how long this one took.
             let took = clock.now().saturating_sub(begin);
             if pause < PAUSE_MIN || pause + took > remaining() {
-                return Err(self.why_it_ended());
+                return Err(self.timeout_error());
             }
             thread::sleep(pause);
         }
     }
 
     /// Returns the error for a timeout that passed while no attempt was in progress.
-    fn why_it_ended(&self) -> SessionError {
+    fn timeout_error(&self) -> SessionError {
         match self.refusal {
             Some(refusal) if !self.is_in_doubt => refusal.into(),
             _ => SessionError::TimedOut,
@@ -132,28 +136,31 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         context: &mut Context<'_>,
     ) -> Poll<Result<SessionResponse<R>, SessionError>> {
         loop {
+            if self.ticket.is_none() && !self.may_retry {
+                return Poll::Ready(Err(self.timeout_error()));
+            }
             if let Some(pause) = &mut self.pause {
-                ready!(pause.as_mut().poll(context));
+                ready!(Pin::new(pause).poll(context));
                 self.pause = None;
             }
             let ticket = self.ticket.get_or_insert_with(|| self.command.propose());
             let outcome = ready!(Pin::new(ticket).poll(context));
             self.ticket = None;
-            if let Some(end) = self.judge(outcome) {
+            if let Some(end) = self.classify(outcome) {
                 return Poll::Ready(end);
             }
-            self.pause = Some(self.command.pause(self.back_off.next()));
+            self.pause = Some(sleep(self.backoff.next()));
         }
     }
 
     /// Evaluates the outcome of an attempt. Returns a response, or an error that another attempt would not change.
     /// Returns `None` if another attempt should be made.
-    fn judge(
+    fn classify(
         &mut self,
         outcome: Outcome<SessionResponse<R>>,
     ) -> Option<Result<SessionResponse<R>, SessionError>> {
         match outcome {
-            Outcome::Applied(SessionResponse::Refused(refusal)) => self.judge_refusal(refusal).map(Err),
+            Outcome::Applied(SessionResponse::Refused(refusal)) => self.classify_refusal(refusal).map(Err),
             Outcome::Applied(response) => Some(Ok(response)),
             Outcome::NotAccepted(refusal) if self.command.is_retryable(refusal.reason) => {
                 self.refusal = Some(refusal);
@@ -170,7 +177,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         }
     }
 
-    fn judge_refusal(&mut self, refusal: SessionRefusal) -> Option<SessionError> {
+    fn classify_refusal(&mut self, refusal: SessionRefusal) -> Option<SessionError> {
         match refusal {
             SessionRefusal::WindowFull => {
                 self.refusal = Some(Refusal { reason: RefusalReason::Busy, leader: None });

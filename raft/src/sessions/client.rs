@@ -1,6 +1,11 @@
 //! The client's side of a session.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -10,11 +15,12 @@ use super::{
     command::{SessionCommand, SessionId, SessionOptions},
     error::SessionError,
     response::{SessionResponse, StoredResponse},
-    route::{Pausing, Route},
+    route::Route,
     shared::Shared,
     ticket::SessionTicket,
 };
 use crate::{
+    env::Instant,
     runtime::{Handle, RefusalReason, Ticket},
     state_machine::StateMachine,
 };
@@ -117,23 +123,15 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         command: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<S::Response, SessionError> {
-        // If the cluster forgot the key before the last attempt, that attempt would apply the command again.
-        let timeout = timeout.min(self.key_lifetime / 2);
-        let response = self.attempts_once(key.into(), command.into()).wait(timeout)?;
-        let SessionResponse::Applied(response) = response else { return Err(SessionError::NotUnderstood) };
-        Ok(response)
+        self.propose_once(key.into(), command.into()).wait(timeout)
     }
 
     /// Begins the attempts of [`call_once`](Self::call_once).
-    pub(crate) fn attempts_once(
-        &self,
-        key: Bytes,
-        command: Bytes,
-    ) -> Attempts<S::Response, IdempotentCommand<S::Response>> {
-        IdempotentCommand::begin(
-            &self.shared,
-            SessionCommand::Once { lifetime: self.key_lifetime, key, command },
-        )
+    pub(crate) fn propose_once(&self, key: Bytes, command: Bytes) -> KeyedCall<S::Response> {
+        let (began, lifetime) = (Instant::now(), self.key_lifetime);
+        let attempts =
+            IdempotentCommand::begin(&self.shared, SessionCommand::Once { lifetime, key, command });
+        KeyedCall { attempts: Some(attempts), began, limit: lifetime / 2 }
     }
 
     /// Sets how long the cluster remembers the keys of [`call_once`](Self::call_once), in [the log's
@@ -188,8 +186,43 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     }
 }
 
+/// A command with a key. It is repeated only while a thread waits for it, or a task polls it.
+pub(crate) struct KeyedCall<R> {
+    /// `None` after the response was returned.
+    attempts: Option<Attempts<R, IdempotentCommand<R>>>,
+    began: Instant,
+    /// No attempt is made after this time. If the cluster had forgotten the key, it would apply the command again.
+    limit: Duration,
+}
+
+impl<R: StoredResponse> KeyedCall<R> {
+    pub(crate) fn wait(&mut self, timeout: Duration) -> Result<R, SessionError> {
+        let timeout = timeout.min(self.limit.saturating_sub(self.began.elapsed()));
+        let end = self.attempts()?.wait(timeout);
+        self.finish(end)
+    }
+
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<R, SessionError>> {
+        self.attempts()?.poll(context).map(|end| self.finish(end))
+    }
+
+    fn attempts(&mut self) -> Result<&mut Attempts<R, IdempotentCommand<R>>, SessionError> {
+        let attempts = self.attempts.as_mut().ok_or(SessionError::Answered)?;
+        if self.began.elapsed() >= self.limit {
+            attempts.make_no_more();
+        }
+        Ok(attempts)
+    }
+
+    fn finish(&mut self, end: Result<SessionResponse<R>, SessionError>) -> Result<R, SessionError> {
+        let SessionResponse::Applied(response) = end? else { return Err(SessionError::NotUnderstood) };
+        self.attempts = None;
+        Ok(response)
+    }
+}
+
 /// A command that needs no sequence number, because it can be repeated without one.
-pub(crate) struct IdempotentCommand<R> {
+struct IdempotentCommand<R> {
     shared: Arc<Shared<R>>,
     command: SessionCommand,
 }
@@ -207,10 +240,6 @@ impl<R: StoredResponse> Repeatable<R> for IdempotentCommand<R> {
 
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         self.shared.is_retryable(reason)
-    }
-
-    fn pause(&self, length: Duration) -> Pausing {
-        self.shared.pause(length)
     }
 }
 

@@ -3,17 +3,20 @@
 use std::{fmt, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 
 use super::format::{FormatError, Reader, put_number};
 use crate::{
     consensus::{LogIndex, Term},
     state_machine::Timestamp,
+    util::serde_index,
 };
 
 /// The id of a session. No two sessions have the same id, not even in different clusters.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SessionId {
     /// The index of the entry that has opened the session. It distinguishes the sessions of one log.
+    #[serde(with = "serde_index")]
     pub index: LogIndex,
     /// The random number in that entry. It distinguishes sessions that were opened at the same index of different logs,
     /// for example before and after a backup was restored.
@@ -150,6 +153,18 @@ const TIMESTAMP_BYTES: usize = 16;
 const HEAD_BYTES: usize = 1 + TIMESTAMP_BYTES + 40;
 
 impl SessionCommand {
+    /// Returns the command for the inner state machine, if this contains one.
+    pub(crate) fn payload(&self) -> Option<&Bytes> {
+        match self {
+            Self::Plain(command) | Self::Apply { command, .. } | Self::Once { command, .. } => Some(command),
+            Self::Open { .. }
+            | Self::KeepAlive(_)
+            | Self::Close(_)
+            | Self::SetKeyBudget(_)
+            | Self::PassTime => None,
+        }
+    }
+
     /// Encodes the command, with an empty timestamp.
     #[must_use]
     pub fn encode(&self) -> Bytes {

@@ -36,3 +36,5 @@ pub enum SessionError {
     #[error("the nodes do not know this kind of command: run the same version of this library everywhere")]
     NotUnderstood,
 }
+
+quorate_consensus::debug_as_display!(SessionError);

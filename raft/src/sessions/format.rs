@@ -24,6 +24,8 @@ pub enum FormatError {
     Contradiction,
 }
 
+quorate_consensus::debug_as_display!(FormatError);
+
 pub(super) fn put_number(out: &mut impl BufMut, number: u64) {
     encode_varint(number, out);
 }

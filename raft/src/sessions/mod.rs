@@ -59,22 +59,22 @@
 //!     Logger::root(Discard, o!()),
 //! )?;
 //!
-//! let patience = Duration::from_secs(10);
+//! let timeout = Duration::from_secs(10);
 //! let session = Session::new(node.handle(), SessionOptions::default());
 //! // Proposes the command until there is a response. However often that is, the counter counts once.
-//! assert_eq!(session.call("increment", patience)?, 1);
+//! assert_eq!(session.call("increment", timeout)?, 1);
 //!
 //! // Several at once: each ticket proposes its command again as needed while it is waited for.
 //! let mut tickets: Vec<_> = (0..10).map(|_| session.propose("increment")).collect();
 //! for ticket in &mut tickets {
-//!     ticket.wait(patience)?;
+//!     ticket.wait(timeout)?;
 //! }
 //!
 //! // Every call with this key gets the first response, also from other processes and after a restart.
-//! assert_eq!(session.call_once("order 4711", "increment", patience)?, 12);
-//! assert_eq!(session.call_once("order 4711", "increment", patience)?, 12);
-//! assert_eq!(node.handle().query(()).wait(patience)?.applied(), Some(12));
-//! session.close(patience)?;
+//! assert_eq!(session.call_once("order 4711", "increment", timeout)?, 12);
+//! assert_eq!(session.call_once("order 4711", "increment", timeout)?, 12);
+//! assert_eq!(node.handle().query(()).wait(timeout)?.applied(), Some(12));
+//! session.close(timeout)?;
 //! # Ok(())
 //! # }
 //! ```
@@ -116,7 +116,6 @@ mod command;
 mod error;
 mod format;
 mod keys;
-mod pause;
 mod response;
 mod route;
 mod shared;
@@ -127,14 +126,13 @@ mod table;
 mod tests;
 mod ticket;
 
-pub(crate) use attempts::{Attempts, Repeatable};
+pub(crate) use client::KeyedCall;
 pub use client::Session;
 pub use command::{SessionCommand, SessionId, SessionOptions};
 pub use error::SessionError;
 pub use format::FormatError;
-pub(crate) use pause::{Pause, wake_after};
 pub use response::{SessionRefusal, SessionResponse, StoredResponse};
-pub(crate) use route::{Pausing, Route};
-pub(crate) use snapshot::{pass_over as pass_over_sessions, write_none as write_no_sessions};
+pub(crate) use route::Route;
+pub(crate) use snapshot::{skip as skip_sessions, write_none as write_no_sessions};
 pub use state_machine::Sessions;
 pub use ticket::SessionTicket;

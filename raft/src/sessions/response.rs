@@ -1,12 +1,13 @@
 //! The responses to commands of sessions, and how they are stored.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::SessionId;
 use crate::state_machine::RestoreError;
 
 /// The response to a [`SessionCommand`](super::SessionCommand).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[must_use = "a command may have been refused"]
 pub enum SessionResponse<R> {
     /// The state machine has applied the command, now or when it came for the first time. This is its response.
@@ -24,7 +25,7 @@ pub enum SessionResponse<R> {
 }
 
 /// The reason why a committed command was not passed to the state machine.
-#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionRefusal {
     /// The session no longer exists: no command came for too long, it had to make room for others, or it was closed.
@@ -53,6 +54,8 @@ pub enum SessionRefusal {
     #[error("the bytes are not a session command: encode them with `SessionCommand`")]
     NotUnderstood,
 }
+
+quorate_consensus::debug_as_display!(SessionRefusal);
 
 /// A response that can be stored, so that a client gets it again when it sends the same command again.
 ///

@@ -1,16 +1,12 @@
 //! The route on which the commands of a session reach the cluster.
 
-use std::{future::Future, pin::Pin, time::Duration};
-
 use bytes::Bytes;
 
 use super::{
     Sessions,
-    pause::Pause,
     response::{SessionResponse, StoredResponse},
 };
 use crate::{
-    env::random_u64,
     runtime::{Handle, RefusalReason, Ticket},
     state_machine::StateMachine,
 };
@@ -28,20 +24,7 @@ pub(crate) trait Route<R>: Send + Sync {
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         reason.is_retryable()
     }
-
-    /// Returns a new random number.
-    fn random(&self) -> u64 {
-        random_u64()
-    }
-
-    /// Returns the future that a task awaits between two attempts.
-    fn pause(&self, length: Duration) -> Pausing {
-        Box::pin(Pause::new(length))
-    }
 }
-
-/// A future that completes when a pause has ended.
-pub(crate) type Pausing = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl<S: StateMachine<Response: StoredResponse>> Route<S::Response> for Handle<Sessions<S>> {
     fn propose(&self, command: Bytes) -> Ticket<SessionResponse<S::Response>> {

@@ -6,16 +6,17 @@
 //! When the cluster has ended the session, the next command opens another one. The new session does not reuse sequence
 //! numbers, so a command keeps its number when it is sent there again.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
     command::{SessionCommand, SessionId, SessionOptions},
     response::{SessionResponse, StoredResponse},
-    route::{Pausing, Route},
+    route::Route,
 };
 use crate::{
+    env::random_u64,
     env::sync::{Mutex, MutexGuard, RwLock, unlocked},
     runtime::{Completion, Outcome, RefusalReason, Ticket, call},
 };
@@ -71,7 +72,7 @@ impl<R: StoredResponse> Shared<R> {
             queue: BTreeMap::new(),
             is_draining: false,
         };
-        let seed = route.random();
+        let seed = random_u64();
         Self { options, route: RwLock::new(route), state: Mutex::new(state), seed }
     }
 
@@ -96,14 +97,9 @@ impl<R: StoredResponse> Shared<R> {
         self.route.read().is_retryable(reason)
     }
 
-    /// Returns the future that a task awaits between two attempts.
-    pub(super) fn pause(&self, length: Duration) -> Pausing {
-        self.route.read().pause(length)
-    }
-
     /// Returns a command that opens a session.
     pub(super) fn opening(&self) -> SessionCommand {
-        SessionCommand::Open { nonce: self.route.read().random(), options: self.options }
+        SessionCommand::Open { nonce: random_u64(), options: self.options }
     }
 
     /// Returns the open session. The cluster may have ended it without this client's knowledge.

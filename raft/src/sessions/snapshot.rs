@@ -105,7 +105,7 @@ pub(super) fn read<R: StoredResponse>(input: &mut dyn Read) -> Result<Table<R>, 
 
 /// Skips the table at the beginning of a snapshot, with responses of any type. The rest of `input` is the inner state
 /// machine's snapshot.
-pub(crate) fn pass_over(input: &mut dyn Read) -> Result<(), RestoreError> {
+pub(crate) fn skip(input: &mut dyn Read) -> Result<(), RestoreError> {
     read::<Bytes>(input).map(drop)
 }
 

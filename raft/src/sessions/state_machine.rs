@@ -133,22 +133,10 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
         match SessionCommand::decode(command) {
-            Ok(
-                SessionCommand::Plain(command)
-                | SessionCommand::Apply { command, .. }
-                | SessionCommand::Once { command, .. },
-            ) => S::check(&command),
+            Ok(command) => command.payload().map_or(Ok(()), S::check),
             Err(error @ FormatError::UnknownFormat(_)) => Err(UnknownCommand::new(error)),
-            // The inner state machine does not get these commands. Damaged bytes are accepted here, and answered with
-            // `NotUnderstood`.
-            Ok(
-                SessionCommand::Open { .. }
-                | SessionCommand::KeepAlive(_)
-                | SessionCommand::Close(_)
-                | SessionCommand::SetKeyBudget(_)
-                | SessionCommand::PassTime,
-            )
-            | Err(FormatError::Damaged | FormatError::Contradiction) => Ok(()),
+            // Damaged bytes are accepted here, and answered with `NotUnderstood`.
+            Err(FormatError::Damaged | FormatError::Contradiction) => Ok(()),
         }
     }
 

@@ -18,7 +18,6 @@ use super::{
     attempts::{Attempts, Repeatable},
     error::SessionError,
     response::{SessionResponse, StoredResponse},
-    route::Pausing,
     shared::Shared,
 };
 use crate::{
@@ -270,10 +269,6 @@ impl<R: StoredResponse> Repeatable<R> for Outstanding<R> {
 
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         self.session.is_retryable(reason)
-    }
-
-    fn pause(&self, length: Duration) -> Pausing {
-        self.session.pause(length)
     }
 }
 

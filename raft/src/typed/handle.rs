@@ -1,18 +1,20 @@
 //! The handle through which programs use a replicated type.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
     Replicated,
     encoding::{EncodingError, encode},
-    reading::Reading,
-    state_machine::{Stored, Typed},
+    state_machine::{Query, Stored, Typed},
 };
 use crate::{
     env::{sync::Mutex, thread, unix_millis},
     runtime::{
-        Clock, Completion, Consistency, Handle, Outcome, Refusal, RefusalReason, SystemClock, Ticket,
-        UnknownReason,
+        Clock, Consistency, Handle, Outcome, Refusal, RefusalReason, SystemClock, Ticket, UnknownReason,
     },
     sessions::SessionError,
     util::backoff::Backoff,
@@ -29,6 +31,7 @@ const LAST_PAUSE: Duration = Duration::from_secs(1);
 pub struct TypedHandle<R: Replicated> {
     handle: Handle<Typed<R>>,
     timeout: Duration,
+    consistency: Consistency,
 }
 
 /// The error of a call or a read.
@@ -57,11 +60,12 @@ pub enum CallError {
     /// decoded.
     #[error(transparent)]
     Encoding(#[from] EncodingError),
-    /// The command has taken effect, but the server could not [encode](super#which-types) its reply. The text says why.
-    #[error("the command was applied, so do not send it again, but its reply cannot be encoded: {0}")]
+    /// The command has taken effect, but the server could not [encode](super#which-types) its reply, or the reply
+    /// is too large for a message. The text says why.
+    #[error("the command was applied, so do not send it again, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
-    /// [`Replicated::look`] does not answer this command, for example because it changes the state. Nothing was done.
-    #[error("`Replicated::look` does not answer this command: use `call`, or answer the command there")]
+    /// [`Replicated::query`] does not answer this command, for example because it changes the state. Nothing was done.
+    #[error("`Replicated::query` does not answer this command: use `call`, or answer the command there")]
     NotReadOnly,
     /// The server could not answer the read. The text says why.
     #[error("{0}")]
@@ -80,20 +84,29 @@ pub enum CallError {
     #[error(
         "this program and the servers use different types of commands or replies: run versions with the same types"
     )]
-    Misunderstood,
+    TypeMismatch,
     /// The awaited change of the state has not happened before the timeout. Wait again, or for longer.
     #[error(
         "the state has not changed as expected before the timeout: wait again, or for longer (`with_timeout`)"
     )]
-    NotYet,
+    WaitTimedOut,
+    /// This [`Pending`](crate::Pending) has already returned its result.
+    #[error("the result was already returned: wait for each request only until it has one")]
+    AlreadyReturned,
 }
+
+quorate_consensus::debug_as_display!(CallError);
 
 impl CallError {
     /// Returns whether the command may have taken effect, or may still do so.
     #[must_use]
     pub const fn may_have_taken_effect(&self) -> bool {
         match self {
-            Self::Unknown(_) | Self::TimedOut | Self::Misunderstood | Self::ReplyNotEncoded(_) => true,
+            Self::Unknown(_)
+            | Self::TimedOut
+            | Self::TypeMismatch
+            | Self::ReplyNotEncoded(_)
+            | Self::AlreadyReturned => true,
             Self::NotAccepted(_)
             | Self::Unreachable(_)
             | Self::Encoding(_)
@@ -101,7 +114,7 @@ impl CallError {
             | Self::ReadFailed(_)
             | Self::Skipped
             | Self::Key(_)
-            | Self::NotYet => false,
+            | Self::WaitTimedOut => false,
         }
     }
 }
@@ -110,7 +123,7 @@ impl<R: Replicated> Handle<Typed<R>> {
     /// Returns a handle to the same node for typed commands and reads.
     #[must_use]
     pub fn typed(&self) -> TypedHandle<R> {
-        TypedHandle { handle: self.clone(), timeout: TIMEOUT }
+        TypedHandle { handle: self.clone(), timeout: TIMEOUT, consistency: Consistency::Linearizable }
     }
 }
 
@@ -120,6 +133,12 @@ impl<R: Replicated> TypedHandle<R> {
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
+    }
+
+    /// Returns a handle whose reads have this consistency. Default: [`Consistency::Linearizable`].
+    #[must_use]
+    pub fn with_consistency(&self, consistency: Consistency) -> Self {
+        Self { consistency, ..self.clone() }
     }
 
     /// Returns the node's untyped handle, which has all other methods.
@@ -138,7 +157,7 @@ impl<R: Replicated> TypedHandle<R> {
     pub fn call(&self, command: &R::Command) -> Result<R::Reply, CallError> {
         let command = encode(command)?;
         let clock = SystemClock::new();
-        let mut back_off = Backoff::new(FIRST_PAUSE, LAST_PAUSE, unix_millis());
+        let mut backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE, unix_millis());
         loop {
             let remaining = || self.timeout.saturating_sub(clock.now());
             let end = self.handle.propose(command.clone()).wait(remaining());
@@ -147,7 +166,7 @@ impl<R: Replicated> TypedHandle<R> {
                 Err(CallError::NotAccepted(refusal)) => refusal,
                 Err(error) => return Err(error),
             };
-            let pause = back_off.next();
+            let pause = backoff.next();
             if !refusal.reason.is_retryable() || pause >= remaining() {
                 return Err(refusal.into());
             }
@@ -161,18 +180,14 @@ impl<R: Replicated> TypedHandle<R> {
     pub fn propose(&self, command: &R::Command) -> Ticket<Stored<R::Reply>> {
         match encode(command) {
             Ok(command) => self.handle.propose(command),
-            Err(_) => {
-                let (completion, ticket) = Completion::ticket();
-                completion.complete(Outcome::refused(RefusalReason::UnknownCommand, None));
-                ticket
-            }
+            Err(_) => Ticket::refused(RefusalReason::UnknownCommand),
         }
     }
 
-    /// Calls `look` with the state, and returns its result. The read is linearizable: `look` sees the effect of every
+    /// Calls `read` with the state, and returns its result. By default, the read is linearizable: `read` sees the effect of every
     /// command that was answered before this call, on any node.
     ///
-    /// `look` runs on the state machine's thread, and no commands are applied meanwhile. So it should only copy data
+    /// `read` runs on the state machine's thread, and no commands are applied meanwhile. So it should only copy data
     /// out of the state, and leave slow work to the caller. If it panics, the panic continues in the thread that has
     /// called this method, and the node keeps running.
     ///
@@ -181,37 +196,34 @@ impl<R: Replicated> TypedHandle<R> {
     /// accept queries.
     pub fn read<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&R) -> T + Send + 'static,
+        read: impl FnOnce(&R) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        self.read_at(Consistency::Linearizable, look)
-    }
-
-    /// Reads the state like [`read`](Self::read). `consistency` says how current the state must be.
-    ///
-    /// # Errors
-    /// [`CallError`], as `read`.
-    pub fn read_at<T: Send + 'static>(
-        &self,
-        consistency: Consistency,
-        look: impl FnOnce(&R) -> T + Send + 'static,
-    ) -> Result<T, CallError> {
-        let (clock, look) = (SystemClock::new(), Arc::new(Mutex::new(Some(look))));
+        let (clock, read) = (SystemClock::new(), Arc::new(Mutex::new(Some(read))));
+        let result = Arc::new(Mutex::new(None));
         loop {
-            let look = Arc::clone(&look);
-            let look = move |state: &R| look.lock().take().map(|look| look(state));
+            let (read, slot) = (Arc::clone(&read), Arc::clone(&result));
+            let query = Query::new(move |state: &R| {
+                let read = read.lock().take();
+                *slot.lock() = read.map(|read| catch_unwind(AssertUnwindSafe(|| read(state))));
+            });
             let remaining = || self.timeout.saturating_sub(clock.now());
-            match Reading::begin(&self.handle, consistency, look).wait(remaining()) {
+            let end = self.handle.query_at(query, self.consistency).wait(remaining());
+            match end.map_err(|_| CallError::TimedOut).and_then(result_of) {
                 // The node has a timeout of its own, which may be shorter. The closure has not run.
                 Err(CallError::NotAccepted(Refusal { reason: RefusalReason::ReadTimeout, .. }))
                     if !remaining().is_zero() => {}
-                end => return end?.ok_or(CallError::TimedOut),
+                end => {
+                    end?;
+                    let result = result.lock().take().ok_or(CallError::TimedOut)?;
+                    return Ok(result.unwrap_or_else(|panic| resume_unwind(panic)));
+                }
             }
         }
     }
 }
 
 /// Turns the outcome of a command or a query into a result.
-pub(crate) fn result_of<T>(outcome: Outcome<T>) -> Result<T, CallError> {
+fn result_of<T>(outcome: Outcome<T>) -> Result<T, CallError> {
     match outcome {
         Outcome::Applied(result) => Ok(result),
         Outcome::NotAccepted(refusal) => Err(refusal.into()),
@@ -221,6 +233,6 @@ pub(crate) fn result_of<T>(outcome: Outcome<T>) -> Result<T, CallError> {
 
 impl<R: Replicated> Clone for TypedHandle<R> {
     fn clone(&self) -> Self {
-        Self { handle: self.handle.clone(), timeout: self.timeout }
+        Self { handle: self.handle.clone(), ..*self }
     }
 }

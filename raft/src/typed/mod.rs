@@ -70,7 +70,7 @@
 //! | refused value | what happens |
 //! |---|---|
 //! | a command | The call returns [`CallError::Encoding`], and nothing is sent |
-//! | a reply | The command has taken effect. A caller that would need the encoded reply gets [`CallError::ReplyNotEncoded`] |
+//! | a reply | The command has taken effect. Its caller gets [`CallError::ReplyNotEncoded`] |
 //! | the state | Snapshots and backups fail, so the log is kept and grows. The logger warns, and [`Counters::snapshots_failed`](crate::runtime::Counters::snapshots_failed) counts the failures. Change the value with a command, or correct the type and restart |
 //!
 //! The comparison sees what `Serialize` shows of a value. So it cannot notice that a field with `skip` is lost, that an
@@ -117,7 +117,6 @@ mod encoding;
 mod handle;
 mod on_disk;
 mod place;
-mod reading;
 mod state;
 mod state_machine;
 #[cfg(test)]
@@ -128,13 +127,10 @@ use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(crate) use encoding::decode_new_command;
 pub use encoding::{EncodingError, decode, decode_command, encode};
-pub(crate) use encoding::{append, decode_new_command};
-pub(crate) use handle::result_of;
 pub use handle::{CallError, TypedHandle};
 pub use on_disk::{DatabaseError, OnDisk, OnDiskStateMachine};
-pub(crate) use reading::ReadResult;
-pub use reading::Reading;
 pub use state::State;
 pub use state_machine::{Query, Stored, Typed};
 #[doc(hidden)]
@@ -254,10 +250,9 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Answers a command that only reads the state. Return `None` for all commands that change it. By default, this
     /// returns `None` for every command.
     ///
-    /// Programs without a server of their own read the state this way, through
-    /// [`Client::look`](crate::server::Client::look). The command is not written to the log. A program with a server
-    /// can [read](crate::Server::read) the state with a closure instead.
-    fn look(&self, _command: &Self::Command) -> Option<Self::Reply> {
+    /// Programs read the state this way with [`Group::query`](crate::Group::query). The command is not written to the log,
+    /// and only the reply is sent to a program in another process.
+    fn query(&self, _command: &Self::Command) -> Option<Self::Reply> {
         None
     }
 }

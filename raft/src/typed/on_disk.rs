@@ -106,8 +106,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         1
     }
 
-    /// Answers a command that only reads the state: see [`Replicated::look`](super::Replicated::look).
-    fn look(&self, _command: &Self::Command) -> Option<Self::Reply> {
+    /// Answers a command that only reads the state: see [`Replicated::query`](super::Replicated::query).
+    fn query(&self, _command: &Self::Command) -> Option<Self::Reply> {
         None
     }
 
@@ -204,8 +204,8 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
         D::introduced_in(command)
     }
 
-    fn look(view: &D, command: &D::Command) -> Option<D::Reply> {
-        view.look(command)
+    fn query(view: &D, command: &D::Command) -> Option<D::Reply> {
+        view.query(command)
     }
 }
 

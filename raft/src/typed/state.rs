@@ -36,8 +36,8 @@ pub trait State: Send + Sized + 'static {
     /// Returns the version of the state that introduced this command: see [`Replicated::introduced_in`].
     fn introduced_in(command: &Self::Command) -> u32;
 
-    /// Answers a command that only reads the state: see [`Replicated::look`].
-    fn look(view: &Self::View, command: &Self::Command) -> Option<Self::Reply>;
+    /// Answers a command that only reads the state: see [`Replicated::query`].
+    fn query(view: &Self::View, command: &Self::Command) -> Option<Self::Reply>;
 }
 
 /// The state machine that contains a [`State`].
@@ -77,8 +77,8 @@ impl<R: Replicated> State for R {
         R::introduced_in(command)
     }
 
-    fn look(view: &R, command: &R::Command) -> Option<R::Reply> {
-        Replicated::look(view, command)
+    fn query(view: &R, command: &R::Command) -> Option<R::Reply> {
+        Replicated::query(view, command)
     }
 }
 

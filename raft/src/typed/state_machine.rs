@@ -52,9 +52,9 @@ pub struct Stored<T>(pub T);
 pub struct Query<R>(pub(super) Box<dyn FnOnce(&R) + Send>);
 
 impl<R> Query<R> {
-    /// Creates a query that calls `look` with the state.
-    pub fn new(look: impl FnOnce(&R) + Send + 'static) -> Self {
-        Self(Box::new(look))
+    /// Creates a query that calls `read` with the state.
+    pub fn new(read: impl FnOnce(&R) + Send + 'static) -> Self {
+        Self(Box::new(read))
     }
 }
 

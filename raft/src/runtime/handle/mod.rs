@@ -402,6 +402,16 @@ impl<S: StateMachine> Handle<S> {
         self.senders.shared.stop_reason()
     }
 
+    /// Returns a handle to the same node that names another state machine with the same responses and queries. Code that
+    /// uses it is compiled only once for all such state machines.
+    pub(crate) fn cast<T>(self) -> Handle<T>
+    where
+        T: StateMachine<Response = S::Response, Query = S::Query, Answer = S::Answer>,
+    {
+        let Self { senders, clients_run, clock, state_machine: PhantomData } = self;
+        Handle { senders, clients_run, clock, state_machine: PhantomData }
+    }
+
     /// Returns the node's id.
     pub(crate) fn id(&self) -> NodeId {
         self.senders.shared.id()

@@ -1,9 +1,13 @@
 //! The consistency levels of queries.
 
-use crate::consensus::LogIndex;
+use serde::{Deserialize, Serialize};
+
+use crate::{consensus::LogIndex, util::serde_index};
 
 /// How current the answer to a query must be. A stronger level costs more.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+///
+/// Every answer reflects a state that the group has had: all commands up to some point, in the order of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Consistency {
     /// The answer reflects every command that was answered before the query began, on any node. This does not depend on
@@ -20,6 +24,16 @@ pub enum Consistency {
     /// A leader with a lease needs no messages for this. On a follower, on a leader without a lease, and if
     /// `lease_reads` is off, the query is handled as [`Linearizable`](Self::Linearizable).
     Lease,
+    /// A handle reads its own writes, and never sees an older state after a newer one (thesis §6.4). The answer reflects
+    /// every command whose reply the handle has returned, and everything that it has read before on any server. It may lack
+    /// recent commands of others.
+    ///
+    /// A single replica answers, without asking the others. If it has not applied everything that the handle has seen, it
+    /// waits until it has. For a [`Group`](crate::Group), the first read after a command is as expensive as a linearizable
+    /// one, because the handle does not know the position of that command in the log. Its clones share what they have seen.
+    ///
+    /// The [`Handle`](crate::Handle) of a node always reads from that node, so for it this is the same as `Local`.
+    Sequential,
     /// The answer reflects what this node has applied so far. It may be out of date, and very much so if the node is
     /// cut off from the others. A later answer from another node may be older.
     ///
@@ -32,5 +46,5 @@ pub enum Consistency {
     /// return it in its response, so that clients know it.
     ///
     /// This needs no messages. The query waits until this node has applied the entry at the index.
-    AtLeast(LogIndex),
+    AtLeast(#[serde(with = "serde_index")] LogIndex),
 }

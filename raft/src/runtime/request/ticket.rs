@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use super::{completion::call, outcome::Outcome};
+use super::{
+    completion::call,
+    outcome::{Outcome, RefusalReason},
+};
 use crate::{
     env::{
         per_thread,
@@ -80,6 +83,11 @@ impl<T> Ticket<T> {
     pub(crate) fn new() -> (Self, Arc<Slot<T>>) {
         let slot = Slot::new(State::Waiting);
         (Self { slot: Arc::clone(&slot) }, slot)
+    }
+
+    /// Returns the ticket of a request that was refused before it reached a node.
+    pub(crate) fn refused(reason: RefusalReason) -> Self {
+        Self { slot: Slot::new(State::Done(Outcome::refused(reason, None))) }
     }
 
     /// Waits for the outcome, at most for `timeout`.

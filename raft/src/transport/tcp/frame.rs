@@ -44,7 +44,7 @@ pub enum Kind {
     /// A request of a client, or of a server that has not joined yet.
     Request = 11,
     /// The answer to a `Request`.
-    Answer = 12,
+    Response = 12,
     /// One message of a group other than the main one. Contains the group, followed by the same data as
     /// [`Message`](Self::Message).
     GroupMessage = 13,
@@ -69,7 +69,7 @@ impl Kind {
             9 => Self::SnapshotEnd,
             10 => Self::Address,
             11 => Self::Request,
-            12 => Self::Answer,
+            12 => Self::Response,
             13 => Self::GroupMessage,
             14 => Self::GroupSnapshotHead,
             15 => Self::ServerHeartbeat,

@@ -44,10 +44,12 @@ pub enum EncodingError {
     NotPreserved(Arc<str>),
     /// The state is stored on the disks of other servers, and is too large to be sent as a whole.
     #[error(
-        "a state on disk is not sent as a whole to a program without a replica: read a part of it with `look`"
+        "a state on disk is not sent as a whole to a program without a replica: read a part of it with `query`"
     )]
     StaysOnDisk,
 }
+
+quorate_consensus::debug_as_display!(EncodingError);
 
 /// The error of the serializers and the deserializer. Boxed, because each of their many calls returns it.
 #[derive(Debug, thiserror::Error)]

@@ -66,7 +66,9 @@ impl<Q> Queries<Q> {
                 self.unasked.push(query);
                 self.is_time_to_ask = true;
             }
-            Consistency::Local => self.answerable.push((LogIndex::ZERO, vec![query])),
+            Consistency::Sequential | Consistency::Local => {
+                self.answerable.push((LogIndex::ZERO, vec![query]))
+            }
             Consistency::AtLeast(index) => self.answerable.push((index, vec![query])),
         }
     }
@@ -197,7 +199,7 @@ impl Driver {
         }
         let deadline = self.counters.ticks + u64::from(self.options.read_timeout_ticks);
         self.queries.add(questions, consistency, client, deadline);
-        if matches!(consistency, Consistency::Local | Consistency::AtLeast(_)) {
+        if matches!(consistency, Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_)) {
             self.schedule_queries();
         }
     }

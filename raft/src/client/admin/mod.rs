@@ -1,0 +1,192 @@
+//! The administration of a cluster by programs that do not run one of its servers.
+
+mod backup;
+mod remote;
+mod reports;
+
+use std::{fmt, path::Path, sync::Arc, time::Duration};
+
+pub(crate) use self::backup::Download;
+pub(super) use self::remote::RemoteAdmin;
+pub use self::reports::ServerStatus;
+#[cfg(feature = "dashboard")]
+pub(crate) use self::reports::report_in;
+use super::{
+    builder::ConnectionBuilder,
+    connection::Target,
+    group::Group,
+    operation::{AdminBackend as _, Operation, OperationError, Operations, spawn},
+    route::GroupRoute,
+};
+use crate::{
+    backup::Progress,
+    group::GroupId,
+    protocol::{GroupOverview, ReplicaReport},
+    typed::CallError,
+};
+
+/// The default timeout for the responses of servers.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Administers a cluster from a program that does not run a server: reports the status of the servers, and adds,
+/// removes and replaces them. The command `quorate` is built on it.
+///
+/// It needs the address of one server that is running, and learns the others from it. Clones share their connections.
+/// Like a [`Client`](super::Client), it [stays with its cluster](crate::guide::clients#a-client-knows-its-cluster).
+///
+/// ```no_run
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// use quorate::client::Admin;
+///
+/// let admin = Admin::builder(["10.0.0.1:7000"]).secret_file("cluster.secret")?.connect();
+/// for server in admin.reports()? {
+///     println!("{}: {:?}", server.address, server.report.map(|report| report.role));
+/// }
+/// admin.replace("10.0.0.3:7000", "10.0.0.4:7000").wait(Duration::from_secs(600))?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Each [operation](Operation) does the same as the method of [`Server`](crate::Server) or [`Group`] with its name. A
+/// server executes it, and continues even if this program ends. It is safe to repeat it.
+#[derive(Clone)]
+pub struct Admin {
+    remote: Arc<RemoteAdmin>,
+    operations: Operations,
+}
+
+impl ConnectionBuilder<Admin> {
+    /// Returns the [`Admin`]. It opens a connection only when it is used for the first time.
+    #[must_use]
+    pub fn connect(self) -> Admin {
+        let (timeout, pool) = (self.timeout, self.into_pool());
+        let remote = Arc::new(RemoteAdmin::new(&pool, timeout));
+        Admin { operations: Operations(Arc::clone(&remote) as _), remote }
+    }
+}
+
+impl Admin {
+    /// Returns a builder for the cluster to which the servers at `addresses` belong. At least one of them must be
+    /// running.
+    pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ConnectionBuilder<Self> {
+        ConnectionBuilder::new(addresses, TIMEOUT)
+    }
+
+    /// Returns the id of the cluster: see [`Client::cluster_id`](super::Client::cluster_id).
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.remote.pool.pin().id()
+    }
+
+    /// Asks all servers of the cluster for their reports. The result is sorted by node ids. Servers with an unknown id
+    /// come last.
+    ///
+    /// # Errors
+    /// [`OperationError::Unreachable`] if no server has answered.
+    pub fn reports(&self) -> Result<Vec<ServerStatus>, OperationError> {
+        self.remote.reports()
+    }
+
+    /// Returns the named groups of the cluster in the order in which they were created.
+    ///
+    /// # Errors
+    /// [`OperationError`] if no server could answer.
+    pub fn groups(&self) -> Result<Vec<GroupOverview>, OperationError> {
+        self.remote.groups()
+    }
+
+    /// Returns the status of the group with this name, as its leader reports it. If the group has no leader, the report
+    /// comes from the replica that knows most.
+    ///
+    /// # Errors
+    /// [`OperationError`] if there is no such group, or no server could answer.
+    pub fn group(&self, name: &str) -> Result<ReplicaReport, OperationError> {
+        self.remote.group(name)
+    }
+
+    /// Adds the server at `address` to the cluster: see [`Server::add`](crate::Server::add).
+    pub fn add(&self, address: impl Into<String>) -> Operation {
+        self.operations.add(address.into())
+    }
+
+    /// Removes a server from the cluster: see [`Server::remove`](crate::Server::remove).
+    pub fn remove(&self, server: impl Into<String>) -> Operation {
+        self.operations.remove(server.into())
+    }
+
+    /// Adds the server at the address `new`, and then removes `old`: see [`Server::replace`](crate::Server::replace).
+    pub fn replace(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
+        self.operations.replace(old.into(), new.into())
+    }
+
+    /// Transfers the leadership of the main group to another server. `server` is its address or its id (`n3`).
+    pub fn transfer(&self, server: impl Into<String>) -> Operation {
+        self.operations.transfer(Target::main(), server.into())
+    }
+
+    /// Transfers the leadership of the group with this name to another server.
+    pub fn transfer_group(&self, group: impl Into<String>, server: impl Into<String>) -> Operation {
+        self.operations.transfer(Target::new(group, None), server.into())
+    }
+
+    /// Moves a group's replica from the server `old` to the server `new`: see [`Group::move_replica`].
+    pub fn move_replica(
+        &self,
+        group: impl Into<String>,
+        old: impl Into<String>,
+        new: impl Into<String>,
+    ) -> Operation {
+        self.operations.move_replica(Target::new(group, None), old.into(), new.into())
+    }
+
+    /// Removes a group from all servers, **and deletes its state**: see
+    /// [`Server::remove_group`](crate::Server::remove_group).
+    pub fn remove_group(&self, name: impl Into<String>) -> Operation {
+        self.operations.remove_group(name.into())
+    }
+
+    /// Transfers the leadership of groups until all servers lead about the same number: see
+    /// [`Server::balance_leaders`](crate::Server::balance_leaders).
+    pub fn balance_leaders(&self) -> Operation {
+        self.operations.balance_leaders()
+    }
+
+    /// Writes the state of the whole cluster into a file on this machine, like [`Server::backup`](crate::Server::backup)
+    /// on the machine of a server. `progress` is called for each part that has arrived.
+    ///
+    /// The backup comes from a follower if one can be reached. If that server fails meanwhile, the backup starts again
+    /// from another one.
+    pub fn backup(
+        &self,
+        path: impl AsRef<Path>,
+        progress: impl FnMut(Progress) + Send + 'static,
+    ) -> Operation {
+        let (remote, path) = (Arc::clone(&self.remote), path.as_ref().to_owned());
+        spawn(move || remote.save_backup(&path, progress))
+    }
+
+    /// Sets how many keys of `call_once` the main group remembers at most: see [`Group::set_key_budget`]. With the name of
+    /// a `group`, sets the budget of that group instead.
+    ///
+    /// # Errors
+    /// [`OperationError`] if there is no such group, or if there was no answer. It is safe to call this again.
+    pub fn set_key_budget(&self, group: Option<&str>, keys: u64) -> Result<(), OperationError> {
+        let id = group.map_or(Ok(GroupId::MAIN), |name| self.remote.find_group(name))?;
+        let route = GroupRoute::new(Target::new("", Some(id)), Arc::clone(&self.remote.pool), None);
+        // The type of the state does not matter, because the command is not passed to it.
+        let group = Group::<()>::new(route, self.operations.clone(), self.remote.timeout);
+        group.set_key_budget(keys).map_err(|error| match error {
+            CallError::Unreachable(errors) => OperationError::Unreachable(errors.to_string()),
+            CallError::TimedOut => OperationError::Aborted,
+            error => OperationError::Refused(error.to_string()),
+        })
+    }
+}
+
+impl fmt::Debug for Admin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admin").field("addresses", &self.remote.pool.seeds()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,72 @@
+//! Configures how programs without a server connect to a cluster.
+
+use std::{marker::PhantomData, path::Path, sync::Arc, time::Duration};
+
+use super::{connection::ClusterPin, connection::ConnectionPool};
+use crate::transport::{
+    TcpOptions,
+    tcp::{Secret, SecretError},
+};
+
+/// Configures how a [`Client`](super::Client) or an [`Admin`](super::Admin) connects to its cluster.
+/// [`Client::builder`](super::Client::builder) and [`Admin::builder`](super::Admin::builder) return one.
+#[must_use = "call `connect` to use it"]
+pub struct ConnectionBuilder<T> {
+    addresses: Vec<String>,
+    tcp: TcpOptions,
+    pub(super) timeout: Duration,
+    cluster_id: Option<u64>,
+    connects: PhantomData<fn() -> T>,
+}
+
+impl<T> ConnectionBuilder<T> {
+    pub(super) fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>, timeout: Duration) -> Self {
+        let addresses = addresses.into_iter().map(Into::into).collect();
+        Self { addresses, tcp: TcpOptions::default(), timeout, cluster_id: None, connects: PhantomData }
+    }
+
+    pub(super) fn into_pool(self) -> Arc<ConnectionPool> {
+        ConnectionPool::new(self.tcp, ClusterPin::of_client(self.cluster_id), move || self.addresses.clone())
+    }
+
+    /// Reads the secret of the cluster from a file. The [servers](crate::ServerBuilder::secret_file) have the same
+    /// file.
+    ///
+    /// # Errors
+    /// [`SecretError`] if the file cannot be read, or does not contain a secret.
+    pub fn secret_file(self, path: impl AsRef<Path>) -> Result<Self, SecretError> {
+        Ok(self.secret(Secret::from_file(path)?))
+    }
+
+    /// Sets the secret of the cluster.
+    pub fn secret(mut self, secret: Secret) -> Self {
+        self.tcp.secret = Some(secret);
+        self
+    }
+
+    /// Uses a certificate that the cluster's certificate authority has signed, instead of a secret.
+    #[cfg(feature = "tls")]
+    pub fn tls(mut self, tls: crate::transport::tcp::Tls) -> Self {
+        self.tcp.tls = Some(tls.for_servers());
+        self
+    }
+
+    /// Sets the id of the cluster. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and `quorate status`
+    /// shows it in hexadecimal. By default, the cluster is that of the first server that answers.
+    ///
+    /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see [the
+    /// guide](crate::guide::clients#a-client-knows-its-cluster).
+    pub fn cluster_id(mut self, id: u64) -> Self {
+        self.cluster_id = Some(id);
+        self
+    }
+
+    /// Sets how long the cluster may take to answer a call. Default: 10 seconds for a [`Client`](super::Client), and 5
+    /// seconds for an [`Admin`](super::Admin). An [operation](super::Operation) also fails if no server knows a leader
+    /// that could begin it within this time. Apart from that, its duration is not limited.
+    /// [`Duration::MAX`] means that there is no limit.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+}

@@ -1,0 +1,18 @@
+//! How requests reach other servers: a [`Router`] for each group chooses the server, and all routers share one
+//! [`ConnectionPool`].
+
+mod cluster_pin;
+mod last_errors;
+mod pool;
+mod router;
+mod stream;
+
+pub(crate) use self::{
+    cluster_pin::ClusterPin,
+    pool::{ConnectionPool, RpcError},
+    router::Target,
+};
+pub(super) use self::{
+    pool::Connection,
+    router::{Preference, Router},
+};

@@ -1,0 +1,267 @@
+//! The connections of a program to the servers of its cluster. All groups and all kinds of requests share them.
+//!
+//! A separate thread connects when there is a request, and then reads the responses. No other thread blocks: requests are
+//! queued until there is a [stream](super::stream).
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use super::{
+    cluster_pin::ClusterPin,
+    stream::{OnResponse, Outgoing, QUEUED_MAX, Stream},
+};
+use crate::{
+    env::{
+        sync::{Mutex, MutexGuard},
+        thread,
+    },
+    protocol::{Request, Response},
+    runtime::{Completion, Outcome, RefusalReason, Ticket},
+    task::timeout,
+    transport::{
+        TcpOptions,
+        tcp::{DialError, HandshakeError},
+    },
+};
+
+/// A write fails if the server accepts no byte for this time, although it sends pongs.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// One connection to each server, and the addresses of the servers.
+pub(crate) struct ConnectionPool {
+    dialer: Arc<Dialer>,
+    /// Returns the addresses that the program has given. They are never forgotten, because the cluster may list its
+    /// servers with addresses that this program cannot reach.
+    seeds: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// The addresses that the servers have reported.
+    members: Mutex<Vec<String>>,
+    connections: Mutex<BTreeMap<String, Arc<Connection>>>,
+}
+
+/// What all connections of a pool have in common.
+struct Dialer {
+    tcp: TcpOptions,
+    pin: Arc<ClusterPin>,
+    is_closed: AtomicBool,
+}
+
+/// Sends requests to one server, if it belongs to the pool's cluster. Connects again when necessary.
+pub(crate) struct Connection {
+    pub(crate) address: String,
+    dialer: Arc<Dialer>,
+    next_id: AtomicU64,
+    state: Mutex<ConnectionState>,
+}
+
+#[derive(Default)]
+struct ConnectionState {
+    stream: Option<Arc<Stream>>,
+    is_connecting: bool,
+    /// Requests that wait for a stream.
+    queue: Vec<Outgoing>,
+    /// Why the last attempt to connect has failed.
+    error: Option<Arc<DialError>>,
+}
+
+/// Why a server has not responded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RpcError {
+    #[error("{0}")]
+    Unreachable(Arc<DialError>),
+    /// The server may have executed the request.
+    #[error("it has not answered")]
+    NoResponse,
+}
+
+impl ConnectionPool {
+    pub(crate) fn new(
+        tcp: TcpOptions,
+        pin: Arc<ClusterPin>,
+        seeds: impl Fn() -> Vec<String> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let dialer = Arc::new(Dialer { tcp, pin, is_closed: AtomicBool::new(false) });
+        Arc::new(Self {
+            dialer,
+            seeds: Box::new(seeds),
+            members: Mutex::default(),
+            connections: Mutex::default(),
+        })
+    }
+
+    pub(in crate::client) fn pin(&self) -> &ClusterPin {
+        &self.dialer.pin
+    }
+
+    /// Returns the connection to the server at `address`.
+    pub(crate) fn to(&self, address: &str) -> Arc<Connection> {
+        let mut connections = self.connections.lock();
+        if let Some(connection) = connections.get(address) {
+            return Arc::clone(connection);
+        }
+        let (address, dialer) = (address.to_owned(), Arc::clone(&self.dialer));
+        let new = Connection { address: address.clone(), dialer, next_id: 0.into(), state: Mutex::default() };
+        Arc::clone(connections.entry(address).or_insert(Arc::new(new)))
+    }
+
+    pub(in crate::client) fn seeds(&self) -> Vec<String> {
+        (self.seeds)()
+    }
+
+    pub(in crate::client) fn members(&self) -> Vec<String> {
+        self.members.lock().clone()
+    }
+
+    /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known already.
+    pub(in crate::client) fn learn(&self, mut addresses: Vec<String>, is_current: bool) {
+        addresses.retain(|address| !address.is_empty());
+        let mut members = self.members.lock();
+        if !is_current {
+            addresses.retain(|address| !members.contains(address));
+            members.append(&mut addresses);
+        } else if *members != addresses {
+            let former = mem::replace(&mut *members, addresses);
+            let has_left = |address: &String| former.contains(address) && !members.contains(address);
+            let mut connections = self.connections.lock();
+            connections.retain(|address, connection| !has_left(address) || Arc::strong_count(connection) > 1);
+        }
+    }
+
+    /// Closes all connections, and opens no more.
+    pub(crate) fn close(&self) {
+        self.dialer.is_closed.store(true, Ordering::SeqCst);
+        let connections: Vec<_> = self.connections.lock().values().cloned().collect();
+        for connection in connections {
+            connection.state.lock().stream.iter().for_each(|stream| stream.close());
+        }
+    }
+}
+
+impl Connection {
+    /// Sends a request, and returns a ticket for the response. Does not wait.
+    pub(crate) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
+        let (completion, ticket) = Completion::ticket();
+        self.send_with(request, Box::new(|outcome| completion.complete(outcome)));
+        ticket
+    }
+
+    /// Sends a request that is safe to repeat, and waits for the response at most for `limit`.
+    pub(crate) async fn call(
+        self: &Arc<Self>,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<Response, RpcError> {
+        let attempts = async {
+            let was_connected = self.is_connected();
+            match self.send(request).await {
+                // The server may have closed the old stream at this very moment, or may have been restarted.
+                Outcome::Unknown(_) | Outcome::NotAccepted(_) if was_connected => self.send(request).await,
+                outcome => outcome,
+            }
+        };
+        timeout(limit, attempts).await.and_then(Outcome::applied).ok_or_else(|| self.last_error())
+    }
+
+    /// Sends a request, and passes the outcome to `on_response`. Does not wait.
+    pub(in crate::client) fn send_with(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let outgoing = Outgoing::new(id, request, on_response, &self.dialer.pin);
+        let mut state = self.state.lock();
+        if let Some(outdated) = state.stream.take_if(|stream| stream.is_outdated()) {
+            outdated.close();
+        }
+        if let Some(stream) = state.stream.clone() {
+            drop(state);
+            stream.send(outgoing);
+        } else if state.queue.len() >= QUEUED_MAX {
+            drop(state);
+            outgoing.refuse(RefusalReason::Busy);
+        } else {
+            state.queue.push(outgoing);
+            self.connect(state);
+        }
+    }
+
+    /// Returns why a request has got no response.
+    pub(crate) fn last_error(&self) -> RpcError {
+        self.state.lock().error.clone().map_or(RpcError::NoResponse, RpcError::Unreachable)
+    }
+
+    pub(in crate::client) fn is_connected(&self) -> bool {
+        self.state.lock().stream.is_some()
+    }
+
+    /// Returns whether there is no recent sign that the server is alive.
+    pub(in crate::client) fn is_suspect(&self) -> bool {
+        self.state.lock().stream.as_ref().is_none_or(|stream| stream.is_suspect())
+    }
+
+    /// Starts a thread that connects, unless such a thread is running.
+    fn connect(self: &Arc<Self>, mut state: MutexGuard<'_, ConnectionState>) {
+        if mem::replace(&mut state.is_connecting, true) {
+            return;
+        }
+        drop(state);
+        if self.dialer.is_closed.load(Ordering::SeqCst) {
+            return self.fail(None);
+        }
+        let connection = Arc::clone(self);
+        let thread = thread::Builder::new().name("quorate-client".to_owned());
+        if let Err(error) = thread.spawn(move || connection.run()) {
+            self.fail(Some(DialError::Unanswered(error)));
+        }
+    }
+
+    /// Connects, and reads the responses of the server until the stream ends.
+    fn run(self: Arc<Self>) {
+        let Dialer { tcp, pin, is_closed } = &*self.dialer;
+        let (stream, reading) = match pin.connect(&self.address, tcp, WRITE_TIMEOUT) {
+            Ok((connection, generation)) => Stream::new(connection, Arc::clone(pin), generation),
+            Err(error) => return self.fail(Some(error)),
+        };
+        let connected = ConnectionState { stream: Some(Arc::clone(&stream)), ..ConnectionState::default() };
+        let before = mem::replace(&mut *self.state.lock(), connected);
+        if is_closed.load(Ordering::SeqCst) {
+            stream.close();
+        }
+        before.queue.into_iter().for_each(|outgoing| stream.send(outgoing));
+
+        // Keep only a weak reference, so that this thread does not keep the client alive.
+        let (max_bytes, connection) = (tcp.max_message_bytes, Arc::downgrade(&self));
+        drop(self);
+        stream.receive(reading, max_bytes);
+        if let Some(connection) = connection.upgrade() {
+            connection.state.lock().stream.take_if(|current| Arc::ptr_eq(current, &stream));
+        }
+        stream.fail_all();
+    }
+
+    /// Refuses the requests that have waited for an attempt to connect.
+    fn fail(&self, error: Option<DialError>) {
+        let reason = match error {
+            Some(DialError::Handshake(HandshakeError::OtherCluster { expected, found })) => {
+                RefusalReason::OtherCluster { expected, found }
+            }
+            _ => RefusalReason::Unreachable,
+        };
+        let mut state = self.state.lock();
+        (state.is_connecting, state.error) = (false, error.map(Arc::new));
+        let queue = mem::take(&mut state.queue);
+        // Complete the requests without holding the lock, because callbacks may send new ones.
+        drop(state);
+        queue.into_iter().for_each(|outgoing| outgoing.refuse(reason));
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // Close the stream only after the responses to the requests that were already sent.
+        self.state.get_mut().stream.iter().for_each(|stream| stream.retire());
+    }
+}

@@ -1,0 +1,445 @@
+//! Chooses the server to which a client sends the requests for a group.
+//!
+//! Every replica can forward commands, but the leader responds fastest, so the client switches to the leader as soon as
+//! that has responded itself. The routers of all groups share one [pool](super::pool) of connections, and the addresses
+//! that any of them has learned.
+//!
+//! # Failover
+//! No timeout is both short enough for a quick failover, and long enough for a busy server. So the client relies on the
+//! cluster's own decision. While its server does not respond, it **probes** the others: it asks them for the leader.
+//!
+//! - If another server says that it leads, new requests go there. Unanswered commands are sent there too, which is
+//!   safe, because they take effect only once. Unanswered reads stay where they are, because they may only be slow.
+//! - If the old server has also stopped sending pongs, and is not the leader any more, the reads leave it too.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::{Arc, OnceLock, Weak},
+    task::{Wake, Waker},
+    time::Duration,
+};
+
+use super::{
+    last_errors::LastErrors,
+    pool::{Connection, ConnectionPool},
+    stream::{CHECK_INTERVAL, OnResponse},
+};
+use crate::{
+    env::{Instant, sync::Mutex},
+    group::GroupId,
+    protocol::{GroupRequest, Read, Reason, Request, Response, Routing},
+    runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason},
+    task::wake_after,
+};
+
+/// The interval at which a router that is in use asks for the leader and the members of the cluster.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The group to which requests go.
+pub(crate) struct Target {
+    /// Empty for the main group.
+    pub(in crate::client) name: String,
+    /// The first request looks up the id, which is used from then on. If the group is removed and another one is created
+    /// with the same name, requests must not go to the new one, because that does not know their sessions. A restored
+    /// cluster keeps the ids of its groups, and never uses those of lost groups again.
+    pub(in crate::client) id: OnceLock<GroupId>,
+}
+
+/// Which of the servers that can serve a group a router prefers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::client) enum Preference {
+    Leader,
+    /// The first one that responds, in the order in which the program has given them.
+    First,
+}
+
+/// Sends the requests for one group to other servers.
+pub(in crate::client) struct Router {
+    pool: Arc<ConnectionPool>,
+    target: Arc<Target>,
+    preference: Preference,
+    state: Mutex<RouterState>,
+}
+
+#[derive(Default)]
+struct RouterState {
+    /// The connection to the server that is currently used.
+    current: Option<Arc<Connection>>,
+    /// When that server last responded to a request.
+    responded_at: Option<Instant>,
+    /// The addresses of the servers with a replica, from the latest probe.
+    replicas: Vec<String>,
+    errors: LastErrors,
+    /// When the current server was last probed.
+    probed_at: Option<Instant>,
+    /// The servers that have not responded to a probe yet.
+    probing: BTreeSet<String>,
+    /// The requests that are in flight, by their numbers.
+    in_flight: BTreeMap<u64, InFlight>,
+    next_number: u64,
+    /// Whether a [`StallTimer`] is running.
+    has_timer: bool,
+}
+
+/// A request to which a server has not responded yet.
+struct InFlight {
+    connection: Arc<Connection>,
+    is_command: bool,
+    /// When the response could have arrived, if the server were fast.
+    expected_at: Instant,
+    on_response: OnResponse,
+}
+
+/// The servers that have certainly not executed a request, each with the reason.
+type Skipped = Vec<(String, RefusalReason)>;
+
+impl Target {
+    pub(crate) fn new(name: impl Into<String>, id: Option<GroupId>) -> Arc<Self> {
+        Arc::new(Self { name: name.into(), id: id.map_or_else(OnceLock::new, OnceLock::from) })
+    }
+
+    pub(crate) fn main() -> Arc<Self> {
+        Self::new("", Some(GroupId::MAIN))
+    }
+}
+
+impl Router {
+    pub(in crate::client) fn new(
+        pool: &Arc<ConnectionPool>,
+        target: &Arc<Target>,
+        preference: Preference,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            pool: Arc::clone(pool),
+            target: Arc::clone(target),
+            preference,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Sends any request to a server of the group. Does not wait.
+    pub(in crate::client) fn send(self: &Arc<Self>, request: Request) -> Ticket<Response> {
+        let (completion, ticket) = Completion::ticket();
+        self.attempt(request, Box::new(|outcome| completion.complete(outcome)), Vec::new());
+        ticket
+    }
+
+    /// Sends a request to the group, after looking up its id if necessary. Does not wait.
+    pub(in crate::client) fn send_to_group(self: &Arc<Self>, request: GroupRequest, on_response: OnResponse) {
+        if let Some(group) = self.target.id.get() {
+            return self.attempt(request.to(*group), on_response, Vec::new());
+        }
+        let router = Arc::clone(self);
+        let on_found = move |outcome| match outcome {
+            Outcome::Applied(Response::Group(group)) => {
+                router.target.id.get_or_init(|| group);
+                router.state.lock().probed_at = None;
+                router.send_to_group(request, on_response);
+            }
+            // The request itself was not sent yet.
+            Outcome::Unknown(_) => on_response(Outcome::refused(RefusalReason::Unreachable, None)),
+            outcome => on_response(outcome),
+        };
+        let find = Request::FindGroup { name: self.target.name.clone(), must_exist: false };
+        self.attempt(find, Box::new(on_found), Vec::new());
+    }
+
+    /// Describes why the servers do not respond, as far as this is known.
+    pub(in crate::client) fn last_errors(&self) -> Arc<str> {
+        let state = self.state.lock();
+        let mut errors = state.errors.clone();
+        for connection in state.stalled() {
+            let slow = "it is running, but its state machine is slow, or it cannot reach a majority";
+            let error =
+                if connection.is_suspect() { connection.last_error().to_string() } else { slow.to_owned() };
+            errors.record(&connection.address, error);
+        }
+        errors.to_string().into()
+    }
+
+    /// Sends a request to a server that has not been `skipped`. Goes on to the next one if that certainly cannot serve it.
+    fn attempt(self: &Arc<Self>, request: Request, on_response: OnResponse, mut skipped: Skipped) {
+        let mut state = self.state.lock();
+        let Some(connection) = self.choose(&mut state, &skipped) else {
+            drop(state);
+            return on_response(Outcome::refused(reason_of(&skipped), None));
+        };
+        let (number, now) = (state.next_number, Instant::now());
+        state.next_number += 1;
+        state.in_flight.insert(number, InFlight::new(&connection, &request, now, on_response));
+        let starts_timer = !mem::replace(&mut state.has_timer, true);
+        let probes = state.probed_at.is_none_or(|probed_at| now >= probed_at + PROBE_INTERVAL);
+        if probes {
+            state.probed_at = Some(now);
+        }
+        drop(state);
+        // Probe first, so that the client knows the other servers by the time the caller has its response.
+        if probes {
+            self.probe(&connection.address);
+        }
+        if starts_timer {
+            StallTimer::start(self);
+        }
+        let (router, source, again) = (Arc::clone(self), Arc::clone(&connection), request.clone());
+        let on_outcome = move |outcome: Outcome<Response>| {
+            let mut state = router.state.lock();
+            // The request may have been moved to another server meanwhile.
+            let Some(InFlight { on_response, .. }) = state.in_flight.remove(&number) else { return };
+            state.record(&source, &outcome);
+            drop(state);
+            if let Outcome::Applied(Response::Refused { redirect: Some(address), .. }) = &outcome {
+                router.probe(address);
+            }
+            let Some(reason) = reason_to_skip(&outcome) else { return on_response(outcome) };
+            skipped.push((source.address.clone(), reason));
+            router.attempt(again, on_response, skipped);
+        };
+        connection.send_with(&request, Box::new(on_outcome));
+    }
+
+    /// Returns the connection to the current server, or to the best other one. `None` if all of them were `skipped`.
+    fn choose(&self, state: &mut RouterState, skipped: &Skipped) -> Option<Arc<Connection>> {
+        let is_untried = |address: &String| skipped.iter().all(|(tried, _)| tried != address);
+        if let Some(current) = state.current.as_ref().filter(|current| is_untried(&current.address)) {
+            return Some(Arc::clone(current));
+        }
+        let untried = self.candidates(state).into_iter().filter(is_untried);
+        let connection = untried.map(|address| self.pool.to(&address)).min_by_key(|connection| {
+            // An address that was never tried may be one that this client cannot reach.
+            let is_unproven = self.preference == Preference::Leader && !connection.is_connected();
+            (state.errors.order_of(&connection.address), is_unproven)
+        })?;
+        state.current.get_or_insert_with(|| Arc::clone(&connection));
+        Some(connection)
+    }
+
+    /// Returns the addresses of all servers that are known, in the order of preference.
+    fn candidates(&self, state: &RouterState) -> Vec<String> {
+        let (replicas, members, seeds) = (state.replicas.clone(), self.pool.members(), self.pool.seeds());
+        let lists = match self.preference {
+            Preference::Leader => [replicas, members, seeds],
+            Preference::First => [seeds, replicas, members],
+        };
+        let mut seen = BTreeSet::new();
+        lists
+            .into_iter()
+            .flatten()
+            .filter(|address| !address.is_empty() && seen.insert(address.clone()))
+            .collect()
+    }
+
+    /// Probes the other servers if one does not respond. Returns whether to check again.
+    fn check_stalls(self: &Arc<Self>) -> bool {
+        let mut state = self.state.lock();
+        state.has_timer = !state.in_flight.is_empty();
+        let (stalled, has_timer) = (state.stalled(), state.has_timer);
+        let mut others = if stalled.is_empty() { Vec::new() } else { self.candidates(&state) };
+        drop(state);
+        others.retain(|address| stalled.iter().all(|stalled| stalled.address != *address));
+        others.iter().for_each(|address| self.probe(address));
+        has_timer
+    }
+
+    /// Asks a server where the group runs, unless it has not responded to the last such request yet.
+    fn probe(self: &Arc<Self>, address: &str) {
+        if address.is_empty() || !self.state.lock().probing.insert(address.to_owned()) {
+            return;
+        }
+        let (router, connection) = (Arc::clone(self), self.pool.to(address));
+        let (source, group) = (Arc::clone(&connection), self.target.id.get().copied());
+        let on_outcome = move |outcome| {
+            let mut state = router.state.lock();
+            state.probing.remove(&source.address);
+            match outcome {
+                Outcome::Applied(Response::Routing(routing)) => {
+                    drop(state);
+                    router.on_routing(&source, routing, group == router.target.id.get().copied());
+                }
+                Outcome::Applied(_) => {}
+                Outcome::NotAccepted(_) | Outcome::Unknown(_) => {
+                    state.errors.record(&source.address, source.last_error().to_string());
+                }
+            }
+        };
+        connection.send_with(&GroupRequest::Routing.to(group.unwrap_or(GroupId::MAIN)), Box::new(on_outcome));
+    }
+
+    /// Handles the response of the server at `source` to a probe. If the group's id was looked up meanwhile, the response is
+    /// not `about_target`, but about the main group.
+    fn on_routing(self: &Arc<Self>, source: &Arc<Connection>, routing: Routing, about_target: bool) {
+        let Routing { members, is_current, replicas, leader, has_replica, leads } = routing;
+        self.pool.learn(members, is_current);
+        let mut state = self.state.lock();
+        if !is_current || !about_target {
+            state.probed_at = None;
+        }
+        if !about_target {
+            return;
+        }
+        state.replicas = replicas;
+        let follows = self.preference == Preference::Leader;
+        // A leader that is connected but silent is left when the others have replaced it, or when its stream is closed.
+        let is_lost = |other: &Arc<Connection>| {
+            let is_replaced = !follows || leader.as_ref().is_some_and(|leader| *leader != other.address);
+            has_replica && other.is_suspect() && (is_replaced || !other.is_connected())
+        };
+        let stalled = state.stalled().into_iter().filter(|other| !Arc::ptr_eq(other, source));
+        let (lost, slow): (Vec<_>, Vec<_>) = stalled.partition(is_lost);
+        lost.iter().for_each(|lost| state.errors.record(&lost.address, lost.last_error().to_string()));
+        // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
+        // cannot reach.
+        if (follows && leads) || lost.iter().any(|lost| state.is_current(lost)) {
+            state.switch_to(Some(source));
+        }
+        let moved = state.take_in_flight(|request| {
+            let is_on =
+                |list: &[Arc<Connection>]| list.iter().any(|other| Arc::ptr_eq(other, &request.connection));
+            is_on(&lost) || (follows && leads && request.is_command && is_on(&slow))
+        });
+        let better = leader
+            .filter(|leader| follows && !leads && *leader != source.address && state.is_current(source));
+        drop(state);
+        for request in moved {
+            (request.on_response)(Outcome::Unknown(UnknownReason::Undecided));
+        }
+        better.iter().for_each(|leader| self.probe(leader));
+    }
+}
+
+impl RouterState {
+    fn is_current(&self, connection: &Arc<Connection>) -> bool {
+        self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
+    }
+
+    fn switch_to(&mut self, connection: Option<&Arc<Connection>>) {
+        if connection.is_none_or(|connection| !self.is_current(connection)) {
+            (self.current, self.responded_at) = (connection.cloned(), None);
+        }
+    }
+
+    /// Records whether and how a server has responded. Leaves it if another one may do better.
+    fn record(&mut self, source: &Arc<Connection>, outcome: &Outcome<Response>) {
+        let error = match outcome {
+            Outcome::Applied(response) => error_in(response).map(str::to_owned),
+            // The request was too large, or there were too many requests.
+            Outcome::NotAccepted(_) if reason_to_skip(outcome).is_none() => return,
+            Outcome::NotAccepted(_) | Outcome::Unknown(_) => Some(source.last_error().to_string()),
+        };
+        let is_current = self.is_current(source);
+        match error {
+            Some(error) => {
+                self.errors.record(&source.address, error);
+                if is_current {
+                    self.switch_to(None);
+                    self.probed_at = None;
+                }
+            }
+            None => {
+                self.errors.clear(&source.address);
+                if is_current {
+                    self.responded_at = Some(Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Returns the connections on which responses are overdue.
+    fn stalled(&self) -> Vec<Arc<Connection>> {
+        let (now, mut stalled) = (Instant::now(), Vec::new());
+        let is_busy = self.responded_at.is_some_and(|responded_at| now < responded_at + CHECK_INTERVAL);
+        for InFlight { connection, expected_at, .. } in self.in_flight.values() {
+            let is_overdue =
+                now >= *expected_at + CHECK_INTERVAL && !(is_busy && self.is_current(connection));
+            if is_overdue && stalled.iter().all(|other| !Arc::ptr_eq(other, connection)) {
+                stalled.push(Arc::clone(connection));
+            }
+        }
+        stalled
+    }
+
+    fn take_in_flight(&mut self, is_taken: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
+        let taken = self.in_flight.iter().filter(|(_, request)| is_taken(request));
+        let numbers: Vec<_> = taken.map(|(number, _)| *number).collect();
+        numbers.iter().filter_map(|number| self.in_flight.remove(number)).collect()
+    }
+}
+
+impl InFlight {
+    fn new(connection: &Arc<Connection>, request: &Request, now: Instant, on_response: OnResponse) -> Self {
+        let (is_command, expected_at) = match request {
+            Request::Group { request: GroupRequest::Propose(_), .. } => (true, now),
+            Request::Group { request: GroupRequest::Read { read: Read::Watch { .. }, .. }, .. } => {
+                (false, now + Read::WATCH_TIMEOUT)
+            }
+            _ => (false, now),
+        };
+        Self { connection: Arc::clone(connection), is_command, expected_at, on_response }
+    }
+}
+
+/// Returns what is wrong with a server that gives this response.
+fn error_in(response: &Response) -> Option<&'static str> {
+    Some(match response {
+        Response::Refused { reason: Reason::NoLeader, .. } => "it knows no leader",
+        Response::Refused { reason: Reason::NotLeader, .. } => "it is not the leader",
+        Response::Refused { reason: Reason::NoReplica, .. } => "it runs no replica of the group",
+        Response::Refused { reason: Reason::ReadTimeout, .. } => {
+            "it knows no leader, or its state machine is busy"
+        }
+        Response::Refused { reason: Reason::Stopped, .. } => "it has stopped",
+        Response::Unknown => "it could not reach a majority of the servers",
+        Response::NoMember => "it does not belong to a cluster yet",
+        Response::NoGroup => "it knows no group with this name",
+        _ => return None,
+    })
+}
+
+/// Returns a reason if the server has certainly not executed the request, and another one can be tried at once.
+fn reason_to_skip(outcome: &Outcome<Response>) -> Option<RefusalReason> {
+    match outcome {
+        Outcome::NotAccepted(refusal) => Some(refusal.reason).filter(|reason| {
+            matches!(reason, RefusalReason::Unreachable | RefusalReason::OtherCluster { .. })
+        }),
+        Outcome::Applied(
+            Response::Refused { reason: Reason::NoReplica | Reason::Stopped, .. }
+            | Response::NoMember
+            | Response::NoGroup,
+        ) => Some(RefusalReason::Unreachable),
+        Outcome::Applied(_) | Outcome::Unknown(_) => None,
+    }
+}
+
+/// Returns why no server could be reached. The client gives up only if all of them belong to other clusters, because a
+/// server that is down may come back with its own.
+fn reason_of(skipped: &Skipped) -> RefusalReason {
+    match skipped.first() {
+        Some((_, first)) if skipped.iter().all(|(_, reason)| *reason != RefusalReason::Unreachable) => *first,
+        _ => RefusalReason::Unreachable,
+    }
+}
+
+/// [Checks](Router::check_stalls) a router at intervals, while it has requests in flight.
+struct StallTimer {
+    router: Weak<Router>,
+    started: Instant,
+}
+
+impl StallTimer {
+    fn start(router: &Arc<Router>) {
+        let timer = Self { router: Arc::downgrade(router), started: Instant::now() };
+        wake_after(CHECK_INTERVAL, Waker::from(Arc::new(timer)));
+    }
+}
+
+impl Wake for StallTimer {
+    fn wake(self: Arc<Self>) {
+        let Some(router) = self.router.upgrade() else { return };
+        if self.started.elapsed() < CHECK_INTERVAL {
+            // The system cannot start the timer's thread. The next request tries again.
+            router.state.lock().has_timer = false;
+        } else if router.check_stalls() {
+            Self::start(&router);
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! One TCP connection of a client to a server, from the handshake to its end.
+//!
+//! Only received bytes show that the server is alive. A successful write does not, because the operating system accepts
+//! bytes long after the link has failed. A missing response does not show the opposite, because the state machine may be
+//! slow. So a server that owes a response sends pongs meanwhile.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io::Write as _,
+    mem,
+    sync::{Arc, OnceLock, Weak},
+    task::{Wake, Waker},
+    time::Duration,
+};
+
+use bytes::BytesMut;
+
+use super::cluster_pin::ClusterPin;
+use crate::{
+    consensus::LogIndex,
+    env::{
+        Instant,
+        channel::{Sender, bounded},
+        sync::Mutex,
+        thread,
+    },
+    protocol::{self, GroupRequest, Read, Request, Response},
+    runtime::{Consistency, Outcome, RefusalReason, UnknownReason},
+    task::wake_after,
+    transport::tcp::{
+        Reading, ServerConnection, Socket, Writing,
+        frame::{self, FrameReader, Kind},
+    },
+};
+
+/// The interval at which a client checks a server that owes responses. Silence is counted in checks and not in time, so
+/// that a pause of the client's own process does not count.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// After this number of checks without a received byte, the server is suspected to be dead. The client leaves it if
+/// there is a better one.
+const SUSPECT_CHECKS: u32 = 3;
+
+/// After this number of checks without a received byte, the client closes the stream.
+const DEAD_CHECKS: u32 = 12;
+
+/// The maximum number of requests that wait for a stream, or for a server that has stopped responding.
+pub(super) const QUEUED_MAX: usize = 4_096;
+
+/// A server that is alive has stopped responding if its last response is older than this.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The socket buffers can hold this number of bytes, so a write does not block while no more than these are unanswered.
+const BUFFERED_BYTES: usize = 64 << 10;
+
+/// Receives the outcome of a request.
+pub(in crate::client) type OnResponse = Box<dyn FnOnce(Outcome<Response>) + Send>;
+
+/// A request that has not been sent yet.
+pub(super) struct Outgoing {
+    id: u64,
+    frame: BytesMut,
+    /// The [generation](ClusterPin::generation) of the cluster in which the request is valid, if it is not valid in all.
+    generation: Option<u64>,
+    caller: Caller,
+}
+
+/// What the stream keeps of a request until its response arrives.
+struct Caller {
+    bytes: usize,
+    is_watch: bool,
+    on_response: OnResponse,
+}
+
+/// A TCP connection to a server.
+///
+/// If no other request is in progress, the caller's thread writes its request itself, because waking another thread
+/// would take longer. Otherwise the [writer thread](Self::start_writer) sends the request, together with all others
+/// that have arrived meanwhile. A third thread [receives](Self::receive) the responses.
+pub(super) struct Stream {
+    pin: Arc<ClusterPin>,
+    /// The generation of the server's cluster.
+    generation: u64,
+    socket: Socket,
+    writing: Mutex<Writing>,
+    requests: Mutex<Requests>,
+    /// Wakes the writer thread, which is started when it is first needed.
+    writer: OnceLock<Sender<()>>,
+    /// The size of the largest request that the server accepts.
+    max_request_bytes: usize,
+}
+
+struct Requests {
+    unsent: VecDeque<Outgoing>,
+    /// The requests that were sent but not answered yet, by their ids.
+    sent: BTreeMap<u64, Caller>,
+    sent_bytes: usize,
+    /// The number of watches in `sent`.
+    sent_watches: usize,
+    /// Whether a thread is writing.
+    is_writing: bool,
+    /// When the last response arrived. If the server owed none after that, when the next request was sent.
+    responded_at: Instant,
+    /// The number of bytes that had been received at the last check.
+    received_bytes: u64,
+    /// The number of checks since a byte was received.
+    silent_checks: u32,
+    /// Whether the reading thread is passing a response to its caller, whose code may take long. It does not read
+    /// meanwhile, so the silence says nothing about the server.
+    is_delivering: bool,
+    /// Whether a [`SilenceTimer`] is running.
+    has_timer: bool,
+    /// The client sends no further requests. The stream is closed after its last response.
+    is_retired: bool,
+    /// Whether the stream has ended, so that no more responses will arrive.
+    is_over: bool,
+}
+
+impl Outgoing {
+    pub(super) fn new(id: u64, request: &Request, on_response: OnResponse, pin: &ClusterPin) -> Self {
+        let mut frame = BytesMut::new();
+        frame::put(&mut frame, Kind::Request, &protocol::encode(id, request));
+        let (is_watch, has_index) = match request {
+            Request::Group { request: GroupRequest::Read { read, consistency }, .. } => (
+                matches!(read, Read::Watch { .. }),
+                matches!(consistency, Consistency::AtLeast(LogIndex(1..))),
+            ),
+            _ => (false, false),
+        };
+        let caller = Caller { bytes: frame.len(), is_watch, on_response };
+        // An index of the log means nothing in another cluster.
+        Self { id, frame, generation: has_index.then(|| pin.generation()), caller }
+    }
+
+    /// Tells the caller that the request was not sent.
+    pub(super) fn refuse(self, reason: RefusalReason) {
+        (self.caller.on_response)(Outcome::refused(reason, None));
+    }
+}
+
+impl Stream {
+    /// Returns the stream, and the direction from which to [receive](Self::receive) its responses.
+    pub(super) fn new(
+        connection: ServerConnection,
+        pin: Arc<ClusterPin>,
+        generation: u64,
+    ) -> (Arc<Self>, Reading) {
+        let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
+        // No timeout is necessary, because the stream checks whether the server is alive.
+        let _limit = socket.set_read_timeout(None);
+        let requests = Requests {
+            unsent: VecDeque::new(),
+            sent: BTreeMap::new(),
+            sent_bytes: 0,
+            sent_watches: 0,
+            is_writing: false,
+            responded_at: Instant::now(),
+            received_bytes: 0,
+            silent_checks: 0,
+            is_delivering: false,
+            has_timer: false,
+            is_retired: false,
+            is_over: false,
+        };
+        let (writing, requests, writer) = (Mutex::new(writing), Mutex::new(requests), OnceLock::new());
+        (Arc::new(Self { pin, generation, socket, writing, requests, writer, max_request_bytes }), reading)
+    }
+
+    /// Returns whether the server belongs to a cluster whose successor the client has followed meanwhile.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.generation != self.pin.generation()
+    }
+
+    /// Sends a request. Does not block.
+    pub(super) fn send(self: &Arc<Self>, outgoing: Outgoing) {
+        let (size, max) = (outgoing.frame.len() - frame::HEADER_LENGTH, self.max_request_bytes);
+        if size > max {
+            return outgoing.refuse(RefusalReason::TooLarge { size, max });
+        }
+        if outgoing.generation.is_some_and(|generation| generation != self.generation) {
+            // The caller tries again with a request for the successor.
+            return outgoing.refuse(RefusalReason::NoLeader);
+        }
+        let mut requests = self.requests.lock();
+        let is_full = requests.unsent.len() >= QUEUED_MAX && requests.responded_at.elapsed() >= STALL_TIMEOUT;
+        if requests.is_over || is_full {
+            let reason = if requests.is_over { RefusalReason::Unreachable } else { RefusalReason::Busy };
+            drop(requests);
+            return outgoing.refuse(reason);
+        }
+        let is_alone = requests.unsent.is_empty() && requests.sent.len() == requests.sent_watches;
+        let writes_at_once = is_alone && requests.sent_bytes + outgoing.frame.len() <= BUFFERED_BYTES;
+        requests.unsent.push_back(outgoing);
+        drop(requests);
+        if !writes_at_once || self.write_batch() {
+            self.wake_writer();
+        }
+    }
+
+    /// Has the writer thread send the waiting requests.
+    fn wake_writer(self: &Arc<Self>) {
+        let woken = self.writer.get_or_init(|| self.start_writer()).try_send(());
+        if woken.is_err_and(|error| error.is_disconnected()) {
+            while self.write_batch() {}
+        }
+    }
+
+    /// Starts the writer thread. If this fails, the returned channel is disconnected, and callers write their requests
+    /// themselves.
+    fn start_writer(self: &Arc<Self>) -> Sender<()> {
+        let (writer, wakeups) = bounded(1);
+        let stream = Arc::downgrade(self);
+        let write = move || {
+            // After the stream was dropped, the channel is closed and this loop ends.
+            for () in wakeups.iter() {
+                stream.upgrade().iter().for_each(|stream| while stream.write_batch() {});
+            }
+        };
+        let _started = thread::Builder::new().name("quorate-client-writer".to_owned()).spawn(write);
+        writer
+    }
+
+    /// Writes some of the waiting requests, unless another thread is writing. Returns whether the caller must see to it
+    /// that more are written.
+    fn write_batch(self: &Arc<Self>) -> bool {
+        let mut requests = self.requests.lock();
+        if requests.is_writing || requests.unsent.is_empty() {
+            return false;
+        }
+        let bytes = requests.take_batch();
+        requests.is_writing = true;
+        let starts_timer = !mem::replace(&mut requests.has_timer, true);
+        drop(requests);
+        if starts_timer {
+            SilenceTimer::start(self);
+        }
+        let mut writing = self.writing.lock();
+        if writing.write_all(&bytes).and_then(|()| writing.flush()).is_err() {
+            self.close();
+        }
+        drop(writing);
+        let mut requests = self.requests.lock();
+        requests.is_writing = false;
+        !requests.unsent.is_empty()
+    }
+
+    /// Reads responses until the stream ends.
+    pub(super) fn receive(&self, reading: Reading, max_response_bytes: usize) {
+        let mut frames = FrameReader::new(reading, max_response_bytes);
+        // A caller that has seen the successor must not get a response of the predecessor afterwards.
+        while let Ok(frame) = frames.read_next()
+            && !self.is_outdated()
+        {
+            if frame.kind == Kind::Pong {
+                continue;
+            }
+            let response = protocol::decode(&frame.body).filter(|_| frame.kind == Kind::Response);
+            let Some((id, Some(response))) = response else { break };
+            let Some(caller) = self.requests.lock().take_caller(id) else { break };
+            (caller.on_response)(Outcome::Applied(response));
+            let mut requests = self.requests.lock();
+            requests.is_delivering = false;
+            self.close_if_done(&requests);
+        }
+        self.requests.lock().is_over = true;
+        self.close();
+    }
+
+    /// Tells all remaining callers that they will not get a response. Call this after [`receive`](Self::receive).
+    pub(super) fn fail_all(&self) {
+        let (sent, unsent) = {
+            let mut requests = self.requests.lock();
+            (mem::take(&mut requests.sent), mem::take(&mut requests.unsent))
+        };
+        // Complete the requests without holding the lock, because callbacks may send new ones.
+        for caller in sent.into_values() {
+            (caller.on_response)(Outcome::Unknown(UnknownReason::Disconnected));
+        }
+        unsent.into_iter().for_each(|outgoing| outgoing.refuse(RefusalReason::Unreachable));
+    }
+
+    /// Returns whether the server has been silent for longer than the interval of its pongs explains.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.requests.lock().silent_checks >= SUSPECT_CHECKS
+    }
+
+    /// Closes the stream at once. The reading thread notices this, and tells all callers.
+    pub(super) fn close(&self) {
+        self.socket.shut();
+    }
+
+    /// Closes the stream as soon as all responses have arrived.
+    pub(super) fn retire(&self) {
+        let mut requests = self.requests.lock();
+        requests.is_retired = true;
+        self.close_if_done(&requests);
+    }
+
+    fn close_if_done(&self, requests: &Requests) {
+        if requests.is_retired && requests.sent.is_empty() && requests.unsent.is_empty() {
+            self.close();
+        }
+    }
+
+    /// Closes the stream if the server has been silent for too long. Returns whether to check again.
+    fn check_silence(&self) -> bool {
+        let mut requests = self.requests.lock();
+        let received_bytes = self.socket.received_bytes();
+        let has_received = mem::replace(&mut requests.received_bytes, received_bytes) != received_bytes;
+        let is_silent = !has_received && !requests.is_delivering && !requests.sent.is_empty();
+        requests.silent_checks = if is_silent { requests.silent_checks + 1 } else { 0 };
+        let is_dead = requests.silent_checks >= DEAD_CHECKS;
+        if is_dead {
+            self.close();
+        }
+        requests.has_timer = !requests.sent.is_empty() && !requests.is_over && !is_dead;
+        requests.has_timer
+    }
+}
+
+impl Requests {
+    /// Moves the next requests to `sent`, and returns their bytes. A large request is taken alone.
+    fn take_batch(&mut self) -> BytesMut {
+        if self.sent.is_empty() {
+            self.responded_at = Instant::now();
+        }
+        let mut bytes = BytesMut::new();
+        while let Some(next) = self.unsent.front()
+            && (bytes.is_empty() || bytes.len() + next.frame.len() <= BUFFERED_BYTES)
+            && let Some(Outgoing { id, frame, caller, .. }) = self.unsent.pop_front()
+        {
+            self.sent_bytes += caller.bytes;
+            self.sent_watches += usize::from(caller.is_watch);
+            let earlier = self.sent.insert(id, caller);
+            assert!(
+                earlier.is_none(),
+                "each request of a connection has its own id, but {id} was used twice"
+            );
+            // The first one is not copied.
+            bytes.unsplit(frame);
+        }
+        bytes
+    }
+
+    /// Returns the caller of the request whose response has arrived.
+    fn take_caller(&mut self, id: u64) -> Option<Caller> {
+        let caller = self.sent.remove(&id)?;
+        self.sent_bytes -= caller.bytes;
+        self.sent_watches -= usize::from(caller.is_watch);
+        (self.responded_at, self.is_delivering) = (Instant::now(), true);
+        Some(caller)
+    }
+}
+
+/// Checks at intervals whether the server is alive. This is necessary because a server whose machine has failed
+/// does not close its connections.
+struct SilenceTimer(Weak<Stream>);
+
+impl SilenceTimer {
+    fn start(stream: &Arc<Stream>) {
+        wake_after(CHECK_INTERVAL, Waker::from(Arc::new(Self(Arc::downgrade(stream)))));
+    }
+}
+
+impl Wake for SilenceTimer {
+    fn wake(self: Arc<Self>) {
+        if let Some(stream) = self.0.upgrade()
+            && stream.check_silence()
+        {
+            Self::start(&stream);
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! The handle through which programs use a replicated state.
+
+use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use super::{
+    connection::ConnectionPool,
+    connection::Target,
+    leadership::GroupLeadership,
+    operation::{Operation, Operations},
+    pending::Pending,
+    read::Reader,
+    route::GroupRoute,
+    write::{self, Command},
+};
+use crate::{
+    env,
+    group::GroupId,
+    metadata::{SystemCommand, SystemReply},
+    protocol::Reply,
+    replica::{ErasedMachine, ReplicaSlot},
+    runtime::{Consistency, NodeStatus},
+    sessions::{Session, SessionOptions},
+    typed::{self, CallError, State},
+};
+
+/// The default timeout of calls. It is long enough to elect a leader, and for a busy server to apply a command.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A handle to a replicated state: the main state of a cluster, or that of a [named group](crate::Server::group).
+///
+/// A [`Server`](crate::Server) and a [`Client`](super::Client) dereference to the handle of the main state, and their
+/// method `group` gives you the others. The methods and their guarantees are the same everywhere. If this process has a
+/// replica, that serves the requests. Otherwise they go to other servers.
+///
+/// | you want to | blocking | returns a [`Pending`] |
+/// |---|---|---|
+/// | change the state | [`call`](Self::call) | [`call_async`](Self::call_async) |
+/// | change it once, even if your program crashes | [`call_once`](Self::call_once) | [`call_once_async`](Self::call_once_async) |
+/// | read it with a command | [`query`](Self::query) | [`query_async`](Self::query_async) |
+/// | wait until the reply to that command changes | [`watch`](Self::watch) | [`watch_async`](Self::watch_async) |
+/// | read it with a closure | [`read`](Self::read) | [`read_async`](Self::read_async) |
+/// | wait until a closure finds something | [`wait_until`](Self::wait_until) | [`wait_until_async`](Self::wait_until_async) |
+///
+/// All reads are linearizable, unless you choose [another consistency](Self::with_consistency).
+///
+/// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for each read. That
+/// is fine for small states and for tools. For a command, the server sends only the reply.
+///
+/// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group.
+pub struct Group<S> {
+    route: Arc<GroupRoute>,
+    session: Session<ErasedMachine>,
+    operations: Operations,
+    timeout: Duration,
+    consistency: Consistency,
+    state: PhantomData<fn() -> S>,
+}
+
+impl<S: State> Group<S> {
+    /// Returns a handle for a program that runs a server.
+    pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &Arc<ConnectionPool>, operations: Operations) -> Self {
+        let target = Target::new(slot.name.clone(), Some(slot.group));
+        Self::new(GroupRoute::new(target, Arc::clone(pool), Some(slot)), operations, TIMEOUT)
+    }
+
+    pub(super) fn new(route: GroupRoute, operations: Operations, timeout: Duration) -> Self {
+        let route = Arc::new(route);
+        let session = Session::over(Arc::clone(&route) as _, SessionOptions::default());
+        Self {
+            route,
+            session,
+            operations,
+            timeout,
+            consistency: Consistency::Linearizable,
+            state: PhantomData,
+        }
+    }
+
+    /// Returns a handle to the named group `name`, which uses the same connections.
+    pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
+        let route = GroupRoute::new(Target::new(name, None), Arc::clone(&self.route.pool), None);
+        Group::new(route, self.operations.clone(), self.timeout)
+    }
+
+    pub(super) fn pool(&self) -> &ConnectionPool {
+        &self.route.pool
+    }
+
+    /// Returns a handle whose blocking methods give up after `timeout`. Default: 10 seconds. [`Duration::MAX`] means that
+    /// there is no limit.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Returns a handle whose reads have this consistency. Default: [`Consistency::Linearizable`].
+    ///
+    /// A read that may be out of date is cheaper, and does not need a leader. If this process has no replica, such a read
+    /// goes to the first server that the client was [given](super::Client::builder), for as long as that answers. So put
+    /// the nearest server first in the list.
+    ///
+    /// ```no_run
+    /// # use quorate::{Consistency, Replicated, Server, typed::CallError};
+    /// # fn example<R: Replicated>(server: &Server<R>) -> Result<(), CallError> {
+    /// let copy = server.with_consistency(Consistency::Local).read(|state| state.clone())?;
+    /// # drop(copy);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_consistency(&self, consistency: Consistency) -> Self {
+        Self { consistency, ..self.clone() }
+    }
+
+    /// Returns a handle for which the group remembers the keys of [`call_once`](Self::call_once) for `lifetime`. Default:
+    /// one day. See [`Session::with_key_lifetime`].
+    #[must_use]
+    pub fn with_key_lifetime(&self, lifetime: Duration) -> Self {
+        Self { session: self.session.clone().with_key_lifetime(lifetime), ..self.clone() }
+    }
+
+    /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect exactly
+    /// once, even if it has to be sent several times because the leader changes (thesis §6.3).
+    ///
+    /// # Errors
+    /// [`CallError`]. Its method [`may_have_taken_effect`](CallError::may_have_taken_effect) tells whether it is
+    /// possible that the command was applied, or will still be applied.
+    pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
+        self.call_async(command).wait(self.timeout)
+    }
+
+    /// Like [`call`](Self::call), but does not wait. Up to 1,024 commands are in flight, and further ones wait in this
+    /// process. You can collect the replies in any order, late, or never.
+    pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
+        self.write(command.borrow(), |command| Command::Numbered(self.session.propose(command)))
+    }
+
+    /// Like [`call`](Self::call), but the command takes effect only once for each `key` that you choose, such as the
+    /// number of an order. This is also true if this program is restarted, or if another program calls with the same
+    /// key. Each group has its own keys.
+    ///
+    /// **The group remembers keys for one day**, unless you [set another time](Self::with_key_lifetime). After that, a
+    /// call with the same key is a new one, and takes effect again. See [`Session::call_once`].
+    ///
+    /// # Errors
+    /// The same as [`call`](Self::call). It is safe to call again with the same key.
+    pub fn call_once(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: impl Borrow<S::Command>,
+    ) -> Result<S::Reply, CallError> {
+        self.call_once_async(key, command).wait(self.timeout)
+    }
+
+    /// Like [`call_once`](Self::call_once), but does not wait. The command is not sent again after half of the key's
+    /// lifetime.
+    pub fn call_once_async(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: impl Borrow<S::Command>,
+    ) -> Pending<S::Reply> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        self.write(command.borrow(), |command| Command::Keyed(self.session.propose_once(key, command)))
+    }
+
+    fn write(&self, command: &S::Command, send: impl FnOnce(Bytes) -> Command) -> Pending<S::Reply> {
+        let decode = |reply| match reply {
+            Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
+            _ => Err(CallError::TypeMismatch),
+        };
+        match typed::encode(command) {
+            Ok(command) => write::pending(&self.route, send(command), decode),
+            Err(error) => Pending::failed(error),
+        }
+    }
+
+    /// Has a replica answer a [read-only command](crate::Replicated::query), and returns the reply. This is cheaper than
+    /// [`call`](Self::call), because nothing is written to the log (thesis §6.4).
+    ///
+    /// # Errors
+    /// [`CallError`], which is [`NotReadOnly`](CallError::NotReadOnly) if the command would change the state.
+    pub fn query(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
+        self.query_async(command).wait(self.timeout)
+    }
+
+    /// Like [`query`](Self::query), but does not wait.
+    pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
+        let command = typed::encode(command.borrow());
+        Reader::start(&self.route, self.consistency, |reader| async move {
+            Ok(Ok(typed::decode(&reader.query(command?).await?)?))
+        })
+    }
+
+    /// Like [`query`](Self::query), but returns only when the reply differs from `seen`. This way, the program learns of
+    /// a change at once, and does not have to poll:
+    ///
+    /// ```no_run
+    /// # use quorate::{Client, Replicated, typed::CallError};
+    /// # fn example<R: Replicated>(client: &Client<R>, temperature: &R::Command, show: fn(&R::Reply)) -> Result<(), CallError> {
+    /// let mut seen = client.query(temperature)?;
+    /// loop {
+    ///     show(&seen);
+    ///     seen = match client.watch(temperature, &seen) {
+    ///         Err(CallError::WaitTimedOut) => continue,
+    ///         reply => reply?,
+    ///     };
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// Unless the consistency is [`Local`](Consistency::Local), the reply is never older than one that this handle has
+    /// returned before, even if it comes from another server. If the state changes quickly, you see only the result of
+    /// several changes. If you must see every change, keep a history in the state, as the example `watch` does.
+    ///
+    /// The encoded replies are compared. If they contain a `HashMap`, the order of its entries may differ, and then the
+    /// reply seems to have changed. The same happens if the server's replies have other fields than this program's.
+    ///
+    /// # Errors
+    /// [`CallError::WaitTimedOut`] if the reply has not changed until the timeout: in that case, call this again.
+    /// Otherwise the same as [`query`](Self::query).
+    pub fn watch(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Result<S::Reply, CallError> {
+        self.watch_async(command, seen).wait(self.timeout)
+    }
+
+    /// Like [`watch`](Self::watch), but does not wait.
+    pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
+        let (command, seen) = (typed::encode(command.borrow()), typed::encode(seen));
+        Reader::start(&self.route, self.consistency, |reader| async move {
+            Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?))
+        })
+    }
+
+    /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every command that any
+    /// client knew to be applied before this call.
+    ///
+    /// `read` must be short, because the replica applies no commands while it runs. Clone the data if you need more time.
+    /// If it panics, the panic continues on the caller's thread.
+    ///
+    /// # Errors
+    /// [`CallError`] if no leader has confirmed within the timeout that the state is current.
+    /// [`ReadFailed`](CallError::ReadFailed) if the state must come from another server, and does not fit into a message.
+    pub fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S::View) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
+        self.read_async(read).wait(self.timeout)
+    }
+
+    /// Like [`read`](Self::read), but does not wait.
+    pub fn read_async<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S::View) -> T + Send + 'static,
+    ) -> Pending<T> {
+        Reader::start(&self.route, self.consistency, |reader| async move { reader.read::<S, T>(read).await })
+    }
+
+    /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can wait for a job:
+    ///
+    /// ```no_run
+    /// # use std::collections::VecDeque;
+    /// # use quorate::{Replicated, Server, typed::CallError};
+    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Queue(VecDeque<String>);
+    /// # impl Replicated for Queue { type Command = (); type Reply = (); fn apply(&mut self, (): ()) {} }
+    /// # fn example(server: &Server<Queue>) -> Result<(), CallError> {
+    /// let job = server.wait_until(|queue| queue.0.front().cloned())?;
+    /// # drop(job);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The first state that `check` sees is as current as for [`read`](Self::read). After that, `check` is called again
+    /// whenever the state has changed, and never sees an older state after a newer one. If the state changes quickly, it
+    /// sees only the result of several changes. It must be short, and must not have side effects.
+    ///
+    /// If this process has no replica, a server **sends the whole state** five times a second. [`watch`](Self::watch)
+    /// sends only the reply, and only when it has changed.
+    ///
+    /// # Errors
+    /// [`CallError::WaitTimedOut`] if `check` has returned `None` until the timeout: in that case, call this again.
+    /// Otherwise the same as [`read`](Self::read).
+    pub fn wait_until<T: Send + 'static>(
+        &self,
+        check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
+    ) -> Result<T, CallError> {
+        self.wait_until_async(check).wait(self.timeout)
+    }
+
+    /// Like [`wait_until`](Self::wait_until), but does not wait.
+    pub fn wait_until_async<T: Send + 'static>(
+        &self,
+        check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
+    ) -> Pending<T> {
+        Reader::start(&self.route, self.consistency, |reader| async move {
+            reader.wait_until::<S, T>(check).await
+        })
+    }
+
+    /// Sets how many keys of [`call_once`](Self::call_once) the group remembers at most, for all servers and clients.
+    /// Default: one million. See [the guide](crate::guide::limits#keys-of-call_once).
+    ///
+    /// # Errors
+    /// The same as [`call`](Self::call). It is safe to call this again.
+    pub fn set_key_budget(&self, keys: u64) -> Result<(), CallError> {
+        self.session.set_key_budget(keys, self.timeout).map_err(|error| write::error_of(error, &self.route))
+    }
+
+    /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of the group
+    /// are greater than all earlier ones. The leader gets a new guard.
+    ///
+    /// Call this if resources refuse the tokens of the group because they have seen greater ones. This happens if **all**
+    /// servers were reset to an earlier state, for example because the disks of their virtual machines were restored. It
+    /// is not necessary after creating a new cluster, which begins with a new epoch.
+    ///
+    /// The number is the time of this machine's clock in milliseconds since 1970. If this clock is wrong, or was wrong
+    /// when an earlier epoch began, set `at_least` to the greatest epoch that a resource has seen, plus one. Otherwise
+    /// set it to 0.
+    ///
+    /// # Errors
+    /// [`CallError`], which tells whether it is possible that the epoch has begun. It is safe to begin another one.
+    pub fn begin_epoch(&self, at_least: u64) -> Result<u64, CallError> {
+        let command = SystemCommand::BeginEpoch(env::unix_millis().max(at_least)).encode();
+        let decode = |reply| match reply {
+            Reply::System(SystemReply::Epoch(epoch)) => Ok(epoch),
+            _ => Err(CallError::TypeMismatch),
+        };
+        write::pending(&self.route, Command::Numbered(self.session.propose(command)), decode)
+            .wait(self.timeout)
+    }
+
+    /// Transfers the group's leadership to the replica on another server. `server` is the address of that server or its
+    /// id (`n3`).
+    pub fn transfer(&self, server: impl Into<String>) -> Operation {
+        self.operations.transfer(Arc::clone(&self.route.target), server.into())
+    }
+
+    /// Moves a replica of a named group from the server `old` to the server `new`. Both are given by their addresses or
+    /// their ids (`n3`). The main group has a replica on every server.
+    ///
+    /// The group continues to work meanwhile. When the operation has finished, the new server has a complete copy, and
+    /// the group no longer needs the old one. To cancel the move before that, move the replica back.
+    pub fn move_replica(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
+        self.operations.move_replica(Arc::clone(&self.route.target), old.into(), new.into())
+    }
+
+    /// Returns the name of the group. It is empty for the main group.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.route.target.name
+    }
+
+    /// Returns the id of the group. If a group is removed and then created again with the same name, it gets a new id.
+    /// `None` until the first request of a [`Client`](super::Client) has looked it up.
+    #[must_use]
+    pub fn id(&self) -> Option<GroupId> {
+        self.route.target.id.get().copied()
+    }
+
+    /// Returns the latest status of the replica in this process: see [`NodeStatus`]. `None` if there is no replica here.
+    #[must_use]
+    pub fn status(&self) -> Option<NodeStatus> {
+        Some(self.route.replica()?.node.status())
+    }
+
+    /// Returns the [version](crate::Replicated::VERSION) of the state that is active on the replica in this process. It is
+    /// 1 if there is no replica here.
+    #[must_use]
+    pub fn state_version(&self) -> u32 {
+        self.route.replica().map_or(1, |replica| replica.state_version())
+    }
+
+    /// Returns an iterator that tells when the replica in this process becomes the group's leader, and when it steps
+    /// down: see [`Server::leadership`](crate::Server::leadership).
+    ///
+    /// Each group has its own leader and its own fencing tokens. While this server has no replica of the group, the
+    /// iterator waits until it has one again. For a [`Client`](super::Client), it is empty.
+    #[must_use]
+    pub fn leadership(&self) -> GroupLeadership {
+        GroupLeadership::new(self.route.slot.clone())
+    }
+}
+
+impl<S> Clone for Group<S> {
+    fn clone(&self) -> Self {
+        let (route, session, operations) =
+            (Arc::clone(&self.route), self.session.clone(), self.operations.clone());
+        Self { route, session, operations, ..*self }
+    }
+}
+
+impl<S> fmt::Debug for Group<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Target { name, id } = &*self.route.target;
+        f.debug_struct("Group").field("id", &id.get()).field("name", name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,52 @@
+//! Tells a program when its server leads a group.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use crate::{
+    env::thread,
+    replica::ReplicaSlot,
+    runtime::leadership::{LeadershipChange, LeadershipChanges},
+};
+
+/// The interval at which [`GroupLeadership`] checks whether the group has a replica on this server again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An iterator that tells when this server leads a group, returned by [`Group::leadership`](super::Group::leadership). It
+/// is like [`LeadershipChanges`], but continues if the group's replica leaves this server and comes back.
+///
+/// [`next`](Iterator::next) returns `None` when the server has stopped, or the group was removed.
+pub struct GroupLeadership {
+    slot: Option<Arc<ReplicaSlot>>,
+    /// The changes of the current replica on this server.
+    changes: Option<LeadershipChanges>,
+}
+
+impl GroupLeadership {
+    pub(super) fn new(slot: Option<Arc<ReplicaSlot>>) -> Self {
+        Self { slot, changes: None }
+    }
+}
+
+impl Iterator for GroupLeadership {
+    type Item = LeadershipChange;
+
+    fn next(&mut self) -> Option<LeadershipChange> {
+        loop {
+            if let Some(change) = self.changes.as_mut().and_then(Iterator::next) {
+                return Some(change);
+            }
+            let slot = self.slot.as_ref().filter(|slot| slot.ended().is_none())?;
+            let running = slot.replica().filter(|replica| replica.node.stop_reason().is_none());
+            self.changes = running.map(|replica| replica.node.leadership());
+            if self.changes.is_none() {
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+    }
+}
+
+impl fmt::Debug for GroupLeadership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupLeadership").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,118 @@
+//! The handles through which programs use a cluster: [`Group`] for a replicated state, [`Client`] for programs that do not
+//! run a server, and [`Admin`] for operators. [The guide](crate::guide::clients) shows how to use them.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
+
+mod admin;
+mod builder;
+mod connection;
+mod group;
+mod leadership;
+mod operation;
+mod pending;
+mod read;
+mod route;
+mod watermark;
+mod write;
+
+use std::{fmt, ops::Deref, sync::Arc};
+
+#[cfg(feature = "dashboard")]
+pub(crate) use self::admin::report_in;
+pub(crate) use self::{
+    admin::Download,
+    connection::{ClusterPin, ConnectionPool, RpcError},
+    operation::{AdminBackend, Operations, refused, spawn as spawn_operation},
+};
+use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute};
+pub use self::{
+    admin::{Admin, ServerStatus},
+    builder::ConnectionBuilder,
+    group::Group,
+    leadership::GroupLeadership,
+    operation::{Operation, OperationError},
+    pending::Pending,
+};
+use crate::typed::State;
+
+/// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It dereferences to the
+/// [`Group`] of the cluster's main state, which has the methods for commands and reads.
+///
+/// A client begins with the addresses of some servers of the cluster, and learns the others from them. It sends its
+/// requests to the leader. If a server does not answer, the client tries another one, and still no command takes effect
+/// twice. It sends nothing to servers of [another cluster](crate::guide::clients#a-client-knows-its-cluster).
+///
+/// Clones and [groups](Self::group) share one connection to each server, and can be used by many threads.
+///
+/// ```no_run
+/// # use quorate::{Client, Replicated};
+/// # fn example<R: Replicated>(command: R::Command) -> Result<(), Box<dyn std::error::Error>> {
+/// let client = Client::<R>::builder(["10.0.0.1:7000", "10.0.0.2:7000"]).secret_file("cluster.secret")?.connect();
+/// let reply = client.call(command)?;
+/// # drop(reply);
+/// # Ok(())
+/// # }
+/// ```
+pub struct Client<S> {
+    main: Group<S>,
+}
+
+impl<S: State> ConnectionBuilder<Client<S>> {
+    /// Returns the client. It opens a connection only when it is used for the first time.
+    #[must_use]
+    pub fn connect(self) -> Client<S> {
+        let (timeout, pool) = (self.timeout, self.into_pool());
+        let operations = Operations(Arc::new(RemoteAdmin::new(&pool, timeout)));
+        Client { main: Group::new(GroupRoute::new(Target::main(), pool, None), operations, timeout) }
+    }
+}
+
+impl<S: State> Client<S> {
+    /// Returns a builder for a client of the cluster to which the servers at `addresses` belong. At least one of them
+    /// must be running when the client first connects.
+    pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ConnectionBuilder<Self> {
+        ConnectionBuilder::new(addresses, group::TIMEOUT)
+    }
+
+    /// Returns a client for servers that run without a secret. For other servers, use [`builder`](Self::builder).
+    pub fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
+        Self::builder(addresses).connect()
+    }
+
+    /// Returns the id of the client's cluster. It is `None` until a server has answered, unless it was
+    /// [given](ConnectionBuilder::cluster_id). It changes only when the client follows a cluster that was restored or
+    /// recovered from its own. Commands that the old cluster has acknowledged may be lost then.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.main.pool().pin().id()
+    }
+
+    /// Returns a handle to the [group](crate::Server::group) with this name.
+    ///
+    /// The handle looks up the group at its first request. If the group is removed after that, all further requests fail,
+    /// even if a new group is created with the same name.
+    #[must_use]
+    pub fn group<T: State>(&self, name: impl Into<String>) -> Group<T> {
+        self.main.sibling(name.into())
+    }
+}
+
+impl<S> Deref for Client<S> {
+    type Target = Group<S>;
+
+    fn deref(&self) -> &Group<S> {
+        &self.main
+    }
+}
+
+impl<S> Clone for Client<S> {
+    fn clone(&self) -> Self {
+        Self { main: self.main.clone() }
+    }
+}
+
+impl<S> fmt::Debug for Client<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}

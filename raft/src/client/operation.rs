@@ -1,0 +1,154 @@
+//! Operations on the cluster, for a [`Server`](crate::Server), an [`Admin`](super::Admin) and a [`Group`](super::Group).
+
+use std::{
+    future::Future as _,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use super::{
+    connection::Target,
+    pending::{Pending, Progress},
+};
+use crate::{
+    env::thread,
+    group::GroupId,
+    protocol::AdminRequest,
+    runtime::{Completion, Outcome, Ticket},
+    task::block_on_timeout,
+};
+
+/// An operation on the cluster that is in progress. Dropping it does not cancel the operation.
+///
+/// When it has finished, any majority of the remaining members can work without the others, in the main group and in
+/// every group that the operation has changed. You can then switch off the servers that were removed.
+pub type Operation = Pending<(), OperationError>;
+
+/// The reasons why an operation has not finished successfully.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OperationError {
+    /// The operation is not possible. The text says why.
+    #[error("{0}")]
+    Refused(String),
+    /// The operation has not finished within the timeout. It is still in progress.
+    #[error(
+        "the operation is still in progress: wait again, and check that a majority of the servers is running"
+    )]
+    InProgress,
+    /// The operation has failed because no leader has executed it in time. Parts of it may have been done. It is
+    /// safe to repeat it.
+    #[error(
+        "no leader has executed the operation: check that a majority of the servers is running, then try again"
+    )]
+    Aborted,
+    /// No server that knows a leader can be reached. Only an [`Admin`](super::Admin) returns this.
+    #[error("no server can answer: {0}")]
+    Unreachable(String),
+}
+
+quorate_consensus::debug_as_display!(OperationError);
+
+/// Executes operations: in this process if it runs a server, and otherwise on a server of the cluster. The methods block.
+pub(crate) trait AdminBackend: Send + Sync {
+    /// Returns the node id of the server with this address or this id, such as `n3`.
+    fn find_server(&self, server: &str) -> Result<u64, OperationError>;
+
+    fn find_group(&self, name: &str) -> Result<GroupId, OperationError>;
+
+    fn execute(&self, request: AdminRequest) -> Result<(), OperationError>;
+}
+
+/// Begins operations whose servers and groups are given by their names.
+#[derive(Clone)]
+pub(crate) struct Operations(pub(crate) Arc<dyn AdminBackend>);
+
+impl Operations {
+    pub(crate) fn add(&self, address: String) -> Operation {
+        self.begin(|_| Ok(AdminRequest::AddServer(address)))
+    }
+
+    pub(crate) fn remove(&self, server: String) -> Operation {
+        self.begin(move |backend| Ok(AdminRequest::RemoveServer(backend.find_server(&server)?)))
+    }
+
+    pub(crate) fn replace(&self, old: String, new: String) -> Operation {
+        self.begin(move |backend| Ok(AdminRequest::ReplaceServer { old: backend.find_server(&old)?, new }))
+    }
+
+    pub(crate) fn transfer(&self, group: Arc<Target>, server: String) -> Operation {
+        self.begin(move |backend| {
+            Ok(AdminRequest::TransferLeader {
+                group: resolve(&group, backend)?,
+                to: backend.find_server(&server)?,
+            })
+        })
+    }
+
+    pub(crate) fn move_replica(&self, group: Arc<Target>, old: String, new: String) -> Operation {
+        self.begin(move |backend| {
+            let (old, new) = (backend.find_server(&old)?, backend.find_server(&new)?);
+            Ok(AdminRequest::MoveReplica { group: resolve(&group, backend)?, old, new })
+        })
+    }
+
+    pub(crate) fn remove_group(&self, name: String) -> Operation {
+        self.begin(move |backend| Ok(AdminRequest::RemoveGroup(backend.find_group(&name)?)))
+    }
+
+    pub(crate) fn balance_leaders(&self) -> Operation {
+        self.begin(|_| Ok(AdminRequest::BalanceLeaders))
+    }
+
+    fn begin(
+        &self,
+        request: impl FnOnce(&dyn AdminBackend) -> Result<AdminRequest, OperationError> + Send + 'static,
+    ) -> Operation {
+        let backend = Arc::clone(&self.0);
+        spawn(move || backend.execute(request(&*backend)?))
+    }
+}
+
+fn resolve(group: &Target, backend: &dyn AdminBackend) -> Result<GroupId, OperationError> {
+    if let Some(id) = group.id.get() {
+        return Ok(*id);
+    }
+    let id = backend.find_group(&group.name)?;
+    Ok(*group.id.get_or_init(|| id))
+}
+
+/// Runs an operation on its own thread.
+pub(crate) fn spawn(execute: impl FnOnce() -> Result<(), OperationError> + Send + 'static) -> Operation {
+    let (completion, ticket) = Completion::ticket();
+    let run = move || completion.complete(Outcome::Applied(execute()));
+    // If the thread cannot be started, the completion is dropped, and then the operation fails.
+    let _started = thread::Builder::new().name("quorate-operation".to_owned()).spawn(run);
+    Pending::new(Running { ticket, end: None })
+}
+
+struct Running {
+    ticket: Ticket<Result<(), OperationError>>,
+    end: Option<Result<(), OperationError>>,
+}
+
+impl Progress<(), OperationError> for Running {
+    fn wait(&mut self, timeout: Duration) -> Result<(), OperationError> {
+        let end = block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout);
+        end.unwrap_or(Err(OperationError::InProgress))
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), OperationError>> {
+        if let Some(end) = &self.end {
+            return Poll::Ready(end.clone());
+        }
+        // If there is no result, the thread could not be started, or has panicked.
+        let end = ready!(Pin::new(&mut self.ticket).poll(context)).applied();
+        Poll::Ready(self.end.insert(end.unwrap_or(Err(OperationError::Aborted))).clone())
+    }
+}
+
+pub(crate) fn refused<T>(reason: impl Into<String>) -> Result<T, OperationError> {
+    Err(OperationError::Refused(reason.into()))
+}

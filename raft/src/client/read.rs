@@ -1,0 +1,276 @@
+//! Reads in progress. A read has no effect, so it is repeated until a replica has served it.
+
+use std::{
+    any::Any,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{
+    connection::{Preference, Router},
+    pending::{Pending, Progress},
+    route::{Destination, GroupRoute, cluster_refusal},
+};
+use crate::{
+    env::{self, sync::Mutex},
+    protocol::{GroupRequest, Read, ReadResult, Response},
+    replica::Replica,
+    runtime::{Completion, Consistency, Outcome, Refusal, RefusalReason},
+    sessions::Route as _,
+    task::{BoxFuture, block_on_timeout, sleep},
+    typed::{CallError, MachineOf as _, State},
+    util::backoff::Backoff,
+};
+
+/// The shortest and the longest pause before a read is repeated. The longest is well below an election timeout.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+
+/// The interval at which a closure that waits for a change asks the leader again. This server may be cut off from the
+/// others, which would know of newer changes.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval at which a closure that waits for a change fetches the state, if this process has no replica.
+const FETCH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// One read of a caller, with all its attempts.
+pub(super) struct Reader {
+    route: Arc<GroupRoute>,
+    consistency: Consistency,
+    /// What to report if the caller's timeout passes now. `None` if no attempt has ended yet.
+    status: Mutex<Option<Status>>,
+}
+
+#[derive(Clone, Copy)]
+enum Status {
+    /// The last attempt was refused.
+    Refused(Refusal),
+    /// The state was read, and has not changed as expected.
+    Waiting,
+}
+
+/// The result of a closure of the user, or its panic.
+type ClosureResult<T> = Result<thread::Result<T>, CallError>;
+
+impl Reader {
+    /// Begins a read, which `run` implements.
+    pub(super) fn start<T: Send + 'static, F: Future<Output = ClosureResult<T>> + Send + 'static>(
+        route: &Arc<GroupRoute>,
+        consistency: Consistency,
+        run: impl FnOnce(Arc<Self>) -> F,
+    ) -> Pending<T> {
+        let reader = Arc::new(Self { route: Arc::clone(route), consistency, status: Mutex::new(None) });
+        let mut future: BoxFuture<_> = Box::pin(run(Arc::clone(&reader)));
+        // Send the first attempt now, and not only when the caller waits.
+        if let Poll::Ready(end) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            future = Box::pin(std::future::ready(end));
+        }
+        Pending::new(ReadProgress { reader, future: Ok(future) })
+    }
+
+    /// Returns the encoded reply to a read-only command.
+    pub(super) async fn query(&self, command: Bytes) -> Result<Bytes, CallError> {
+        let reply = self.serve(&Read::Query(command), self.consistency).await?;
+        reply.ok_or(CallError::TypeMismatch)
+    }
+
+    /// Returns the encoded reply to a read-only command, as soon as it differs from `seen`.
+    pub(super) async fn watch(&self, command: Bytes, seen: Bytes) -> Result<Bytes, CallError> {
+        let watch = Read::Watch { command: command.clone(), seen: seen.clone() };
+        loop {
+            // This also confirms that the server is not cut off from the others, if the consistency demands it.
+            let reply = self.query(command.clone()).await?;
+            if reply != seen {
+                return Ok(reply);
+            }
+            self.set_status(Status::Waiting);
+            if let Some(reply) = self.serve(&watch, Consistency::Sequential).await? {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Passes the state to `read`.
+    pub(super) async fn read<S: State, T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S::View) -> T + Send + 'static,
+    ) -> ClosureResult<T> {
+        // A refused attempt has not run the closure, so the next one takes it.
+        let read = Mutex::new(Some(read));
+        let run = Arc::new(move |state: &dyn Any| {
+            let read = read.lock().take();
+            Some(read?(state.downcast_ref()?))
+        });
+        let result = self.run_closure::<S, _>(self.consistency, &run, None).await?;
+        result.ok_or(CallError::TypeMismatch)
+    }
+
+    /// Passes the state to `check` until that returns `Some`.
+    pub(super) async fn wait_until<S: State, T: Send + 'static>(
+        &self,
+        check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
+    ) -> ClosureResult<T> {
+        let check = Arc::new(move |state: &dyn Any| check(state.downcast_ref()?));
+        let mut consistency = self.consistency;
+        loop {
+            if let Some(found) = self.run_closure::<S, _>(consistency, &check, Some(CONFIRM_INTERVAL)).await?
+            {
+                return Ok(found);
+            }
+            self.set_status(Status::Waiting);
+            if self.preference() == Preference::First {
+                // Another server may respond next time, and must not show an older state.
+                consistency = Consistency::Sequential;
+            }
+            if self.route.replica().is_none() {
+                sleep(FETCH_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Runs a closure on the replica in this process, or else on a copy of the state. On a replica, runs it again after
+    /// each change for as long as `wait` says, until it returns `Some`.
+    async fn run_closure<S: State, T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        closure: &Arc<impl Fn(&dyn Any) -> Option<T> + Send + Sync + 'static>,
+        wait: Option<Duration>,
+    ) -> Result<Option<thread::Result<T>>, CallError> {
+        let local = |replica: Arc<Replica>, consistency| async move {
+            let closure = Arc::clone(closure);
+            let outcome = match wait {
+                Some(limit) => {
+                    replica.wait_until(consistency, closure, limit, || self.set_status(Status::Waiting)).await
+                }
+                None => replica.read(consistency, move |state| closure(state)).await.map(Result::transpose),
+            };
+            outcome.map(|found| (Ok(found), replica.node.reached().0))
+        };
+        self.retry(&Read::State, consistency, local, |state| {
+            let state = S::Machine::decode_view(&value_of(state)?.unwrap_or_default())?;
+            Ok(catch_unwind(AssertUnwindSafe(|| closure(&state))).transpose())
+        })
+        .await
+    }
+
+    /// Has a replica serve a read. Returns the encoded value, or `None` if it is unchanged.
+    async fn serve(&self, read: &Read, consistency: Consistency) -> Result<Option<Bytes>, CallError> {
+        let local = |replica: Arc<Replica>, consistency| async move {
+            let outcome = replica.serve(read.clone(), consistency, Arc::default()).await;
+            outcome.map(|(result, index)| (value_of(result), index))
+        };
+        self.retry(read, consistency, local, value_of).await
+    }
+
+    /// Repeats a read until a replica has served it, or it is refused for a reason that will not go away.
+    ///
+    /// Calls `local` if this process has a replica. Otherwise sends `read` to another server, and passes the result to
+    /// `remote`.
+    async fn retry<T, F: Future<Output = Outcome<(Result<T, CallError>, u64)>>>(
+        &self,
+        read: &Read,
+        consistency: Consistency,
+        local: impl Fn(Arc<Replica>, Consistency) -> F,
+        remote: impl Fn(ReadResult) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let (route, mut pauses) = (&self.route, None);
+        loop {
+            let open = route.watermark.begin(consistency, route.pool.pin().generation());
+            let outcome = match route.destination(self.preference()) {
+                Ok(Destination::Local(replica)) => local(replica, open.consistency).await,
+                Ok(Destination::Remote(router)) => {
+                    send(router, read, open.consistency).await.map(|(result, index)| (remote(result), index))
+                }
+                Err(reason) => Outcome::refused(reason, None),
+            };
+            let refusal = match outcome {
+                Outcome::Applied((result, index)) => {
+                    route.watermark.end(&open, index);
+                    return result;
+                }
+                Outcome::NotAccepted(refusal) => refusal,
+                Outcome::Unknown(_) => Refusal { reason: RefusalReason::Unreachable, leader: None },
+            };
+            if !route.is_retryable(refusal.reason) {
+                return Err(route.error_of(refusal, self.preference()));
+            }
+            self.set_status(Status::Refused(refusal));
+            sleep(pauses.get_or_insert_with(|| Backoff::new(PAUSE.0, PAUSE.1, env::random_u64())).next())
+                .await;
+        }
+    }
+
+    /// A read that any replica can serve goes to the nearest one.
+    fn preference(&self) -> Preference {
+        match self.consistency {
+            Consistency::Linearizable | Consistency::Lease => Preference::Leader,
+            Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_) => Preference::First,
+        }
+    }
+
+    fn set_status(&self, status: Status) {
+        *self.status.lock() = Some(status);
+    }
+
+    fn timeout_error(&self) -> CallError {
+        let status = *self.status.lock();
+        match status {
+            Some(Status::Waiting) => CallError::WaitTimedOut,
+            Some(Status::Refused(refusal)) => self.route.error_of(refusal, self.preference()),
+            None => self.route.unreachable(self.preference()).unwrap_or(CallError::TimedOut),
+        }
+    }
+}
+
+/// Sends one attempt of a read to another server.
+async fn send(router: &Arc<Router>, read: &Read, consistency: Consistency) -> Outcome<(ReadResult, u64)> {
+    let (completion, response) = Completion::ticket();
+    let request = GroupRequest::Read { read: read.clone(), consistency };
+    router.send_to_group(request, Box::new(|outcome| completion.complete(outcome)));
+    response.await.and_then(|response| match response {
+        Response::Read { result, index } => Outcome::Applied((result, index)),
+        Response::Refused { reason, .. } => Outcome::NotAccepted(cluster_refusal(reason)),
+        Response::Unknown => Outcome::refused(RefusalReason::NoLeader, None),
+        _ => Outcome::Applied((ReadResult::UnknownCommand, 0)),
+    })
+}
+
+fn value_of(result: ReadResult) -> Result<Option<Bytes>, CallError> {
+    match result {
+        ReadResult::Value(value) => Ok(Some(value)),
+        ReadResult::Unchanged => Ok(None),
+        ReadResult::NotReadOnly => Err(CallError::NotReadOnly),
+        ReadResult::UnknownCommand => Err(CallError::TypeMismatch),
+        ReadResult::Failed(reason) => Err(CallError::ReadFailed(reason.into())),
+    }
+}
+
+struct ReadProgress<T> {
+    reader: Arc<Reader>,
+    /// After the read has ended, the error for further calls.
+    future: Result<BoxFuture<ClosureResult<T>>, CallError>,
+}
+
+impl<T> ReadProgress<T> {
+    fn finish(&mut self, end: ClosureResult<T>) -> Result<T, CallError> {
+        self.future = Err(end.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned));
+        Ok(end?.unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+}
+
+impl<T> Progress<T, CallError> for ReadProgress<T> {
+    fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
+        let future = self.future.as_mut().map_err(|error| error.clone())?;
+        let end = block_on_timeout(future, timeout).ok_or_else(|| self.reader.timeout_error())?;
+        self.finish(end)
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
+        let future = self.future.as_mut().map_err(|error| error.clone())?;
+        future.as_mut().poll(context).map(|end| self.finish(end))
+    }
+}

@@ -1,0 +1,91 @@
+//! Commands in progress.
+
+use std::{
+    future::Future as _,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use super::{
+    connection::Preference,
+    pending::{Pending, Progress},
+    route::GroupRoute,
+};
+use crate::{
+    protocol::Reply,
+    replica::ErasedMachine,
+    runtime::{Refusal, RefusalReason, UnknownReason},
+    sessions::{KeyedCall, SessionError, SessionTicket},
+    typed::CallError,
+};
+
+/// A command that its session repeats until there is a reply.
+pub(super) enum Command {
+    Numbered(SessionTicket<ErasedMachine>),
+    Keyed(KeyedCall<Reply>),
+}
+
+/// A command, and the function that converts its reply.
+struct Write<T> {
+    route: Arc<GroupRoute>,
+    command: Command,
+    decode: fn(Reply) -> Result<T, CallError>,
+}
+
+pub(super) fn pending<T: 'static>(
+    route: &Arc<GroupRoute>,
+    command: Command,
+    decode: fn(Reply) -> Result<T, CallError>,
+) -> Pending<T> {
+    Pending::new(Write { route: Arc::clone(route), command, decode })
+}
+
+impl<T> Write<T> {
+    fn finish(&self, end: Result<Reply, SessionError>) -> Result<T, CallError> {
+        let reply = end.map_err(|error| error_of(error, &self.route))?;
+        self.route.watermark.record_write();
+        match reply {
+            Reply::Skipped => Err(CallError::Skipped),
+            Reply::NotEncoded(reason) => Err(CallError::ReplyNotEncoded(reason.into())),
+            Reply::User(_) | Reply::System(_) => (self.decode)(reply),
+        }
+    }
+}
+
+impl<T> Progress<T, CallError> for Write<T> {
+    fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
+        let end = match &mut self.command {
+            Command::Numbered(ticket) => ticket.wait(timeout),
+            Command::Keyed(call) => call.wait(timeout),
+        };
+        self.finish(end)
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
+        let end = match &mut self.command {
+            Command::Numbered(ticket) => Pin::new(ticket).poll(context),
+            Command::Keyed(call) => call.poll(context),
+        };
+        end.map(|end| self.finish(end))
+    }
+}
+
+/// Converts an error of a session into a [`CallError`].
+pub(super) fn error_of(error: SessionError, route: &GroupRoute) -> CallError {
+    match error {
+        SessionError::TimedOut => CallError::TimedOut,
+        SessionError::Refused(refusal) => route.error_of(refusal, Preference::Leader),
+        SessionError::RefusedInDoubt(Refusal {
+            reason: RefusalReason::OtherCluster { expected, found },
+            ..
+        }) => CallError::Unknown(UnknownReason::OtherCluster { expected, found }),
+        SessionError::InDoubt | SessionError::RefusedInDoubt(_) => {
+            CallError::Unknown(UnknownReason::Undecided)
+        }
+        SessionError::TooManyKeys | SessionError::KeyTooLong => CallError::Key(error),
+        SessionError::Answered => CallError::AlreadyReturned,
+        SessionError::NotUnderstood => CallError::TypeMismatch,
+    }
+}

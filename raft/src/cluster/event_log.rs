@@ -1,0 +1,125 @@
+//! Keeps the latest important log messages of a server for its reports, independently of the program's logger.
+//!
+//! It keeps warnings and errors. It also keeps messages at the level info that have a tag: `start`, `election`,
+//! `membership`, or `resolved` if the reason for a warning has ended.
+
+use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc};
+
+use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
+
+use crate::{
+    env::{self, sync::Mutex},
+    logging::Pairs,
+    protocol::EventReport,
+};
+
+/// The maximum number of events.
+const EVENTS_MAX: usize = 200;
+
+/// The events. All clones share them. Loggers must be unwind safe. This one is, because a panic does not change the
+/// list.
+#[derive(Clone, Default)]
+pub(crate) struct EventLog(Arc<AssertUnwindSafe<Mutex<VecDeque<EventReport>>>>);
+
+impl EventLog {
+    /// Returns a logger that keeps events, and passes all messages to `logger`.
+    pub(crate) fn logger(&self, logger: Logger) -> Logger {
+        Logger::root(RecordingDrain { events: self.clone(), logger }, o!())
+    }
+
+    /// Returns all events in the order in which they happened.
+    pub(super) fn list(&self) -> Vec<EventReport> {
+        self.0.lock().iter().cloned().collect()
+    }
+
+    fn record(&self, event: EventReport) {
+        let mut events = self.0.lock();
+        if events.len() >= EVENTS_MAX {
+            // Remove the oldest event of the most frequent kind. This way, a flood of warnings does not remove the
+            // election that has caused them.
+            let count = |kind: &str| events.iter().filter(|event| event.kind == kind).count();
+            let oldest = (0..events.len()).rev().max_by_key(|position| count(&events[*position].kind));
+            oldest.map(|position| events.remove(position));
+        }
+        events.push_back(event);
+    }
+}
+
+struct RecordingDrain {
+    events: EventLog,
+    logger: Logger,
+}
+
+impl Drain for RecordingDrain {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
+        if let Some(kind) = kind(record) {
+            let group = Pairs::of(record, of_logger).take("group");
+            // Skip the elections of groups, because there may be thousands of groups.
+            if group.is_none() || !matches!(kind, "election" | "membership") {
+                let of_group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
+                let text = format!("{}{of_group}", record.msg());
+                let (clock_ms, kind) = (env::unix_millis(), kind.to_owned());
+                self.events.record(EventReport { clock_ms, kind, text });
+            }
+        }
+        Drain::log(&self.logger, record, of_logger)
+    }
+
+    fn is_enabled(&self, level: Level) -> bool {
+        level.is_at_least(Level::Info) || Drain::is_enabled(&self.logger, level)
+    }
+}
+
+/// Returns the kind of the event, if the message is one.
+fn kind<'a>(record: &'a Record<'a>) -> Option<&'a str> {
+    match record.level() {
+        Level::Critical | Level::Error => Some("error"),
+        Level::Warning => Some("warning"),
+        Level::Info => Some(record.tag()).filter(|tag| !tag.is_empty()),
+        Level::Debug | Level::Trace => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slog::{Discard, error, info, warn};
+
+    use super::*;
+
+    fn logger(events: &EventLog) -> Logger {
+        events.logger(Logger::root(Discard, o!()))
+    }
+
+    #[test]
+    fn what_operators_ask_for_is_kept_in_order() {
+        let events = EventLog::default();
+        let logger = logger(&events);
+        let of_group = logger.new(o!("group" => "orders"));
+        info!(logger, # "election", "n{} leads", 2);
+        info!(logger, "nobody asks for this");
+        info!(of_group, # "election", "n3 leads");
+        warn!(of_group, "the disk is full"; "free" => 0);
+        error!(logger, "the log is given up");
+        let kept: Vec<_> = events.list().into_iter().map(|event| (event.kind, event.text)).collect();
+        let expected = [
+            ("election", "n2 leads"),
+            ("warning", "the disk is full (group orders)"),
+            ("error", "the log is given up"),
+        ];
+        assert_eq!(kept, expected.map(|(kind, text)| (kind.to_owned(), text.to_owned())));
+    }
+
+    #[test]
+    fn a_flood_of_one_kind_does_not_push_out_the_others() {
+        let events = EventLog::default();
+        let logger = logger(&events);
+        info!(logger, # "election", "n1 leads");
+        (0..1_000).for_each(|number| warn!(logger, "warning {number}"));
+        let kept = events.list();
+        assert_eq!((kept.len(), kept[0].text.as_str()), (EVENTS_MAX, "n1 leads"));
+        assert_eq!((kept[1].text.as_str(), kept[199].text.as_str()), ("warning 801", "warning 999"));
+    }
+}

@@ -1,0 +1,180 @@
+//! Creates groups, and starts and deletes their replicas on this server.
+//!
+//! A replica runs on this server when the placement table lists it here, and the program has started its group with
+//! [`Server::group`](crate::Server::group). The main group has a replica on every server.
+
+use std::{any::type_name, sync::Arc, time::Duration};
+
+use super::Cluster;
+use crate::{
+    client::OperationError,
+    consensus::{NodeId, StorageError},
+    env,
+    error::GroupError,
+    group::GroupId,
+    metadata::{GroupChange, GroupReply, SystemCommand, SystemReply},
+    replica::{GroupConfig, Replica, ReplicaSlot, StartReplicaError},
+    runtime::{NodeStatus, RefusalReason},
+    typed::State,
+};
+
+/// The maximum length of a group's name in bytes.
+const NAME_MAX: usize = 200;
+
+/// The maximum number of groups that are created at once. Together they are as large as one large command.
+const CREATE_MAX: usize = 1_000;
+
+impl Cluster {
+    /// Returns the ids of the groups with these names. Creates groups that do not exist, `on` these servers.
+    pub(crate) fn find_or_create(
+        &self,
+        names: &[String],
+        on: &[String],
+        limit: Duration,
+    ) -> Result<Vec<GroupId>, GroupError> {
+        for name in names {
+            match name.len() {
+                0 => return Err(GroupError::NoName),
+                length if length > NAME_MAX => return Err(GroupError::NameTooLong { length, max: NAME_MAX }),
+                _ => {}
+            }
+        }
+        let name = names.first().cloned().unwrap_or_default();
+        self.create_missing(names, on, limit).map_err(|error| match error {
+            OperationError::Refused(reason) => GroupError::Placement { name, reason },
+            _ => GroupError::Undecided(name),
+        })??;
+        let found = |name: &String| self.group_named(name).ok_or_else(|| GroupError::Removed(name.clone()));
+        names.iter().map(found).collect()
+    }
+
+    fn create_missing(
+        &self,
+        names: &[String],
+        on: &[String],
+        limit: Duration,
+    ) -> Result<Result<(), GroupError>, OperationError> {
+        // An outdated table may contain groups whose removal another server has already reported as done.
+        self.refresh_within(limit)?;
+        let missing: Vec<_> = names.iter().filter(|name| self.group_named(name).is_none()).collect();
+        for names in missing.chunks(CREATE_MAX) {
+            let servers = on.iter().map(|server| self.server_named(server)).collect::<Result<Vec<_>, _>>()?;
+            let create = |name: &&String| {
+                let (name, servers, clock_ms) = ((*name).clone(), servers.clone(), env::unix_millis());
+                SystemCommand::Groups(GroupChange::Create { name, servers, clock_ms })
+            };
+            for reply in self.commit(&names.iter().map(create).collect::<Vec<_>>(), limit)? {
+                match reply {
+                    SystemReply::Groups(GroupReply::Full) => return Ok(Err(GroupError::Full)),
+                    SystemReply::Groups(reply) => self.check_reply(reply)?,
+                    _ => {}
+                }
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Turns a refusal of the placement table into an error for an operator.
+    pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), OperationError> {
+        let name = |server| {
+            let address = self.context.metadata.address_of(NodeId(server));
+            format!("n{server}{}", address.map(|address| format!(" at {address}")).unwrap_or_default())
+        };
+        Err(OperationError::Refused(match reply {
+            GroupReply::Done | GroupReply::Is(_) | GroupReply::Full => return Ok(()),
+            GroupReply::NoGroup => "the group was removed".to_owned(),
+            GroupReply::NoServer(server) => {
+                format!(
+                    "{} is not a member of the cluster, or is being removed: choose another server",
+                    name(server)
+                )
+            }
+            GroupReply::NoReplica(server) => format!("the group has no replica on {}", name(server)),
+            GroupReply::HasReplica(server) => {
+                format!("the group has a replica on {} already: choose another server", name(server))
+            }
+        }))
+    }
+
+    /// Returns the id of the group with this name, as far as this server knows.
+    pub(crate) fn group_named(&self, name: &str) -> Option<GroupId> {
+        self.context.metadata.read().groups.find(name)
+    }
+
+    /// Starts an existing group. If this program has already started it, returns the same slot.
+    pub(crate) fn open_group<S: State + Clone>(
+        &self,
+        group: GroupId,
+        name: &str,
+        config: GroupConfig,
+        state: S,
+    ) -> Result<Arc<ReplicaSlot>, GroupError> {
+        let new =
+            || Arc::new(ReplicaSlot::new(&self.context, group, name, config, move || Some(state.clone())));
+        let slot = Arc::clone(self.slots.write().entry(group).or_insert_with(new));
+        if let Some(running) = slot.other_type_than::<S>() {
+            return Err(GroupError::OtherType { name: name.to_owned(), running, given: type_name::<S>() });
+        }
+        self.context.versions.register(group, S::VERSION);
+        if let Err(error) = self.reconcile_replica(group) {
+            self.slots.write().remove(&group);
+            return Err(match error {
+                StartReplicaError::ProgramTooOld(error) => {
+                    GroupError::ProgramTooOld { name: name.to_owned(), error }
+                }
+                StartReplicaError::Log(error) => error.into(),
+                StartReplicaError::Node(error) => error.into(),
+            });
+        }
+        if slot.ended().is_some() { Err(GroupError::Removed(name.to_owned())) } else { Ok(slot) }
+    }
+
+    pub(super) fn slot(&self, group: GroupId) -> Option<Arc<ReplicaSlot>> {
+        self.slots.read().get(&group).cloned()
+    }
+
+    /// Returns the group's replica on this server, if there is one.
+    pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.slots.read().get(&group)?.replica()
+    }
+
+    /// Like [`replica`](Self::replica), but returns `None` if the replica has stopped by itself.
+    pub(super) fn running_replica(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.replica(group).filter(|replica| replica.node.stop_reason().is_none())
+    }
+
+    /// Returns the status of each replica of a named group on this server.
+    pub(super) fn named_statuses(&self) -> Vec<(GroupId, NodeStatus)> {
+        let replicas: Vec<_> = self.slots.read().values().filter_map(|slot| slot.replica()).collect();
+        let named = replicas.into_iter().filter(|replica| replica.group != GroupId::MAIN);
+        named.map(|replica| (replica.group, replica.node.status())).collect()
+    }
+
+    /// Starts the replica that the metadata list on this server, and stops any other replica of the group.
+    pub(super) fn reconcile_replica(&self, group: GroupId) -> Result<(), StartReplicaError> {
+        let Some(slot) = self.slot(group) else { return Ok(()) };
+        if !self.context.metadata.read().groups.was_removed(group) {
+            return slot.reconcile(&self.context);
+        }
+        // It no longer matters whether the replica had stopped by itself.
+        let _reason = slot.end(RefusalReason::GroupRemoved, &self.context);
+        self.slots.write().remove(&group);
+        Ok(())
+    }
+
+    /// Deletes the data of the replicas that have left this server. The metadata must be current.
+    pub(super) fn delete_departed(&self, group: GroupId) -> Result<(), StorageError> {
+        let server = self.context.server;
+        let departed = {
+            let groups = &self.context.metadata.read().groups;
+            let is_here = groups.group(group).is_some_and(|placement| placement.replica_on(server).is_some());
+            groups.last_replica_on(group, server).filter(|_| !is_here)
+        };
+        let (Some(last), Some(engine), None) = (departed, self.context.engine(), self.replica(group)) else {
+            return Ok(());
+        };
+        self.context.versions.forget(group, self.slot(group).map(|slot| slot.known_version()));
+        engine.log.remove_group(group, last)?;
+        Ok(self.context.states.remove(group, None)?)
+    }
+}

@@ -1,0 +1,47 @@
+//! The metrics of a server's groups. There is only one number for all groups together, because ten thousand groups
+//! would make the page too large.
+
+use std::sync::Weak;
+
+use super::Cluster;
+use crate::{
+    consensus::RoleKind,
+    metrics::{MetricSource, Page},
+    state_machine::KeyUsage,
+};
+
+/// The metrics of a server, unless it has stopped.
+pub(crate) struct ClusterMetrics(pub(crate) Weak<Cluster>);
+
+impl MetricSource for ClusterMetrics {
+    fn describe(&self, page: &mut Page<'_>) {
+        let Some(cluster) = self.0.upgrade() else { return };
+        let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
+        let mut keys_used = 0;
+        for (_, status) in cluster.named_statuses() {
+            let percent = |usage: KeyUsage| usage.keys.saturating_mul(100) / usage.budget.max(1);
+            keys_used = keys_used.max(status.key_usage.map_or(0, percent));
+            applied += status.counters.entries_applied;
+            *match (&status.stopped, status.core.role) {
+                (Some(_), _) => &mut stopped,
+                (None, RoleKind::Leader) => &mut leading,
+                (None, _) => &mut following,
+            } += 1;
+        }
+        let help = "Replicas of groups on this server, by what they do; those that have stopped by themselves need an operator";
+        let states = [("leading", leading), ("following", following), ("stopped", stopped)];
+        page.gauges("quorate_group_replicas", help, "state", states);
+        let help = "Log entries that the replicas of groups on this server have applied";
+        page.counter("quorate_group_entries_applied", help, applied);
+        let help = "The largest share of its budget for keys of `call_once` that a group on this server uses";
+        page.gauge("quorate_group_keys_used_percent", help, keys_used);
+        let unsettled = cluster.context.metadata.read().groups.unsettled().count();
+        let help = "Groups of the cluster whose replicas are being moved, added or removed";
+        page.gauge("quorate_groups_unsettled", help, unsettled as u64);
+        let disk = *cluster.disk.lock();
+        let help = "Free space on the disk with the server's data, updated every few seconds";
+        page.gauge("quorate_disk_free_bytes", help, disk.free_bytes);
+        let help = "The size of the log's files, with its snapshots";
+        page.gauge("quorate_disk_log_bytes", help, disk.log_bytes);
+    }
+}

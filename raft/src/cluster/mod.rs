@@ -1,0 +1,229 @@
+//! What a server does as a member of its cluster, besides running replicas.
+//!
+//! | module | what |
+//! |---|---|
+//! | [`startup`] | creates or joins a cluster, before the server runs |
+//! | [`groups`] | starts and deletes the replicas on this server |
+//! | [`admin`] | executes the operations of operators, by changing the [metadata](crate::metadata) |
+//! | [`reconciler`] | makes the replicas and their Raft memberships match the metadata |
+//! | [`upgrade`] | switches groups to new versions of their states |
+//! | [`backup`], [`report`], [`metrics`], [`event_log`] | what operators can read |
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
+
+mod admin;
+mod backup;
+mod event_log;
+mod groups;
+mod metrics;
+mod reconciler;
+mod report;
+pub(crate) mod startup;
+mod upgrade;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+pub(crate) use self::{event_log::EventLog, metrics::ClusterMetrics, reconciler::ReconcilerThread};
+use crate::{
+    client::{ConnectionPool, OperationError},
+    consensus::NodeId,
+    env::{
+        Instant,
+        sync::{Mutex, RwLock},
+        thread,
+    },
+    group::{GroupId, server_of},
+    metadata::{SystemCommand, SystemReply},
+    protocol::{DiskReport, GroupRequest, Reason, Reply, Request, Response, Routing},
+    replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
+    runtime::{Outcome, Refusal, RefusalReason, StopReason},
+    sessions::SessionResponse,
+    task::{any, block_on, timeout},
+    util::backoff::Backoff,
+};
+
+/// The timeout for the response of another server, and for the decision of the cluster on a command.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A server counts as down if it does not respond within this time.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The shortest and the longest pause between two attempts.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+/// The cluster, as one of its running servers sees it.
+pub(crate) struct Cluster {
+    pub(crate) context: ServerContext,
+    /// The replica of the main group. It stays here after it has stopped, for its status.
+    pub(crate) main: Arc<Replica>,
+    pub(crate) pool: Arc<ConnectionPool>,
+    /// The settings of the main group.
+    pub(crate) config: GroupConfig,
+    /// The groups that the program has started, including the main group.
+    slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
+    events: EventLog,
+    started: Instant,
+    /// The status of the disk when it was last checked.
+    disk: Mutex<DiskReport>,
+}
+
+impl Cluster {
+    /// Returns the cluster of a server whose main group runs in `slot`, with the replica `main`.
+    pub(crate) fn new(
+        context: ServerContext,
+        (slot, main): (Arc<ReplicaSlot>, Arc<Replica>),
+        pool: Arc<ConnectionPool>,
+        config: GroupConfig,
+        events: EventLog,
+    ) -> Self {
+        let (slots, started) = (RwLock::new([(GroupId::MAIN, slot)].into()), Instant::now());
+        let cluster = Self { context, main, pool, config, slots, events, started, disk: Mutex::default() };
+        cluster.check_disk();
+        cluster
+    }
+
+    /// Waits until this server has applied everything that the main group had committed before this call. Returns false
+    /// if no leader has confirmed it in time.
+    pub(crate) async fn refresh(&self) -> bool {
+        let is_current =
+            matches!(timeout(RESPONSE_TIMEOUT, self.main.read_barrier()).await, Some(Outcome::Applied(())));
+        if is_current {
+            self.context.metadata.mark_current();
+        }
+        is_current
+    }
+
+    /// Like [`refresh`](Self::refresh), but blocks, and repeats it until it succeeds or `limit` is over.
+    fn refresh_within(&self, limit: Duration) -> Result<(), OperationError> {
+        self.retry(limit, |rest| block_on(timeout(rest, self.refresh()))?.then_some(Ok(())))
+    }
+
+    /// Proposes commands to the main group, which applies them in this order. Returns their replies.
+    pub(crate) async fn propose(&self, commands: &[SystemCommand]) -> Outcome<Vec<SystemReply>> {
+        let reply = |response| match response {
+            SessionResponse::Applied(Reply::System(reply)) => reply,
+            _ => SystemReply::Done,
+        };
+        let ticket = self.main.node.propose_all(commands.iter().map(SystemCommand::encode_plain));
+        ticket.await.map(|responses| responses.into_iter().map(reply).collect())
+    }
+
+    /// Like [`propose`](Self::propose), but blocks, and repeats the commands until their outcome is known. This is safe
+    /// for all commands that change the tables.
+    fn commit(
+        &self,
+        commands: &[SystemCommand],
+        limit: Duration,
+    ) -> Result<Vec<SystemReply>, OperationError> {
+        self.retry(limit, |rest| {
+            block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
+        })
+    }
+
+    /// Repeats `attempt` until it returns a result, the server stops, or `limit` is over. Passes the remaining time to it.
+    fn retry<T>(
+        &self,
+        limit: Duration,
+        mut attempt: impl FnMut(Duration) -> Option<Result<T, OperationError>>,
+    ) -> Result<T, OperationError> {
+        let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, self.context.seed));
+        loop {
+            if let Some(end) = attempt(limit.saturating_sub(begin.elapsed())) {
+                return end;
+            }
+            if begin.elapsed() >= limit || self.main.node.stop_reason().is_some() {
+                return Err(OperationError::Aborted);
+            }
+            thread::sleep(pauses.next());
+        }
+    }
+
+    /// Sends a request to the server on which `node` runs. Returns `None` if there is no response within `limit`.
+    async fn call(&self, node: NodeId, request: &Request, limit: Duration) -> Option<Response> {
+        let address = self.context.metadata.address_of(node).filter(|address| !address.is_empty())?;
+        self.pool.to(&address).call(request, limit).await.ok()
+    }
+
+    /// Returns whether the server of `node` responds, and runs a replica of the group.
+    async fn is_running(&self, group: GroupId, node: NodeId) -> bool {
+        if server_of(node) == self.context.server {
+            return self.running_replica(group).is_some();
+        }
+        let response = self.call(node, &GroupRequest::Routing.to(group), PROBE_TIMEOUT).await;
+        matches!(response, Some(Response::Routing(routing)) if routing.has_replica)
+    }
+
+    /// Returns those of these servers that are running.
+    async fn running_servers(&self, servers: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
+        let mut running = BTreeSet::new();
+        let probe = |server| async move { self.is_running(GroupId::MAIN, server).await.then_some(server) };
+        any(servers.into_iter().map(probe), |server| {
+            running.extend(server);
+            false
+        })
+        .await;
+        running
+    }
+
+    /// Returns where a group runs, for its clients.
+    pub(crate) fn routing(&self, group: GroupId) -> Routing {
+        let metadata = &self.context.metadata;
+        let (is_current, addresses) = (metadata.is_current(), metadata.latest_addresses());
+        let address = |node: NodeId| addresses.get(&server_of(node).0).cloned();
+        let members: Vec<_> = addresses.values().cloned().collect();
+        let replicas = match metadata.read().groups.group(group) {
+            Some(placement) => placement.replicas().filter_map(address).collect(),
+            None => members.clone(),
+        };
+        let replica = self.running_replica(group);
+        let leader = replica.as_ref().and_then(|replica| replica.node.status().core.leader);
+        let leads = replica.as_ref().is_some_and(|replica| leader == Some(replica.id()));
+        Routing {
+            members,
+            is_current,
+            replicas,
+            leader: leader.and_then(address),
+            has_replica: replica.is_some(),
+            leads,
+        }
+    }
+
+    /// Returns the response to a request for a group that has no replica on this server.
+    pub(crate) fn no_replica(&self, group: GroupId) -> Response {
+        let was_removed = self.context.metadata.read().groups.was_removed(group);
+        Response::refused(if was_removed { Reason::GroupRemoved } else { Reason::NoReplica })
+    }
+
+    /// Converts an outcome into a response.
+    pub(crate) fn response_of<T>(
+        &self,
+        outcome: Outcome<T>,
+        respond: impl FnOnce(T) -> Response,
+    ) -> Response {
+        match outcome {
+            Outcome::Applied(result) => respond(result),
+            Outcome::NotAccepted(Refusal { reason, leader }) => {
+                let redirect = leader.and_then(|leader| self.context.metadata.address_of(leader));
+                Response::Refused { reason: reason.into(), redirect }
+            }
+            Outcome::Unknown(_) => Response::Unknown,
+        }
+    }
+
+    /// Stops all replicas. The leaders among them transfer their leadership first, all at the same time.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the main group had already stopped by itself.
+    pub(crate) fn stop_replicas(&self) -> Result<(), StopReason> {
+        // Do this first, so that no replica is started meanwhile.
+        *self.context.engine.write() = None;
+        let slots: Vec<_> = self.slots.read().values().cloned().collect();
+        slots.iter().for_each(|slot| slot.begin_stop());
+        // The main group is the first slot, and its result is that of the server.
+        slots.iter().rev().fold(Ok(()), |_, slot| slot.end(RefusalReason::Stopped, &self.context))
+    }
+}

@@ -1,0 +1,230 @@
+//! The task with which the leader of a group changes its Raft membership to the desired one, and records that in the
+//! metadata. It is the same for the main group and for named groups.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use super::plan::{DesiredMembers, Observed, Step};
+use crate::{
+    cluster::{Cluster, RESPONSE_TIMEOUT},
+    consensus::{LogIndex, Membership, NodeId, RoleKind, Status},
+    group::{GroupId, server_of},
+    metadata::{ClusterMetadata, GroupChange, MemberChange, MemberState, SystemCommand},
+    replica::Replica,
+    runtime::Outcome,
+    task::{any, sleep, timeout},
+    util::backoff::Backoff,
+};
+
+/// The shortest and the longest pause while a learner catches up.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+/// The interval at which a promotion that takes long checks whether its learners are still running.
+const PROMOTION_CHECK: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    /// Returns the members that a group should have. `None` if there is no such group.
+    pub(in crate::cluster) fn desired_members(&self, group: GroupId) -> Option<DesiredMembers> {
+        desired_members(&self.context.metadata.read(), group)
+    }
+}
+
+fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<DesiredMembers> {
+    if group != GroupId::MAIN {
+        return Some(DesiredMembers {
+            voters: metadata.groups.group(group)?.members.clone(),
+            ..Default::default()
+        });
+    }
+    let in_state = |state| metadata.members.in_state(state);
+    // A server stops when it learns that it was removed, so the replicas of named groups must leave it first.
+    let kept =
+        in_state(MemberState::Leaving).filter(|server| metadata.groups.has_replicas_on(*server)).collect();
+    let (voters, joining) =
+        (in_state(MemberState::Voter).collect(), in_state(MemberState::Joining).collect());
+    Some(DesiredMembers { voters, joining, kept })
+}
+
+/// Returns the commands that record in the metadata what a group with this membership has achieved.
+fn achievements(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<SystemCommand> {
+    if let Some(placement) = metadata.groups.group(group) {
+        let is_done =
+            !placement.is_settled && *membership == Membership::of_voters(placement.members.clone());
+        let settle = GroupChange::Settle { group, generation: placement.generation };
+        return is_done.then_some(SystemCommand::Groups(settle)).into_iter().collect();
+    }
+    if group != GroupId::MAIN || membership.voters.is_joint() {
+        return Vec::new();
+    }
+    let admitted =
+        metadata.members.in_state(MemberState::Joining).filter(|node| membership.voters.contains(*node));
+    let has_left = |node: &NodeId| !membership.contains(*node) && !metadata.groups.has_replicas_on(*node);
+    let forgotten = metadata.members.in_state(MemberState::Leaving).filter(has_left);
+    let changes = admitted
+        .map(|node| MemberChange::Admit(node.0))
+        .chain(forgotten.map(|node| MemberChange::Forget(node.0)));
+    changes.map(SystemCommand::Members).collect()
+}
+
+/// Returns whether the leader of the main group has anything to do, if the metadata are current.
+pub(super) fn is_main_unsettled(metadata: &ClusterMetadata, membership: &Membership) -> bool {
+    let step = |desired: DesiredMembers| desired.next_step(membership, &Observed::default());
+    desired_members(metadata, GroupId::MAIN).map(step) != Some(Step::Done)
+        || !achievements(metadata, GroupId::MAIN, membership).is_empty()
+}
+
+/// Changes the membership of the group that `replica` leads.
+pub(super) struct MembershipTask {
+    cluster: Arc<Cluster>,
+    replica: Arc<Replica>,
+    /// The entry that each learner must receive before it is promoted.
+    targets: BTreeMap<NodeId, LogIndex>,
+}
+
+impl MembershipTask {
+    pub(super) fn new(cluster: Arc<Cluster>, replica: Arc<Replica>) -> Self {
+        Self { cluster, replica, targets: BTreeMap::new() }
+    }
+
+    /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on now.
+    pub(super) async fn run(mut self) -> Result<(), String> {
+        let (group, mut pauses) = (self.replica.group, Backoff::new(PAUSE.0, PAUSE.1, self.replica.id().0));
+        loop {
+            let Some((status, desired, achieved)) = self.read_current().await? else { return Ok(()) };
+            if !achieved.is_empty() {
+                self.record(&status.membership, &achieved).await?;
+                continue;
+            }
+            let (step, problems) = self.plan(group, &desired, &status).await;
+            match step {
+                Step::Change { voters, learners } => {
+                    self.change(&status, voters, learners).await?;
+                    pauses.reset();
+                }
+                Step::Wait => sleep(pauses.next()).await,
+                Step::Blocked => return Err(problems.join("; ")),
+                Step::Done => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns the status of the leader, the desired members, and what to record in the metadata. `None` if the replica
+    /// does not lead, or the group was removed.
+    ///
+    /// The metadata are read after this replica became the leader, and before a majority confirms that it still is. So no
+    /// later leader works with older metadata, and no earlier one can commit another change.
+    async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<SystemCommand>)>, String> {
+        let (node, group) = (&self.replica.node, self.replica.group);
+        let before = node.status().core;
+        if !self.replica.leads() {
+            return Ok(None);
+        }
+        if !self.cluster.refresh().await {
+            return Err("the main group has no leader".to_owned());
+        }
+        let found = {
+            let metadata = self.cluster.context.metadata.read();
+            desired_members(&metadata, group)
+                .map(|desired| (desired, achievements(&metadata, group, &before.membership)))
+        };
+        result_of(timeout(RESPONSE_TIMEOUT, self.replica.read_barrier()).await)?;
+        let after = node.status().core;
+        if after.role != RoleKind::Leader || after.hard_state.term != before.hard_state.term {
+            return Ok(None);
+        }
+        // A new leader may only now have applied a change of its predecessor.
+        let is_unchanged = after.membership == before.membership;
+        Ok(found
+            .map(|(desired, achieved)| (after, desired, if is_unchanged { achieved } else { Vec::new() })))
+    }
+
+    /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong with them.
+    async fn plan(
+        &mut self,
+        group: GroupId,
+        desired: &DesiredMembers,
+        status: &Status,
+    ) -> (Step, Vec<String>) {
+        let (membership, mut observed, mut problems) = (&status.membership, Observed::default(), Vec::new());
+        for (node, progress) in status.progress.iter().filter(|(node, _)| membership.learners.contains(node))
+        {
+            if progress.matched >= *self.targets.entry(*node).or_insert(status.last_index) {
+                observed.caught_up.insert(*node);
+            }
+        }
+        let is_clear = |observed: &Observed| {
+            matches!(desired.next_step(membership, observed), Step::Change { .. } | Step::Done)
+        };
+        if !is_clear(&observed) {
+            let mut nodes: Vec<_> = desired.wanted().chain(membership.members()).collect();
+            nodes.sort_unstable();
+            nodes.dedup();
+            let probes = nodes.into_iter().map(|node| self.probe(group, node, membership.contains(node)));
+            any(probes, |probed| {
+                match probed {
+                    Ok(node) => drop(observed.running.insert(node)),
+                    Err(problem) => problems.push(problem),
+                }
+                is_clear(&observed)
+            })
+            .await;
+        }
+        (desired.next_step(membership, &observed), problems)
+    }
+
+    /// Returns `node` if it is running, and may be a member.
+    async fn probe(&self, group: GroupId, node: NodeId, is_member: bool) -> Result<NodeId, String> {
+        if !self.cluster.is_running(group, node).await {
+            return Err(format!("{} does not answer, or does not run the group", server_of(node)));
+        }
+        // The placement table has chosen the server without knowing its program.
+        if !is_member && self.replica.state_version() > 1 {
+            self.cluster.check_version(group, &[self.replica.id()], server_of(node)).await?;
+        }
+        Ok(node)
+    }
+
+    /// Changes the membership. The node itself lets new voters catch up with the end of the log first. That would block all
+    /// other changes if one of them has died, so it is removed in that case.
+    async fn change(
+        &self,
+        status: &Status,
+        voters: Vec<NodeId>,
+        learners: Vec<NodeId>,
+    ) -> Result<(), String> {
+        let (node, group) = (&self.replica.node, self.replica.group);
+        let promoted: Vec<_> =
+            voters.iter().copied().filter(|new| !status.membership.voters.contains(*new)).collect();
+        let mut ticket = node.set_membership(voters, learners);
+        loop {
+            if let Some(outcome) = timeout(PROMOTION_CHECK, &mut ticket).await {
+                return result_of(Some(outcome));
+            }
+            for new in &promoted {
+                if !self.cluster.is_running(group, *new).await
+                    && node.status().core.membership.learners.contains(new)
+                {
+                    // The outcome shows in `ticket`.
+                    drop(node.remove(*new));
+                }
+            }
+        }
+    }
+
+    /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the membership.
+    async fn record(&self, membership: &Membership, commands: &[SystemCommand]) -> Result<(), String> {
+        let voters = membership.voters.incoming.nodes().to_vec();
+        let settled = self.replica.node.set_membership(voters, membership.learners.clone());
+        result_of(timeout(RESPONSE_TIMEOUT, settled).await)?;
+        result_of(timeout(RESPONSE_TIMEOUT, self.cluster.propose(commands)).await)
+    }
+}
+
+/// Describes why a request has failed. `None` stands for a timeout.
+fn result_of<T>(outcome: Option<Outcome<T>>) -> Result<(), String> {
+    match outcome {
+        Some(Outcome::Applied(_)) => Ok(()),
+        Some(Outcome::NotAccepted(refusal)) => Err(refusal.to_string()),
+        Some(Outcome::Unknown(reason)) => Err(reason.to_string()),
+        None => Err("a majority of the replicas does not answer".to_owned()),
+    }
+}

@@ -1,0 +1,240 @@
+//! The reconciler, a thread that makes a server match the cluster's metadata.
+//!
+//! Ten times a second it checks what is due:
+//!
+//! - On every server, it starts and deletes [replicas](replicas), and keeps the server's [registration](registration) up to
+//!   date.
+//! - For each group that this server leads, it changes the [membership](membership), and begins new
+//!   [versions](super::upgrade).
+//! - On the leader of the main group, it cancels the [joins](joins) of servers that do not answer.
+//!
+//! **It never waits for another server.** Whatever needs a response or a commit is a task, and the thread polls all tasks
+//! together. So one group or server that is stuck delays no other. Only this server's own disk can block the thread.
+
+mod joins;
+mod membership;
+mod periodic;
+mod plan;
+mod registration;
+mod replicas;
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use slog::{Logger, info, o, warn};
+
+use self::{
+    joins::Joins,
+    membership::{MembershipTask, is_main_unsettled},
+    periodic::Periodic,
+    registration::Registration,
+    replicas::Replicas,
+};
+use super::Cluster;
+use crate::{
+    data_dir::DataDir,
+    env::{Instant, thread},
+    group::GroupId,
+    metadata::MemberState,
+    runtime::{Completion, Ticket},
+    task::{BoxFuture, block_on_timeout},
+    util::alarm::Alarm,
+    util::backoff::Backoff,
+};
+
+/// The interval at which the reconciler checks whether there is work to do.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// The maximum number of named groups whose members are changed at the same time. Each change may have to send the whole
+/// state of a group.
+const CHANGES_MAX: usize = 16;
+
+/// The shortest and the longest pause before a change of members that has failed is repeated.
+const CHANGE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+/// The shortest and the longest pause before the other servers are asked again which versions they support.
+const UPGRADE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// A warning is logged if members cannot be changed for this time.
+const CHANGE_ALARM: Duration = Duration::from_secs(10);
+
+/// A warning is logged if the groups need longer than this to leave a server that is being removed.
+const DRAIN_ALARM: Duration = Duration::from_secs(30);
+
+/// A warning is logged if an update of all servers takes longer than this.
+const UPGRADE_ALARM: Duration = Duration::from_secs(3600);
+
+/// The thread of a reconciler.
+pub(crate) struct ReconcilerThread {
+    /// The thread ends when this is dropped.
+    stop: Option<Completion<()>>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl ReconcilerThread {
+    /// Starts the reconciler of the server at `address`. It owns the server's directory until it ends.
+    pub(crate) fn start(
+        cluster: &Arc<Cluster>,
+        directory: DataDir,
+        address: String,
+        join_timeout: Duration,
+    ) -> io::Result<Self> {
+        let (stop, stopped) = Completion::ticket();
+        let logger = cluster.context.logger.new(o!("node" => cluster.context.server.to_string()));
+        let reconciler = Reconciler {
+            registration: Registration::new(cluster, directory, address, logger.clone()),
+            replicas: Replicas::new(cluster),
+            joins: Joins::new(cluster, join_timeout, logger.clone()),
+            changes: BTreeMap::new(),
+            retries: BTreeMap::new(),
+            change_alarm: Alarm::after(CHANGE_ALARM),
+            drain_alarm: Alarm::after(DRAIN_ALARM),
+            upgrade: Periodic::new(UPGRADE_PAUSE, cluster.context.seed),
+            upgrade_alarm: Alarm::after(UPGRADE_ALARM),
+            cluster: Arc::clone(cluster),
+            logger,
+        };
+        let thread = thread::Builder::new().name("quorate-reconciler".to_owned());
+        Ok(Self { stop: Some(stop), thread: Some(thread.spawn(move || reconciler.run(stopped))?) })
+    }
+
+    /// Tells the thread to end.
+    pub(crate) fn begin_stop(&mut self) {
+        self.stop = None;
+    }
+
+    /// Waits until the thread has ended. The rest of the server must stop even if it has panicked.
+    pub(crate) fn join(&mut self) {
+        self.begin_stop();
+        let _panicked = self.thread.take().map(thread::JoinHandle::join);
+    }
+}
+
+struct Reconciler {
+    cluster: Arc<Cluster>,
+    registration: Registration,
+    replicas: Replicas,
+    joins: Joins,
+    /// The changes of members that are in progress.
+    changes: BTreeMap<GroupId, BoxFuture<Result<(), String>>>,
+    /// When to repeat the changes that have failed.
+    retries: BTreeMap<GroupId, (Instant, Backoff)>,
+    change_alarm: Alarm,
+    drain_alarm: Alarm,
+    /// Returns what prevents a new version, if anything does.
+    upgrade: Periodic<Option<String>>,
+    upgrade_alarm: Alarm,
+    logger: Logger,
+}
+
+impl Reconciler {
+    fn run(mut self, mut stopped: Ticket<()>) {
+        loop {
+            let tasks = poll_fn(|context| {
+                self.poll_tasks(context);
+                Pin::new(&mut stopped).poll(context)
+            });
+            if block_on_timeout(tasks, INTERVAL).is_some() || !self.registration.reconcile() {
+                return;
+            }
+            self.replicas.reconcile();
+            self.joins.reconcile();
+            self.begin_changes();
+            self.check_leaving();
+            self.begin_upgrade();
+        }
+    }
+
+    fn poll_tasks(&mut self, context: &mut Context<'_>) {
+        self.registration.poll(context);
+        self.joins.poll(context);
+        let mut ended = Vec::new();
+        self.changes.retain(|group, task| {
+            task.as_mut().poll(context).map(|end| ended.push((*group, end))).is_pending()
+        });
+        ended.into_iter().for_each(|(group, end)| self.end_change(group, end));
+        match self.upgrade.poll(context) {
+            Poll::Ready(Some(obstacle)) if self.upgrade_alarm.raise(self.cluster.uptime()) => {
+                warn!(self.logger, "a new version of the state cannot begin yet: {obstacle}");
+            }
+            Poll::Ready(None) => {
+                self.upgrade_alarm.clear(self.cluster.uptime());
+                self.upgrade.reset();
+            }
+            Poll::Ready(Some(_)) | Poll::Pending => {}
+        }
+    }
+
+    /// Begins to change the members of the groups that this server leads, and that do not have the desired ones.
+    fn begin_changes(&mut self) {
+        let membership = self.cluster.main.node.status().core.membership;
+        let mut unsettled: Vec<_> = {
+            let metadata = self.cluster.context.metadata.read();
+            let main = is_main_unsettled(&metadata, &membership).then_some(GroupId::MAIN);
+            main.into_iter().chain(metadata.groups.unsettled().map(|(group, _)| group)).collect()
+        };
+        self.retries.retain(|group, _| unsettled.binary_search(group).is_ok());
+        // Groups that fail again and again must not take the places of the others.
+        unsettled
+            .sort_by_key(|group| (*group != GroupId::MAIN, self.retries.get(group).map(|(due, _)| *due)));
+        let now = Instant::now();
+        for group in unsettled {
+            if group != GroupId::MAIN && self.changes.len() >= CHANGES_MAX {
+                break;
+            }
+            let is_due = !self.changes.contains_key(&group)
+                && self.retries.get(&group).is_none_or(|(due, _)| *due <= now);
+            if let Some(replica) = self.cluster.replica(group).filter(|replica| is_due && replica.leads()) {
+                self.changes
+                    .insert(group, Box::pin(MembershipTask::new(Arc::clone(&self.cluster), replica).run()));
+            }
+        }
+    }
+
+    fn end_change(&mut self, group: GroupId, end: Result<(), String>) {
+        let Err(reason) = end else {
+            self.retries.remove(&group);
+            if self.retries.is_empty() && self.change_alarm.clear(self.cluster.uptime()).is_some() {
+                info!(self.logger, # "resolved", "the delayed changes of members are done");
+            }
+            return;
+        };
+        let new = || (Instant::now(), Backoff::new(CHANGE_PAUSE.0, CHANGE_PAUSE.1, group.0.into()));
+        let (due, pauses) = self.retries.entry(group).or_insert_with(new);
+        *due = Instant::now() + pauses.next();
+        if self.change_alarm.raise(self.cluster.uptime()) {
+            let group = self.cluster.describe(group);
+            warn!(self.logger, "cannot change the members of {group} now, and will try again: {reason}");
+        }
+    }
+
+    /// Warns if the groups take long to leave a server that is being removed.
+    fn check_leaving(&mut self) {
+        let needed = {
+            let metadata = self.cluster.context.metadata.read();
+            let mut leaving = metadata.members.in_state(MemberState::Leaving);
+            leaving.find_map(|node| Some((node, metadata.groups.why_needed(node)?)))
+        };
+        let now = self.cluster.uptime();
+        match needed.filter(|_| self.cluster.main.leads()) {
+            Some((node, reason)) if self.drain_alarm.raise(now) => {
+                warn!(self.logger, "the cluster cannot remove {node} yet: {reason}");
+            }
+            Some(_) => {}
+            None => drop(self.drain_alarm.clear(now)),
+        }
+    }
+
+    fn begin_upgrade(&mut self) {
+        if self.upgrade.is_due() && !self.cluster.outdated_groups().is_empty() {
+            self.upgrade.start(Arc::clone(&self.cluster).upgrade());
+        }
+    }
+}

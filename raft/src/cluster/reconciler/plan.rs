@@ -1,0 +1,155 @@
+//! Decides the next step from a group's Raft membership to the desired one (thesis §4). Without I/O.
+//!
+//! A new replica is first a learner, and becomes a voter when it has caught up (§4.2.1). Each step is short, and no step
+//! waits for a server. So a server that is down delays only what really depends on it.
+
+use std::collections::BTreeSet;
+
+use crate::consensus::{Membership, NodeId};
+
+/// The members that a group should have according to the metadata.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(in crate::cluster) struct DesiredMembers {
+    /// No other voter is removed until all of these are voters.
+    pub(super) voters: Vec<NodeId>,
+    /// These become voters when they are ready, but nothing waits for them.
+    pub(super) joining: Vec<NodeId>,
+    /// These are neither added nor removed for now.
+    pub(super) kept: Vec<NodeId>,
+}
+
+/// What the leader has found out about the replicas.
+#[derive(Default)]
+pub(super) struct Observed {
+    /// The replicas that have just responded.
+    pub(super) running: BTreeSet<NodeId>,
+    /// The learners that have received the log.
+    pub(super) caught_up: BTreeSet<NodeId>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    /// Change the membership to this one.
+    Change {
+        voters: Vec<NodeId>,
+        learners: Vec<NodeId>,
+    },
+    /// A change is in progress, or a learner is catching up.
+    Wait,
+    /// Nothing can be done until other servers are running.
+    Blocked,
+    Done,
+}
+
+impl DesiredMembers {
+    /// Returns all replicas that should become voters.
+    pub(in crate::cluster) fn wanted(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().chain(&self.joining).copied()
+    }
+
+    pub(super) fn next_step(&self, membership: &Membership, observed: &Observed) -> Step {
+        if membership.voters.is_joint() {
+            return Step::Wait;
+        }
+        let is_wanted = |node: &NodeId| self.wanted().any(|wanted| wanted == *node);
+        let is_running = |node: &NodeId| observed.running.contains(node);
+        let voters = membership.voters.incoming.nodes();
+        // Changing the learners never affects the majority.
+        let is_learner =
+            |node: &NodeId| !voters.contains(node) && (membership.contains(*node) || is_running(node));
+        let learners: Vec<_> = self.wanted().filter(is_learner).collect();
+        if learners.iter().collect::<BTreeSet<_>>() != membership.learners.iter().collect() {
+            return Step::Change { voters: voters.to_vec(), learners };
+        }
+
+        let (promoted, learners): (Vec<_>, Vec<_>) =
+            learners.into_iter().partition(|node| is_running(node) && observed.caught_up.contains(node));
+        let grown = [voters, &promoted].concat();
+        let is_complete = self.voters.iter().all(|node| grown.contains(node));
+        let stays = |node: &NodeId| !is_complete || is_wanted(node) || self.kept.contains(node);
+        let shrunk: Vec<_> = grown.iter().copied().filter(stays).collect();
+        if is_complete
+            && learners.is_empty()
+            && shrunk == voters
+            && self.wanted().all(|node| voters.contains(&node))
+        {
+            return Step::Done;
+        }
+        // The group would stop for good in a membership whose majority is down, because it could not commit the way back.
+        let is_safe =
+            |next: &Vec<NodeId>| 2 * next.iter().filter(|node| is_running(node)).count() > next.len();
+        match [shrunk, grown].into_iter().find(|next| next != voters && is_safe(next)) {
+            Some(voters) => Step::Change { voters, learners },
+            None if learners.iter().any(is_running) => Step::Wait,
+            None => Step::Blocked,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes(ids: &[u64]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    fn desired(voters: &[u64], joining: &[u64]) -> DesiredMembers {
+        DesiredMembers { voters: nodes(voters), joining: nodes(joining), kept: Vec::new() }
+    }
+
+    fn step(
+        desired: &DesiredMembers,
+        voters: &[u64],
+        learners: &[u64],
+        running: &[u64],
+        caught_up: &[u64],
+    ) -> Step {
+        let membership = Membership { learners: nodes(learners), ..Membership::of_voters(nodes(voters)) };
+        let (running, caught_up) =
+            (nodes(running).into_iter().collect(), nodes(caught_up).into_iter().collect());
+        desired.next_step(&membership, &Observed { running, caught_up })
+    }
+
+    fn change(voters: &[u64], learners: &[u64]) -> Step {
+        Step::Change { voters: nodes(voters), learners: nodes(learners) }
+    }
+
+    #[test]
+    fn a_replica_is_moved_only_when_the_new_one_has_caught_up() {
+        let (desired, all) = (desired(&[2, 3, 4], &[]), [1, 2, 3, 4]);
+        assert_eq!(step(&desired, &[1, 2, 3], &[], &[1, 2, 3], &[]), Step::Blocked);
+        assert_eq!(step(&desired, &[1, 2, 3], &[], &all, &[]), change(&[1, 2, 3], &[4]));
+        assert_eq!(step(&desired, &[1, 2, 3], &[4], &all, &[]), Step::Wait);
+        assert_eq!(
+            step(&desired, &[1, 2, 3], &[4], &[1, 2, 3], &[4]),
+            Step::Blocked,
+            "it has died meanwhile"
+        );
+        assert_eq!(step(&desired, &[1, 2, 3], &[4], &all, &[4]), change(&[2, 3, 4], &[]));
+        assert_eq!(step(&desired, &[2, 3, 4], &[], &[], &[]), Step::Done);
+    }
+
+    #[test]
+    fn nothing_waits_for_a_joining_server() {
+        let (desired, running) = (desired(&[1, 2], &[4, 5]), [1, 2, 5]);
+        assert_eq!(step(&desired, &[1, 2, 3], &[4], &running, &[]), change(&[1, 2, 3], &[4, 5]));
+        assert_eq!(step(&desired, &[1, 2, 3], &[4, 5], &running, &[]), change(&[1, 2], &[4, 5]));
+        assert_eq!(step(&desired, &[1, 2], &[4, 5], &running, &[5]), change(&[1, 2, 5], &[4]));
+        assert_eq!(step(&desired, &[1, 2, 5], &[4], &running, &[]), Step::Blocked);
+    }
+
+    #[test]
+    fn no_step_leaves_a_group_without_a_running_majority() {
+        let desired = desired(&[1, 3], &[]);
+        assert_eq!(step(&desired, &[1, 2, 3], &[], &[1, 2], &[]), Step::Blocked);
+        assert_eq!(step(&desired, &[1, 2, 3], &[], &[1, 3], &[]), change(&[1, 3], &[]));
+    }
+
+    #[test]
+    fn a_learner_that_is_no_longer_wanted_is_removed_and_a_kept_voter_is_not() {
+        let desired = DesiredMembers { kept: nodes(&[3]), ..desired(&[1, 2], &[]) };
+        assert_eq!(step(&desired, &[1, 2, 3], &[4], &[], &[]), change(&[1, 2, 3], &[]));
+        assert_eq!(step(&desired, &[1, 2, 3], &[], &[], &[]), Step::Done);
+    }
+}

@@ -1,0 +1,173 @@
+//! Keeps a server and its cluster in touch: tells the others its address, stores theirs, and finds out if the server was
+//! removed.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use slog::{Logger, info, warn};
+
+use super::periodic::Periodic;
+use crate::{
+    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
+    consensus::NodeId,
+    data_dir::{DataDir, Stage},
+    env::{self, Instant},
+    error::ServerError,
+    metadata::{Admission, MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
+    protocol::{Request, Response},
+    runtime::Outcome,
+    task::timeout,
+    util::alarm::Alarm,
+};
+
+/// The shortest and the longest pause before a server registers itself again. The pause is not shortened after a success,
+/// because two servers with copies of the same directory would replace each other's address all the time.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// The registration of this server in its cluster.
+pub(super) struct Registration {
+    cluster: Arc<Cluster>,
+    directory: DataDir,
+    /// The current address of this server.
+    address: String,
+    /// Makes the metadata current after the start.
+    refresh: Periodic<bool>,
+    /// Whether the server has logged that it is ready.
+    is_ready: bool,
+    /// When the server last had a leader, and was listed with its address.
+    last_well: Instant,
+    /// Returns whether the server was removed.
+    register: Periodic<bool>,
+    was_removed: bool,
+    /// A counter that selects the server to ask next.
+    turn: usize,
+    /// Raised if the data directory cannot be written to.
+    write_alarm: Alarm,
+    logger: Logger,
+}
+
+impl Registration {
+    pub(super) fn new(cluster: &Arc<Cluster>, directory: DataDir, address: String, logger: Logger) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            directory,
+            address,
+            refresh: Periodic::new((Duration::ZERO, Duration::ZERO), 0),
+            is_ready: false,
+            last_well: Instant::now(),
+            register: Periodic::new(PAUSE, cluster.context.seed),
+            was_removed: false,
+            turn: 0,
+            write_alarm: Alarm::default(),
+            logger,
+        }
+    }
+
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) {
+        // The result shows in the metadata.
+        let _is_current = self.refresh.poll(context);
+        self.was_removed |= self.register.poll(context) == Poll::Ready(true);
+    }
+
+    /// Does what is due. Returns whether the server still belongs to its cluster.
+    pub(super) fn reconcile(&mut self) -> bool {
+        let Stage::Member { admission, log } = self.directory.identity().stage.clone() else { return false };
+        let (cluster, own) = (Arc::clone(&self.cluster), self.cluster.context.server);
+        let metadata = &cluster.context.metadata;
+        if self.was_removed || metadata.read().members.was_removed(own) {
+            let written = self.directory.set_stage(Stage::Removed);
+            self.record_write(written);
+            // The node logs why it stops.
+            cluster.main.node.end_removed();
+            return false;
+        }
+        let core = cluster.main.node.status().core;
+        let has_leader = core.leader.is_some();
+        if has_leader && !metadata.is_current() && self.refresh.is_due() {
+            let cluster = Arc::clone(&cluster);
+            self.refresh.start(async move { cluster.refresh().await });
+        }
+        if has_leader && !self.is_ready && metadata.is_current() && core.membership.voters.contains(own) {
+            self.log_ready(core.membership.voters.incoming.nodes());
+        }
+        let latest = Admission { addresses: metadata.latest_addresses(), ..admission.clone() };
+        self.register_if_due(has_leader, &latest);
+        let mut written = cluster.context.versions.write().map_err(|source| self.directory.failed(source));
+        if latest != admission {
+            written = self.directory.set_stage(Stage::Member { admission: latest, log }).and(written);
+        }
+        self.record_write(written);
+        true
+    }
+
+    fn log_ready(&mut self, voters: &[NodeId]) {
+        self.is_ready = true;
+        let others = voters.iter().filter(|node| **node != self.cluster.context.server);
+        let others: Vec<_> = others.map(NodeId::to_string).collect();
+        let together =
+            if others.is_empty() { String::new() } else { format!(", together with {}", others.join(", ")) };
+        info!(self.logger, "ready for commands and reads{together}");
+    }
+
+    /// Registers this server again if it has moved. If the others have removed it, or know an old address of it, it hears
+    /// no leader, so it has to ask them.
+    fn register_if_due(&mut self, has_leader: bool, admission: &Admission) {
+        let cluster = Arc::clone(&self.cluster);
+        let listed = cluster.context.metadata.address_of(cluster.context.server);
+        if has_leader && listed.is_none_or(|listed| listed == self.address) {
+            self.last_well = Instant::now();
+        }
+        if self.last_well.elapsed() < PAUSE.0 || !self.register.is_due() {
+            return;
+        }
+        let (address, store) = (self.address.clone(), self.directory.identity().store);
+        let new_member = NewMember { address, store, takes_over: false };
+        if has_leader {
+            return self.register.start(register_move(cluster, new_member, self.logger.clone()));
+        }
+        let others = admission
+            .addresses
+            .iter()
+            .filter(|(node, address)| **node != admission.node && !address.is_empty());
+        let others: Vec<_> = others.map(|(_, address)| address).collect();
+        self.turn += 1;
+        let Some(other) = others.get(self.turn % others.len().max(1)) else { return };
+        let connection = cluster.pool.to(other);
+        let request =
+            Request::Join { cluster: Some(admission.cluster()), new_member, clock_ms: env::unix_millis() };
+        self.register.start(async move {
+            matches!(connection.call(&request, PROBE_TIMEOUT).await, Ok(Response::Removed))
+        });
+    }
+
+    fn record_write(&mut self, written: Result<(), ServerError>) {
+        let now = self.cluster.uptime();
+        match written {
+            Ok(()) if self.write_alarm.clear(now).is_some() => {
+                info!(self.logger, # "resolved", "this server can write to its directory again");
+            }
+            Err(error) if self.write_alarm.raise(now) => {
+                warn!(
+                    self.logger,
+                    "this server cannot store a change of the cluster in its directory, and will try again: {error}"
+                );
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+}
+
+/// Writes the new address of this server into the metadata. Returns whether the server was removed.
+async fn register_move(cluster: Arc<Cluster>, moved: NewMember, logger: Logger) -> bool {
+    let address = moved.address.clone();
+    let command = [SystemCommand::Members(MemberChange::Register(moved))];
+    let replies = timeout(RESPONSE_TIMEOUT, cluster.propose(&command)).await.and_then(Outcome::applied);
+    let Some([SystemReply::Members(reply)]) = replies.as_deref() else { return false };
+    if matches!(reply, MemberReply::Registered { .. }) {
+        info!(logger, # "membership", "this server has moved to {address}, and the others know it");
+    }
+    matches!(reply, MemberReply::WasRemoved { .. })
+}

@@ -1,0 +1,198 @@
+//! Reports on this server, its replicas, and the groups of the cluster.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{Cluster, RESPONSE_TIMEOUT};
+use crate::{
+    consensus::{NodeId, RoleKind},
+    env,
+    group::{GroupId, server_of},
+    metadata::{MemberState, Placement},
+    protocol::{
+        DiskReport, GroupOverview, GroupsReport, ReplicaReport, Request, Response, ServerLoad, ServerReport,
+    },
+    replica::Replica,
+    runtime::{MemberReport, NodeStatus},
+    state_machine::KeyUsage,
+    task::{any, block_on},
+};
+
+/// The groups that a server leads, each with the number of entries that it has applied since its start.
+type LedGroups = Vec<(GroupId, u64)>;
+
+impl Cluster {
+    pub(super) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Names a group for an operator.
+    pub(super) fn describe(&self, group: GroupId) -> String {
+        match self.context.metadata.read().groups.group(group) {
+            Some(placement) => format!("the group {}", placement.name),
+            None if group == GroupId::MAIN => "the main group".to_owned(),
+            None => format!("the group {group}"),
+        }
+    }
+
+    /// Checks the free space on the disk. A disk that hangs blocks this.
+    pub(super) fn check_disk(&self) {
+        if let Some(Ok((log_bytes, free_bytes))) = self.context.engine().map(|engine| engine.log.room()) {
+            *self.disk.lock() = DiskReport { log_bytes, free_bytes, is_full: false };
+        }
+    }
+
+    /// Returns the report on this server, without waiting.
+    pub(crate) fn report(&self) -> ServerReport {
+        let (status, context, named) = (self.main.node.status(), &self.context, self.named_statuses());
+        let mut totals = self.main.node.totals();
+        for peer in context.transport.iter().flat_map(|transport| transport.statistics().peers()) {
+            totals.bytes_sent += peer.bytes_sent;
+            totals.bytes_received += peer.bytes_received;
+        }
+        let core = &status.core;
+        ServerReport {
+            cluster: context.initial_members.cluster(),
+            node: core.id.0,
+            address: context.metadata.address_of(core.id).unwrap_or_default(),
+            library_version: env!("CARGO_PKG_VERSION").to_owned(),
+            state_version: self.main.state_version(),
+            clock_ms: env::unix_millis(),
+            uptime_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
+            role: role_of(&status),
+            term: core.hard_state.term.0,
+            leader: core.leader.map(|leader| leader.0),
+            last: core.last_index.0,
+            durable: core.durable.0,
+            committed: core.hard_state.commit.0,
+            applied: core.applied.0,
+            members: status.members().into_iter().chain(self.not_yet_members(&status)).collect(),
+            groups: self.groups_report(&named),
+            disk: DiskReport { is_full: status.is_storage_full, ..*self.disk.lock() },
+            totals,
+            problems: status.problems().into_iter().chain(self.key_problem(&named)).collect(),
+            events: self.events.list(),
+        }
+    }
+
+    /// Returns the servers that are joining, and are not even learners yet.
+    fn not_yet_members(&self, status: &NodeStatus) -> Vec<MemberReport> {
+        let is_current = self.context.metadata.is_current();
+        let members = &self.context.metadata.read().members;
+        let joining = members.iter().filter(|(node, member)| {
+            is_current && member.state == MemberState::Joining && !status.core.membership.contains(*node)
+        });
+        let reports = joining.map(|(node, member)| {
+            let (address, role, state) = (member.address.clone(), "learner".to_owned(), "joining".to_owned());
+            MemberReport { node: node.0, address, role, state, ..MemberReport::default() }
+        });
+        reports.collect()
+    }
+
+    /// Describes the first named group on this server whose budget of keys is nearly exhausted.
+    fn key_problem(&self, named: &[(GroupId, NodeStatus)]) -> Option<String> {
+        let (group, _) = named.iter().find(|(_, status)| status.key_usage.is_some_and(KeyUsage::is_high))?;
+        let group = self.describe(*group);
+        Some(format!(
+            "`call_once` uses most of the keys of {group}: raise the budget with `quorate key-budget --group`"
+        ))
+    }
+
+    fn groups_report(&self, named: &[(GroupId, NodeStatus)]) -> GroupsReport {
+        let mut report = GroupsReport::default();
+        for (_, status) in named {
+            report.replicas += 1;
+            report.led += u64::from(status.stopped.is_none() && status.core.role == RoleKind::Leader);
+            report.quiesced += u64::from(status.is_quiesced);
+            report.stopped += u64::from(status.stopped.is_some());
+        }
+        report.unsettled = self.context.metadata.read().groups.unsettled().count() as u64;
+        report
+    }
+
+    pub(crate) fn replica_report(&self, replica: &Replica) -> ReplicaReport {
+        let mut status = replica.node.status();
+        let mut members = status.members();
+        // Operators know the ids of servers, not those of replicas.
+        for member in &mut members {
+            member.node = server_of(NodeId(member.node)).0;
+            member.address = self.context.metadata.address_of(NodeId(member.node)).unwrap_or_default();
+        }
+        status.silent_members.iter_mut().for_each(|member| *member = server_of(*member));
+        let core = &status.core;
+        ReplicaReport {
+            server: server_of(core.id).0,
+            role: role_of(&status),
+            term: core.hard_state.term.0,
+            is_quiesced: status.is_quiesced,
+            last: core.last_index.0,
+            committed: core.hard_state.commit.0,
+            applied: core.applied.0,
+            members,
+            problems: status.problems(),
+        }
+    }
+
+    /// Returns at most `max` named groups with greater ids than `after`.
+    pub(crate) fn overview(&self, after: GroupId, max: usize) -> Vec<GroupOverview> {
+        let addresses = self.context.metadata.addresses();
+        let address = |node| addresses.get(&server_of(node)).cloned();
+        let overview = |(group, placement): (GroupId, &Placement)| {
+            let status = self.replica(group).map(|replica| replica.node.status());
+            GroupOverview {
+                name: placement.name.clone(),
+                id: group,
+                servers: placement.members.iter().copied().filter_map(address).collect(),
+                leader: status.as_ref().and_then(|status| status.core.leader).and_then(address),
+                applied: status.map(|status| status.counters.entries_applied),
+                is_moving: !placement.is_settled,
+            }
+        };
+        let groups = &self.context.metadata.read().groups;
+        groups.groups().filter(|(group, _)| *group > after).take(max).map(overview).collect()
+    }
+
+    /// Returns the named groups that this server leads.
+    pub(crate) fn led_groups(&self) -> LedGroups {
+        let led =
+            self.named_statuses().into_iter().filter(|(_, status)| status.core.role == RoleKind::Leader);
+        led.map(|(group, status)| (group, status.counters.entries_applied)).collect()
+    }
+
+    /// Returns the groups that each server leads, or `None` for a server that does not respond.
+    pub(super) async fn ask_who_leads(&self) -> BTreeMap<NodeId, Option<LedGroups>> {
+        let ask = |server| async move {
+            if server == self.context.server {
+                return (server, Some(self.led_groups()));
+            }
+            match self.call(server, &Request::LedGroups, RESPONSE_TIMEOUT).await {
+                Some(Response::LedGroups(led)) => (server, Some(led)),
+                _ => (server, None),
+            }
+        };
+        let mut leaders = BTreeMap::new();
+        any(self.context.metadata.addresses().into_keys().map(ask), |(server, led)| {
+            leaders.insert(server, led);
+            false
+        })
+        .await;
+        leaders
+    }
+
+    pub(crate) fn loads(&self) -> Vec<ServerLoad> {
+        let (leaders, addresses) = (block_on(self.ask_who_leads()), self.context.metadata.addresses());
+        let groups = &self.context.metadata.read().groups;
+        let name = |(group, applied)| Some((groups.group(group)?.name.clone(), applied));
+        let load = |(id, led): (NodeId, Option<LedGroups>)| ServerLoad {
+            id,
+            address: addresses.get(&id).cloned().unwrap_or_default(),
+            replicas: groups.groups().filter(|(_, placement)| placement.replica_on(id).is_some()).count(),
+            leads: led.map(|led| led.into_iter().filter_map(name).collect()),
+        };
+        leaders.into_iter().map(load).collect()
+    }
+}
+
+/// Returns the role of a node, or `stopped`.
+fn role_of(status: &NodeStatus) -> String {
+    if status.stopped.is_some() { "stopped".to_owned() } else { status.core.role.to_string() }
+}

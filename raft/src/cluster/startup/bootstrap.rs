@@ -1,0 +1,218 @@
+//! The protocol by which servers create a cluster together, without a coordinator.
+//!
+//! All servers are given the same list of addresses. Each of them has chosen a random number for its directory, its
+//! **store**. The servers repeatedly ask each other for their [`BootstrapState`], and go through three stages:
+//!
+//! 1. **Willing.** A server sends its store and its list to the others. When all others have answered that they are
+//!    willing too, and have the same list, it knows all stores. Together they are the [`InitialMembers`].
+//! 2. **Bound.** It first stores these members on disk, and then tells the others that it is bound to them. It never
+//!    binds itself to other members.
+//! 3. **Created.** When all others have answered that they are bound to the same members, the cluster exists. The
+//!    cluster's id is a hash of its initial members, and the node id of each server is its position among them.
+//!
+//! **This cannot create two clusters.** A cluster exists only if all of its stores are bound to it, and each store
+//! binds itself only once. So two clusters never have a store in common. A server whose directory was emptied has a
+//! new store. The others are not willing any more, because they are bound, and this server is told to join.
+//!
+//! **Servers can crash at any time.** A server that was bound continues with the same members after its restart. If
+//! the cluster was created meanwhile, any member tells it so.
+//!
+//! **If a directory is emptied, the bootstrap may have to be repeated.** Suppose that the others are bound to a store
+//! that is lost. There are two cases. If one of them has learned that the lost store was bound too, the cluster exists
+//! or will exist soon, and the emptied server must join it. If none of them has learned it, the cluster can never
+//! exist, and all servers must start again. They may only be told to start again when it is certain that no cluster
+//! exists. So a server first waits for the answers of all others ([`Bootstrap::stuck_on`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    error::JoinError,
+    metadata::{InitialMember, InitialMembers},
+    protocol::BootstrapState,
+};
+
+/// The next step of a server.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    /// Ask the others for their states.
+    Ask,
+    /// Store these servers on disk, and then call [`Bootstrap::bind`].
+    Bind(InitialMembers),
+    /// Start as a member of this cluster.
+    Begin(InitialMembers),
+}
+
+/// The reasons why another server cannot create the cluster with this server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Obstacle {
+    /// One of the two is bound to a store that is lost.
+    Emptied,
+    /// The other server was configured to join a cluster.
+    Joins,
+}
+
+/// The bootstrap of a cluster from the perspective of one server.
+pub(super) struct Bootstrap {
+    own: InitialMember,
+    addresses: BTreeSet<String>,
+    /// The servers that are willing, including this server, by their addresses.
+    willing: BTreeMap<String, InitialMember>,
+    /// The members to which another server is bound. This server is one of them.
+    offered: Option<InitialMembers>,
+    bound: Option<InitialMembers>,
+    /// The other servers that are bound to the same members.
+    bound_too: BTreeSet<String>,
+    /// The servers that cannot create this cluster according to their latest answer, with the reason.
+    against: BTreeMap<String, Obstacle>,
+    is_created: bool,
+}
+
+impl Bootstrap {
+    /// Begins or continues the bootstrap. `addresses` contains the addresses of all servers, including `own`. `bound`
+    /// contains the members to which this server was bound before its restart.
+    pub(super) fn new(
+        own: InitialMember,
+        addresses: BTreeSet<String>,
+        bound: Option<InitialMembers>,
+    ) -> Result<Self, JoinError> {
+        let is_same = |members: &InitialMembers| members.addresses().eq(&addresses);
+        if let Some(members) = bound.as_ref().filter(|members| !is_same(members)) {
+            let before = members.addresses().cloned().collect();
+            return Err(JoinError::OtherListBefore { before });
+        }
+        let willing = BTreeMap::from([(own.address.clone(), own.clone())]);
+        let (bound_too, against) = (BTreeSet::new(), BTreeMap::new());
+        Ok(Self { own, addresses, willing, offered: None, bound, bound_too, against, is_created: false })
+    }
+
+    /// Returns the state that this server tells the others.
+    pub(super) fn state(&self) -> BootstrapState {
+        match &self.bound {
+            Some(members) => BootstrapState::Bound(members.clone()),
+            None => BootstrapState::Willing { member: self.own.clone(), addresses: self.addresses.clone() },
+        }
+    }
+
+    /// Returns the id of the cluster to which this server is bound.
+    pub(super) fn bound_cluster(&self) -> Option<u64> {
+        self.bound.as_ref().map(InitialMembers::cluster)
+    }
+
+    /// Returns the servers that must be asked, because this server does not know enough about them. If one server
+    /// cannot create this cluster, all others are asked repeatedly, because they may already have created it.
+    pub(super) fn pending(&self) -> impl Iterator<Item = &String> {
+        let is_known = |address: &&String| match self.bound {
+            _ if !self.against.is_empty() => false,
+            Some(_) => self.bound_too.contains(*address),
+            None => self.willing.contains_key(*address),
+        };
+        self.addresses.iter().filter(move |address| **address != self.own.address && !is_known(address))
+    }
+
+    /// Processes the answer of the server at `address`, which is one of the initial members.
+    ///
+    /// # Errors
+    /// [`JoinError`] if these servers cannot create a cluster together.
+    pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), JoinError> {
+        match state {
+            BootstrapState::Willing { member, addresses } => self.receive_willing(address, member, addresses),
+            BootstrapState::Bound(members) => {
+                if self.receive_bound(address, members).is_err() {
+                    self.oppose(address, Obstacle::Emptied);
+                }
+                Ok(())
+            }
+            BootstrapState::Created(members) => {
+                self.receive_bound(address, members)
+                    .map_err(|_| JoinError::ClusterExists { address: address.to_owned() })?;
+                self.is_created = true;
+                Ok(())
+            }
+            BootstrapState::Joining { .. } => {
+                self.oppose(address, Obstacle::Joins);
+                Ok(())
+            }
+        }
+    }
+
+    fn receive_willing(
+        &mut self,
+        address: &str,
+        member: InitialMember,
+        addresses: BTreeSet<String>,
+    ) -> Result<(), JoinError> {
+        if addresses != self.addresses {
+            return Err(JoinError::ListsDiffer { address: address.to_owned(), theirs: addresses });
+        }
+        if member.address != address {
+            return Err(JoinError::OtherAddress { address: address.to_owned(), own: member.address });
+        }
+        let bound_store = self.bound.as_ref().and_then(|members| members.at(address));
+        if bound_store.is_some_and(|bound| bound.store != member.store) {
+            self.oppose(address, Obstacle::Emptied);
+            return Ok(());
+        }
+        self.against.remove(address);
+        self.willing.insert(address.to_owned(), member);
+        Ok(())
+    }
+
+    /// Notes that the server at `address` cannot create this cluster. A later answer can change this.
+    fn oppose(&mut self, address: &str, obstacle: Obstacle) {
+        self.willing.remove(address);
+        self.against.insert(address.to_owned(), obstacle);
+    }
+
+    /// Processes the answer of a server that is bound to `members`. Fails if this server is not one of them, or is
+    /// bound to others.
+    fn receive_bound(&mut self, address: &str, members: InitialMembers) -> Result<(), NotOurs> {
+        let is_free = self.bound.as_ref().or(self.offered.as_ref()).is_none_or(|known| *known == members);
+        if members.node_of(self.own.store).is_none() || !is_free {
+            return Err(NotOurs);
+        }
+        self.against.remove(address);
+        self.bound_too.insert(address.to_owned());
+        self.offered = Some(members);
+        Ok(())
+    }
+
+    /// Returns the reason why the cluster cannot be created, as far as this server knows. The reason is certain only
+    /// when all others have been answering for a while, and none of them has said that the cluster exists.
+    pub(super) fn stuck_on(&self) -> Option<JoinError> {
+        let (address, obstacle) = self.against.first_key_value().filter(|_| !self.is_created)?;
+        let address = address.clone();
+        Some(match obstacle {
+            Obstacle::Emptied => JoinError::EmptiedDuringBootstrap { address },
+            Obstacle::Joins => JoinError::JoinsInstead { address },
+        })
+    }
+
+    /// Returns the next step.
+    pub(super) fn step(&self) -> Step {
+        let others = self.addresses.iter().filter(|address| **address != self.own.address);
+        match (&self.bound, &self.offered) {
+            (Some(members), _)
+                if self.is_created || others.clone().all(|other| self.bound_too.contains(other)) =>
+            {
+                Step::Begin(members.clone())
+            }
+            (Some(_), _) => Step::Ask,
+            (None, Some(members)) => Step::Bind(members.clone()),
+            (None, None) if self.willing.len() == self.addresses.len() => {
+                InitialMembers::new(self.willing.values().cloned()).map_or(Step::Ask, Step::Bind)
+            }
+            (None, None) => Step::Ask,
+        }
+    }
+
+    /// Notes that the `members` from [`Step::Bind`] are stored on disk.
+    pub(super) fn bind(&mut self, members: InitialMembers) {
+        self.bound = Some(members);
+    }
+}
+
+/// Another server is creating or has created a cluster without this one.
+struct NotOurs;
+
+#[cfg(test)]
+mod tests;

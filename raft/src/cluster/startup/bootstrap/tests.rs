@@ -1,0 +1,194 @@
+//! Tests of the bootstrap of clusters: whatever messages or data are lost, the result is one cluster or none.
+
+use rand::{Rng, SeedableRng};
+use rand_pcg::Pcg64;
+
+use super::*;
+
+fn member(number: usize, store: u64) -> InitialMember {
+    InitialMember { address: format!("s{number}"), store, created_ms: 7 }
+}
+
+fn addresses(count: usize) -> BTreeSet<String> {
+    (0..count).map(|number| format!("s{number}")).collect()
+}
+
+fn bootstrap(count: usize, number: usize) -> Bootstrap {
+    Bootstrap::new(member(number, 10 + number as u64), addresses(count), None).unwrap()
+}
+
+#[test]
+fn a_server_that_is_alone_founds_at_once() {
+    let mut alone = bootstrap(1, 0);
+    let Step::Bind(members) = alone.step() else { panic!() };
+    alone.bind(members.clone());
+    assert_eq!(alone.step(), Step::Begin(members.clone()));
+    assert_eq!(members.node_of(10), Some(NodeId(1)));
+}
+
+/// All servers store the id of their cluster, so servers with different versions of the library must compute the same
+/// id.
+#[test]
+fn the_id_of_a_cluster_stays_as_it_is() {
+    let members = InitialMembers::new([member(1, 2), member(0, u64::MAX)]).unwrap();
+    assert_eq!(
+        members.cluster(),
+        InitialMembers::new([member(0, u64::MAX), member(1, 2)]).unwrap().cluster()
+    );
+    assert_eq!(members.cluster(), 1_765_882_529_001_354_398);
+    assert_eq!(InitialMembers::new([member(1, 1), member(1, 2)]), None, "two servers at one address");
+}
+
+#[test]
+fn founders_that_do_not_fit_together_are_told_what_to_do() {
+    let mut one = bootstrap(3, 0);
+    let willing = |member, addresses| BootstrapState::Willing { member, addresses };
+    let told = |error: Result<(), JoinError>| error.unwrap_err();
+    let differ = told(one.receive("s1", willing(member(1, 11), addresses(4))));
+    assert!(matches!(differ, JoinError::ListsDiffer { .. }), "{differ}");
+    let other = told(one.receive("s2", willing(member(1, 11), addresses(3))));
+    assert!(matches!(other, JoinError::OtherAddress { .. }), "{other}");
+    // The others have created a cluster with the earlier store of this server.
+    let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
+    let exists = told(one.receive("s1", BootstrapState::Created(earlier)));
+    assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
+    one.receive("s1", BootstrapState::Joining { store: 1 }).unwrap();
+    assert!(matches!(one.stuck_on(), Some(JoinError::JoinsInstead { .. })));
+}
+
+#[test]
+fn a_founder_whose_directory_was_emptied_waits_until_the_others_know_whether_the_cluster_exists() {
+    let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
+    let mut emptied = bootstrap(3, 0);
+    assert!(emptied.stuck_on().is_none());
+    emptied.receive("s1", BootstrapState::Bound(earlier.clone())).unwrap();
+    assert!(emptied.stuck_on().is_some() && emptied.step() == Step::Ask);
+    assert_eq!(emptied.pending().count(), 2, "the others may have founded the cluster");
+    let exists = emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap_err();
+    assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
+
+    // A server that is bound learns that the cluster exists without the emptied server.
+    let mut bound = Bootstrap::new(member(1, 11), addresses(3), Some(earlier.clone())).unwrap();
+    bound.receive("s2", BootstrapState::Bound(earlier.clone())).unwrap();
+    let willing = BootstrapState::Willing { member: member(0, 10), addresses: addresses(3) };
+    bound.receive("s0", willing).unwrap();
+    assert!(bound.stuck_on().is_some() && bound.pending().count() == 2);
+    bound.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
+    assert!(bound.stuck_on().is_none() && bound.step() == Step::Begin(earlier));
+}
+
+/// A server and the data on its disk.
+struct Simulated {
+    number: usize,
+    store: u64,
+    bound: Option<InitialMembers>,
+    begun: Option<InitialMembers>,
+    /// `None` while the server is down, or after it has failed with an error.
+    process: Option<Bootstrap>,
+    is_refused: bool,
+}
+
+impl Simulated {
+    fn state(&self) -> Option<BootstrapState> {
+        match &self.begun {
+            Some(members) => Some(BootstrapState::Created(members.clone())),
+            None => self.process.as_ref().map(Bootstrap::state),
+        }
+    }
+
+    fn start(&mut self, count: usize) {
+        let own = member(self.number, self.store);
+        self.process = Bootstrap::new(own, addresses(count), self.bound.clone()).ok();
+    }
+
+    /// Carries out the next step. The process may crash in the middle of it, depending on `random`.
+    fn step(&mut self, random: &mut Pcg64) {
+        let Some(process) = &mut self.process else { return };
+        match process.step() {
+            Step::Ask => {}
+            Step::Bind(members) => {
+                self.bound = Some(members.clone());
+                if random.random_bool(0.1) {
+                    self.process = None;
+                } else {
+                    process.bind(members);
+                }
+            }
+            Step::Begin(members) => self.begun = Some(members),
+        }
+    }
+}
+
+/// Creates a cluster while messages are delayed, processes crash and directories are emptied. Returns the final state
+/// of each server.
+fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
+    let mut random = Pcg64::seed_from_u64(seed);
+    let count = random.random_range(1..=5);
+    let mut next_store = 100;
+    let mut servers: Vec<_> = (0..count)
+        .map(|number| Simulated {
+            number,
+            store: number as u64,
+            bound: None,
+            begun: None,
+            process: None,
+            is_refused: false,
+        })
+        .collect();
+    // The messages in transit: receiver, sender and content.
+    let mut under_way: Vec<(usize, usize, BootstrapState)> = Vec::new();
+    for round in 0..600 {
+        let is_calm = round > 300;
+        let number = random.random_range(0..count);
+        let server = &mut servers[number];
+        if !is_calm && random.random_bool(emptied) {
+            (server.store, next_store) = (next_store, next_store + 1);
+            (server.bound, server.begun, server.process, server.is_refused) = (None, None, None, false);
+        } else if !is_calm && random.random_bool(0.05) {
+            server.process = None;
+        } else if server.process.is_none() && server.begun.is_none() && !server.is_refused {
+            server.start(count);
+        }
+        let asked = random.random_range(0..count);
+        if asked != number
+            && let Some(state) = servers[asked].state()
+        {
+            under_way.push((number, asked, state));
+        }
+        if !under_way.is_empty() && (is_calm || random.random_bool(0.8)) {
+            let (to, from, state) = under_way.swap_remove(random.random_range(0..under_way.len()));
+            if let Some(process) = &mut servers[to].process
+                && process.receive(&format!("s{from}"), state).is_err()
+            {
+                (servers[to].process, servers[to].is_refused) = (None, true);
+            }
+        }
+        servers.iter_mut().for_each(|server| server.step(&mut random));
+    }
+    servers
+}
+
+#[test]
+fn whatever_dies_on_the_way_all_found_the_same_cluster() {
+    for seed in 0..500 {
+        let servers = simulate(seed, 0.0);
+        let first = servers[0].begun.as_ref();
+        assert!(first.is_some(), "seed {seed}: nothing was founded");
+        assert!(servers.iter().all(|server| server.begun.as_ref() == first), "seed {seed}");
+    }
+}
+
+#[test]
+fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
+    let mut founded_in_part = 0;
+    for seed in 0..5_000 {
+        let servers = simulate(seed, 0.02);
+        let begun: Vec<_> = servers.iter().filter_map(|server| server.begun.as_ref()).collect();
+        for (one, other) in begun.iter().flat_map(|one| begun.iter().map(move |other| (one, other))) {
+            let shares = one.0.iter().any(|member| other.node_of(member.store).is_some());
+            assert!(one == other || !shares, "seed {seed}: two clusters share a store");
+        }
+        founded_in_part += u32::from(!begun.is_empty() && begun.len() < servers.len());
+    }
+    assert!(founded_in_part > 25, "hardly any directory was emptied after the bootstrap: {founded_in_part}");
+}

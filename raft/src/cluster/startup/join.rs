@@ -1,0 +1,287 @@
+//! The start of a new server, which either creates a cluster with others or joins an existing one.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use super::{
+    Startup, Wait,
+    bootstrap::{Bootstrap, Step},
+};
+use crate::{
+    client::RpcError,
+    data_dir::{DataDir, Stage},
+    env::{self, Instant, sync::Mutex, thread},
+    error::{JoinError, ProgramTooOld, ServerError, list},
+    group::GroupId,
+    metadata::{Admission, InitialMember, NewMember},
+    protocol::{BootstrapState, Request, Response, VersionSupport},
+};
+
+/// The shortest and the longest pause before the other servers are asked again.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+/// The bootstrap fails if for this time all servers have responded that it is not possible, and none has said that the
+/// cluster exists.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum number of states of other servers that are queued until this server processes them.
+const RECEIVED_MAX: usize = 64;
+
+/// The maximum difference of the clocks when a server creates or joins a cluster. Clocks that are set by NTP differ
+/// much less.
+const CLOCKS_APART_MAX: Duration = Duration::from_secs(3600);
+
+/// Returns the difference of another clock from this machine's as an error, if it is too large. The epochs of fencing tokens
+/// begin with the date, so a server whose date is far ahead could give out tokens that those of a restored cluster do not
+/// exceed.
+pub(crate) fn check_clocks(other_ms: u64) -> Result<(), Duration> {
+    let apart = Duration::from_millis(env::unix_millis().abs_diff(other_ms));
+    if apart > CLOCKS_APART_MAX { Err(apart) } else { Ok(()) }
+}
+
+/// Responds to other servers while this one does not belong to a cluster yet.
+pub(crate) struct JoinService {
+    /// The latest version of the state that the program supports.
+    known: u32,
+    inbox: Mutex<Inbox>,
+}
+
+/// The state of this server, and the messages of others.
+struct Inbox {
+    state: BootstrapState,
+    /// The address, the state and the time of the clock of other servers.
+    received: Vec<(String, BootstrapState, u64)>,
+    invitation: Option<Admission>,
+}
+
+impl JoinService {
+    /// Returns the service of the server with this store, whose program supports the state up to version `known`.
+    pub(crate) fn new(store: u64, known: u32) -> Arc<Self> {
+        let inbox =
+            Inbox { state: BootstrapState::Joining { store }, received: Vec::new(), invitation: None };
+        Arc::new(Self { known, inbox: Mutex::new(inbox) })
+    }
+
+    pub(crate) fn respond(&self, request: Request) -> Response {
+        let mut inbox = self.inbox.lock();
+        match request {
+            Request::Bootstrap { from, state, clock_ms } => {
+                // If the queue is full, drop the state. The other server will send it again.
+                if inbox.received.len() < RECEIVED_MAX {
+                    inbox.received.push((from, state, clock_ms));
+                }
+                Response::Bootstrap { state: inbox.state.clone(), clock_ms: env::unix_millis() }
+            }
+            Request::Versions(groups) => {
+                Response::Versions(vec![VersionSupport { known: self.known, needed: 1 }; groups.len()])
+            }
+            Request::Invite(admission) if matches!(inbox.state, BootstrapState::Joining { .. }) => {
+                inbox.invitation = Some(admission);
+                Response::Done
+            }
+            _ => Response::NoMember,
+        }
+    }
+}
+
+/// A new server that is creating or joining a cluster.
+pub(crate) struct Join<'a> {
+    pub(crate) startup: &'a Startup,
+    pub(crate) directory: &'a mut DataDir,
+    /// The address of this server.
+    pub(crate) address: String,
+    pub(crate) service: Arc<JoinService>,
+    /// Returns the id of the cluster whose node has tried to connect to this server as one of its members, if there is
+    /// one.
+    pub(crate) claimed_by: &'a dyn Fn() -> Option<u64>,
+    /// How long a server waits for such connections before it creates a cluster. This must be longer than the pause
+    /// between two attempts of a node to connect to its peers.
+    pub(crate) listens_for: Duration,
+    /// Why one of the others could not be asked since the last pause.
+    pub(crate) last_error: Option<String>,
+}
+
+impl Join<'_> {
+    /// Makes the server a member of a cluster. Creates a cluster with the servers at the addresses `initial`. If there are
+    /// none, joins the cluster of `members`.
+    pub(crate) fn run(
+        &mut self,
+        initial: BTreeSet<String>,
+        members: &[String],
+        takes_over: bool,
+    ) -> Result<Admission, ServerError> {
+        if initial.is_empty() {
+            return self.join(members, takes_over);
+        }
+        match self.bootstrap(initial.clone()) {
+            Err(ServerError::Join(JoinError::ClusterExists { .. })) if takes_over => {
+                let others: Vec<_> = initial.into_iter().filter(|other| *other != self.address).collect();
+                self.join(&others, true)
+            }
+            created => created,
+        }
+    }
+
+    /// Creates a cluster with the servers at `addresses`, which include this one.
+    fn bootstrap(&mut self, addresses: BTreeSet<String>) -> Result<Admission, ServerError> {
+        let identity = self.directory.identity().clone();
+        let bound = match identity.stage {
+            Stage::Bound(members) => Some(members),
+            Stage::New | Stage::Member { .. } | Stage::Removed => None,
+        };
+        let own = InitialMember {
+            address: self.address.clone(),
+            store: identity.store,
+            created_ms: identity.created_ms,
+        };
+        let mut bootstrap = Bootstrap::new(own, addresses, bound)?;
+        let (mut wait, mut stuck_since) = (self.startup.begin_wait(PAUSE), None);
+        loop {
+            self.service.inbox.lock().state = bootstrap.state();
+            match bootstrap.step() {
+                Step::Begin(members) => return Ok(Admission::of_initial_member(members, identity.store)),
+                Step::Bind(members) if wait.since.elapsed() >= self.listens_for => {
+                    self.directory.set_stage(Stage::Bound(members.clone()))?;
+                    bootstrap.bind(members);
+                    wait.pauses.reset();
+                }
+                Step::Bind(_) => thread::sleep(PAUSE.0),
+                Step::Ask => {
+                    let have_all_responded = self.exchange_states(&mut bootstrap)?;
+                    match bootstrap.stuck_on().filter(|_| have_all_responded) {
+                        Some(error)
+                            if stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_TIMEOUT =>
+                        {
+                            return Err(error.into());
+                        }
+                        Some(_) => {}
+                        None => stuck_since = None,
+                    }
+                    if bootstrap.step() == Step::Ask {
+                        let absent = list(&bootstrap.pending().cloned().collect());
+                        self.pause(
+                            &mut wait,
+                            &format!(
+                                "{absent} to create the cluster: start these servers with the same list"
+                            ),
+                        )?;
+                    }
+                }
+            }
+            self.check_claim(&bootstrap)?;
+        }
+    }
+
+    /// Exchanges states with the servers about which this one does not know enough yet. Returns whether all of them have
+    /// responded.
+    fn exchange_states(&mut self, bootstrap: &mut Bootstrap) -> Result<bool, ServerError> {
+        let (from, state) = (self.address.clone(), bootstrap.state());
+        let request = Request::Bootstrap { from, state, clock_ms: env::unix_millis() };
+        let pending: Vec<_> = bootstrap.pending().cloned().collect();
+        let mut received = Vec::new();
+        for address in &pending {
+            if let Some(Response::Bootstrap { state, clock_ms }) = self.call(address, &request)? {
+                received.push((address.clone(), state, clock_ms));
+            }
+        }
+        let have_all_responded = received.len() == pending.len();
+        received.append(&mut self.service.inbox.lock().received);
+        for (address, state, clock_ms) in received.into_iter().filter(|(from, ..)| pending.contains(from)) {
+            if let Err(apart) = check_clocks(clock_ms) {
+                return Err(JoinError::ClocksApart { address, apart }.into());
+            }
+            bootstrap.receive(&address, state)?;
+        }
+        Ok(have_all_responded)
+    }
+
+    /// Fails if another cluster has tried to connect to this server as one of its members. In that case the server has
+    /// lost its data, and must not create a second cluster beside the old one. The list of initial members does not
+    /// prevent that, because it may contain none of the remaining members.
+    fn check_claim(&self, bootstrap: &Bootstrap) -> Result<(), JoinError> {
+        match (self.claimed_by)() {
+            // If it is the cluster that is being created, its other servers have already started.
+            Some(cluster) if bootstrap.bound_cluster() != Some(cluster) => {
+                Err(JoinError::Claimed { cluster })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Joins the cluster to which the servers at `members` belong. If there are none, waits until an operator adds this
+    /// server.
+    fn join(&mut self, members: &[String], takes_over: bool) -> Result<Admission, ServerError> {
+        let store = self.directory.identity().store;
+        self.service.inbox.lock().state = BootstrapState::Joining { store };
+        let mut wait = self.startup.begin_wait(PAUSE);
+        let what = if members.is_empty() {
+            "an operator to add this server to a cluster".to_owned()
+        } else {
+            format!(
+                "a server of the cluster to let this one join: check that a majority of its servers is running, and \
+                that this server can reach {}",
+                members.join(", ")
+            )
+        };
+        loop {
+            for address in members {
+                let new_member = NewMember { address: self.address.clone(), store, takes_over };
+                if let Some(admission) = self.ask_to_join(address, new_member)? {
+                    return Ok(admission);
+                }
+            }
+            if let Some(admission) = self.service.inbox.lock().invitation.take() {
+                return Ok(admission);
+            }
+            self.pause(&mut wait, &what)?;
+        }
+    }
+
+    /// Asks the member at `address` to register this server. Returns `None` if it cannot do that now.
+    fn ask_to_join(
+        &mut self,
+        address: &str,
+        new_member: NewMember,
+    ) -> Result<Option<Admission>, ServerError> {
+        // Check the version first, so that the cluster does not list a server that cannot apply its log.
+        let Some(Response::Versions(versions)) =
+            self.call(address, &Request::Versions(vec![GroupId::MAIN]))?
+        else {
+            return Ok(None);
+        };
+        let needed = versions.first().map_or(1, |version| version.needed);
+        ProgramTooOld::check(VersionSupport { known: self.service.known, needed })?;
+        match self
+            .call(address, &Request::Join { cluster: None, new_member, clock_ms: env::unix_millis() })?
+        {
+            Some(Response::Admitted(admission)) => Ok(Some(admission)),
+            Some(Response::Failed(reason)) => {
+                Err(JoinError::Refused { address: address.to_owned(), reason }.into())
+            }
+            Some(Response::Removed) => Err(ServerError::Removed),
+            _ => Ok(None),
+        }
+    }
+
+    fn pause(&mut self, wait: &mut Wait<'_>, what: &str) -> Result<(), ServerError> {
+        let error = self.last_error.take().map(|error| format!(" ({error})")).unwrap_or_default();
+        wait.pause(&format!("{what}{error}"))
+    }
+
+    /// Returns the response of the server at `address`, if there is one.
+    ///
+    /// # Errors
+    /// [`JoinError`] if communication is not possible until an operator changes the configuration.
+    fn call(&mut self, address: &str, request: &Request) -> Result<Option<Response>, JoinError> {
+        match self.startup.call(address, request) {
+            Ok(response) => Ok(Some(response)),
+            Err(RpcError::Unreachable(error)) if error.will_last() => {
+                Err(JoinError::Incompatible { address: address.to_owned(), reason: error.to_string() })
+            }
+            Err(error) => {
+                // The server may not have been started yet. In that case even its name may not resolve.
+                self.last_error = Some(format!("{address}: {error}"));
+                Ok(None)
+            }
+        }
+    }
+}

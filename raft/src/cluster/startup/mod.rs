@@ -1,0 +1,92 @@
+//! What a server must agree on with the others before it runs. The thread that starts the server blocks meanwhile.
+
+mod bootstrap;
+mod join;
+mod rejoin;
+mod skip;
+
+use std::{sync::Arc, time::Duration};
+
+use slog::{Logger, warn};
+
+pub(crate) use self::{
+    join::{Join, JoinService, check_clocks},
+    rejoin::Rejoin,
+    skip::{agree_on_skipped, read_skipped, respond_while_skipping},
+};
+use crate::{
+    client::{ClusterPin, ConnectionPool, RpcError},
+    env::{self, Instant, thread},
+    error::ServerError,
+    protocol::{Request, Response},
+    task::block_on,
+    transport::TcpOptions,
+    util::alarm::Alarm,
+    util::backoff::Backoff,
+};
+
+/// The timeout for the response of another server. It is longer than an election.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A server waits this long for the others before it logs a warning, because they may be starting too.
+const WAIT_ALARM: Duration = Duration::from_secs(10);
+
+/// How a server that is starting talks to the others.
+pub(crate) struct Startup {
+    pool: Arc<ConnectionPool>,
+    /// How long the server waits for the others. `None` means that there is no limit.
+    timeout: Option<Duration>,
+    logger: Logger,
+}
+
+/// One wait for the other servers, in which they are asked again and again.
+struct Wait<'a> {
+    startup: &'a Startup,
+    since: Instant,
+    pauses: Backoff,
+    alarm: Alarm,
+}
+
+impl Startup {
+    /// Requests go only to the servers of `cluster`, if it is given.
+    pub(crate) fn new(
+        tcp: &TcpOptions,
+        cluster: Option<u64>,
+        timeout: Option<Duration>,
+        logger: &Logger,
+    ) -> Self {
+        let pool = ConnectionPool::new(tcp.clone(), ClusterPin::of_server(cluster), Vec::new);
+        Self { pool, timeout, logger: logger.clone() }
+    }
+
+    fn call(&self, address: &str, request: &Request) -> Result<Response, RpcError> {
+        block_on(self.pool.to(address).call(request, RESPONSE_TIMEOUT))
+    }
+
+    /// Begins a wait with this shortest and longest pause between two attempts.
+    fn begin_wait(&self, pauses: (Duration, Duration)) -> Wait<'_> {
+        let pauses = Backoff::new(pauses.0, pauses.1, env::random_u64());
+        Wait { startup: self, since: Instant::now(), pauses, alarm: Alarm::after(WAIT_ALARM) }
+    }
+}
+
+impl Drop for Startup {
+    fn drop(&mut self) {
+        self.pool.close();
+    }
+}
+
+impl Wait<'_> {
+    /// Pauses before the next attempt. `what` tells an operator what this server is waiting for.
+    fn pause(&mut self, what: &str) -> Result<(), ServerError> {
+        let waited = self.since.elapsed();
+        if self.startup.timeout.is_some_and(|timeout| waited >= timeout) {
+            return Err(ServerError::TimedOut(format!("it has waited for {what}")));
+        }
+        if self.alarm.raise(waited) {
+            warn!(self.startup.logger, "still waiting for {what}");
+        }
+        thread::sleep(self.pauses.next());
+        Ok(())
+    }
+}

@@ -1,0 +1,295 @@
+//! Lets a server whose data are damaged rejoin its cluster as a new member, if it was [configured
+//! to](crate::ServerBuilder::rejoin_if_damaged).
+//!
+//! The server must not use damaged data, because its votes or acknowledged entries may be missing. So it joins under a
+//! new node id, and gets everything from the others. The order of the steps ensures that no acknowledged entry is lost:
+//!
+//! 1. The server reads its whole directory. If nothing is damaged, it starts as usual.
+//! 2. **The others confirm** that they can continue without this copy. For the main group and for every group with a
+//!    replica on this server, this means that a majority of all members is running and has all committed entries,
+//!    without counting this server. If two of three servers are damaged, they never confirm this to each other, because
+//!    a server that asks does not answer. Until the others have confirmed it, the server does not change its directory.
+//! 3. The server writes the decision into the file `rejoining`. If it is interrupted after that, its next start
+//!    continues where it has stopped.
+//! 4. It moves the damaged files into a folder `damaged-…` of its directory. It does not delete anything.
+//! 5. It joins the cluster, and then removes `rejoining`.
+//!
+//! If the disk damages the data every time, the server would repeat this forever. So it refuses to start if there are
+//! already three such folders.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use slog::{info, warn};
+
+use super::Startup;
+use crate::{
+    cluster::Cluster,
+    consensus::{NodeId, RoleKind},
+    data_dir::{Identity, meta_file, read_identity},
+    error::ServerError,
+    group::{GroupId, server_of},
+    protocol::{GroupRequest, Reason, Request, Response, SpareVote},
+    recovery::inspect_in,
+    runtime::NodeStatus,
+    storage::FileSystem,
+};
+
+/// The shortest and the longest pause before the server asks the others again.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+
+/// The number of times that the data of a server may be damaged before an operator must check its machine.
+const DAMAGES_MAX: u32 = 3;
+
+/// The beginning of the names of the folders for damaged files.
+const ASIDE: &str = "damaged-";
+
+/// The content of the file `rejoining`: the decision of a member to rejoin its cluster.
+#[derive(Serialize, Deserialize)]
+struct Decision {
+    /// The number of the folder into which the damaged files are being moved. `None` when all of them were moved.
+    aside: Option<u32>,
+    /// The addresses of the other servers.
+    members: Vec<String>,
+}
+
+/// A server that may have to rejoin its cluster.
+pub(crate) struct Rejoin<'a> {
+    pub(crate) files: &'a Arc<dyn FileSystem>,
+    /// The server's directory.
+    pub(crate) path: &'a Path,
+    /// The server's address.
+    pub(crate) address: &'a str,
+    /// The other servers, as far as the program has given them.
+    pub(crate) named: &'a [String],
+    pub(crate) startup: &'a Startup,
+}
+
+impl Rejoin<'_> {
+    /// Moves damaged data away, if the others can continue without them. Returns the servers whose cluster this one
+    /// must join, or `None` if it starts as usual.
+    pub(crate) fn prepare(&self, is_allowed: bool) -> Result<Option<Vec<String>>, ServerError> {
+        let mut decision = match meta_file::read::<Decision>(&**self.files, &self.path.join("rejoining")) {
+            // The server does not know any more how far it had come, so it decides again.
+            Err(ServerError::Damaged(_)) if is_allowed => None,
+            read => read?,
+        };
+        if decision.is_none() && !is_allowed {
+            return Ok(None);
+        }
+        // If another process is using the directory, opening it later returns the error.
+        let Ok(_lock) = self.files.lock(&self.path.join("lock")) else { return Ok(None) };
+        if decision.is_none()
+            && let Some(damage) = self.damage()?
+        {
+            decision = Some(self.decide(&damage)?);
+        }
+        let Some(mut decision) = decision else { return Ok(None) };
+        if let Some(number) = decision.aside {
+            self.move_aside(number).map_err(|source| self.failed(source))?;
+            decision.aside = None;
+            self.write_decision(&decision)?;
+        }
+        Ok(Some(decision.members))
+    }
+
+    /// Removes the file `rejoining`, because the server belongs to its cluster again.
+    pub(crate) fn finish(&self) -> Result<(), ServerError> {
+        let removed = self.files.remove(&self.path.join("rejoining"));
+        removed.and_then(|()| self.files.sync_directory(self.path)).map_err(|source| self.failed(source))
+    }
+
+    /// Returns what is damaged in the directory, if anything is.
+    fn damage(&self) -> Result<Option<String>, ServerError> {
+        let Ok(names) = self.files.list(self.path) else { return Ok(None) };
+        if let Some(name) = ["skipped", "versions", "rejoining"]
+            .into_iter()
+            .find(|name| !meta_file::is_intact(&**self.files, &self.path.join(name)))
+        {
+            return Ok(Some(format!("{} is damaged", self.path.join(name).display())));
+        }
+        let has = |name: &str| names.contains(&PathBuf::from(name));
+        if !has("log") {
+            return Ok(match read_identity(&**self.files, self.path) {
+                Ok(Identity::Damaged(damage)) if has("identity") => Some(damage),
+                Ok(Identity::Member { log: Some(_), .. }) => {
+                    Some("the log of this server is missing".to_owned())
+                }
+                // Either the server is new, or opening the directory later returns the error.
+                _ => None,
+            });
+        }
+        // If the server is not a member, or its data are from a later release, it starts as usual or returns the error
+        // later.
+        let Ok(report) = inspect_in(Arc::clone(self.files), self.path) else { return Ok(None) };
+        let of_group = report.groups().find_map(|(_, held)| held.damage.clone());
+        Ok(report.damage().map(str::to_owned).or(of_group))
+    }
+
+    /// Waits until the others confirm that they can continue without this copy, and stores the decision.
+    fn decide(&self, damage: &str) -> Result<Decision, ServerError> {
+        let known = self.known(damage)?;
+        let number = self.next_folder()?;
+        if number > DAMAGES_MAX {
+            return Err(ServerError::DamagedAgain { path: self.path.to_owned(), damage: damage.to_owned() });
+        }
+        warn!(
+            self.startup.logger,
+            "the data of this server are damaged, so it asks the others whether it may rejoin the cluster: {damage}"
+        );
+        let what = format!(
+            "{} to confirm that the other servers have everything and can continue without this server's damaged \
+            copy, which is not changed until then",
+            known.join(", ")
+        );
+        let mut wait = self.startup.begin_wait(PAUSE);
+        let members = loop {
+            match self.ask_for_members(&known) {
+                Some(members) if members.len() < 2 => {
+                    return Err(ServerError::CopyNeeded { damage: damage.to_owned() });
+                }
+                Some(members) if self.is_spared(&members) => break members,
+                _ => wait.pause(&what)?,
+            }
+        };
+        let decision = Decision { aside: Some(number), members };
+        self.write_decision(&decision)?;
+        Ok(decision)
+    }
+
+    /// Returns the addresses at which this server may find the others: those in its file `identity`, and those that the
+    /// program has given.
+    fn known(&self, damage: &str) -> Result<Vec<String>, ServerError> {
+        let (mut known, is_member) = match read_identity(&**self.files, self.path) {
+            Ok(Identity::Member { admission, .. }) => (admission.addresses.into_values().collect(), true),
+            _ => (Vec::new(), false),
+        };
+        known.extend_from_slice(self.named);
+        known.retain(|other| self.is_other(other));
+        match known.is_empty() {
+            false => Ok(known),
+            true if is_member => Err(ServerError::CopyNeeded { damage: damage.to_owned() }),
+            true => Err(ServerError::ClusterUnknown { damage: damage.to_owned() }),
+        }
+    }
+
+    fn is_other(&self, address: &String) -> bool {
+        !address.is_empty() && *address != self.address
+    }
+
+    /// Returns the current addresses of the other servers, or `None` if none of the known ones answers. Servers may
+    /// have joined or moved since this one has stopped.
+    fn ask_for_members(&self, known: &[String]) -> Option<Vec<String>> {
+        for address in known {
+            if let Ok(Response::Routing(mut routing)) =
+                self.startup.call(address, &GroupRequest::Routing.to(GroupId::MAIN))
+                && routing.is_current
+            {
+                routing.members.retain(|other| self.is_other(other));
+                return Some(routing.members);
+            }
+        }
+        None
+    }
+
+    /// Returns whether the leaders of all groups with a replica on this server can do without it.
+    fn is_spared(&self, members: &[String]) -> bool {
+        let (mut spared, mut held) = (BTreeSet::new(), None);
+        for address in members {
+            let request = Request::CanSpare(self.address.to_owned());
+            if let Ok(Response::Spare(vote)) = self.startup.call(address, &request) {
+                spared.extend(vote.spared);
+                held = held.or(vote.held);
+            }
+        }
+        held.is_some_and(|held| held.iter().all(|group| spared.contains(group)))
+    }
+
+    /// Returns the number of the next folder for damaged files. The first one has the number 1.
+    fn next_folder(&self) -> Result<u32, ServerError> {
+        let names = self.files.list(self.path).map_err(|source| self.failed(source))?;
+        let number = |name: &PathBuf| name.to_str()?.strip_prefix(ASIDE)?.parse::<u32>().ok();
+        Ok(names.iter().filter_map(number).max().unwrap_or_default() + 1)
+    }
+
+    /// Moves all files into a folder, except for those that are still valid.
+    fn move_aside(&self, number: u32) -> io::Result<()> {
+        let folder = self.path.join(format!("{ASIDE}{number}"));
+        self.files.create_directories(&folder)?;
+        for name in self.files.list(self.path)? {
+            let stays = match name.to_str() {
+                Some("lock" | "rejoining") => true,
+                Some(name @ ("skipped" | "versions")) => {
+                    meta_file::is_intact(&**self.files, &self.path.join(name))
+                }
+                Some(name) => name.starts_with(ASIDE),
+                None => false,
+            };
+            if !stays {
+                self.files.rename(&self.path.join(&name), &folder.join(&name))?;
+            }
+        }
+        self.files.sync_directory(&folder)?;
+        self.files.sync_directory(self.path)?;
+        info!(
+            self.startup.logger,
+            # "membership",
+            "moved the damaged data into {}, and rejoining the cluster; delete that folder when everything works again",
+            folder.display()
+        );
+        Ok(())
+    }
+
+    fn write_decision(&self, decision: &Decision) -> Result<(), ServerError> {
+        meta_file::write(&**self.files, &self.path.join("rejoining"), decision)
+            .map_err(|source| self.failed(source))
+    }
+
+    fn failed(&self, source: io::Error) -> ServerError {
+        ServerError::Directory { path: self.path.to_owned(), source }
+    }
+}
+
+impl Cluster {
+    /// Responds to the server at `address`, whose data are damaged.
+    pub(crate) async fn vote_to_spare(&self, address: &str) -> Response {
+        // A server that is cut off from the others must not confirm anything for them.
+        if !self.refresh().await {
+            return Response::refused(Reason::NoLeader);
+        }
+        let mut statuses = self.named_statuses();
+        statuses.push((GroupId::MAIN, self.main.node.status()));
+        let (leads, metadata) = (self.main.leads(), self.context.metadata.read());
+        let Some(server) = metadata.members.node_at(address) else {
+            return Response::Spare(SpareVote::default());
+        };
+        let held = metadata.groups.groups().filter(|(_, placement)| placement.replica_on(server).is_some());
+        let held = leads.then(|| held.map(|(group, _)| group).chain([GroupId::MAIN]).collect());
+        let spared = statuses.iter().filter(|(_, status)| can_spare(status, server)).map(|(group, _)| *group);
+        Response::Spare(SpareVote { spared: spared.collect(), held })
+    }
+}
+
+/// Returns whether this node leads, and a majority of the members is running and has all committed entries, without
+/// counting those on `server`.
+fn can_spare(status: &NodeStatus, server: NodeId) -> bool {
+    let core = &status.core;
+    let has_everything = |node: NodeId| {
+        let progress = core.progress.iter().find(|(other, _)| *other == node);
+        let is_current = progress.is_some_and(|(_, progress)| progress.matched >= core.hard_state.commit);
+        server_of(node) != server
+            && (node == core.id || (is_current && !status.silent_members.contains(&node)))
+    };
+    core.role == RoleKind::Leader
+        && status.stopped.is_none()
+        && core.membership.voters.is_quorum(has_everything)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,142 @@
+//! Versions of a state: makes all servers switch to a new version at the same entry of the log.
+//!
+//! During a rolling update, old and new programs run at the same time, and all of them must apply each command in the
+//! same way. So the servers do not switch to a new version of a [state](crate::Replicated::VERSION) when its program is
+//! started, but at an entry of the log. The leader writes that entry in three steps:
+//!
+//! 1. It **asks** all servers that have a replica, or will get one, which version their programs support. If one of
+//!    them supports only the old version, or does not answer, the leader tries again later. Until then, it is possible
+//!    to return to the old program on every server.
+//! 2. It has all of them **promise** not to run an older program again. A server writes the promise into the file
+//!    `versions` in its directory before it answers. After that, an older program refuses to start with this directory.
+//! 3. It writes the **entry**, at which every replica calls [`begin_version`](crate::Replicated::begin_version).
+//!
+//! The promises are necessary because of entries that are not committed yet. Suppose that the leader fails just after
+//! it has written the entry into its own log, and that an operator then returns to the old program everywhere. When the
+//! failed server is restarted, it may become the leader again and commit the entry. All old programs would then stop at
+//! it.
+//!
+//! A server without a promise may still run an older program, for example if it joins at this very moment. It stops at
+//! the entry, or at a later snapshot, before it applies anything.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{Cluster, PROBE_TIMEOUT};
+use crate::{
+    consensus::NodeId,
+    group::{GroupId, server_of},
+    metadata::SystemCommand,
+    protocol::{Request, Response, VersionSupport},
+};
+
+impl Cluster {
+    /// Returns the groups that this server leads, and whose state its program supports in a later version than the active
+    /// one.
+    pub(super) fn outdated_groups(&self) -> Vec<GroupId> {
+        let mut outdated = self.context.versions.outdated();
+        outdated.retain(|group| self.replica(*group).is_some_and(|replica| replica.leads()));
+        outdated
+    }
+
+    /// Switches the outdated groups to the latest versions that all their servers support. Returns the reason if that is
+    /// not the latest version of this program for one of them.
+    pub(super) async fn upgrade(self: Arc<Self>) -> Option<String> {
+        // A server that was just started may not have applied the command yet that has switched to the version.
+        if !self.refresh().await {
+            return Some("the main group has no leader".to_owned());
+        }
+        let (versions, groups) = (&self.context.versions, self.outdated_groups());
+        let known = versions.support(&groups).into_iter().map(|support| support.known);
+        let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
+        let mut servers: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        for group in groups {
+            // This includes servers that are joining, because they have already checked whether their programs are new
+            // enough.
+            for node in self.desired_members(group).iter().flat_map(|desired| desired.wanted()) {
+                servers.entry(server_of(node)).or_default().push(group);
+            }
+        }
+        let mut obstacle = None;
+        for (server, groups) in &servers {
+            let Some(supported) = self.versions_on(*server, groups).await else {
+                obstacle = Some(format!("{server} does not answer"));
+                agreed.retain(|group, _| !groups.contains(group));
+                continue;
+            };
+            for (group, VersionSupport { known, .. }) in groups.iter().zip(supported) {
+                if let Some(agreed) = agreed.get_mut(group).filter(|agreed| known < **agreed) {
+                    obstacle = Some(format!("the program on {server} supports only version {known}"));
+                    *agreed = known;
+                }
+            }
+        }
+        agreed.retain(|group, version| *version > versions.active(*group));
+        for (server, groups) in &servers {
+            let promised: Vec<_> =
+                groups.iter().filter_map(|group| Some((*group, *agreed.get(group)?))).collect();
+            if !promised.is_empty() && !self.ask_for_promise(*server, promised).await {
+                obstacle = Some(format!("{server} cannot write to its directory, or was stopped"));
+                agreed.retain(|group, _| !groups.contains(group));
+            }
+        }
+        for (group, version) in agreed {
+            // If this command is lost, the leader repeats it.
+            let command = SystemCommand::BeginVersion(version).encode_plain();
+            drop(self.replica(group).map(|replica| replica.node.propose(command)));
+        }
+        obstacle
+    }
+
+    /// Checks whether a group can get a replica on `server`. The program there must support the version of the state
+    /// that the replicas of the `members` need. If not, returns what to do.
+    ///
+    /// A server that does not respond is not refused, because it may only be down for a moment.
+    pub(super) async fn check_version(
+        &self,
+        group: GroupId,
+        members: &[NodeId],
+        server: NodeId,
+    ) -> Result<(), String> {
+        let mut needed = 1;
+        for member in members {
+            let support = self.versions_on(server_of(*member), &[group]).await;
+            needed = needed.max(support.map_or(1, |support| support[0].needed));
+        }
+        match self.versions_on(server, &[group]).await.map(|support| support[0].known) {
+            Some(known) if known < needed => Err(format!(
+                "the group needs version {needed} of its state, and the program on {server} supports it only up to \
+                version {known}: start a later program there, which must start this group too"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the versions of each of these groups on a server, or `None` if it does not respond.
+    async fn versions_on(&self, server: NodeId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
+        if server == self.context.server {
+            return Some(self.context.versions.support(groups));
+        }
+        match self.call(server, &Request::Versions(groups.to_vec()), PROBE_TIMEOUT).await? {
+            Response::Versions(versions) if versions.len() == groups.len() => Some(versions),
+            _ => None,
+        }
+    }
+
+    async fn ask_for_promise(&self, server: NodeId, versions: Vec<(GroupId, u32)>) -> bool {
+        if server == self.context.server {
+            return self.promise_versions(&versions) == Response::Done;
+        }
+        self.call(server, &Request::PromiseVersions(versions), PROBE_TIMEOUT).await == Some(Response::Done)
+    }
+
+    /// Promises durably not to run a program that is too old for these versions.
+    pub(crate) fn promise_versions(&self, versions: &[(GroupId, u32)]) -> Response {
+        match self.context.versions.promise(versions) {
+            Ok(true) => Response::Done,
+            Ok(false) => {
+                Response::Failed("the program on this server does not support the version".to_owned())
+            }
+            Err(error) => Response::Failed(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Serves all browsers with a single thread.
+//!
+//! The thread never blocks on one connection. Each connection has a deadline, and the oldest is closed if there are too
+//! many. So slow or numerous callers only keep this thread busy and use little memory, and do not affect the rest of
+//! the server.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Read as _, Write as _},
+    net::Shutdown,
+    time::{Duration, Instant},
+};
+
+use bytes::{Buf as _, Bytes};
+use mio::{
+    Events, Interest, Poll, Token, Waker,
+    net::{TcpListener, TcpStream},
+};
+
+use super::http::{self, REQUEST_BYTES_MAX, Request, Response};
+
+/// The maximum number of connections. A browser needs one or two.
+const CONNECTIONS_MAX: usize = 64;
+
+/// The maximum number of reads after the response, each time data arrives.
+const DRAINED_MAX: usize = 16;
+
+/// The time in which a request must be complete, and in which the browser must accept more of the response.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the thread closes connections that have lasted too long, and calls `round`.
+pub(super) const ROUND: Duration = Duration::from_secs(1);
+
+const LISTENER: Token = Token(usize::MAX);
+const WAKER: Token = Token(usize::MAX - 1);
+
+/// The listening socket and the open connections.
+pub(super) struct HttpServer {
+    poll: Poll,
+    listener: TcpListener,
+    /// The connections by number, oldest first.
+    connections: BTreeMap<usize, Connection>,
+    next_number: usize,
+}
+
+struct Connection {
+    stream: TcpStream,
+    /// When the connection was accepted, or when the browser last accepted a part of the response.
+    since: Instant,
+    /// The received data.
+    request: Vec<u8>,
+    /// The rest of the response, or `None` until the request is complete.
+    response: Option<Bytes>,
+}
+
+impl HttpServer {
+    /// Creates a server for this listener. The waker stops it.
+    pub(super) fn new(listener: std::net::TcpListener) -> io::Result<(Self, Waker)> {
+        listener.set_nonblocking(true)?;
+        let (poll, mut listener) = (Poll::new()?, TcpListener::from_std(listener));
+        poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+        let waker = Waker::new(poll.registry(), WAKER)?;
+        Ok((Self { poll, listener, connections: BTreeMap::new(), next_number: 0 }, waker))
+    }
+
+    /// Answers requests until the waker is called. `round` is called about once a second.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot wait for connections.
+    pub(super) fn serve(
+        mut self,
+        mut answer: impl FnMut(&Request) -> Response,
+        mut round: impl FnMut(),
+    ) -> io::Result<()> {
+        let mut events = Events::with_capacity(CONNECTIONS_MAX);
+        let mut next_round = Instant::now();
+        loop {
+            let now = Instant::now();
+            if now >= next_round {
+                next_round = now + ROUND;
+                self.connections.retain(|_, connection| connection.since.elapsed() < TIMEOUT);
+                // An earlier attempt may have failed because no file descriptor was free. The system does not report
+                // that connection again.
+                self.accept();
+                round();
+            }
+            match self.poll.poll(&mut events, Some(next_round.saturating_duration_since(Instant::now()))) {
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+                _ => {}
+            }
+            for event in &events {
+                match event.token() {
+                    WAKER => return Ok(()),
+                    LISTENER => self.accept(),
+                    Token(number) => self.attend(number, &mut answer),
+                }
+            }
+        }
+    }
+
+    /// Accepts all waiting connections.
+    fn accept(&mut self) {
+        while let Ok((mut stream, _)) = self.listener.accept() {
+            if self.connections.len() >= CONNECTIONS_MAX {
+                self.connections.pop_first();
+            }
+            let (number, interest) = (self.next_number, Interest::READABLE | Interest::WRITABLE);
+            self.next_number += 1;
+            if self.poll.registry().register(&mut stream, Token(number), interest).is_ok() {
+                let (since, request) = (Instant::now(), Vec::new());
+                self.connections.insert(number, Connection { stream, since, request, response: None });
+            }
+        }
+    }
+
+    /// Continues a connection as far as possible without blocking. An error closes only this connection.
+    fn attend(&mut self, number: usize, answer: &mut impl FnMut(&Request) -> Response) {
+        let Some(connection) = self.connections.get_mut(&number) else { return };
+        match connection.go_on(answer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Ok(()) | Err(_) => drop(self.connections.remove(&number)),
+        }
+    }
+}
+
+impl Connection {
+    /// Continues the connection. Returns when it has ended, or returns an error if it would have to block.
+    fn go_on(&mut self, answer: &mut impl FnMut(&Request) -> Response) -> io::Result<()> {
+        let mut piece = [0; 2 << 10];
+        while self.response.is_none() {
+            let length = retry(|| self.stream.read(&mut piece))?;
+            if length == 0 {
+                return Ok(());
+            }
+            self.request.extend_from_slice(&piece[..length]);
+            self.request.truncate(REQUEST_BYTES_MAX);
+            self.response = match http::parse(&self.request) {
+                Ok(None) => None,
+                Ok(Some(request)) => Some(answer(&request).encode(request.is_head)),
+                Err(refusal) => Some(refusal.encode(false)),
+            };
+        }
+        while let Some(rest) = self.response.as_mut().filter(|rest| !rest.is_empty()) {
+            let length = retry(|| self.stream.write(rest))?;
+            rest.advance(length);
+            self.since = Instant::now();
+            if rest.is_empty() {
+                // If a socket is closed while it has unread data, the last bytes that were written can be lost. So
+                // close only the sending direction first.
+                self.stream.shutdown(Shutdown::Write)?;
+            }
+        }
+        // Limit the number of reads, in case the browser never stops sending.
+        for _ in 0..DRAINED_MAX {
+            if retry(|| self.stream.read(&mut piece))? == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Repeats a system call that was interrupted by a signal.
+fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match attempt() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}

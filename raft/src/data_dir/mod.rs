@@ -1,0 +1,168 @@
+//! The data directory of a server. `docs/disk-format.md` describes the bytes.
+//!
+//! ```text
+//! lock            held by the process that runs the server
+//! identity        which server of which cluster this is
+//! versions        which versions of the states the program has to support
+//! skipped         commands that are skipped because they panic
+//! rejoining       exists while the server replaces its damaged data
+//! incarnations    the stores that the other servers are known by
+//! arriving/       snapshots that are being received
+//! states/         states that are durable by themselves
+//! log/            the log of all groups
+//! ```
+
+mod identity;
+pub(crate) mod meta_file;
+mod predecessor;
+mod restored;
+mod versions;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+#[cfg(test)]
+pub(crate) use self::predecessor::example;
+pub use self::restored::RestoredClusterError;
+pub(crate) use self::{
+    identity::{Identity, IdentityFile, Stage, read_identity},
+    predecessor::{Predecessor, read_metadata, replay, write_initial_snapshot},
+    restored::RestoredCluster,
+    versions::Versions,
+};
+use crate::{
+    error::ServerError,
+    storage::{FileSystem, sync_directories_above},
+    typed::States,
+};
+
+/// The data directory of a server. No other process can use it at the same time.
+pub(crate) struct DataDir {
+    files: Arc<dyn FileSystem>,
+    path: PathBuf,
+    identity: IdentityFile,
+    _lock: Box<dyn Send + Sync>,
+}
+
+impl DataDir {
+    /// Opens the directory, or creates it.
+    pub(crate) fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, ServerError> {
+        let path = path.to_owned();
+        let failed = |source| ServerError::Directory { path: path.clone(), source };
+        files.create_directories(&path.join("arriving")).map_err(failed)?;
+        let lock = files.lock(&path.join("lock")).map_err(|error| {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                ServerError::InUse(path.clone())
+            } else {
+                failed(error)
+            }
+        })?;
+        let identity = match meta_file::read(&*files, &path.join("identity"))? {
+            Some(identity) => identity,
+            // If the file is missing but there is a log, the server must not start as a new one.
+            None if files.list(&path).map_err(failed)?.contains(&PathBuf::from("log")) => {
+                return Err(ServerError::IdentityMissing(path));
+            }
+            None => {
+                let identity = IdentityFile::new();
+                identity.write(&*files, &path).map_err(failed)?;
+                identity
+            }
+        };
+        if identity.stage == Stage::New {
+            // Sync the parent directories before the server makes any promise to the others. Otherwise the whole
+            // directory could disappear after a power failure.
+            sync_directories_above(&*files, &path)
+                .map_err(|(path, source)| ServerError::Directory { path, source })?;
+        }
+        Ok(Self { files, path, identity, _lock: lock })
+    }
+
+    pub(crate) fn identity(&self) -> &IdentityFile {
+        &self.identity
+    }
+
+    pub(crate) fn files(&self) -> &dyn FileSystem {
+        &*self.files
+    }
+
+    /// Returns the path of a file or folder in the directory.
+    pub(crate) fn join(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// Returns the directory for states that are durable by themselves.
+    pub(crate) fn states(&self) -> States {
+        States::new(Arc::clone(&self.files), self.join("states"))
+    }
+
+    /// Returns the versions of the states that the server has promised to know.
+    pub(crate) fn versions(&self) -> Result<Versions, ServerError> {
+        Versions::open(Arc::clone(&self.files), self.join("versions"))
+    }
+
+    /// Returns the error for a failed write to the directory.
+    pub(crate) fn failed(&self, source: io::Error) -> ServerError {
+        ServerError::Directory { path: self.path.clone(), source }
+    }
+
+    /// Stores the next stage. It is durable when this returns.
+    pub(crate) fn set_stage(&mut self, stage: Stage) -> Result<(), ServerError> {
+        let identity = IdentityFile { stage, ..self.identity.clone() };
+        identity.write(&*self.files, &self.path).map_err(|source| self.failed(source))?;
+        self.identity = identity;
+        Ok(())
+    }
+
+    /// Checks that the opened log is the one that the server had before, or stores its id if the log is new.
+    pub(crate) fn check_log(&mut self, opened: u64) -> Result<(), ServerError> {
+        let Stage::Member { admission, log } = self.identity.stage.clone() else { return Ok(()) };
+        match log {
+            None => self.set_stage(Stage::Member { admission, log: Some(opened) }),
+            Some(log) if log != opened => Err(ServerError::LogReplaced(self.join("log"))),
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_keeps_what_the_server_is_and_belongs_to_one_process() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(crate::env::file_system(), &directory.path().join("1"));
+        let mut first = open().unwrap();
+        assert!(matches!(open(), Err(ServerError::InUse(_))));
+        first.set_stage(Stage::Removed).unwrap();
+        let identity = first.identity().clone();
+        drop(first);
+        assert_eq!(*open().unwrap().identity(), identity);
+    }
+
+    #[test]
+    fn a_damaged_missing_or_newer_identity_is_no_new_server() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(crate::env::file_system(), directory.path()).map(drop);
+        open().unwrap();
+        let identity = directory.path().join("identity");
+        let bytes = fs::read(&identity).unwrap();
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            fs::write(&identity, damaged).unwrap();
+            assert!(matches!(open(), Err(ServerError::Damaged(_))), "byte {at}");
+        }
+        fs::write(&identity, crate::util::atomic_file::with_checksum(&[2, 1, 2, 3])).unwrap();
+        assert!(matches!(open(), Err(ServerError::Newer(_))));
+        fs::remove_file(&identity).unwrap();
+        fs::create_dir(directory.path().join("log")).unwrap();
+        assert!(matches!(open(), Err(ServerError::IdentityMissing(_))));
+    }
+}

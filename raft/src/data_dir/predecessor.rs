@@ -1,0 +1,65 @@
+//! Reads the metadata of a cluster from the data of its main group, without running it. A [restored
+//! cluster](super::RestoredCluster) continues with these data.
+
+use std::io::{self, Read, Write};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    consensus::{Entry, EntryKind},
+    metadata::{ClusterMetadata, InitialMembers, SystemCommand, SystemSnapshot, SystemState},
+    sessions::{SessionCommand, skip_sessions, write_no_sessions},
+    state_machine::RestoreError,
+};
+
+/// What a restored cluster must know about the old one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    /// The id of the old cluster.
+    pub(crate) cluster: u64,
+    /// A free node id. None of the old servers ever had this id or a greater one.
+    pub(crate) free_node: u64,
+}
+
+/// Reads the metadata from the beginning of a snapshot of the main group.
+pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, RestoreError> {
+    skip_sessions(snapshot)?;
+    let cluster = SystemSnapshot::read(snapshot)?.cluster;
+    cluster.ok_or_else(|| RestoreError::new("this is not a snapshot of the main group"))
+}
+
+/// Applies the next entry of the main group's log to the metadata, if it contains a command for them.
+pub(crate) fn replay(metadata: &mut ClusterMetadata, entry: &Entry) {
+    if entry.kind() == EntryKind::Normal
+        && let Ok(command) = SessionCommand::decode(entry.data())
+        && let Some(command) = command.payload()
+        && let Ok(Some(command)) = SystemCommand::decode(command)
+    {
+        metadata.apply(command);
+    }
+}
+
+/// Writes a snapshot of a group that has not applied any command yet. It does not contain the user's state, because that
+/// is the initial state of the program. Only the main group has `initial` members.
+pub(crate) fn write_initial_snapshot(
+    initial: Option<&InitialMembers>,
+    output: &mut dyn Write,
+) -> io::Result<()> {
+    write_no_sessions(output)?;
+    // A restored group begins a new epoch in any case, so the epoch of a named group does not matter.
+    let state = SystemState::new(initial.map_or(0, InitialMembers::epoch));
+    SystemSnapshot { state, cluster: initial.map(ClusterMetadata::new) }.write(output)
+}
+
+/// Returns a cluster with this number of servers, and with one group that has replicas on all of them.
+#[cfg(test)]
+pub(crate) fn example(servers: u64, group: &str) -> (InitialMembers, ClusterMetadata) {
+    use crate::metadata::{GroupChange, InitialMember};
+
+    let member = |number| InitialMember { address: format!("{number}:1"), store: number, created_ms: 1 };
+    let initial = InitialMembers::new((1..=servers).map(member)).unwrap();
+    let mut metadata = ClusterMetadata::new(&initial);
+    let create = GroupChange::Create { name: group.to_owned(), servers: Vec::new(), clock_ms: 1 };
+    metadata.apply(SystemCommand::Groups(create));
+    (initial, metadata)
+}

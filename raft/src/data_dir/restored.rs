@@ -1,0 +1,254 @@
+//! Creates a restored cluster, the **successor**, which continues with the state of an earlier cluster, its **predecessor**. This is
+//! used to restore a backup, and to recover a cluster that has lost its majority.
+//!
+//! A successor begins with one server, and the others join it with empty directories. This module creates the directory
+//! of that first server, without running it. Each group begins with a snapshot, which entries may follow, and has one
+//! replica. The last entries of each group are commands that turn the replicated state of the predecessor into that of
+//! the successor ([`Supersede`]).
+//!
+//! **The two clusters never mix.** The successor has a new id. Its first server has a node id that no server of the
+//! predecessor ever had, so that neither servers nor replicas can be mistaken for earlier ones. The successor stores
+//! the ids of its predecessors. If one of their servers connects, it is told why it is refused.
+//!
+//! **No id is used twice.** The predecessor may have created groups in entries that are lost, and clients may still use
+//! them. So the ids of new groups begin after a large gap, and so do the epochs of fencing tokens.
+//!
+//! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the file
+//! `identity`, and that file is written last.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use super::{IdentityFile, Predecessor, Stage};
+use crate::{
+    consensus::{
+        Entries, Entry, EntryId, EntryKind, HardState, Membership, NodeId, Ready, SnapshotWriter,
+        StorageError, StorageWriter as _,
+    },
+    group::GroupId,
+    logging,
+    metadata::{Admission, InitialMember, InitialMembers, Supersede, SystemCommand},
+    storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenError, OpenMode, sync_directories_above},
+    util::atomic_file,
+};
+
+/// The reasons why a successor cluster cannot be created.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoredClusterError {
+    /// The directory is not empty.
+    #[error("{} is not empty: name a directory that is, or that does not exist yet", .0.display())]
+    NotEmpty(PathBuf),
+    /// The directory cannot be written to.
+    #[error("cannot write to {}: {source}", path.display())]
+    Directory {
+        /// The directory.
+        path: PathBuf,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The new log cannot be created.
+    #[error(transparent)]
+    Log(#[from] OpenError),
+    /// The new log cannot be written.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+quorate_consensus::debug_as_display!(RestoredClusterError);
+
+/// The directory of a successor's first server, while it is being created.
+pub(crate) struct RestoredCluster {
+    files: Arc<dyn FileSystem>,
+    path: PathBuf,
+    identity: IdentityFile,
+    predecessor: Predecessor,
+    log: DiskLog,
+    groups: BTreeMap<GroupId, NewReplica>,
+    _lock: Box<dyn Send + Sync>,
+}
+
+/// The only replica of a group.
+struct NewReplica {
+    storage: DiskStorage,
+    last: EntryId,
+}
+
+impl RestoredCluster {
+    /// Begins to create a successor in the directory `path`, which must be empty or must not exist.
+    pub(crate) fn begin(
+        files: Arc<dyn FileSystem>,
+        path: &Path,
+        predecessor: Predecessor,
+    ) -> Result<Self, RestoredClusterError> {
+        // Most of the data are in snapshots, so small files suffice. When the server is started, it creates further
+        // files with the configured size.
+        let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
+        files.create_directories(path).map_err(|source| failed(path, source))?;
+        if !files.list(path).map_err(|source| failed(path, source))?.is_empty() {
+            return Err(RestoredClusterError::NotEmpty(path.to_owned()));
+        }
+        let lock = files.lock(&path.join("lock")).map_err(|source| failed(path, source))?;
+        let log = DiskLog::open_in(Arc::clone(&files), path.join("log"), options, logging::discard())?;
+        let (path, groups) = (path.to_owned(), BTreeMap::new());
+        Ok(Self { files, path, identity: IdentityFile::new(), predecessor, log, groups, _lock: lock })
+    }
+
+    /// Adds the only replica of a group, which begins with a snapshot. `write` writes the content of the snapshot.
+    pub(crate) fn add_group(
+        &mut self,
+        group: GroupId,
+        last: EntryId,
+        write: SnapshotWriter,
+    ) -> Result<(), RestoredClusterError> {
+        // The first replica of a group on a server has the id of the server.
+        let replica = NodeId(self.predecessor.free_node);
+        let membership = Membership::of_voters([replica]);
+        let mut storage = self.log.group(group, replica, membership.clone())?;
+        let snapshot = storage.snapshot_saver().save(last, membership, write)?;
+        storage.write(&Ready { snapshot: Some(Box::new(snapshot)), ..ready_at(last) })?;
+        self.groups.insert(group, NewReplica { storage, last });
+        Ok(())
+    }
+
+    /// Adds entries that follow the snapshot. Replaces changes of the membership with no-op entries, so that the group
+    /// keeps its only replica.
+    pub(crate) fn add_entries(
+        &mut self,
+        group: GroupId,
+        entries: &Entries,
+    ) -> Result<(), RestoredClusterError> {
+        let Some(replica) = self.groups.get_mut(&group) else { return Ok(()) };
+        let keep = |entry: &Entry| match entry.kind() {
+            EntryKind::Normal | EntryKind::Noop => entry.clone(),
+            EntryKind::ConfChange => Entry::noop(entry.id),
+        };
+        replica.append(entries.iter().map(keep).collect())
+    }
+
+    /// Copies the state of a replica that stores it outside the log. `from` is its directory, if there is one. Skips an
+    /// incomplete state, because the server can rebuild it from the log.
+    pub(crate) fn copy_state(&self, group: GroupId, from: &Path) -> Result<(), RestoredClusterError> {
+        if self.files.open(&from.with_extension("unfinished"), OpenMode::Read).is_ok() {
+            return Ok(());
+        }
+        let to = self.path.join("states").join(format!("{}-{}", group.0, self.predecessor.free_node));
+        match self.files.list(from) {
+            Ok(_) => copy(&*self.files, from, &to).map_err(|source| failed(&to, source)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(source) => Err(failed(from, source)),
+        }
+    }
+
+    /// Copies the agreements of the server in `directory`: the commands that are skipped because they panic, and the
+    /// versions that the program must support.
+    pub(crate) fn copy_agreements(&self, directory: &Path) -> Result<(), RestoredClusterError> {
+        for name in ["skipped", "versions"] {
+            match atomic_file::read(&*self.files, &directory.join(name)) {
+                Ok(agreed) => atomic_file::write(&*self.files, &self.path.join(name), &agreed)
+                    .map_err(|source| failed(&self.path, source))?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(source) => return Err(failed(directory, source)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the commands to each group that turn its state into that of the new cluster, and writes the file
+    /// `identity`. Groups that were not added are removed from the placement table.
+    pub(crate) fn finish(mut self) -> Result<Admission, RestoredClusterError> {
+        let IdentityFile { store, created_ms: clock_ms, .. } = self.identity;
+        let Predecessor { cluster: predecessor, free_node: node } = self.predecessor;
+        let groups = runs(self.groups.keys().copied().filter(|group| *group != GroupId::MAIN));
+        if let Some(main) = self.groups.get_mut(&GroupId::MAIN) {
+            main.append_command(&SystemCommand::Supersede(Supersede {
+                predecessor,
+                node,
+                store,
+                clock_ms,
+                groups,
+            }))?;
+        }
+        for replica in self.groups.values_mut() {
+            replica.append_command(&SystemCommand::BeginEpoch(clock_ms))?;
+        }
+        self.groups.clear();
+        let member = InitialMember { address: String::new(), store, created_ms: clock_ms };
+        let admission = Admission::of_initial_member(InitialMembers::single(NodeId(node), member), store);
+        let stage = Stage::Member { admission: admission.clone(), log: Some(self.log.incarnation()) };
+        let identity = IdentityFile { stage, ..self.identity };
+        identity.write(&*self.files, &self.path).map_err(|source| failed(&self.path, source))?;
+        // Also sync the directory of the states outside the log, because no other step has made it durable.
+        let states = self.path.join("states");
+        if self.files.list(&states).is_ok() {
+            self.files.sync_directory(&states).map_err(|source| failed(&states, source))?;
+        }
+        sync_directories_above(&*self.files, &self.path).map_err(|(path, source)| failed(&path, source))?;
+        Ok(admission)
+    }
+}
+
+impl NewReplica {
+    fn append_command(&mut self, command: &SystemCommand) -> Result<(), RestoredClusterError> {
+        let id = EntryId { index: self.last.index.next(), ..self.last };
+        self.append(vec![Entry::command(id, command.encode_plain())])
+    }
+
+    fn append(&mut self, entries: Vec<Entry>) -> Result<(), RestoredClusterError> {
+        let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(()) };
+        let entries = Entries::try_from(entries).map_err(io::Error::other).map_err(StorageError::Io)?;
+        self.storage.write(&Ready { entries: vec![entries], ..ready_at(last) })?;
+        self.last = last;
+        Ok(())
+    }
+}
+
+/// Copies a file, or a directory with its content. The data are durable when this returns, but not the name of the
+/// copy.
+fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
+    const PIECE_BYTES: usize = 1 << 20;
+    if let Ok(names) = files.list(from) {
+        files.create_directories(to)?;
+        names.iter().try_for_each(|name| copy(files, &from.join(name), &to.join(name)))?;
+        return files.sync_directory(to);
+    }
+    let (source, copy) = (files.open(from, OpenMode::Read)?, files.open(to, OpenMode::CreateNew)?);
+    let (size, mut offset) = (source.size()?, 0);
+    while offset < size {
+        let length = usize::try_from(size - offset).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
+        let mut piece = vec![0; length];
+        source.read_exact_at(&mut piece, offset)?;
+        copy.write_all_at(&piece, offset)?;
+        offset += length as u64;
+    }
+    copy.sync_all()
+}
+
+/// Returns a write after which the log ends at `last`. Everything is committed, because the only replica is a majority.
+fn ready_at(last: EntryId) -> Ready {
+    let hard_state = HardState { term: last.term, commit: last.index, ..HardState::default() };
+    Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() }
+}
+
+/// Converts ascending ids into ranges.
+fn runs(groups: impl Iterator<Item = GroupId>) -> Vec<(GroupId, GroupId)> {
+    let mut runs: Vec<(GroupId, GroupId)> = Vec::new();
+    for group in groups {
+        match runs.last_mut() {
+            Some((_, last)) if last.0 + 1 == group.0 => *last = group,
+            _ => runs.push((group, group)),
+        }
+    }
+    runs
+}
+
+fn failed(path: &Path, source: io::Error) -> RestoredClusterError {
+    RestoredClusterError::Directory { path: path.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,52 @@
+//! Tests of the directory of a successor's first server.
+
+use super::*;
+use crate::{
+    consensus::{ChangeStep, ConfChange, LogIndex, Proposal, Storage as _, Term},
+    data_dir::{example, write_initial_snapshot},
+    storage::LocalFileSystem,
+};
+
+const GROUP: GroupId = GroupId(1);
+
+fn change(id: EntryId) -> Entry {
+    let data = ConfChange::single(ChangeStep::AddVoter(NodeId(9))).to_data();
+    Proposal { kind: EntryKind::ConfChange, ..Proposal::command(data) }.into_entry(id)
+}
+
+#[test]
+fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("new");
+    let (initial, cluster) = example(3, "orders");
+    let predecessor = Predecessor { cluster: 7, free_node: cluster.directory.free_node() };
+    let begin = || RestoredCluster::begin(Arc::new(LocalFileSystem), &path, predecessor);
+    let (mut successor, last) = (begin().unwrap(), EntryId::new(3, 40));
+    assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
+    successor
+        .add_group(
+            GroupId::MAIN,
+            last,
+            Box::new(move |output| write_initial_snapshot(Some(&initial), output)),
+        )
+        .unwrap();
+    successor.add_group(GROUP, last, Box::new(|output| output.write_all(b"state"))).unwrap();
+    let ids = [EntryId::new(3, 41), EntryId::new(5, 42)];
+    let entries = vec![change(ids[0]), Entry::command(ids[1], "command")];
+    successor.add_entries(GROUP, &Entries::try_from(entries).unwrap()).unwrap();
+    let admission = successor.finish().unwrap();
+    assert_eq!(admission.node(), NodeId(4), "the predecessor had three servers");
+    assert_ne!(admission.initial.cluster(), 7);
+
+    let log = DiskLog::open(path.join("log"), DiskOptions::default(), logging::discard()).unwrap();
+    let only = Membership::of_voters([NodeId(4)]);
+    for (group, last) in [(GroupId::MAIN, EntryId::new(3, 42)), (GROUP, EntryId::new(5, 43))] {
+        let reader = log.group(group, NodeId(4), Membership::default()).unwrap().reader();
+        assert_eq!(reader.initial_state().unwrap().membership, only);
+        assert_eq!(reader.hard_state().commit, last.index);
+        let entries = reader.entries(LogIndex(41), last.index, usize::MAX).unwrap();
+        assert!(entries.iter().all(|entry| entry.kind() != EntryKind::ConfChange));
+        let end = entries.last().unwrap();
+        assert_eq!((end.id, end.id.term > Term::ZERO), (last, true));
+    }
+}

@@ -1,0 +1,109 @@
+//! The servers with which a cluster began, and what a server must know to start as a member.
+
+use std::collections::BTreeMap;
+
+use blake2::{Blake2s256, Digest as _};
+use serde::{Deserialize, Serialize};
+
+use super::codec;
+use crate::consensus::{Membership, NodeId};
+
+/// One of the servers with which a cluster begins.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct InitialMember {
+    /// The address at which the others reach it.
+    pub(crate) address: String,
+    /// The random number that was chosen when its directory was first used.
+    pub(crate) store: u64,
+    /// When the directory was first used, in milliseconds since 1970.
+    pub(crate) created_ms: u64,
+}
+
+/// All servers with which a cluster begins. They determine the id of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct InitialMembers {
+    /// The node id of the first member. It is 1, except in a restored cluster, whose server must not be mistaken for one
+    /// of the old cluster.
+    first_node: u64,
+    /// Sorted by their addresses.
+    members: Vec<InitialMember>,
+}
+
+impl InitialMembers {
+    /// Sorts the members. Returns `None` if two have the same address, or if there are none.
+    pub(crate) fn new(members: impl IntoIterator<Item = InitialMember>) -> Option<Self> {
+        let mut members: Vec<_> = members.into_iter().collect();
+        members.sort_by(|one, other| one.address.cmp(&other.address));
+        let are_different = members.windows(2).all(|pair| pair[0].address != pair[1].address);
+        (are_different && !members.is_empty()).then_some(Self { first_node: 1, members })
+    }
+
+    /// Returns the only member of a restored cluster, which has the id `node`.
+    pub(crate) fn single(node: NodeId, member: InitialMember) -> Self {
+        Self { first_node: node.0, members: vec![member] }
+    }
+
+    /// Returns the id of the cluster.
+    pub(crate) fn cluster(&self) -> u64 {
+        let hash: [u8; 32] = Blake2s256::digest(codec::encode(self)).into();
+        let first = hash.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        // 0 means that there is no cluster.
+        first.max(1)
+    }
+
+    /// Returns the members with their node ids.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (NodeId, &InitialMember)> {
+        (0..).map(|offset| NodeId(self.first_node.saturating_add(offset))).zip(&self.members)
+    }
+
+    /// Returns the addresses of the members, in ascending order.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.members.iter().map(|member| &member.address)
+    }
+
+    /// Returns the membership with which the main group begins.
+    pub(crate) fn membership(&self) -> Membership {
+        Membership::of_voters(self.nodes().map(|(node, _)| node))
+    }
+
+    /// Returns the epoch with which the main group's fencing tokens begin: the time at which the cluster was created.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.members.iter().map(|member| member.created_ms).max().unwrap_or_default()
+    }
+
+    /// Returns the node id of the server with this store.
+    pub(crate) fn node_of(&self, store: u64) -> Option<NodeId> {
+        self.nodes().find(|(_, member)| member.store == store).map(|(node, _)| node)
+    }
+
+    /// Returns the member at this address.
+    pub(crate) fn at(&self, address: &str) -> Option<&InitialMember> {
+        self.members.iter().find(|member| member.address == address)
+    }
+}
+
+/// The information with which a server starts as a member of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Admission {
+    pub(crate) node: u64,
+    pub(crate) initial_members: InitialMembers,
+    /// The current addresses of the servers, by their node ids.
+    pub(crate) addresses: BTreeMap<u64, String>,
+}
+
+impl Admission {
+    /// Returns the information for the initial member with this store.
+    pub(crate) fn of_initial_member(initial_members: InitialMembers, store: u64) -> Self {
+        let addresses = initial_members.nodes().map(|(node, member)| (node.0, member.address.clone()));
+        let node = initial_members.node_of(store).map_or(0, |node| node.0);
+        Self { node, addresses: addresses.collect(), initial_members }
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        NodeId(self.node)
+    }
+
+    pub(crate) fn cluster(&self) -> u64 {
+        self.initial_members.cluster()
+    }
+}

@@ -1,0 +1,104 @@
+//! Tests of the table of members: the ids of servers, and their states.
+
+use super::*;
+
+fn table() -> MemberTable {
+    let founder = |number: u64| InitialMember {
+        address: format!("s{number}:1"),
+        store: number,
+        created_ms: 50 + number,
+    };
+    MemberTable::new(&InitialMembers::new((1..=3).map(founder)).unwrap())
+}
+
+fn register(table: &mut MemberTable, address: &str, store: u64, takes_over: bool) -> MemberReply {
+    table.apply(MemberChange::Register(NewMember { address: address.to_owned(), store, takes_over }))
+}
+
+fn in_state(table: &MemberTable, state: MemberState) -> Vec<u64> {
+    table.in_state(state).map(|node| node.0).collect()
+}
+
+#[test]
+fn a_new_member_gets_a_new_id_and_the_same_one_each_time_it_asks() {
+    let mut table = table();
+    for _ in 0..2 {
+        assert_eq!(register(&mut table, "s4:1", 40, false), MemberReply::Registered { node: 4 });
+    }
+    assert_eq!(in_state(&table, MemberState::Joining), [4]);
+    table.apply(MemberChange::Admit(4));
+    assert_eq!(in_state(&table, MemberState::Voter), [1, 2, 3, 4]);
+    table.apply(MemberChange::Forget(4));
+    assert_eq!(register(&mut table, "s4:1", 40, false), MemberReply::WasRemoved { node: 4 });
+    assert_eq!(
+        register(&mut table, "s4:1", 41, false),
+        MemberReply::Registered { node: 5 },
+        "an id is given once"
+    );
+}
+
+#[test]
+fn a_server_that_has_moved_keeps_its_id_and_cannot_move_to_another_one() {
+    let mut table = table();
+    assert_eq!(register(&mut table, "s9:1", 2, false), MemberReply::Registered { node: 2 });
+    assert_eq!((table.node_at("s9:1"), table.node_at("s2:1")), (Some(NodeId(2)), None));
+    for takes_over in [false, true] {
+        assert_eq!(register(&mut table, "s3:1", 2, takes_over), MemberReply::AddressTaken { by: 3 });
+    }
+}
+
+#[test]
+fn an_emptied_server_takes_the_place_of_the_one_at_its_address_only_if_it_is_told_to() {
+    let mut table = table();
+    assert_eq!(register(&mut table, "s3:1", 30, false), MemberReply::AddressTaken { by: 3 });
+    for _ in 0..2 {
+        assert_eq!(register(&mut table, "s3:1", 30, true), MemberReply::Registered { node: 4 });
+    }
+    assert_eq!(table.node_at("s3:1"), Some(NodeId(4)), "nobody calls it under its old id");
+    assert_eq!(in_state(&table, MemberState::Leaving), [3]);
+    // The server's directory is emptied once more, before the server has become a member.
+    assert_eq!(register(&mut table, "s3:1", 31, true), MemberReply::Registered { node: 5 });
+    assert_eq!(in_state(&table, MemberState::Leaving), [3, 4]);
+    table.apply(MemberChange::Forget(3));
+    assert_eq!(table.removed().collect::<Vec<_>>(), [NodeId(3)]);
+}
+
+#[test]
+fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() {
+    let mut table = table();
+    for _ in 0..2 {
+        assert_eq!(table.apply(MemberChange::Dismiss(2)), MemberReply::Done);
+        assert_eq!(in_state(&table, MemberState::Leaving), [2]);
+    }
+    assert!(table.get(NodeId(2)).is_some(), "its vote may be needed to remove it");
+    table.apply(MemberChange::Admit(2));
+    assert_eq!(in_state(&table, MemberState::Leaving), [2], "a late command does not bring it back");
+    table.apply(MemberChange::Forget(2));
+    assert_eq!(
+        table.apply(MemberChange::Dismiss(2)),
+        MemberReply::Done,
+        "who asks again is told that it is done"
+    );
+}
+
+#[test]
+fn the_last_member_cannot_leave() {
+    let mut table = table();
+    assert_eq!(table.apply(MemberChange::Dismiss(9)), MemberReply::NotListed);
+    table.apply(MemberChange::Dismiss(1));
+    table.apply(MemberChange::Dismiss(2));
+    register(&mut table, "s4:1", 40, false);
+    assert_eq!(table.apply(MemberChange::Dismiss(3)), MemberReply::LastMember);
+    assert_eq!(register(&mut table, "s3:1", 30, true), MemberReply::AddressTaken { by: 3 });
+}
+
+#[test]
+fn a_join_can_be_cancelled_only_until_it_is_complete() {
+    let mut table = table();
+    register(&mut table, "s4:1", 40, false);
+    register(&mut table, "s5:1", 50, false);
+    table.apply(MemberChange::Admit(4));
+    table.apply(MemberChange::CancelJoin(4));
+    table.apply(MemberChange::CancelJoin(5));
+    assert_eq!(in_state(&table, MemberState::Leaving), [5]);
+}

@@ -1,0 +1,306 @@
+//! The placement table: which groups exist, and which servers have their replicas.
+//!
+//! Each group gets an id that is never used again, even if a group is removed and created again with the same name. So a
+//! server that was down meanwhile cannot mistake the data of the old group for those of the new one.
+//!
+//! Moving a replica only changes the desired members. Until the group's leader reports that it has
+//! [finished](GroupChange::Settle), the replicas that are being removed stay in the table ([`Placement::leaving`]),
+//! because the group may still need them. A server deletes its replica when the table no longer lists it.
+//!
+//! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers that leave,
+//! and gives new replicas to groups that have too few.
+
+mod group;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::group::Placement;
+use super::system::Supersede;
+use crate::{
+    consensus::NodeId,
+    group::{GroupId, replica_on, server_of},
+};
+
+/// All groups of a cluster except the main group.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(from = "StoredTable")]
+pub(crate) struct PlacementTable {
+    /// The id of the group that was created last. Ids are never used again.
+    last: u32,
+    /// The epoch of that group's fencing tokens. Each new group gets a greater epoch than all groups before it.
+    epoch: u64,
+    groups: BTreeMap<GroupId, Placement>,
+    /// The ids of the groups, by their names.
+    #[serde(skip)]
+    names: BTreeMap<String, GroupId>,
+    /// The groups that do not have their desired members yet.
+    #[serde(skip)]
+    unsettled: BTreeSet<GroupId>,
+    /// The number of replicas on each server.
+    #[serde(skip)]
+    loads: BTreeMap<u64, usize>,
+}
+
+/// The part of the table that snapshots contain. The other fields are computed from it.
+#[derive(Deserialize)]
+struct StoredTable {
+    last: u32,
+    epoch: u64,
+    groups: BTreeMap<GroupId, Placement>,
+}
+
+/// A command that changes the placement table. Repeating a command has no effect. Servers are given by their node ids.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum GroupChange {
+    /// Creates a group, unless one with this name exists. If `servers` is empty, the placement table chooses the servers.
+    Create { name: String, servers: Vec<u64>, clock_ms: u64 },
+    /// Removes the group with this id.
+    Remove(GroupId),
+    /// Moves a replica from `old` to `new`.
+    Replace { group: GroupId, old: u64, new: u64 },
+    /// Reports that the group has the desired members of this [generation](Placement::generation). Its leader sends this.
+    Settle { group: GroupId, generation: u64 },
+}
+
+/// The result of a [`GroupChange`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum GroupReply {
+    /// The change has been made, by this command or by an earlier one.
+    Done,
+    /// The group with this name has this id.
+    Is(GroupId),
+    /// There is no such group. It may have been removed.
+    NoGroup,
+    /// No member of the cluster has this node id.
+    NoServer(u64),
+    /// The group has no replica on this server.
+    NoReplica(u64),
+    /// The group already has a replica on this server.
+    HasReplica(u64),
+    /// No id is left.
+    Full,
+}
+
+/// Returns the default number of replicas of a group. More than five replicas only make a group slower, and an even
+/// number tolerates no more failures than the odd number below it.
+const fn replicas_for(servers: usize) -> usize {
+    match servers {
+        0..=2 => servers,
+        3..=4 => 3,
+        _ => 5,
+    }
+}
+
+/// The number of ids that are skipped when a restored cluster continues with this state. It must
+/// be greater than the number of groups that were created after this state, because clients may still know their ids.
+const RESTORE_GAP: u32 = 1 << 20;
+
+impl PlacementTable {
+    /// Returns all groups in the order of their ids.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
+        self.groups.iter().map(|(group, placement)| (*group, placement))
+    }
+
+    /// Returns the group with this id.
+    pub(crate) fn group(&self, group: GroupId) -> Option<&Placement> {
+        self.groups.get(&group)
+    }
+
+    /// Returns the id of the group with this name.
+    pub(crate) fn find(&self, name: &str) -> Option<GroupId> {
+        self.names.get(name).copied()
+    }
+
+    /// Returns whether the group was created and removed again. Returns `false` for a group that this server does not
+    /// know yet.
+    pub(crate) fn was_removed(&self, group: GroupId) -> bool {
+        (1..=self.last).contains(&group.0) && !self.groups.contains_key(&group)
+    }
+
+    /// Returns the latest replica of the group that has left this server. `None` if there was none.
+    pub(crate) fn last_replica_on(&self, group: GroupId, server: NodeId) -> Option<NodeId> {
+        match self.group(group) {
+            Some(placement) => placement.last_departed(server),
+            // After a group was removed, none of its replicas may start again.
+            None => self.was_removed(group).then(|| replica_on(server, u32::MAX)),
+        }
+    }
+
+    /// The groups that do not have their desired members yet.
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
+        self.unsettled.iter().filter_map(|group| Some((*group, self.groups.get(group)?)))
+    }
+
+    /// Returns whether a group has a replica on the server, or needs one there until its members have changed.
+    pub(crate) fn has_replicas_on(&self, server: NodeId) -> bool {
+        self.loads.contains_key(&server.0)
+    }
+
+    /// Describes the groups that have replicas on the server, or need them until their members have changed. `None` if
+    /// there are none.
+    pub(crate) fn why_needed(&self, server: NodeId) -> Option<String> {
+        let count = self.loads.get(&server.0)?;
+        let mut names = self.groups().filter(|(_, placement)| placement.replica_on(server).is_some());
+        let name = names.next().map(|(_, placement)| &placement.name[..]).unwrap_or_default();
+        Some(format!(
+            "{count} groups still have replicas on {server}, among them {name}: check that their other replicas are \
+            running, and that the programs on the other servers start these groups. A group that has lost its \
+            replicas can only be removed"
+        ))
+    }
+
+    /// Applies a command. `servers` are the members of the cluster that are not being removed. Returns the reply, and
+    /// the group that has changed.
+    pub(crate) fn apply(
+        &mut self,
+        change: GroupChange,
+        servers: &BTreeSet<u64>,
+    ) -> (GroupReply, Option<GroupId>) {
+        match change {
+            GroupChange::Create { name, servers: on, clock_ms } => self.create(name, &on, clock_ms, servers),
+            GroupChange::Remove(group) if self.take(group).is_some() => (GroupReply::Done, Some(group)),
+            GroupChange::Remove(_) => (GroupReply::Done, None),
+            GroupChange::Replace { group, old, new } => {
+                let reply = self.replace(group, old, new, servers);
+                (reply, Some(group).filter(|_| reply == GroupReply::Done))
+            }
+            GroupChange::Settle { group, generation } => {
+                let Some(mut placement) = self.take(group) else { return (GroupReply::NoGroup, None) };
+                placement.settle(generation);
+                self.put(group, placement);
+                (GroupReply::Done, Some(group))
+            }
+        }
+    }
+
+    fn create(
+        &mut self,
+        name: String,
+        on: &[u64],
+        clock_ms: u64,
+        servers: &BTreeSet<u64>,
+    ) -> (GroupReply, Option<GroupId>) {
+        if let Some(group) = self.find(&name) {
+            return (GroupReply::Is(group), None);
+        }
+        if let Some(unknown) = on.iter().find(|server| !servers.contains(server)) {
+            return (GroupReply::NoServer(*unknown), None);
+        }
+        let Some(last) = self.last.checked_add(1) else { return (GroupReply::Full, None) };
+        let mut placement = Placement::new(name, on, clock_ms.max(self.epoch.saturating_add(1)));
+        self.fill(&mut placement, servers);
+        placement.begin();
+        (self.last, self.epoch) = (last, placement.epoch);
+        self.put(GroupId(last), placement);
+        (GroupReply::Is(GroupId(last)), Some(GroupId(last)))
+    }
+
+    fn replace(&mut self, group: GroupId, old: u64, new: u64, servers: &BTreeSet<u64>) -> GroupReply {
+        let Some(placement) = self.groups.get(&group) else { return GroupReply::NoGroup };
+        let has = |server| placement.members.iter().any(|node| server_of(*node).0 == server);
+        match (has(old), has(new)) {
+            // An earlier command has already done it.
+            (false, true) => return GroupReply::Done,
+            (false, false) => return GroupReply::NoReplica(old),
+            (true, true) => return GroupReply::HasReplica(new),
+            (true, false) if !servers.contains(&new) => return GroupReply::NoServer(new),
+            (true, false) => {}
+        }
+        if let Some(mut placement) = self.take(group) {
+            placement.dismiss(|server| server == old);
+            placement.admit(new);
+            self.put(group, placement);
+        }
+        GroupReply::Done
+    }
+
+    /// Adapts the groups to a change of the cluster's members. Moves replicas away from all servers that are not in
+    /// `servers`, and adds replicas to groups that have too few. Returns the groups that have changed.
+    pub(crate) fn adapt(&mut self, servers: &BTreeSet<u64>) -> Vec<GroupId> {
+        let lacks = |placement: &Placement| {
+            placement.members.len() < placement.replica_count(servers.len())
+                || placement.members.iter().any(|node| !servers.contains(&server_of(*node).0))
+        };
+        let changed: Vec<_> =
+            self.groups().filter(|(_, placement)| lacks(placement)).map(|(group, _)| group).collect();
+        for group in &changed {
+            if let Some(mut placement) = self.take(*group) {
+                placement.dismiss(|server| !servers.contains(&server));
+                self.fill(&mut placement, servers);
+                self.put(*group, placement);
+            }
+        }
+        changed
+    }
+
+    /// Prepares the state for a restored cluster. The groups in `command` continue with one
+    /// replica each, and the others are removed. Returns all groups that existed before.
+    pub(super) fn supersede(&mut self, command: &Supersede) -> Vec<GroupId> {
+        let Supersede { node, clock_ms, groups, .. } = command;
+        let before: Vec<_> = self.groups.keys().copied().collect();
+        for group in &before {
+            let goes_on = groups.iter().any(|(first, last)| (first..=last).contains(&group));
+            if let Some(mut placement) = self.take(*group)
+                && goes_on
+            {
+                placement.begin_again_on(*node);
+                self.put(*group, placement);
+            }
+        }
+        self.epoch = self.epoch.saturating_add(1).max(*clock_ms);
+        // Clients may know the ids of groups whose creation is lost.
+        self.last = self.last.saturating_add(RESTORE_GAP);
+        before
+    }
+
+    /// Adds replicas until the group has enough. Chooses the servers with the fewest replicas first.
+    fn fill(&self, placement: &mut Placement, servers: &BTreeSet<u64>) {
+        while placement.members.len() < placement.replica_count(servers.len()) {
+            let has = |server: u64| placement.members.iter().any(|node| server_of(*node).0 == server);
+            let free = servers.iter().copied().filter(|server| !has(*server));
+            let load = |server: &u64| self.loads.get(server).copied().unwrap_or_default();
+            let Some(server) = free.min_by_key(load) else { return };
+            placement.admit(server);
+        }
+    }
+
+    /// Removes a placement so that it can be changed, and updates the fields that are computed from the placements.
+    fn take(&mut self, group: GroupId) -> Option<Placement> {
+        let placement = self.groups.remove(&group)?;
+        self.names.remove(&placement.name);
+        self.unsettled.remove(&group);
+        for node in placement.replicas() {
+            let server = server_of(node).0;
+            let load = self.loads.remove(&server).unwrap_or_default();
+            if load > 1 {
+                self.loads.insert(server, load - 1);
+            }
+        }
+        Some(placement)
+    }
+
+    fn put(&mut self, group: GroupId, placement: Placement) {
+        self.names.insert(placement.name.clone(), group);
+        if !placement.is_settled {
+            self.unsettled.insert(group);
+        }
+        for node in placement.replicas() {
+            *self.loads.entry(server_of(node).0).or_default() += 1;
+        }
+        self.groups.insert(group, placement);
+    }
+}
+
+impl From<StoredTable> for PlacementTable {
+    fn from(StoredTable { last, epoch, groups }: StoredTable) -> Self {
+        let mut table = Self { last, epoch, ..Self::default() };
+        for (group, placement) in groups {
+            table.put(group, placement);
+        }
+        table
+    }
+}

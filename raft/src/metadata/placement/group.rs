@@ -1,0 +1,142 @@
+//! The placement of one group.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::replicas_for;
+use crate::{
+    consensus::{Membership, NodeId},
+    group::{replica_on, server_of},
+};
+
+/// A group in the placement table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Placement {
+    pub(crate) name: String,
+    /// The epoch of the group's fencing tokens.
+    pub(crate) epoch: u64,
+    /// The desired number of replicas, if the application has chosen the servers. Otherwise the number depends on that
+    /// of the servers.
+    replica_count: Option<u32>,
+    /// The initial members of the group. Each replica starts with these, and gets later changes from the log.
+    initial_members: Vec<NodeId>,
+    /// The desired members. They are sorted, so that they can be compared.
+    pub(crate) members: Vec<NodeId>,
+    /// Replicas that are being removed. The group may still need them until its membership has changed.
+    pub(crate) leaving: Vec<NodeId>,
+    /// The number of replicas that have left each server, by the server's node id. It is part of the id of the next
+    /// replica there, so that each replica gets a new id.
+    departed: BTreeMap<u64, u32>,
+    /// Counts the changes of the desired members. A leader that reports an earlier generation completes nothing, even if
+    /// that had the same members: another leader may have changed the membership in between.
+    pub(crate) generation: u64,
+    /// Whether the group has its desired members.
+    pub(crate) is_settled: bool,
+}
+
+impl Placement {
+    /// Returns the placement of a new group with replicas on these servers. If `on` is empty, the placement table chooses the
+    /// servers later.
+    pub(super) fn new(name: String, on: &[u64], epoch: u64) -> Self {
+        let mut placement = Self {
+            name,
+            epoch,
+            replica_count: None,
+            initial_members: Vec::new(),
+            members: Vec::new(),
+            leaving: Vec::new(),
+            departed: BTreeMap::new(),
+            generation: 0,
+            is_settled: true,
+        };
+        on.iter().for_each(|server| placement.admit(*server));
+        placement.replica_count =
+            u32::try_from(placement.members.len()).ok().filter(|replica_count| *replica_count > 0);
+        placement
+    }
+
+    /// Completes the creation of the group.
+    pub(super) fn begin(&mut self) {
+        self.initial_members.clone_from(&self.members);
+        self.is_settled = true;
+    }
+
+    /// Continues the group in a restored cluster, with a single replica on this server. The server has a new id, so it
+    /// never had a replica of the group.
+    pub(super) fn begin_again_on(&mut self, server: u64) {
+        self.members = vec![replica_on(NodeId(server), 0)];
+        self.leaving.clear();
+        self.departed.clear();
+        self.begin();
+    }
+
+    /// Returns the desired number of replicas in a cluster with this number of servers.
+    pub(super) fn replica_count(&self, servers: usize) -> usize {
+        self.replica_count.map_or(replicas_for(servers), |replica_count| servers.min(replica_count as usize))
+    }
+
+    /// Returns the members with which the group began.
+    pub(crate) fn initial_members(&self) -> Membership {
+        Membership::of_voters(self.initial_members.iter().copied())
+    }
+
+    /// Returns all replicas that the group may have, including those that are being removed.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.members.iter().chain(&self.leaving).copied()
+    }
+
+    /// Returns the replica on this server.
+    pub(crate) fn replica_on(&self, server: NodeId) -> Option<NodeId> {
+        self.replicas().find(|node| server_of(*node) == server)
+    }
+
+    /// Returns the latest replica that has left this server.
+    pub(super) fn last_departed(&self, server: NodeId) -> Option<NodeId> {
+        let departed = self.departed.get(&server.0)?;
+        Some(replica_on(server, departed.saturating_sub(1)))
+    }
+
+    /// Adds a replica on this server to the desired members.
+    pub(super) fn admit(&mut self, server: u64) {
+        if self.members.iter().any(|node| server_of(*node).0 == server) {
+            return;
+        }
+        let node = match self.leaving.iter().position(|node| server_of(*node).0 == server) {
+            // This replica was not deleted yet, so it still knows its votes and its log, and can keep its id.
+            Some(place) => self.leaving.remove(place),
+            None => replica_on(NodeId(server), self.departed.get(&server).copied().unwrap_or_default()),
+        };
+        self.members.push(node);
+        self.members.sort_unstable();
+        self.unsettle();
+    }
+
+    /// Removes the replicas on the servers for which `going` returns true from the desired members.
+    pub(super) fn dismiss(&mut self, going: impl Fn(u64) -> bool) {
+        let (leaving, staying): (Vec<_>, Vec<_>) =
+            self.members.iter().partition(|node| going(server_of(**node).0));
+        self.members = staying;
+        if !leaving.is_empty() {
+            self.leaving.extend(leaving);
+            self.unsettle();
+        }
+    }
+
+    fn unsettle(&mut self) {
+        (self.generation, self.is_settled) = (self.generation + 1, false);
+    }
+
+    /// Records that the group has the desired members of this generation. If that is the latest one, the replicas in
+    /// `leaving` are no longer needed.
+    pub(super) fn settle(&mut self, generation: u64) {
+        if generation != self.generation {
+            return;
+        }
+        for node in std::mem::take(&mut self.leaving) {
+            let departed = self.departed.entry(server_of(node).0).or_default();
+            *departed = departed.saturating_add(1);
+        }
+        self.is_settled = true;
+    }
+}

@@ -1,0 +1,35 @@
+//! The operations that an operator can request.
+
+use serde::{Deserialize, Serialize};
+
+use crate::group::GroupId;
+
+/// An operation on the cluster. It is safe to repeat each of them.
+///
+/// Members and groups are given by their ids, because another one could get the same address or name before a repetition.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum AdminRequest {
+    /// Adds the server at this address, which must be waiting to be added.
+    AddServer(String),
+    RemoveServer(u64),
+    /// Adds the server at the address `new`, and then removes `old`.
+    ReplaceServer {
+        old: u64,
+        new: String,
+    },
+    /// Transfers the leadership of a group to its replica on this server.
+    TransferLeader {
+        group: GroupId,
+        to: u64,
+    },
+    /// Moves a replica of a named group from one server to another.
+    MoveReplica {
+        group: GroupId,
+        old: u64,
+        new: u64,
+    },
+    /// Removes a named group, and deletes its state.
+    RemoveGroup(GroupId),
+    /// Transfers the leadership of groups until all servers lead about the same number.
+    BalanceLeaders,
+}

@@ -1,0 +1,181 @@
+//! The requests that every group serves, and the parts of their responses.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Request;
+use crate::{
+    group::GroupId,
+    metadata::{SystemReply, codec},
+    runtime::{Consistency, Refusal, RefusalReason},
+    sessions::StoredResponse,
+    state_machine::RestoreError,
+};
+
+/// A request to a group.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum GroupRequest {
+    /// Proposes a [`SessionCommand`](crate::sessions::SessionCommand). Answered by
+    /// [`Applied`](super::Response::Applied).
+    Propose(Bytes),
+    /// Reads the state. Answered by [`Read`](super::Response::Read).
+    Read { read: Read, consistency: Consistency },
+    /// Asks where the group runs. Every member of the cluster responds at once, with a [`Routing`].
+    Routing,
+    /// Transfers the group's leadership to this node. Only the leader can do this.
+    TransferLeader { to: u64 },
+    /// Returns a [`ReplicaReport`](super::ReplicaReport).
+    Report,
+}
+
+/// The kinds of reads.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Read {
+    /// Returns the reply to a read-only command.
+    Query(Bytes),
+    /// Like `Query`, but waits until the reply differs from `seen`, at most for [`Read::WATCH_TIMEOUT`].
+    Watch { command: Bytes, seen: Bytes },
+    /// Returns the whole state.
+    State,
+}
+
+/// The result of a [`Read`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum ReadResult {
+    /// The encoded reply or state.
+    Value(Bytes),
+    /// The reply is still the one that the client has seen.
+    Unchanged,
+    /// The state does not answer this command without changing.
+    NotReadOnly,
+    /// The server's program does not know the command.
+    UnknownCommand,
+    /// Repeating the read does not help. The text says what to do.
+    Failed(String),
+}
+
+/// The reply of a group's state machine to a command. Sessions store it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    /// The encoded reply of the user's state.
+    User(Bytes),
+    System(SystemReply),
+    /// The servers have skipped the command, because it makes them panic.
+    Skipped,
+    /// The command was applied, but its reply cannot be encoded or sent, for this reason.
+    NotEncoded(String),
+}
+
+/// What a server knows about where a group runs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Routing {
+    /// The addresses of all servers of the cluster.
+    pub(crate) members: Vec<String>,
+    /// Whether `members` is at least as new as the start of the responding server. Otherwise it is what that server knew
+    /// when it was stopped.
+    pub(crate) is_current: bool,
+    /// The addresses of the servers with a replica of the group.
+    pub(crate) replicas: Vec<String>,
+    /// The address of the server that leads the group.
+    pub(crate) leader: Option<String>,
+    /// Whether the responding server runs a replica.
+    pub(crate) has_replica: bool,
+    /// Whether that replica leads. A client that uses a proxy cannot tell this from the addresses.
+    pub(crate) leads: bool,
+}
+
+/// The encoded form of the [`RefusalReason`]s of commands and reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Reason {
+    NoLeader,
+    NotLeader,
+    TooLarge {
+        size: u64,
+        max: u64,
+    },
+    UnknownCommand,
+    Busy,
+    StorageFull,
+    TransferringLeadership,
+    Overwritten,
+    RefusedByLeader,
+    ReadTimeout,
+    Stopped,
+    VersionPending,
+    GroupRemoved,
+    /// The server runs no replica of the group.
+    NoReplica,
+}
+
+impl GroupRequest {
+    /// Returns the request to a server that passes this one to `group`.
+    pub(crate) fn to(self, group: GroupId) -> Request {
+        Request::Group { group, request: self }
+    }
+}
+
+impl Read {
+    /// How long a watch waits for a change. After that the client asks again, so that a leader confirms that the server is
+    /// not cut off from the others.
+    pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+}
+
+impl StoredResponse for Reply {
+    fn encode(&self, out: &mut Vec<u8>) {
+        codec::append(self, out);
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
+        codec::decode(&bytes).map_err(RestoreError::new)
+    }
+}
+
+impl From<RefusalReason> for Reason {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other reasons do not occur for commands and queries"
+    )]
+    fn from(reason: RefusalReason) -> Self {
+        match reason {
+            RefusalReason::NoLeader => Self::NoLeader,
+            RefusalReason::NotLeader => Self::NotLeader,
+            RefusalReason::TooLarge { size, max } => Self::TooLarge { size: size as u64, max: max as u64 },
+            RefusalReason::UnknownCommand => Self::UnknownCommand,
+            RefusalReason::Busy => Self::Busy,
+            RefusalReason::StorageFull => Self::StorageFull,
+            RefusalReason::TransferringLeadership => Self::TransferringLeadership,
+            RefusalReason::Overwritten => Self::Overwritten,
+            RefusalReason::ReadTimeout => Self::ReadTimeout,
+            RefusalReason::Stopped => Self::Stopped,
+            RefusalReason::VersionPending => Self::VersionPending,
+            RefusalReason::GroupRemoved => Self::GroupRemoved,
+            _ => Self::RefusedByLeader,
+        }
+    }
+}
+
+impl From<Reason> for Refusal {
+    fn from(reason: Reason) -> Self {
+        let number = |number| usize::try_from(number).unwrap_or(usize::MAX);
+        let reason = match reason {
+            Reason::NoLeader | Reason::NoReplica => RefusalReason::NoLeader,
+            Reason::NotLeader => RefusalReason::NotLeader,
+            Reason::TooLarge { size, max } => {
+                RefusalReason::TooLarge { size: number(size), max: number(max) }
+            }
+            Reason::UnknownCommand => RefusalReason::UnknownCommand,
+            Reason::Busy => RefusalReason::Busy,
+            Reason::StorageFull => RefusalReason::StorageFull,
+            Reason::TransferringLeadership => RefusalReason::TransferringLeadership,
+            Reason::Overwritten => RefusalReason::Overwritten,
+            Reason::RefusedByLeader => RefusalReason::RefusedByLeader,
+            Reason::ReadTimeout => RefusalReason::ReadTimeout,
+            Reason::Stopped => RefusalReason::Stopped,
+            Reason::VersionPending => RefusalReason::VersionPending,
+            Reason::GroupRemoved => RefusalReason::GroupRemoved,
+        };
+        Self { reason, leader: None }
+    }
+}

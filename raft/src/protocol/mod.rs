@@ -1,0 +1,195 @@
+//! The requests that clients and other servers send to a server, and its responses: see `docs/wire-format.md`.
+//!
+//! This module contains only data. The values are [encoded](codec) with postcard, so add new variants at the end.
+
+mod admin;
+mod group;
+mod report;
+mod startup;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+pub use self::report::{
+    DiskReport, EventReport, GroupOverview, GroupsReport, ReplicaReport, ServerLoad, ServerReport,
+};
+pub(crate) use self::{
+    admin::AdminRequest,
+    group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
+    report::{hexadecimal, to_json},
+    startup::{BootstrapState, SkipVote, SpareVote, VersionSupport},
+};
+use crate::{
+    group::GroupId,
+    metadata::{Admission, NewMember, codec},
+    sessions::SessionResponse,
+};
+
+/// A request to a server.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// A request to a group, which may be the main group.
+    Group { group: GroupId, request: GroupRequest },
+    /// Looks up the group with this name. Answered by [`Response::Group`].
+    ///
+    /// If there is none, the response is [`Response::NoGroup`], and the caller asks another server or waits until the group
+    /// is created. With `must_exist`, only a server with a leader responds, and the request fails in that case.
+    FindGroup { name: String, must_exist: bool },
+    /// Looks up the server with this address or this id, such as `n3`. Answered by [`Response::Server`].
+    FindServer(String),
+    /// Returns a [`ServerReport`]. Answered by [`Response::Report`].
+    Report,
+    /// Returns the groups with greater ids than `after`, at most a thousand. Answered by [`Response::Report`] with a
+    /// list of [`GroupOverview`]s.
+    ListGroups { after: GroupId },
+    /// Returns the named groups that the server leads. Answered by [`Response::LedGroups`].
+    LedGroups,
+    /// Begins an operation, or asks for its progress. Answered by [`Response::Done`] or [`Response::InProgress`]. The
+    /// caller chooses a random `id` for each operation, so that the server can distinguish it from an earlier one of the
+    /// same kind.
+    Admin { id: u64, request: AdminRequest },
+    /// Begins a backup of this group, or of the whole cluster. Answered by [`Response::Download`].
+    Backup { group: Option<GroupId> },
+    /// Fetches the next chunk of a download, or the same one again. The first chunk has the number 1. Answered by
+    /// [`Response::Chunk`].
+    FetchChunk { download: u64, chunk: u64 },
+    /// Exchanges the states in the bootstrap of a cluster, and the times of the clocks. `from` is the address of the
+    /// server that sends this. Answered by [`Response::Bootstrap`].
+    Bootstrap { from: String, state: BootstrapState, clock_ms: u64 },
+    /// Registers the sender in the table of members. Answered by [`Response::Admitted`].
+    ///
+    /// A member sends this too, with the id of its `cluster`, if it has moved or may have been removed.
+    Join { cluster: Option<u64>, new_member: NewMember, clock_ms: u64 },
+    /// Tells a waiting server that this cluster has registered it. Answered by [`Response::Done`].
+    Invite(Admission),
+    /// Asks which versions of these groups' states the server supports and needs. Answered by [`Response::Versions`].
+    Versions(Vec<GroupId>),
+    /// Asks the server to promise that it will never again run a program that does not support these versions of the
+    /// groups' states. Answered by [`Response::Done`] when the promise is durable.
+    PromiseVersions(Vec<(GroupId, u32)>),
+    /// Asks whether the server skips the command at this index of the log. Answered by [`Response::Skip`].
+    Skip(u64),
+    /// Asks whether the groups that the server leads can continue without the server at this address, whose data are
+    /// damaged. Answered by [`Response::Spare`].
+    CanSpare(String),
+}
+
+/// The response of a server.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    /// The response to a command that was committed.
+    Applied(SessionResponse<Reply>),
+    /// The result of a read. The state contained no command after `index`.
+    Read {
+        result: ReadResult,
+        index: u64,
+    },
+    Routing(Routing),
+    /// The request was certainly not executed. `redirect` is the address of a server that may be able to.
+    Refused {
+        reason: Reason,
+        redirect: Option<String>,
+    },
+    /// It is unknown whether the request was executed, or will still be.
+    Unknown,
+    /// The request has failed, and repeating it does not help. The text says what to do.
+    Failed(String),
+    /// The server cannot decode the request.
+    NotUnderstood,
+    /// The server does not belong to a cluster yet.
+    NoMember,
+    /// No group with this name exists, as far as the server knows.
+    NoGroup,
+    Done,
+    /// The result is not ready yet. The caller must repeat the request.
+    InProgress,
+    Group(GroupId),
+    /// The node id of a server.
+    Server(u64),
+    /// A report as JSON.
+    Report(Bytes),
+    /// The groups, each with the number of entries that the leader has applied since its start.
+    LedGroups(Vec<(GroupId, u64)>),
+    /// The data are too large for one response. The caller must fetch them in chunks, with this number.
+    Download(u64),
+    Chunk {
+        bytes: Bytes,
+        is_last: bool,
+    },
+    Bootstrap {
+        state: BootstrapState,
+        clock_ms: u64,
+    },
+    Admitted(Admission),
+    /// The server that has sent the request was removed from the cluster.
+    Removed,
+    /// The versions of each group in the request.
+    Versions(Vec<VersionSupport>),
+    Skip(SkipVote),
+    Spare(SpareVote),
+}
+
+/// The number of bytes of the id with which each request and its response begin. The client chooses the ids, and the
+/// server may respond in any order.
+pub(crate) const ID_BYTES: usize = 8;
+
+/// Returns the body of a frame with a request or a response.
+pub(crate) fn encode(id: u64, message: &impl Serialize) -> Vec<u8> {
+    let mut body = id.to_be_bytes().to_vec();
+    codec::append(message, &mut body);
+    body
+}
+
+/// Returns the id in the body of a frame, and the message if it can be decoded. `None` if the body has no id.
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Option<(u64, Option<T>)> {
+    let (id, message) = body.split_first_chunk::<ID_BYTES>()?;
+    Some((u64::from_be_bytes(*id), codec::decode(message).ok()))
+}
+
+impl Response {
+    /// Returns a refusal that does not name another server.
+    pub(crate) const fn refused(reason: Reason) -> Self {
+        Self::Refused { reason, redirect: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::Consistency;
+
+    #[test]
+    fn the_messages_of_clients_have_the_bytes_that_are_documented() {
+        let read = |read| GroupRequest::Read { read, consistency: Consistency::Linearizable };
+        let watch = Read::Watch { command: "do".into(), seen: "ok".into() };
+        let requests: [(Request, &[u8]); 7] = [
+            (GroupRequest::Propose("do".into()).to(GroupId::MAIN), &[1, 0, 0, 0, 2, b'd', b'o']),
+            (read(Read::Query("do".into())).to(GroupId(3)), &[1, 0, 3, 1, 0, 2, b'd', b'o', 0]),
+            (read(watch).to(GroupId(3)), &[1, 0, 3, 1, 1, 2, b'd', b'o', 2, b'o', b'k', 0]),
+            (read(Read::State).to(GroupId::MAIN), &[1, 0, 0, 1, 2, 0]),
+            (GroupRequest::Routing.to(GroupId::MAIN), &[1, 0, 0, 2]),
+            (Request::Report, &[1, 3]),
+            (Request::ListGroups { after: GroupId(5) }, &[1, 4, 5]),
+        ];
+        for (request, bytes) in requests {
+            assert_eq!(encode(7, &request), [&[0, 0, 0, 0, 0, 0, 0, 7], bytes].concat(), "{request:?}");
+        }
+        let responses: [(Response, &[u8]); 6] = [
+            (
+                Response::Applied(SessionResponse::Applied(Reply::User("ok".into()))),
+                &[1, 0, 0, 0, 2, b'o', b'k'],
+            ),
+            (
+                Response::Read { result: ReadResult::Value("ok".into()), index: 9 },
+                &[1, 1, 0, 2, b'o', b'k', 9],
+            ),
+            (Response::refused(Reason::NotLeader), &[1, 3, 1, 0]),
+            (Response::Unknown, &[1, 4]),
+            (Response::NotUnderstood, &[1, 6]),
+            (Response::Report("{}".into()), &[1, 13, 2, b'{', b'}']),
+        ];
+        for (response, bytes) in responses {
+            assert_eq!(codec::encode(&response), bytes, "{response:?}");
+        }
+    }
+}

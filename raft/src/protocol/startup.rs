@@ -1,0 +1,58 @@
+//! What servers tell each other before they start, and during an upgrade.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    group::GroupId,
+    metadata::{InitialMember, InitialMembers},
+};
+
+/// The state of a server in the bootstrap of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum BootstrapState {
+    /// It wants to create a cluster of the servers at these addresses, which include its own.
+    Willing { member: InitialMember, addresses: BTreeSet<String> },
+    /// It has committed itself to create this cluster, and no other.
+    Bound(InitialMembers),
+    /// This cluster exists, and the server belongs to it.
+    Created(InitialMembers),
+    /// It is waiting to join an existing cluster.
+    Joining { store: u64 },
+}
+
+/// The versions of a group's state on one server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct VersionSupport {
+    /// The latest version that its program supports.
+    pub(crate) known: u32,
+    /// The version that its program must support.
+    pub(crate) needed: u32,
+}
+
+impl Default for VersionSupport {
+    fn default() -> Self {
+        Self { known: 1, needed: 1 }
+    }
+}
+
+/// The vote of a server on a command that another one wants to skip.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum SkipVote {
+    /// It was configured to skip the command too.
+    Skips,
+    /// It was not configured to skip the command, and has not applied it.
+    NotConfigured,
+    /// It has applied the command, so no server may skip it.
+    HasApplied,
+}
+
+/// The response of a server to another one whose data are damaged.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct SpareVote {
+    /// The groups that the responding server leads, and that can continue without the other server.
+    pub(crate) spared: Vec<GroupId>,
+    /// All groups that have a replica on the other server. Only the leader of the main group reports them.
+    pub(crate) held: Option<Vec<GroupId>>,
+}

@@ -1,0 +1,142 @@
+//! The resources that all groups of a server share: the log, the network and the threads.
+
+use std::sync::Arc;
+
+use slog::Logger;
+
+use super::{machine::SkippedCommands, metadata_cache::MetadataCache};
+use crate::{
+    consensus::{Config, Envelope, Membership, NodeId},
+    data_dir::Versions,
+    env::sync::RwLock,
+    group::GroupId,
+    metadata::InitialMembers,
+    runtime::{Host, Options},
+    storage::DiskLog,
+    transport::{TcpTransport, Transport, tcp::TcpSender},
+    typed::States,
+};
+
+/// The settings of a group's replica. [`GroupBuilder::configure`](crate::server::GroupBuilder::configure) changes them.
+///
+/// The defaults are the settings of the server's own state, except that a group keeps less of its log, because there
+/// may be thousands of groups: 64 KiB in memory ([`Config::max_log_bytes_in_memory`]), and 8 MiB on disk until a
+/// snapshot replaces it ([`Options::compact_after_bytes`]).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GroupConfig {
+    /// The configuration of Raft. The server chooses the node's id and the random seed itself.
+    pub raft: Config,
+    /// The options of the node's runtime.
+    pub node: Options,
+}
+
+impl GroupConfig {
+    /// Returns the default settings for named groups, on a server whose main group has these settings.
+    pub(crate) fn for_named_group(&self) -> Self {
+        let Self { mut raft, mut node } = self.clone();
+        raft.max_log_bytes_in_memory = raft.max_log_bytes_in_memory.min(64 << 10);
+        node.compact_after_bytes = node.compact_after_bytes.min(8 << 20);
+        Self { raft, node }
+    }
+}
+
+/// The resources that all replicas on a server share.
+pub(crate) struct ServerContext {
+    /// The id of this server.
+    pub(crate) server: NodeId,
+    pub(crate) initial_members: InitialMembers,
+    pub(crate) metadata: Arc<MetadataCache>,
+    pub(crate) versions: Arc<Versions>,
+    /// `None` after the server has stopped. Other handles may still exist then, and must not keep the directory locked.
+    pub(crate) engine: RwLock<Option<Engine>>,
+    /// `None` for a server that is alone and does not listen for others.
+    pub(crate) transport: Option<TcpTransport>,
+    /// The directory for states that store themselves on disk.
+    pub(crate) states: States,
+    /// The commands of the main group that are skipped.
+    pub(crate) skipped: SkippedCommands,
+    pub(crate) seed: u64,
+    pub(crate) logger: Logger,
+}
+
+/// The log and the threads that are necessary to run nodes.
+#[derive(Clone)]
+pub(crate) struct Engine {
+    pub(crate) log: DiskLog,
+    pub(crate) host: Host,
+}
+
+/// A replica that must run on this server.
+pub(super) struct ReplicaSpec {
+    pub(super) node: NodeId,
+    /// The members with which the group began.
+    pub(super) initial_members: Membership,
+    /// The epoch with which the group's fencing tokens began.
+    pub(super) epoch: u64,
+    /// Whether the replica campaigns at once if the group is new.
+    pub(super) campaigns_first: bool,
+}
+
+impl ServerContext {
+    /// Returns the log and the threads for nodes, unless the server has stopped.
+    pub(crate) fn engine(&self) -> Option<Engine> {
+        self.engine.read().clone()
+    }
+
+    /// Returns the replica of the group that must run on this server, if there is one.
+    pub(super) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
+        if group == GroupId::MAIN {
+            let (initial_members, epoch) = (self.initial_members.membership(), self.initial_members.epoch());
+            return Some(ReplicaSpec { node: self.server, initial_members, epoch, campaigns_first: false });
+        }
+        let metadata = self.metadata.read();
+        let placement = metadata.groups.group(group)?;
+        let (node, initial_members) = (placement.replica_on(self.server)?, placement.initial_members());
+        // This distributes the first leaders of many groups among the servers.
+        let first = placement.members.get(group.0 as usize % placement.members.len().max(1));
+        let campaigns_first = first == Some(&node) && initial_members.voters.contains(node);
+        Some(ReplicaSpec { node, initial_members, epoch: placement.epoch, campaigns_first })
+    }
+
+    pub(crate) fn network(&self, group: GroupId) -> Network {
+        let tcp = self.transport.as_ref().map(|transport| transport.sender_of(group));
+        tcp.map_or(Network::Disconnected(group), Network::Tcp)
+    }
+}
+
+/// The network of a server. `Disconnected` is for a server that is alone and does not listen for others.
+pub(crate) enum Network {
+    Tcp(TcpSender),
+    Disconnected(GroupId),
+}
+
+impl Transport for Network {
+    fn send(&mut self, messages: &mut Vec<Envelope>) {
+        match self {
+            Self::Tcp(sender) => sender.send(messages),
+            Self::Disconnected(_) => messages.clear(),
+        }
+    }
+
+    fn max_message_bytes(&self) -> usize {
+        match self {
+            Self::Tcp(sender) => sender.max_message_bytes(),
+            Self::Disconnected(_) => usize::MAX,
+        }
+    }
+
+    fn group(&self) -> GroupId {
+        match self {
+            Self::Tcp(sender) => sender.group(),
+            Self::Disconnected(group) => *group,
+        }
+    }
+
+    fn max_descriptors(&self) -> usize {
+        match self {
+            Self::Tcp(sender) => sender.max_descriptors(),
+            Self::Disconnected(_) => 0,
+        }
+    }
+}

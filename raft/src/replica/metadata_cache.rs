@@ -1,0 +1,267 @@
+//! The cluster's metadata as this server has applied them, for all its threads. Passes the addresses in them to the
+//! transport.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use crate::{
+    consensus::NodeId,
+    env::sync::{Mutex, RwLock, RwLockReadGuard},
+    group::{GroupId, server_of},
+    metadata::{Admission, ClusterMetadata, MemberTable, SystemCommand, SystemReply},
+    transport::TcpTransport,
+};
+
+/// Receives what the metadata say about other nodes. This is the transport, except in tests.
+pub(crate) trait Peers: Send + Sync {
+    fn set_peer(&self, node: NodeId, address: &str);
+    /// Refuses messages from a node that was removed from the cluster.
+    fn refuse_peer(&self, node: NodeId);
+    /// Records that this cluster was restored from `cluster`, whose servers are told so when they connect.
+    fn supersede(&self, cluster: u64);
+}
+
+impl Peers for TcpTransport {
+    fn set_peer(&self, node: NodeId, address: &str) {
+        self.set_peer(node, address);
+    }
+
+    fn refuse_peer(&self, node: NodeId) {
+        self.refuse_peer(node);
+    }
+
+    fn supersede(&self, cluster: u64) {
+        self.supersede(cluster);
+    }
+}
+
+/// The metadata of the cluster. The main group's state machine changes them in place, so that a change is as cheap with
+/// ten thousand groups as with one.
+pub(crate) struct MetadataCache {
+    own: NodeId,
+    metadata: RwLock<ClusterMetadata>,
+    /// The groups whose placement has changed since the reconciler last asked.
+    changed: Mutex<BTreeSet<GroupId>>,
+    /// Whether the metadata have been up to date at least once since the server was started. Before that, they may be
+    /// those of the new cluster, whose servers may all have been replaced.
+    is_current: AtomicBool,
+    /// The addresses that the server had stored when it was started.
+    stored: BTreeMap<u64, String>,
+    /// Stored addresses that do not appear in the metadata yet. A server that has just been started does not know how much
+    /// of its log is committed. So its metadata may be older than these addresses, which are used until they catch up.
+    awaited: Mutex<BTreeMap<u64, String>>,
+    /// `None` for a server that is alone and does not listen for others.
+    peers: Option<Arc<dyn Peers>>,
+}
+
+impl MetadataCache {
+    /// Returns the cache of a server that starts, before it has applied anything.
+    pub(crate) fn new(admission: &Admission, peers: Option<Arc<dyn Peers>>) -> Self {
+        let mut awaited = admission.addresses.clone();
+        awaited.remove(&admission.node);
+        let cache = Self {
+            own: admission.node(),
+            metadata: RwLock::new(ClusterMetadata::new(&admission.initial_members)),
+            changed: Mutex::default(),
+            is_current: AtomicBool::new(false),
+            stored: admission.addresses.clone(),
+            awaited: Mutex::new(awaited.clone()),
+            peers,
+        };
+        awaited.iter().for_each(|(node, address)| cache.set_peer(NodeId(*node), address));
+        cache
+    }
+
+    /// Returns the metadata. The state machine cannot change them until the guard is dropped, so do not wait for
+    /// anything meanwhile, and do not call this again.
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, ClusterMetadata> {
+        self.metadata.read()
+    }
+
+    /// Applies a committed command.
+    pub(super) fn apply(&self, command: SystemCommand) -> SystemReply {
+        let before = (!matches!(command, SystemCommand::Groups(_))).then(|| self.read().members.clone());
+        let (reply, changed) = self.metadata.write().apply(command);
+        self.changed.lock().extend(changed);
+        before.iter().for_each(|before| self.update_peers(before));
+        reply
+    }
+
+    /// Replaces the metadata with those from a snapshot.
+    pub(super) fn restore(&self, metadata: ClusterMetadata) {
+        let after: Vec<_> = metadata.groups.groups().map(|(group, _)| group).collect();
+        let before = mem::replace(&mut *self.metadata.write(), metadata);
+        self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));
+        self.update_peers(&before.members);
+    }
+
+    /// Returns the groups whose placement has changed since the last call.
+    pub(crate) fn take_changed(&self) -> BTreeSet<GroupId> {
+        mem::take(&mut *self.changed.lock())
+    }
+
+    /// Passes the differences from the table `before` to the transport.
+    fn update_peers(&self, before: &MemberTable) {
+        let Some(peers) = &self.peers else { return };
+        let (members, predecessors) = {
+            let metadata = self.read();
+            (metadata.members.clone(), metadata.predecessors.clone())
+        };
+        let mut awaited = self.awaited.lock();
+        for (node, member) in members.iter() {
+            let is_new = before.get(node).is_none_or(|before| before.address != member.address);
+            if awaited.get(&node.0) == Some(&member.address) {
+                awaited.remove(&node.0);
+            }
+            if is_new && !awaited.contains_key(&node.0) {
+                self.set_peer(node, &member.address);
+            }
+        }
+        let known: BTreeSet<_> = before.removed().collect();
+        for node in members.removed().filter(|node| !known.contains(node) && *node != self.own) {
+            peers.refuse_peer(node);
+        }
+        predecessors.into_iter().for_each(|cluster| peers.supersede(cluster));
+    }
+
+    /// Passes an address to the transport, unless it is empty. The first server of a restored cluster may have no address
+    /// in the table yet, but may have announced one to the transport, which must stay.
+    fn set_peer(&self, node: NodeId, address: &str) {
+        if let Some(peers) = self.peers.as_ref().filter(|_| !address.is_empty()) {
+            peers.set_peer(node, address);
+        }
+    }
+
+    /// Records that this server has applied everything that was committed at some moment after its start.
+    pub(crate) fn mark_current(&self) {
+        if self.is_current.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let mut awaited = self.awaited.lock();
+        for (node, address) in self.addresses() {
+            // If both are equal, the table contains no news. But a server that has moved may have told the transport its
+            // new address already, which must stay.
+            if awaited.get(&node.0).is_some_and(|outdated| *outdated != address) {
+                self.set_peer(node, &address);
+            }
+        }
+        awaited.clear();
+    }
+
+    /// Returns whether the metadata are at least as new as the start of this server.
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_current.load(Ordering::Relaxed)
+    }
+
+    /// Returns the address of each server in the table. It is empty if the server cannot be reached.
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
+        self.read().members.iter().map(|(node, member)| (node, member.address.clone())).collect()
+    }
+
+    /// Returns the best addresses that this server knows: those in the table if that is current, and otherwise those that
+    /// it had stored.
+    pub(crate) fn latest_addresses(&self) -> BTreeMap<u64, String> {
+        if self.is_current() { self.read().members.addresses() } else { self.stored.clone() }
+    }
+
+    /// Returns the address of the server on which this node runs. The node can belong to any group.
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
+        self.read().members.get(server_of(node)).map(|member| member.address.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::{InitialMember, InitialMembers, MemberChange, NewMember};
+
+    /// The addresses that the transport has received.
+    #[derive(Default)]
+    struct Addresses(Mutex<BTreeMap<NodeId, String>>);
+
+    impl Peers for Addresses {
+        fn set_peer(&self, node: NodeId, address: &str) {
+            self.0.lock().insert(node, address.to_owned());
+        }
+        fn refuse_peer(&self, _: NodeId) {}
+        fn supersede(&self, _: u64) {}
+    }
+
+    impl Addresses {
+        fn of_second(&self) -> String {
+            self.0.lock()[&NodeId(2)].clone()
+        }
+    }
+
+    /// Starts the cache of the first of two servers. The second began at `b:1`, and was last seen at `stored`.
+    fn start(stored: &str) -> (MetadataCache, Arc<Addresses>) {
+        let member =
+            |(address, store): (&str, u64)| InitialMember { address: address.into(), store, created_ms: 0 };
+        let initial = InitialMembers::new([("a:1", 1), ("b:1", 2)].map(member)).unwrap();
+        let mut admission = Admission::of_initial_member(initial, 1);
+        admission.addresses.insert(2, stored.to_owned());
+        let peers = Arc::new(Addresses::default());
+        (MetadataCache::new(&admission, Some(Arc::clone(&peers) as _)), peers)
+    }
+
+    fn move_second(cache: &MetadataCache, address: &str) {
+        let moved = NewMember { address: address.to_owned(), store: 2, takes_over: false };
+        cache.apply(SystemCommand::Members(MemberChange::Register(moved)));
+    }
+
+    /// Regression test: after two servers had moved one after the other, both started with their old tables, and never
+    /// found each other again.
+    #[test]
+    fn an_address_that_was_written_down_counts_until_the_table_has_caught_up() {
+        let (cache, peers) = start("b:2");
+        move_second(&cache, "b:0");
+        assert_eq!(peers.of_second(), "b:2", "the table is older");
+        move_second(&cache, "b:2");
+        move_second(&cache, "b:3");
+        assert_eq!(peers.of_second(), "b:3", "it has caught up");
+
+        let (cache, peers) = start("b:2");
+        move_second(&cache, "b:3");
+        cache.mark_current();
+        assert_eq!(peers.of_second(), "b:3", "nothing is newer than what is current");
+    }
+
+    /// Regression test: the table replaced the new address by the old one, so the server that had moved got no responses
+    /// any more.
+    #[test]
+    fn an_address_that_a_server_has_announced_stays_until_the_table_has_a_newer_one() {
+        let (cache, peers) = start("b:1");
+        // It says so when it connects.
+        peers.set_peer(NodeId(2), "b:2");
+        cache.mark_current();
+        assert_eq!(peers.of_second(), "b:2");
+    }
+
+    /// Regression test: a server joined one that had just continued as a new cluster, and took over the table in which that
+    /// one had no address yet. It did not answer any more, so the address could not be committed either.
+    #[test]
+    fn an_address_that_a_server_has_announced_stays_if_the_table_has_none() {
+        let (cache, peers) = start("b:1");
+        move_second(&cache, "b:1");
+        move_second(&cache, "");
+        cache.mark_current();
+        assert_eq!(peers.of_second(), "b:1");
+    }
+
+    /// A server starts with the table of the new cluster. Clients that used it lost their connection to a cluster whose
+    /// initial members had all been replaced.
+    #[test]
+    fn clients_get_the_stored_addresses_until_the_table_is_current() {
+        let (cache, _) = start("b:2");
+        assert_eq!(cache.latest_addresses()[&2], "b:2");
+        move_second(&cache, "b:3");
+        cache.mark_current();
+        assert_eq!(cache.latest_addresses()[&2], "b:3");
+    }
+}

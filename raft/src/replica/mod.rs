@@ -1,0 +1,200 @@
+//! The replicas on a server. The types of the user end here: the modules above this one see commands and replies only as
+//! bytes, and so are compiled once, and not again for each type of state.
+
+mod context;
+mod machine;
+mod metadata_cache;
+mod slot;
+mod state_type;
+mod watchers;
+
+use std::{
+    any::Any,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, OnceLock},
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+pub use self::context::GroupConfig;
+pub(crate) use self::{
+    context::{Engine, ServerContext},
+    machine::{ErasedMachine, SkippedCommands},
+    metadata_cache::MetadataCache,
+    slot::{ReplicaSlot, StartReplicaError},
+};
+use self::{machine::ReplicaQuery, state_type::StateType, watchers::Watchers};
+use crate::{
+    consensus::{NodeId, RoleKind},
+    data_dir::Versions,
+    env::sync::Mutex,
+    group::GroupId,
+    protocol::{Read, ReadResult, Reply},
+    runtime::{Completion, Consistency, Handle, Outcome, RefusalReason, Ticket},
+    sessions::{SessionResponse, Sessions},
+    task::{sleep, until},
+};
+
+/// The minimum time between two checks of the same watcher.
+const WATCH_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A running replica of a group.
+pub(crate) struct Replica {
+    pub(crate) group: GroupId,
+    pub(crate) node: Handle<Sessions<ErasedMachine>>,
+    state_type: StateType,
+    versions: Arc<Versions>,
+}
+
+/// Decides the race between a read that begins and a caller that cancels it.
+#[derive(Default)]
+pub(crate) struct ReadStart(OnceLock<bool>);
+
+impl ReadStart {
+    /// Returns whether the read may run, because it was not cancelled.
+    fn begin(&self) -> bool {
+        *self.0.get_or_init(|| true)
+    }
+
+    /// Cancels the read unless it has begun. Returns whether it is cancelled.
+    pub(crate) fn cancel(&self) -> bool {
+        !*self.0.get_or_init(|| false)
+    }
+}
+
+impl Replica {
+    pub(crate) fn id(&self) -> NodeId {
+        self.node.id()
+    }
+
+    /// Returns whether the replica leads its group, as far as it knows.
+    pub(crate) fn leads(&self) -> bool {
+        let status = self.node.status();
+        status.core.role == RoleKind::Leader && status.stopped.is_none()
+    }
+
+    /// Returns the version of the state that is active.
+    pub(crate) fn state_version(&self) -> u32 {
+        self.versions.active(self.group)
+    }
+
+    /// Proposes a command of a session. Refuses a command that was introduced in a later version of the state than the
+    /// active one, because servers with older programs would stop at it.
+    pub(crate) fn propose(&self, command: Bytes) -> Ticket<SessionResponse<Reply>> {
+        if self.state_type.version > 1 {
+            let active = self.state_version();
+            // The command must be decoded only during an upgrade.
+            if active < self.state_type.version && (self.state_type.introduced_in)(&command) > active {
+                return Ticket::refused(RefusalReason::VersionPending);
+            }
+        }
+        self.node.propose(command)
+    }
+
+    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4).
+    pub(crate) fn read_barrier(&self) -> Ticket<()> {
+        self.node.query(ReplicaQuery(Box::new(|_, _| {})))
+    }
+
+    /// Passes the state to `read`, and returns its result or its panic.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce(&dyn Any) -> T + Send + 'static,
+    ) -> Outcome<thread::Result<T>> {
+        self.run_query(consistency, |state, _| read(state)).await
+    }
+
+    /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated whenever the
+    /// state has changed. Returns `None` after `limit`. Calls `on_waiting` if the first read has found nothing.
+    pub(crate) async fn wait_until<T: Send + 'static>(
+        &self,
+        mut consistency: Consistency,
+        check: Arc<impl Fn(&dyn Any) -> Option<T> + Send + Sync + 'static>,
+        limit: Duration,
+        on_waiting: impl Fn(),
+    ) -> Outcome<Option<thread::Result<T>>> {
+        let mut end = sleep(limit);
+        loop {
+            let (interval, (watcher, changed)) = (sleep(WATCH_INTERVAL), Completion::ticket());
+            let check = Arc::clone(&check);
+            // Register on the thread of the state machine, so that no change can happen in between.
+            let check_or_watch = move |state: &dyn Any, watchers: &Watchers| {
+                check(state).or_else(|| {
+                    watchers.add(watcher);
+                    None
+                })
+            };
+            match self.run_query(consistency, check_or_watch).await.map(Result::transpose) {
+                Outcome::Applied(None) => on_waiting(),
+                end => return end,
+            }
+            // The state of a replica never goes back, so later reads see at least what the first one has seen.
+            consistency = Consistency::Local;
+            let next_check = async {
+                let delay = changed.await;
+                interval.await;
+                if let Outcome::Applied(delay) = &delay {
+                    sleep(*delay).await;
+                }
+                delay
+            };
+            match until(&mut end, next_check).await {
+                Some(Outcome::Applied(_)) => {}
+                Some(refused) => return refused.map(|_| None),
+                None => return Outcome::Applied(None),
+            }
+        }
+    }
+
+    /// Serves the read of a client, which may run in this process. Returns the result, and an index of the log after
+    /// which the state contained no command.
+    pub(crate) async fn serve(
+        &self,
+        read: Read,
+        consistency: Consistency,
+        start: Arc<ReadStart>,
+    ) -> Outcome<(ReadResult, u64)> {
+        let StateType { query, encode, .. } = self.state_type;
+        let outcome = match read {
+            Read::Query(command) => {
+                let run = move |state: &dyn Any| start.begin().then(|| query(state, &command));
+                self.read(consistency, run).await.map(Result::transpose)
+            }
+            Read::State => {
+                let run = move |state: &dyn Any| start.begin().then(|| encode(state));
+                self.read(consistency, run).await.map(Result::transpose)
+            }
+            Read::Watch { command, seen } => {
+                let seen = ReadResult::Value(seen);
+                let check = move |state: &dyn Any| {
+                    start.begin().then(|| query(state, &command)).filter(|result| *result != seen)
+                };
+                self.wait_until(consistency, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
+            }
+        };
+        let panicked = |_| ReadResult::Failed("the state machine has panicked during the read".to_owned());
+        outcome.map(|result| {
+            let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(panicked));
+            (result, self.node.reached().0)
+        })
+    }
+
+    async fn run_query<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        query: impl FnOnce(&dyn Any, &Watchers) -> T + Send + 'static,
+    ) -> Outcome<thread::Result<T>> {
+        let result = Arc::new(Mutex::new(None));
+        let slot = Arc::clone(&result);
+        let query = ReplicaQuery(Box::new(move |state, watchers| {
+            let output = catch_unwind(AssertUnwindSafe(|| query(state, watchers)));
+            *slot.lock() = Some(output);
+        }));
+        self.node.query_at(query, consistency).await.and_then(|()| {
+            result.lock().take().map_or(Outcome::refused(RefusalReason::Stopped, None), Outcome::Applied)
+        })
+    }
+}

@@ -1,0 +1,202 @@
+//! A group that the program has started on this server. The slot contains the group's replica while one must run here.
+
+use std::{
+    any::TypeId,
+    sync::{Arc, OnceLock},
+};
+
+use slog::{Logger, o};
+
+use super::{
+    Replica,
+    context::{Engine, GroupConfig, ReplicaSpec, ServerContext},
+    machine::{ErasedMachine, ReplicaMachine, System},
+    state_type::StateType,
+};
+use crate::{
+    consensus::Membership,
+    env::sync::{Mutex, RwLock},
+    error::ProgramTooOld,
+    group::GroupId,
+    metadata::SystemState,
+    runtime::{Handle, RefusalReason, StartError, StopReason},
+    sessions::Sessions,
+    storage::OpenError,
+    typed::{MachineOf as _, State},
+};
+
+/// Why a replica does not start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartReplicaError {
+    #[error(transparent)]
+    ProgramTooOld(#[from] ProgramTooOld),
+    #[error(transparent)]
+    Log(#[from] OpenError),
+    #[error(transparent)]
+    Node(#[from] StartError),
+}
+
+/// One group on this server.
+pub(crate) struct ReplicaSlot {
+    pub(crate) group: GroupId,
+    /// Empty for the main group.
+    pub(crate) name: String,
+    state_type: StateType,
+    /// Locked while a replica starts or stops.
+    runner: Mutex<Runner>,
+    /// Separate from `runner`, so that clients do not wait for its lock.
+    replica: RwLock<Option<Arc<Replica>>>,
+    /// Why this group refuses all requests on this server. Empty while it accepts them.
+    end: OnceLock<RefusalReason>,
+}
+
+/// Starts and stops the nodes of one group. Its functions hide the type of the state.
+struct Runner {
+    start: Box<StartNode>,
+    stop: Option<Box<StopNode>>,
+}
+
+type StartNode =
+    dyn FnMut(&ServerContext, &Engine, &ReplicaSpec) -> Result<Option<StartedNode>, StartReplicaError> + Send;
+
+/// Stops a node, and waits until it has ended.
+type StopNode = dyn FnOnce() -> Result<(), StopReason> + Send;
+
+type StartedNode = (Handle<Sessions<ErasedMachine>>, Box<StopNode>);
+
+impl ReplicaSlot {
+    /// Returns an empty slot. `initial` returns the initial state for each replica, or `None` if there can be no further
+    /// one.
+    pub(crate) fn new<S: State>(
+        context: &ServerContext,
+        group: GroupId,
+        name: &str,
+        config: GroupConfig,
+        mut initial: impl FnMut() -> Option<S> + Send + 'static,
+    ) -> Self {
+        let logger = match group {
+            GroupId::MAIN => context.logger.clone(),
+            _ => context.logger.new(o!("group" => name.to_owned())),
+        };
+        let start = move |context: &ServerContext, engine: &Engine, spec: &ReplicaSpec| {
+            initial()
+                .map(|state| start_node(context, engine, group, spec, state, &config, &logger))
+                .transpose()
+        };
+        Self {
+            group,
+            name: name.to_owned(),
+            state_type: StateType::of::<S>(),
+            runner: Mutex::new(Runner { start: Box::new(start), stop: None }),
+            replica: RwLock::default(),
+            end: OnceLock::new(),
+        }
+    }
+
+    /// Returns the replica on this server, if there is one.
+    pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
+        self.replica.read().clone()
+    }
+
+    /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
+    pub(crate) fn ended(&self) -> Option<RefusalReason> {
+        self.end.get().copied()
+    }
+
+    /// Returns the name of the state's type, unless that is `S`.
+    pub(crate) fn other_type_than<S: State>(&self) -> Option<&'static str> {
+        (self.state_type.id != TypeId::of::<S>()).then_some(self.state_type.name)
+    }
+
+    /// Returns the latest version of the group's state that the program supports.
+    pub(crate) fn known_version(&self) -> u32 {
+        self.state_type.version
+    }
+
+    /// Starts the replica that must run on this server according to the metadata, and stops any other one.
+    pub(crate) fn reconcile(&self, context: &ServerContext) -> Result<(), StartReplicaError> {
+        let mut runner = self.runner.lock();
+        // Read the metadata with the lock held, so that a slow thread cannot undo the work of a faster one.
+        let spec = context.spec(self.group).filter(|_| self.ended().is_none());
+        if spec.as_ref().map(|spec| spec.node) == self.replica().map(|replica| replica.id()) {
+            return Ok(());
+        }
+        // The node has logged the reason if it had stopped by itself.
+        let _reason = self.stop(&mut runner, context);
+        let (Some(spec), Some(engine)) = (spec, context.engine()) else { return Ok(()) };
+        context.versions.begin_replica(self.group, self.known_version())?;
+        let (node, stop) = match (runner.start)(context, &engine, &spec) {
+            Ok(Some(started)) => started,
+            // In the second case, the metadata on this server are outdated: this replica was already removed.
+            Ok(None) | Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let core = node.status().core;
+        // A node that is the only voter need not wait for an election timeout.
+        if core.membership == Membership::of_voters([spec.node])
+            || (spec.campaigns_first && core.last_index.0 == 0)
+        {
+            node.campaign();
+        }
+        match (&context.transport, self.group) {
+            (Some(transport), GroupId::MAIN) => transport.attach(node.clone()),
+            (Some(transport), group) => transport.attach_group(group, spec.node, node.clone()),
+            (None, _) => {}
+        }
+        let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
+        *self.replica.write() = Some(Arc::new(Replica { group: self.group, node, state_type, versions }));
+        runner.stop = Some(stop);
+        Ok(())
+    }
+
+    /// Tells the replica to transfer its leadership and then to stop. [`end`](Self::end) waits for that.
+    pub(crate) fn begin_stop(&self) {
+        self.end.get_or_init(|| RefusalReason::Stopped);
+        self.replica().iter().for_each(|replica| replica.node.begin_stop());
+    }
+
+    /// Stops the replica, and refuses all further requests for this reason.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the replica had already stopped by itself.
+    pub(crate) fn end(&self, reason: RefusalReason, context: &ServerContext) -> Result<(), StopReason> {
+        self.end.get_or_init(|| reason);
+        self.stop(&mut self.runner.lock(), context)
+    }
+
+    fn stop(&self, runner: &mut Runner, context: &ServerContext) -> Result<(), StopReason> {
+        let Some(stop) = runner.stop.take() else { return Ok(()) };
+        // From now on, requests go to other servers.
+        *self.replica.write() = None;
+        // A leader transfers its leadership while it stops, so it must receive messages until the end.
+        let stopped = stop();
+        context.transport.iter().for_each(|transport| transport.detach_group(self.group));
+        stopped
+    }
+}
+
+fn start_node<S: State>(
+    context: &ServerContext,
+    engine: &Engine,
+    group: GroupId,
+    spec: &ReplicaSpec,
+    state: S,
+    config: &GroupConfig,
+    logger: &Logger,
+) -> Result<StartedNode, StartReplicaError> {
+    let user = S::Machine::begin(state, context.states.place(group, spec.node)).map_err(StartError::from)?;
+    let is_main = group == GroupId::MAIN;
+    let system = System {
+        group,
+        state: SystemState::new(spec.epoch),
+        metadata: is_main.then(|| Arc::clone(&context.metadata)),
+        versions: Arc::clone(&context.versions),
+        skipped: if is_main { context.skipped.clone() } else { [].into() },
+    };
+    let machine = Sessions::new(ReplicaMachine::<S>::new(user, system));
+    let storage = engine.log.group(group, spec.node, spec.initial_members.clone())?;
+    let GroupConfig { mut raft, node: options } = config.clone();
+    (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
+    let node = engine.host.start(raft, options, machine, storage, context.network(group), logger.clone())?;
+    Ok((node.handle().cast(), Box::new(|| node.stop())))
+}

@@ -1,0 +1,65 @@
+//! What a server does with a user's state outside its state machine, as functions that do not show the state's type.
+
+use std::any::{Any, TypeId, type_name};
+
+use bytes::Bytes;
+
+use crate::{
+    metadata::SystemCommand,
+    protocol::ReadResult,
+    sessions::SessionCommand,
+    typed::{self, MachineOf as _, State},
+};
+
+/// The type of a group's state.
+#[derive(Clone, Copy)]
+pub(super) struct StateType {
+    pub(super) id: TypeId,
+    pub(super) name: &'static str,
+    /// The latest version of the state that the program supports.
+    pub(super) version: u32,
+    /// Returns the version that has introduced the command of a session, as far as this program knows it.
+    pub(super) introduced_in: fn(&Bytes) -> u32,
+    /// Returns the state's reply to an encoded read-only command.
+    pub(super) query: fn(&dyn Any, &[u8]) -> ReadResult,
+    /// Encodes the whole state.
+    pub(super) encode: fn(&dyn Any) -> ReadResult,
+}
+
+impl StateType {
+    pub(super) fn of<S: State>() -> Self {
+        Self {
+            id: TypeId::of::<S>(),
+            name: type_name::<S>(),
+            version: S::VERSION,
+            introduced_in: introduced_in::<S>,
+            query: query::<S>,
+            encode: encode::<S>,
+        }
+    }
+}
+
+fn introduced_in<S: State>(command: &Bytes) -> u32 {
+    let Ok(command) = SessionCommand::decode(command) else { return 1 };
+    let of_user = command.payload().filter(|command| matches!(SystemCommand::decode(command), Ok(None)));
+    of_user.and_then(|command| typed::decode(command).ok()).map_or(1, |command| S::introduced_in(&command))
+}
+
+fn query<S: State>(state: &dyn Any, command: &[u8]) -> ReadResult {
+    let (Some(state), Ok(command)) = (state.downcast_ref(), typed::decode_new_command(command)) else {
+        return ReadResult::UnknownCommand;
+    };
+    match S::query(state, &command).map(|reply| typed::encode(&reply)) {
+        Some(Ok(reply)) => ReadResult::Value(reply),
+        Some(Err(error)) => ReadResult::Failed(format!("the reply cannot be encoded: {error}")),
+        None => ReadResult::NotReadOnly,
+    }
+}
+
+fn encode<S: State>(state: &dyn Any) -> ReadResult {
+    match state.downcast_ref().map(S::Machine::encode_view) {
+        Some(Ok(state)) => ReadResult::Value(state),
+        Some(Err(error)) => ReadResult::Failed(error.to_string()),
+        None => ReadResult::UnknownCommand,
+    }
+}

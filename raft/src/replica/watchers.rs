@@ -1,0 +1,107 @@
+//! Reads that wait until the state has changed.
+//!
+//! Such a read first checks the state of a replica. If the state does not satisfy it, the read registers in the
+//! replica's [`Watchers`]. This happens on the thread of the state machine, so that it cannot miss a change. After the
+//! next batch of commands, the replica notifies all readers, and each of them checks the state again.
+//!
+//! This is cheap even if the state changes all the time and has many readers. However many commands are applied, a
+//! reader checks the state only once in a few milliseconds, and all readers together do so at most fifty thousand times
+//! a second.
+
+use std::{iter, time::Duration};
+
+use crate::{
+    env::sync::Mutex,
+    runtime::{Completion, Outcome, RefusalReason, SystemClock},
+};
+
+/// The time between two checks of a reader grows by this for each waiting reader. With ten thousand readers, each of them checks the state five times a
+/// second.
+const DELAY_PER_READER: Duration = Duration::from_micros(20);
+
+/// The maximum number of readers that wait for changes of one replica.
+const READERS_MAX: usize = 10_000;
+
+/// The minimum number of new readers after which those that have stopped waiting are removed.
+const SWEEP_AFTER: usize = 64;
+
+/// The readers that wait until a replica's state watchers. If the replica ends, they are notified too.
+pub(crate) struct Watchers {
+    /// Each reader is told how much longer than usual it must wait before its next check.
+    readers: Mutex<Readers>,
+}
+
+struct Readers {
+    waiting: Vec<Completion<Duration>>,
+    /// The number of new readers until those that have stopped waiting are removed.
+    until_sweep: usize,
+}
+
+impl Watchers {
+    pub(super) fn new() -> Self {
+        Self { readers: Mutex::new(Readers { waiting: Vec::new(), until_sweep: SWEEP_AFTER }) }
+    }
+
+    /// Notifies all readers that the state may have changed.
+    pub(super) fn notify(&mut self) {
+        let waiting = &mut self.readers.get_mut().waiting;
+        if waiting.is_empty() {
+            return;
+        }
+        let readers = u32::try_from(waiting.len()).unwrap_or(u32::MAX);
+        let (more, now) = (DELAY_PER_READER.saturating_mul(readers), SystemClock::new());
+        // Notify all readers before waking any of them, so that a thread that serves many readers is woken only once.
+        let notify = |reader: Completion<Duration>| reader.respond(&mut iter::once(more), &now);
+        drop(waiting.drain(..).map(notify).collect::<Vec<_>>());
+    }
+
+    /// Registers a reader for the next change. If too many readers are waiting, the reader is refused.
+    pub(super) fn add(&self, reader: Completion<Duration>) {
+        let mut readers = self.readers.lock();
+        if readers.until_sweep == 0 {
+            readers.waiting.retain(|reader| !reader.is_abandoned());
+            // This way, the average cost of adding a reader does not grow with the number of readers.
+            readers.until_sweep = SWEEP_AFTER.max(readers.waiting.len() / 4);
+        }
+        readers.until_sweep -= 1;
+        if readers.waiting.len() < READERS_MAX {
+            return readers.waiting.push(reader);
+        }
+        drop(readers);
+        reader.complete(Outcome::refused(RefusalReason::Busy, None));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::Ticket;
+
+    fn add(watchers: &Watchers) -> Ticket<Duration> {
+        let (reader, change) = Completion::ticket();
+        watchers.add(reader);
+        change
+    }
+
+    #[test]
+    fn too_many_readers_are_refused_and_those_who_have_gone_make_room() {
+        let mut watchers = Watchers::new();
+        let waiting: Vec<_> = (0..READERS_MAX).map(|_| add(&watchers)).collect();
+        assert_eq!(add(&watchers).try_take(), Some(Outcome::refused(RefusalReason::Busy, None)));
+
+        drop(waiting);
+        let mut later: Vec<_> = (0..READERS_MAX).map(|_| add(&watchers)).collect();
+        assert!(later.pop().is_some_and(|mut last| last.try_take().is_none()), "there is room again");
+        watchers.notify();
+        let told = later.iter_mut().filter_map(Ticket::try_take).filter_map(Outcome::applied).count();
+        assert!(told > READERS_MAX / 2, "{told}");
+    }
+
+    /// For example, clients repeat their request every two seconds while nothing watchers.
+    #[test]
+    fn readers_who_have_gone_take_little_memory() {
+        let watchers = Watchers::new();
+        (0..10 * READERS_MAX).for_each(|_| drop(add(&watchers)));
+        assert!(watchers.readers.lock().waiting.len() <= SWEEP_AFTER);
+    }
+}

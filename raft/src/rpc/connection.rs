@@ -1,0 +1,249 @@
+//! The connection of one client. Its thread also serves other connections, so nothing here may block.
+
+use std::{
+    io::{self, ErrorKind, Read as _, Write as _},
+    mem,
+    time::Duration,
+};
+
+use bytes::BytesMut;
+
+use super::requests::{Requests, Service, Serving};
+use crate::{
+    env::{Instant, net::Event},
+    protocol::{self, Response},
+    transport::tcp::{
+        ClientConnection, Codec, Socket,
+        frame::{self, FrameError, Kind},
+    },
+};
+
+/// After this number of reads or writes, other connections have their turn.
+const STEPS_PER_TURN: usize = 8;
+
+/// The number of ticks without pongs for a client that only waits for changes. There may be thousands of such clients, and
+/// they expect the response to take a while.
+const QUIET_TICKS: u32 = 4;
+
+/// The connection is closed if the client reads nothing of a response for this time.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The connection is closed if no byte of an incomplete request arrives for this time.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The connection is closed if it is idle for this time. The client opens a new one when it has another request.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+
+/// A buffer of up to this size is kept for later requests.
+const KEPT_BYTES: usize = 64 << 10;
+
+/// The connection of one client.
+pub(super) struct Connection {
+    socket: Socket,
+    codec: Box<dyn Codec>,
+    /// Whether there may be something to read.
+    is_readable: bool,
+    /// Whether the client has closed its side of the connection. Bytes may still be left to read.
+    is_ending: bool,
+    /// Whether all bytes of the client were read. The connection is closed after the last response.
+    has_ended: bool,
+    /// Bytes that have arrived but are not decrypted yet.
+    raw_input: Vec<u8>,
+    /// Requests that have arrived. The last one may be incomplete.
+    input: Vec<u8>,
+    pub(super) requests: Requests,
+    /// The encrypted responses that must be sent.
+    output: Vec<u8>,
+    /// The number of bytes of `output` that were sent.
+    sent: usize,
+    /// The time since which the client has not read anything of `output`.
+    stalled_since: Option<Instant>,
+    /// The time of the last received byte or response, or of the connection's beginning.
+    pub(super) last_used: Instant,
+    /// Whether the connection waits for the rest of a request.
+    is_incomplete: bool,
+    /// Whether bytes have arrived since the last tick.
+    has_received: bool,
+    /// The number of ticks in which the client has waited since the last response.
+    waited_ticks: u32,
+    /// Whether a pong must be sent.
+    is_pong_due: bool,
+}
+
+/// When a connection continues.
+#[derive(PartialEq, Eq)]
+pub(super) enum Next {
+    /// After other connections have had their turn.
+    Yield,
+    /// When bytes have arrived, when the client reads more of a response, or when a request is woken.
+    Wait,
+    /// Never, because it must be closed.
+    Close,
+}
+
+impl Connection {
+    pub(super) fn new(connection: ClientConnection, requests: Requests) -> Self {
+        let ClientConnection { socket, codec } = connection;
+        Self {
+            socket,
+            codec,
+            is_readable: true,
+            is_ending: false,
+            has_ended: false,
+            raw_input: Vec::new(),
+            input: Vec::new(),
+            requests,
+            output: Vec::new(),
+            sent: 0,
+            stalled_since: None,
+            last_used: Instant::now(),
+            is_incomplete: false,
+            has_received: false,
+            waited_ticks: 0,
+            is_pong_due: false,
+        }
+    }
+
+    pub(super) fn on_event(&mut self, event: &Event) {
+        self.is_readable |= event.is_readable;
+        self.is_ending |= event.is_closed;
+    }
+
+    /// Returns whether the client waits for no response, or only for changes. It may have begun to send a request.
+    pub(super) fn is_idle(&self) -> bool {
+        self.requests.is_idle() && self.output.is_empty()
+    }
+
+    /// Returns the memory that an incomplete request uses.
+    pub(super) fn incomplete_bytes(&self) -> usize {
+        if self.is_incomplete { self.input.len() + self.raw_input.len() } else { 0 }
+    }
+
+    /// Decides whether the client gets a pong in this tick. Returns whether the connection must [run](Self::run).
+    ///
+    /// It must also if a response is stalled. The socket reports room only when a large part of its buffer is free, which
+    /// on a slow link may take longer than [`WRITE_TIMEOUT`].
+    pub(super) fn tick(&mut self) -> bool {
+        // If the rest of a request does not arrive, the link is dead in that direction, and the client must notice.
+        let is_receiving = mem::take(&mut self.has_received) && self.is_incomplete;
+        if is_receiving || (!self.requests.is_empty() && !self.is_incomplete) {
+            self.waited_ticks = self.waited_ticks.saturating_add(1);
+            let quiet_ticks = if !is_receiving && self.is_idle() { QUIET_TICKS } else { 0 };
+            self.is_pong_due = self.waited_ticks > quiet_ticks && self.output.is_empty();
+        }
+        self.requests.wake_reads() || self.is_pong_due || !self.output.is_empty()
+    }
+
+    /// Returns why the connection must be closed, if the client has not done anything for too long.
+    pub(super) fn overdue(&self, now: Instant) -> Option<&'static str> {
+        let is_over = |since: Instant, timeout| now.saturating_duration_since(since) >= timeout;
+        if self.stalled_since.is_some_and(|since| is_over(since, WRITE_TIMEOUT)) {
+            Some("it does not read its responses")
+        } else if self.is_incomplete && is_over(self.last_used, READ_TIMEOUT) {
+            Some("it does not finish its request")
+        } else if self.is_idle() && is_over(self.last_used, IDLE_MAX) {
+            Some("it is idle")
+        } else {
+            None
+        }
+    }
+
+    /// Does everything that is possible without blocking. `buffer` is for reading.
+    pub(super) fn run(
+        &mut self,
+        service: &dyn Service,
+        max_bytes: usize,
+        buffer: &mut [u8],
+    ) -> Result<Next, FrameError> {
+        if mem::take(&mut self.is_pong_due) {
+            let mut pong = BytesMut::new();
+            frame::put(&mut pong, Kind::Pong, &[]);
+            self.codec.seal(&pong, &mut self.output)?;
+        }
+        for _ in 0..STEPS_PER_TURN {
+            if !self.send()? {
+                return Ok(Next::Wait);
+            }
+            let mut has_progressed = self.take_requests(service, max_bytes)?;
+            if self.requests.has_room(max_bytes) && self.read(buffer)? {
+                self.take_requests(service, max_bytes)?;
+                has_progressed = true;
+            }
+            let responses = self.requests.poll();
+            if !responses.is_empty() {
+                self.codec.seal(&responses, &mut self.output)?;
+                (self.waited_ticks, self.last_used) = (0, Instant::now());
+            } else if !has_progressed {
+                return Ok(if self.has_ended && self.requests.is_empty() { Next::Close } else { Next::Wait });
+            }
+        }
+        Ok(Next::Yield)
+    }
+
+    /// Passes on the complete requests that have arrived, as long as there is room. Returns whether there were any.
+    fn take_requests(&mut self, service: &dyn Service, max_bytes: usize) -> Result<bool, FrameError> {
+        let mut taken = 0;
+        while self.requests.has_room(max_bytes)
+            && let Some((kind, body, length)) = frame::first_of(&self.input[taken..], max_bytes)?
+        {
+            let request = protocol::decode(body).filter(|_| kind == Kind::Request);
+            let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
+            let serving =
+                request.map_or(Serving::Ready(Response::NotUnderstood), |request| service.serve(request));
+            self.requests.add(id, length, serving);
+            taken += length;
+        }
+        self.input.drain(..taken);
+        let has_rest = !self.input.is_empty() || !self.raw_input.is_empty();
+        self.is_incomplete = has_rest && self.requests.has_room(max_bytes);
+        if self.input.is_empty() {
+            self.input.shrink_to(KEPT_BYTES);
+        }
+        Ok(taken > 0)
+    }
+
+    /// Reads bytes that have arrived. Returns whether there were any.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
+        while self.is_readable && !self.has_ended {
+            match self.socket.read(buffer) {
+                Ok(0) => self.has_ended = true,
+                Ok(read) => {
+                    // If more bytes arrive, there is another event. But there is no second event for the end of the
+                    // connection.
+                    self.is_readable = read == buffer.len() || self.is_ending;
+                    (self.has_received, self.last_used) = (true, Instant::now());
+                    self.raw_input.extend_from_slice(&buffer[..read]);
+                    self.codec.open(&mut self.raw_input, &mut self.input)?;
+                    return Ok(true);
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Sends as much of `output` as possible without blocking. Returns whether everything was sent.
+    fn send(&mut self) -> io::Result<bool> {
+        while self.sent < self.output.len() {
+            match self.socket.write(&self.output[self.sent..]) {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Ok(sent) => {
+                    self.sent += sent;
+                    self.stalled_since = None;
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.stalled_since.get_or_insert_with(Instant::now);
+                    return Ok(false);
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.output.clear();
+        self.output.shrink_to(KEPT_BYTES);
+        self.sent = 0;
+        Ok(true)
+    }
+}

@@ -1,0 +1,268 @@
+//! A thread that serves many connections.
+
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
+
+use slog::{Logger, debug, error, info, warn};
+
+use super::{
+    connection::{Connection, Next},
+    requests::{Requests, Service},
+    wakeups::Wakeups,
+};
+use crate::{
+    env::{Instant, net::Poller, sync::Mutex},
+    runtime::simulated::panic_message,
+    transport::tcp::ClientConnection,
+    util::alarm::Alarm,
+};
+
+/// The maximum number of bytes that are read from one connection at a time.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// The interval of [pongs](Connection::tick), and of the checks for connections that are
+/// [overdue](Connection::overdue).
+const TICK: Duration = Duration::from_millis(250);
+
+/// All incomplete requests together may use as much memory as this number of requests of the maximum size.
+const INCOMPLETE_MAX: usize = 16;
+
+/// A thread and the connections that it serves.
+pub(super) struct IoThread {
+    poll: Poller,
+    queue: Arc<Queue>,
+    connections: BTreeMap<usize, Connection>,
+    /// The number of the next connection. Numbers are never used again, so a late wakeup cannot reach another
+    /// connection.
+    next_number: usize,
+    service: Arc<dyn Service>,
+    max_connections: usize,
+    max_bytes: usize,
+    opened: Instant,
+    /// Raised if a new client cannot be served.
+    lost_clients: Alarm,
+    logger: Logger,
+}
+
+/// The new clients of an I/O thread.
+pub(super) struct Queue {
+    /// `None` if the thread has ended or must end.
+    accepted: Mutex<Option<Vec<ClientConnection>>>,
+    wakeups: Arc<Wakeups>,
+}
+
+impl Queue {
+    /// Passes a new client to the thread. If the thread has ended, the connection is closed.
+    pub(super) fn put(&self, client: ClientConnection) {
+        if let Some(accepted) = &mut *self.accepted.lock() {
+            accepted.push(client);
+        }
+        self.wakeups.wake_thread();
+    }
+
+    /// Tells the thread to close its connections and to end.
+    pub(super) fn close(&self) {
+        *self.accepted.lock() = None;
+        self.wakeups.wake_thread();
+    }
+}
+
+impl IoThread {
+    pub(super) fn new(
+        service: Arc<dyn Service>,
+        max_connections: usize,
+        max_bytes: usize,
+        logger: Logger,
+    ) -> io::Result<Self> {
+        let (poll, waker) = Poller::new()?;
+        let wakeups = Arc::new(Wakeups::new(waker));
+        let queue = Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), wakeups });
+        let connections = BTreeMap::new();
+        let (next_number, opened, lost_clients) = (0, Instant::now(), Alarm::default());
+        Ok(Self {
+            poll,
+            queue,
+            connections,
+            next_number,
+            service,
+            max_connections,
+            max_bytes,
+            opened,
+            lost_clients,
+            logger,
+        })
+    }
+
+    pub(super) fn queue(&self) -> Arc<Queue> {
+        Arc::clone(&self.queue)
+    }
+
+    /// Serves clients until the queue is closed.
+    pub(super) fn run(mut self) {
+        let (mut events, mut woken) = (Vec::new(), Vec::new());
+        let (mut buffer, mut ready, mut yielded) = (vec![0; BUFFER_BYTES], Vec::new(), Vec::new());
+        let mut last_tick = Instant::now();
+        loop {
+            if let Err(error) = self.poll.poll(&mut events, self.poll_timeout(&yielded, last_tick))
+                && error.kind() != io::ErrorKind::Interrupted
+            {
+                return error!(
+                    self.logger,
+                    "this server no longer serves clients, because polling their connections has failed: {error}; restart it"
+                );
+            }
+            for event in &events {
+                if let Some(connection) = self.connections.get_mut(&event.token) {
+                    connection.on_event(event);
+                    ready.push(event.token);
+                }
+            }
+            if !self.take_accepted(&mut ready) {
+                return;
+            }
+            self.queue.wakeups.take(&mut woken);
+            for (number, request) in woken.drain(..) {
+                if let Some(connection) = self.connections.get_mut(&number) {
+                    connection.requests.wake(request);
+                    ready.push(number);
+                }
+            }
+            ready.append(&mut yielded);
+            ready.sort_unstable();
+            ready.dedup();
+            for number in ready.drain(..) {
+                if self.serve(number, &mut buffer) {
+                    yielded.push(number);
+                }
+            }
+            if last_tick.elapsed() >= TICK {
+                last_tick = Instant::now();
+                self.tick(last_tick, &mut yielded);
+                if self.lost_clients.clear_if_quiet(self.opened.elapsed()).is_some() {
+                    info!(self.logger, # "resolved", "for a minute, all new clients were served");
+                }
+            }
+        }
+    }
+
+    /// Returns how long to wait for events.
+    fn poll_timeout(&self, yielded: &[usize], last_tick: Instant) -> Option<Duration> {
+        if !yielded.is_empty() {
+            Some(Duration::ZERO)
+        } else if self.connections.is_empty() {
+            None
+        } else {
+            Some(TICK.saturating_sub(last_tick.elapsed()))
+        }
+    }
+
+    /// Takes over new clients. Returns `false` if the thread must end.
+    fn take_accepted(&mut self, ready: &mut Vec<usize>) -> bool {
+        let Some(accepted) = self.queue.accepted.lock().as_mut().map(std::mem::take) else { return false };
+        for client in accepted {
+            if self.connections.len() >= self.max_connections && !self.close_most_idle() {
+                self.warn_of_lost_client(
+                    &"all connections have requests in progress; raise `ServerConfig::max_clients`, and `ulimit -n`",
+                );
+                continue;
+            }
+            let number = self.next_number;
+            self.next_number += 1;
+            match self.poll.register(&client.socket, number) {
+                Ok(()) => {
+                    let requests = Requests::new(number, Arc::clone(&self.queue.wakeups));
+                    self.connections.insert(number, Connection::new(client, requests));
+                    ready.push(number);
+                }
+                Err(error) => self.warn_of_lost_client(&error),
+            }
+        }
+        true
+    }
+
+    fn warn_of_lost_client(&mut self, why: &dyn fmt::Display) {
+        if self.lost_clients.raise(self.opened.elapsed()) {
+            warn!(self.logger, "closed the connection of a new client: {why}");
+        }
+    }
+
+    /// Serves a connection as far as possible without blocking. Returns whether there is more to do immediately.
+    fn serve(&mut self, number: usize, buffer: &mut [u8]) -> bool {
+        let Some(connection) = self.connections.get_mut(&number) else { return false };
+        let run = || connection.run(&*self.service, self.max_bytes, buffer);
+        // Code of the user decodes commands here. If it panics, the other clients must still be
+        // served.
+        match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(Ok(next @ (Next::Wait | Next::Yield))) => {
+                if connection.incomplete_bytes() > BUFFER_BYTES {
+                    self.limit_incomplete();
+                }
+                return next == Next::Yield;
+            }
+            Ok(Ok(Next::Close)) => {}
+            Ok(Err(error)) => debug!(self.logger, "{error} -> closing the connection of a client"),
+            Err(panic) => {
+                let message = panic_message(&*panic);
+                error!(
+                    self.logger,
+                    "a request has caused a panic: {message} -> closing the client's connection"
+                );
+            }
+        }
+        // A closed descriptor needs no deregistration.
+        self.connections.remove(&number);
+        false
+    }
+
+    /// Closes the connection that was idle for longest, to make room for a new one. Returns `false` if all clients are
+    /// waiting for responses.
+    fn close_most_idle(&mut self) -> bool {
+        let idle = self.connections.iter().filter(|(_, connection)| connection.is_idle());
+        let longest = idle.min_by_key(|(_, connection)| connection.last_used).map(|(number, _)| *number);
+        longest.and_then(|number| self.connections.remove(&number)).is_some()
+    }
+
+    /// Closes the connection with the largest incomplete request, if all incomplete requests together use too much
+    /// memory.
+    fn limit_incomplete(&mut self) {
+        let sizes =
+            self.connections.iter().map(|(number, connection)| (connection.incomplete_bytes(), *number));
+        let total: usize = sizes.clone().map(|(size, _)| size).sum();
+        if total > self.max_bytes.saturating_mul(INCOMPLETE_MAX)
+            && let Some((_, largest)) = sizes.max()
+        {
+            debug!(
+                self.logger,
+                "closing the connection of a client: incomplete requests take too much memory"
+            );
+            self.connections.remove(&largest);
+        }
+    }
+
+    /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
+    fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
+        let logger = &self.logger;
+        self.connections.retain(|number, connection| {
+            if connection.tick() {
+                ready.push(*number);
+            }
+            let reason = connection.overdue(now);
+            if let Some(reason) = reason {
+                debug!(logger, "closing the connection of a client: {reason}");
+            }
+            reason.is_none()
+        });
+    }
+}
+
+impl Drop for IoThread {
+    fn drop(&mut self) {
+        // Connections that arrive from now on are closed immediately.
+        *self.queue.accepted.lock() = None;
+    }
+}

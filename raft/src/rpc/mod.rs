@@ -1,0 +1,99 @@
+//! Serves the requests of clients and of other servers.
+//!
+//! A few [I/O threads](io_thread) serve all connections. When such a thread wakes up, it processes the requests of many
+//! clients, so that they reach the node together, and it sends all responses that are ready. With one thread for each
+//! connection, a thread would have to wake up for each request, and again for each response.
+//!
+//! While it receives a large request or owes a response, the thread sends a **pong** four times a second, which shows the
+//! client that the server is alive. It needs neither the state machine nor the main loop for that. The client does not
+//! ask with a ping, because the ping would have to wait behind the requests.
+//!
+//! The resources that a client can use are limited:
+//!
+//! - A request has a maximum size, and its bytes must not stop for more than a minute. For each thread, all incomplete
+//!   requests together use at most the memory of sixteen requests of the maximum size.
+//! - A connection has a [limited number](requests) of requests of each kind in progress.
+//! - Nothing is read or begun for a connection while responses wait to be sent. So responses that a client does not read
+//!   cannot accumulate, and after ten seconds the connection is closed.
+//! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that was idle for
+//!   longest is closed. Clients do not notice this, because they open a new connection for their next request.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected replies are treated alike")]
+
+mod connection;
+mod downloads;
+mod group_service;
+mod io_thread;
+mod operations;
+mod requests;
+mod service;
+mod wakeups;
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use slog::Logger;
+
+use self::io_thread::{IoThread, Queue};
+pub(crate) use self::{requests::Service, service::RpcService};
+use crate::{
+    env::thread,
+    transport::tcp::{ClientAcceptor, ClientConnection},
+};
+
+/// The maximum number of I/O threads. The node's own threads need processors too.
+const THREADS_MAX: usize = 4;
+
+/// The threads that serve clients.
+pub(crate) struct RpcServer {
+    /// The queue of each thread for new connections.
+    queues: Vec<Arc<Queue>>,
+    /// A counter that selects the thread for the next connection.
+    next: AtomicUsize,
+    service: Arc<dyn Service>,
+}
+
+impl RpcServer {
+    /// Starts the threads, which end when this is dropped. Together they serve at most `max_connections`, and accept
+    /// requests of at most `max_bytes`.
+    pub(crate) fn start(
+        service: Arc<dyn Service>,
+        max_connections: usize,
+        max_bytes: usize,
+        logger: &Logger,
+    ) -> io::Result<Self> {
+        let threads = (thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, THREADS_MAX);
+        let mut server = Self { queues: Vec::new(), next: AtomicUsize::new(0), service };
+        for number in 0..threads {
+            let max = (max_connections / threads).max(1);
+            let io = IoThread::new(Arc::clone(&server.service), max, max_bytes, logger.clone())?;
+            let queue = io.queue();
+            thread::Builder::new().name(format!("quorate-rpc-{number}")).spawn(move || io.run())?;
+            // If one of the next threads cannot be started, `server` is dropped, and this one ends.
+            server.queues.push(queue);
+        }
+        Ok(server)
+    }
+}
+
+impl ClientAcceptor for RpcServer {
+    fn accept(&self, connection: ClientConnection) {
+        let next = self.next.fetch_add(1, Ordering::Relaxed);
+        self.queues[next % self.queues.len()].put(connection);
+    }
+
+    fn knows_predecessors(&self) -> bool {
+        self.service.knows_predecessors()
+    }
+}
+
+impl Drop for RpcServer {
+    fn drop(&mut self) {
+        self.queues.iter().for_each(|queue| queue.close());
+    }
+}

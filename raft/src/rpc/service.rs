@@ -1,0 +1,150 @@
+//! Dispatches the requests to a server that belongs to a cluster.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    downloads::Downloads,
+    group_service::{self, HEAD_BYTES},
+    operations::RemoteOperations,
+    requests::{Class, Service, Serving},
+};
+use crate::{
+    cluster::{Cluster, startup::check_clocks},
+    env,
+    group::GroupId,
+    metadata::{MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
+    protocol::{BootstrapState, Reason, Request, Response, to_json},
+    task::timeout,
+};
+
+/// The maximum number of groups in one response, which then has a few hundred kilobytes.
+const GROUPS_MAX: usize = 1_000;
+
+/// How long a lookup waits until the leader has confirmed that the metadata are current.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves the requests of clients and of other servers.
+pub(crate) struct RpcService {
+    cluster: Arc<Cluster>,
+    operations: RemoteOperations,
+    downloads: Downloads,
+    /// The size of the largest response that a client accepts.
+    max_bytes: usize,
+}
+
+impl Service for RpcService {
+    fn knows_predecessors(&self) -> bool {
+        self.cluster.context.metadata.is_current()
+    }
+
+    fn serve(&self, request: Request) -> Serving {
+        let (cluster, shared) = (&self.cluster, || Arc::clone(&self.cluster));
+        Serving::Ready(match request {
+            Request::Group { group, request } => {
+                return group_service::serve(cluster, group, request, self.max_bytes);
+            }
+            Request::FindGroup { name, must_exist } => {
+                return Serving::later(Class::Command, find_group(shared(), name, must_exist));
+            }
+            Request::FindServer(server) => {
+                return Serving::later(Class::Command, find_server(shared(), server));
+            }
+            Request::Report => Response::Report(to_json(&cluster.report())),
+            Request::ListGroups { after } => Response::Report(to_json(&cluster.overview(after, GROUPS_MAX))),
+            Request::LedGroups => Response::LedGroups(cluster.led_groups()),
+            Request::Admin { id, request } => self.operations.follow(cluster, id, request),
+            Request::Backup { group } => self.begin_backup(group),
+            Request::FetchChunk { download, chunk } => return self.downloads.fetch(download, chunk),
+            Request::Bootstrap { .. } => {
+                let state = BootstrapState::Created(cluster.context.initial_members.clone());
+                Response::Bootstrap { state, clock_ms: env::unix_millis() }
+            }
+            Request::Join { cluster: Some(id), .. } if id != cluster.context.initial_members.cluster() => {
+                Response::Failed("this server belongs to another cluster".to_owned())
+            }
+            Request::Join { new_member, clock_ms, .. } => {
+                return Serving::later(Class::Command, register(shared(), new_member, clock_ms));
+            }
+            Request::Invite(_) => Response::Failed(
+                "the server belongs to a cluster already: empty its directory first".to_owned(),
+            ),
+            Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
+            Request::PromiseVersions(versions) => cluster.promise_versions(&versions),
+            Request::Skip(index) => Response::Skip(cluster.vote_to_skip(index)),
+            Request::CanSpare(address) => {
+                let cluster = shared();
+                return Serving::later(Class::Command, async move { cluster.vote_to_spare(&address).await });
+            }
+        })
+    }
+}
+
+impl RpcService {
+    pub(crate) fn new(cluster: &Arc<Cluster>, max_bytes: usize) -> Self {
+        let (operations, downloads) = (RemoteOperations::default(), Downloads::new());
+        Self { cluster: Arc::clone(cluster), operations, downloads, max_bytes }
+    }
+
+    /// Cancels all downloads, because the server is stopping.
+    pub(crate) fn stop(&self) {
+        self.downloads.end_all();
+    }
+
+    /// Starts the download of a backup. It contains either the whole cluster, or one group that must have a replica on
+    /// this server.
+    fn begin_backup(&self, group: Option<GroupId>) -> Response {
+        if let Some(group) = group.filter(|group| self.cluster.replica(*group).is_none()) {
+            return self.cluster.no_replica(group);
+        }
+        let cluster = Arc::clone(&self.cluster);
+        self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), move |output| match group {
+            Some(group) => cluster.write_group_backup(group, output),
+            None => cluster.write_backup(output).map_err(|error| error.to_string()),
+        })
+    }
+}
+
+/// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if the main group
+/// has no leader, so that the other groups stay available then.
+async fn find_group(cluster: Arc<Cluster>, name: String, must_exist: bool) -> Response {
+    let is_current = timeout(LOOKUP_TIMEOUT, cluster.refresh()).await == Some(true);
+    match cluster.group_named(&name) {
+        _ if must_exist && !is_current => Response::refused(Reason::NoLeader),
+        Some(group) if cluster.context.metadata.is_current() => Response::Group(group),
+        Some(_) => Response::refused(Reason::NoLeader),
+        None if must_exist => Response::Failed(format!("there is no group {name}")),
+        None => Response::NoGroup,
+    }
+}
+
+async fn find_server(cluster: Arc<Cluster>, server: String) -> Response {
+    if !cluster.refresh().await {
+        return Response::refused(Reason::NoLeader);
+    }
+    cluster.server_named(&server).map_or_else(|error| Response::Failed(error.to_string()), Response::Server)
+}
+
+/// Adds a server to the table of members, and returns the information with which it can start. The leader makes it a voter
+/// when it is running.
+async fn register(cluster: Arc<Cluster>, new_member: NewMember, clock_ms: u64) -> Response {
+    if let Err(apart) = check_clocks(clock_ms) {
+        return Response::Failed(format!(
+            "the clocks of the two machines are {apart:.0?} apart: set both by NTP, then start it again"
+        ));
+    }
+    if cluster.context.metadata.address_of(cluster.context.server).is_none_or(|own| own.is_empty()) {
+        // The first server of a restored cluster publishes its address when it is running. A server that joined before
+        // that would not know the address.
+        return Response::refused(Reason::NoLeader);
+    }
+    let outcome = cluster.propose(&[SystemCommand::Members(MemberChange::Register(new_member))]).await;
+    cluster.response_of(outcome, |replies| match replies[..] {
+        [SystemReply::Members(MemberReply::Registered { node })] => Response::Admitted(cluster.admission(node)),
+        [SystemReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
+            "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
+            `take_over`; if it is another server, use another address for this one"
+        )),
+        [SystemReply::Members(MemberReply::WasRemoved { .. })] => Response::Removed,
+        _ => Response::NotUnderstood,
+    })
+}

@@ -1,0 +1,62 @@
+//! Wakes an [I/O thread](super::io_thread) when requests of its connections can continue.
+
+use std::{
+    sync::Arc,
+    task::{Wake, Waker},
+};
+
+use crate::env::{net::PollWaker, sync::Mutex};
+
+/// The requests of one I/O thread that were woken.
+///
+/// The thread polls the node's tickets as futures. Their waker adds the request to this list, and wakes the thread. The
+/// node calls the wakers of a batch one after the other. So usually the first of them wakes the thread, which then finds
+/// all others in the list.
+pub(super) struct Wakeups {
+    /// The number of each request's connection, and its own number there.
+    requests: Mutex<Vec<(usize, u64)>>,
+    thread: PollWaker,
+}
+
+struct RequestWaker {
+    request: (usize, u64),
+    wakeups: Arc<Wakeups>,
+}
+
+impl Wakeups {
+    pub(super) fn new(thread: PollWaker) -> Self {
+        Self { requests: Mutex::default(), thread }
+    }
+
+    pub(super) fn waker(self: &Arc<Self>, connection: usize, request: u64) -> Waker {
+        Arc::new(RequestWaker { request: (connection, request), wakeups: Arc::clone(self) }).into()
+    }
+
+    /// Moves the requests that were woken since the last call to `requests`.
+    pub(super) fn take(&self, requests: &mut Vec<(usize, u64)>) {
+        requests.append(&mut self.requests.lock());
+    }
+
+    pub(super) fn wake_thread(&self) {
+        // This fails only if the thread has ended, which needs no handling.
+        let _ended = self.thread.wake();
+    }
+}
+
+impl Wake for RequestWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        let is_first = {
+            let mut requests = self.wakeups.requests.lock();
+            requests.push(self.request);
+            requests.len() == 1
+        };
+        // Only the first one must wake the thread, which then takes all.
+        if is_first {
+            self.wakeups.wake_thread();
+        }
+    }
+}

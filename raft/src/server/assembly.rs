@@ -1,0 +1,213 @@
+//! Starts and stops the parts of a server that belongs to a cluster.
+
+use std::{io, sync::Arc};
+
+use slog::{Logger, warn};
+
+use super::{Server, builder::Settings, log_addresses::LogAddresses};
+use crate::{
+    client::{ClusterPin, ConnectionPool, Group, Operations},
+    cluster::{Cluster, ClusterMetrics, EventLog, ReconcilerThread},
+    data_dir::DataDir,
+    env::{
+        self,
+        sync::{Mutex, RwLock},
+    },
+    error::ServerError,
+    group::GroupId,
+    metadata::Admission,
+    replica::{Engine, GroupConfig, MetadataCache, ReplicaSlot, ServerContext, StartReplicaError},
+    rpc::{RpcServer, RpcService},
+    runtime::{Host, StopReason, Workers, free_descriptors},
+    storage::DiskLog,
+    transport::{
+        TcpTransport,
+        tcp::{Identity, TcpError},
+    },
+    typed::State,
+};
+
+/// The default for the maximum number of clients, if the process may open enough files.
+const CLIENTS_MAX: usize = 16_384;
+
+/// A server that belongs to a cluster, but is not running yet.
+pub(super) struct Admitted {
+    pub(super) settings: Settings,
+    pub(super) directory: DataDir,
+    pub(super) admission: Admission,
+    /// The address of the server.
+    pub(super) address: String,
+    /// The events that the logger keeps.
+    pub(super) events: EventLog,
+}
+
+/// The threads that must be stopped with the server.
+pub(super) struct Threads {
+    #[cfg(feature = "dashboard")]
+    pub(super) dashboard: Option<crate::dashboard::Dashboard>,
+    cluster: Arc<Cluster>,
+    service: Arc<RpcService>,
+    reconciler: Option<ReconcilerThread>,
+}
+
+impl Threads {
+    /// Stops all parts in the right order.
+    pub(super) fn stop(&mut self) -> Result<(), StopReason> {
+        #[cfg(feature = "dashboard")]
+        drop(self.dashboard.take());
+        self.service.stop();
+        self.reconciler.iter_mut().for_each(ReconcilerThread::begin_stop);
+        let stopped = self.cluster.stop_replicas();
+        self.reconciler.iter_mut().for_each(ReconcilerThread::join);
+        // The transport and the service refer to each other, so dropping them is not enough.
+        self.cluster.context.transport.iter().for_each(TcpTransport::stop);
+        self.cluster.pool.close();
+        stopped
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        // A caller that needs the reason calls `stop`.
+        let _stopped = self.stop();
+    }
+}
+
+impl Admitted {
+    /// Starts the server. `state` is the initial state of the main group.
+    pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
+        let context = self.open_context()?;
+        let mut state = Some(state);
+        let slot =
+            Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, "", self.main_config(), move || state.take()));
+        let threads = self.run(context, &slot)?;
+        let cluster = Arc::clone(&threads.cluster);
+        let main = Group::local(slot, &cluster.pool, Operations(Arc::clone(&cluster) as _));
+        Ok(Server { main, cluster, threads: Mutex::new(threads) })
+    }
+
+    fn main_config(&self) -> GroupConfig {
+        GroupConfig { raft: self.settings.config.raft.clone(), node: self.settings.config.node.clone() }
+    }
+
+    /// Opens what all replicas share: the log, the network and the threads.
+    fn open_context(&mut self) -> Result<ServerContext, ServerError> {
+        let addresses = LogAddresses::default();
+        let logger = addresses.logger(self.settings.logger.clone());
+        let (files, path) = (Arc::clone(&self.settings.file_system), self.directory.join("log"));
+        let log = DiskLog::open_in(files, path, self.settings.config.disk, logger.clone())?;
+        self.directory.check_log(log.incarnation())?;
+        self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
+        let transport =
+            self.settings.listen.as_ref().map(|listen| self.listen(listen, &logger)).transpose()?;
+        if let Some(transport) = transport.as_ref().filter(|_| self.address.ends_with(":0")) {
+            self.address = transport.local_address().to_string();
+        }
+        let peers = transport.clone().map(|transport| Arc::new(transport) as _);
+        let metadata = Arc::new(MetadataCache::new(&self.admission, peers));
+        addresses.set_source(&metadata);
+        let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
+        Ok(ServerContext {
+            server: self.admission.node(),
+            initial_members: self.admission.initial_members.clone(),
+            metadata,
+            versions: Arc::new(self.directory.versions()?),
+            engine: RwLock::new(Some(Engine { log, host })),
+            transport,
+            states: self.directory.states(),
+            skipped: self.settings.skipped.clone(),
+            seed: env::random_u64(),
+            logger,
+        })
+    }
+
+    /// Listens for the other servers. If the file `incarnations` is damaged, begins a new one.
+    ///
+    /// The server can do without this file. It shows whether another server has lost its data, but such a server never
+    /// comes back with its old node id, because it has lost that too: both are in its file `identity`.
+    fn listen(&self, address: &str, logger: &Logger) -> Result<TcpTransport, ServerError> {
+        let (cluster, node) = (self.admission.cluster(), self.admission.node());
+        let identity = Identity { cluster, node, incarnation: self.directory.identity().store };
+        let bind = || TcpTransport::bind(address, identity, self.settings.config.tcp.clone(), logger.clone());
+        let bound = match bind() {
+            Err(TcpError::Incarnations { path, source }) if source.kind() == io::ErrorKind::InvalidData => {
+                warn!(
+                    logger,
+                    "{} is damaged, so this server begins a new one: check the disk and the memory of this machine",
+                    path.display()
+                );
+                self.directory
+                    .files()
+                    .remove(&path)
+                    .map_err(|source| ServerError::Directory { path, source })?;
+                bind()
+            }
+            bound => bound,
+        };
+        bound.map_err(|error| listen_error(address, error))
+    }
+
+    /// Returns the host that runs the nodes of this server. The nodes of named groups can quiesce.
+    fn host(&self, transport: Option<&TcpTransport>) -> io::Result<Host> {
+        let GroupConfig { raft, node } = self.main_config();
+        let [heartbeat, election] =
+            [raft.heartbeat_ticks, raft.election_ticks].map(|ticks| node.tick.saturating_mul(ticks));
+        Host::new(&Workers::shared()?).with_quiescence(transport, heartbeat, election)
+    }
+
+    /// Starts the main group in `slot`, and the threads beside it.
+    fn run(self, context: ServerContext, slot: &Arc<ReplicaSlot>) -> Result<Threads, ServerError> {
+        slot.reconcile(&context).map_err(|error| match error {
+            StartReplicaError::ProgramTooOld(error) => ServerError::from(error),
+            StartReplicaError::Log(error) => error.into(),
+            StartReplicaError::Node(error) => error.into(),
+        })?;
+        let main = slot.replica().ok_or(ServerError::Removed)?;
+        let metadata = Arc::downgrade(&context.metadata);
+        main.node.set_addresses(move || {
+            metadata.upgrade().map(|metadata| metadata.addresses()).unwrap_or_default()
+        });
+        let (pool, group_config, config) = (self.pool(&context), self.main_config(), self.settings.config);
+        let cluster =
+            Arc::new(Cluster::new(context, (Arc::clone(slot), main), pool, group_config, self.events));
+        let mut threads = Threads {
+            #[cfg(feature = "dashboard")]
+            dashboard: None,
+            cluster: Arc::clone(&cluster),
+            service: Arc::new(RpcService::new(&cluster, config.tcp.max_message_bytes)),
+            reconciler: None,
+        };
+        let (context, metrics) = (&cluster.context, cluster.main.node.metrics());
+        metrics.add(ClusterMetrics(Arc::downgrade(&cluster)));
+        if let Some(transport) = &context.transport {
+            metrics.add(transport.statistics());
+            let free = || free_descriptors(&context.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
+            let (service, max_clients) =
+                (Arc::clone(&threads.service), config.max_clients.unwrap_or_else(free));
+            let rpc = RpcServer::start(service, max_clients, config.tcp.max_message_bytes, &context.logger);
+            transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
+        }
+        let reconciler = ReconcilerThread::start(&cluster, self.directory, self.address, config.join_timeout);
+        threads.reconciler = Some(reconciler.map_err(ServerError::Thread)?);
+        Ok(threads)
+    }
+
+    /// Returns the connections of this server to the others, whose addresses it always takes from the latest metadata.
+    fn pool(&self, context: &ServerContext) -> Arc<ConnectionPool> {
+        let (metadata, own) = (Arc::clone(&context.metadata), context.server.0);
+        let others = move || {
+            let addresses = metadata.latest_addresses().into_iter();
+            addresses.filter(|(node, _)| *node != own).map(|(_, address)| address).collect()
+        };
+        let pin = ClusterPin::of_server(Some(self.admission.cluster()));
+        ConnectionPool::new(self.settings.config.tcp.clone(), pin, others)
+    }
+}
+
+/// Adds the address to the error if the server cannot listen there.
+pub(super) fn listen_error(address: &str, error: TcpError) -> ServerError {
+    if let TcpError::Listen(source) = error {
+        return ServerError::Listen { address: address.to_owned(), source };
+    }
+    error.into()
+}

@@ -1,0 +1,219 @@
+//! Starts a server. If its directory is new, the server first creates or joins a cluster.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use slog::info;
+
+use super::{
+    assembly::{Admitted, listen_error},
+    builder::{BootstrapMode, Settings},
+};
+use crate::{
+    cluster::{
+        EventLog,
+        startup::{
+            Join, JoinService, Rejoin, Startup, agree_on_skipped, read_skipped, respond_while_skipping,
+        },
+    },
+    data_dir::{DataDir, Identity, Stage, read_identity},
+    error::ServerError,
+    metadata::Admission,
+    replica::SkippedCommands,
+    rpc::{RpcServer, Service},
+    transport::TcpTransport,
+};
+
+/// The maximum number of connections to a server that is starting.
+const CONNECTIONS_MAX: usize = 64;
+
+/// Before they create a cluster, servers listen for the nodes of an existing one for a little longer than their pause
+/// between two attempts to connect. They assume that it is at most this, because they would never begin if it had no limit.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+impl Settings {
+    /// Does everything that must happen before the server runs, up to its admission to a cluster.
+    pub(super) fn enter_cluster(mut self) -> Result<Admitted, ServerError> {
+        let mut address = self.own_address()?;
+        let events = EventLog::default();
+        self.logger = events.logger(self.logger);
+        if let Some(secret) = self.secret.take() {
+            self.config.tcp.secret = Some(secret?);
+        }
+        let startup = self.startup(self.stored_cluster());
+        let members = self.rejoin(&address, &startup).prepare(self.rejoins)?;
+        let rejoins = members.is_some();
+        if let Some(members) = members {
+            (self.mode, self.takes_over) = (BootstrapMode::Join(members), true);
+        }
+        let mut directory = DataDir::open(Arc::clone(&self.file_system), &self.directory)?;
+        self.config.tcp.incarnations = Some(directory.join("incarnations"));
+        self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
+        self.log_start(&directory, &address);
+        let admission = self.admission(&mut directory, &mut address)?;
+        if rejoins {
+            self.rejoin(&address, &startup).finish()?;
+        }
+        self.skipped = self.agree_on_skipped(&admission, &address, &directory)?;
+        Ok(Admitted { settings: self, directory, admission, address, events })
+    }
+
+    fn startup(&self, cluster: Option<u64>) -> Startup {
+        Startup::new(&self.config.tcp, cluster, self.timeout, &self.logger)
+    }
+
+    /// Returns the id of the cluster to which the directory belongs, if that can be read.
+    fn stored_cluster(&self) -> Option<u64> {
+        match read_identity(&*self.file_system, &self.directory) {
+            Ok(Identity::Member { admission, .. }) => Some(admission.cluster()),
+            _ => None,
+        }
+    }
+
+    /// Returns this server's place in its cluster. A new server creates or joins a cluster first.
+    fn admission(&mut self, directory: &mut DataDir, address: &mut String) -> Result<Admission, ServerError> {
+        match directory.identity().stage.clone() {
+            Stage::Member { admission, .. } if address.is_empty() && admission.addresses.len() > 1 => {
+                Err(ServerError::NoAddress)
+            }
+            Stage::Member { admission, .. } => Ok(admission),
+            Stage::Removed => Err(ServerError::Removed),
+            Stage::New | Stage::Bound(_) => {
+                let admission = self.create_or_join(directory, address)?;
+                let (node, servers) = (admission.node(), admission.addresses.len());
+                if admission.initial_members.node_of(directory.identity().store).is_some() {
+                    info!(self.logger, # "membership", "created a cluster; this server is {node} of {servers}");
+                } else {
+                    info!(self.logger, # "membership", "joined a cluster of {servers} servers; this server is {node}");
+                }
+                directory.set_stage(Stage::Member { admission: admission.clone(), log: None })?;
+                Ok(admission)
+            }
+        }
+    }
+
+    /// Returns the commands that this server skips, when a majority of the servers has agreed to skip them.
+    fn agree_on_skipped(
+        &self,
+        admission: &Admission,
+        address: &str,
+        directory: &DataDir,
+    ) -> Result<SkippedCommands, ServerError> {
+        let agreed = read_skipped(directory)?;
+        let (new, all) = (&self.skipped - &agreed, &self.skipped | &agreed);
+        if new.is_empty() {
+            return Ok(all);
+        }
+        // The first server of a restored cluster is listed without an address until it is running.
+        let is_other = |other: &&String| !other.is_empty() && **other != address;
+        let (others, skipped) =
+            (admission.addresses.values().filter(is_other).cloned().collect(), all.clone());
+        let _port = self.listen_with(move |request| respond_while_skipping(&skipped, &request))?;
+        agree_on_skipped(&self.startup(Some(admission.cluster())), directory, &others, &new)?;
+        Ok(all)
+    }
+
+    /// Has `service` respond to other servers until the result is dropped, if this server listens.
+    fn listen_with(&self, service: impl Service + 'static) -> Result<Option<TcpTransport>, ServerError> {
+        let Some(listen) = &self.listen else { return Ok(None) };
+        let port = TcpTransport::bind_for_clients(listen, self.config.tcp.clone(), &self.logger);
+        let port = port.map_err(|error| listen_error(listen, error))?;
+        let rpc = RpcServer::start(
+            Arc::new(service),
+            CONNECTIONS_MAX,
+            self.config.tcp.max_message_bytes,
+            &self.logger,
+        );
+        port.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
+        Ok(Some(port))
+    }
+
+    fn rejoin<'a>(&'a self, address: &'a str, startup: &'a Startup) -> Rejoin<'a> {
+        let named = match &self.mode {
+            BootstrapMode::Alone => &[][..],
+            BootstrapMode::Create(servers) | BootstrapMode::Join(servers) => servers,
+        };
+        Rejoin { files: &self.file_system, path: &self.directory, address, named, startup }
+    }
+
+    /// Writes the first message of the server's log.
+    fn log_start(&self, directory: &DataDir, address: &str) {
+        let at = if address.is_empty() { String::new() } else { format!(" at {address}") };
+        let data = self.directory.display();
+        match &directory.identity().stage {
+            Stage::Member { admission, .. } => {
+                info!(
+                    self.logger,
+                    # "start",
+                    "starting the server{at} with the data in {data}: it is {} of its cluster",
+                    admission.node()
+                );
+            }
+            Stage::New | Stage::Bound(_) | Stage::Removed => {
+                info!(self.logger, # "start", "starting a new server{at} with its data in {data}: {}", self.mode);
+            }
+        }
+    }
+
+    /// Returns the address at which other servers reach this one. It is empty if they cannot reach it.
+    fn own_address(&self) -> Result<String, ServerError> {
+        match self.advertise.as_ref().or(self.listen.as_ref()) {
+            None if matches!(self.mode, BootstrapMode::Alone) => Ok(String::new()),
+            None => Err(ServerError::NoAddress),
+            Some(address) if is_unspecified(address) => Err(ServerError::Unspecified(address.clone())),
+            Some(address) => Ok(address.clone()),
+        }
+    }
+
+    /// Creates or joins a cluster.
+    fn create_or_join(
+        &mut self,
+        directory: &mut DataDir,
+        address: &mut String,
+    ) -> Result<Admission, ServerError> {
+        if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
+            return Err(ServerError::NothingToTakeOver);
+        }
+        let service = JoinService::new(directory.identity().store, self.known_version);
+        let shared = Arc::clone(&service);
+        let port = self.listen_with(move |request| shared.respond(request))?;
+        if let (Some(port), Some(listen)) = (&port, &mut self.listen)
+            && listen.ends_with(":0")
+        {
+            // The operating system has chosen the port. The server keeps it from now on.
+            let chosen = port.local_address().to_string();
+            if address == listen {
+                address.clone_from(&chosen);
+            }
+            *listen = chosen;
+        }
+        let (initial, members) = match &self.mode {
+            BootstrapMode::Alone => (BTreeSet::from([address.clone()]), &[][..]),
+            BootstrapMode::Create(addresses) => (initial_addresses(addresses, address)?, &[][..]),
+            BootstrapMode::Join(members) => (BTreeSet::new(), &members[..]),
+        };
+        let listens_for = match initial.len() {
+            1 => Duration::ZERO,
+            _ => self.config.tcp.max_backoff.min(BACKOFF_MAX).mul_f64(1.25),
+        };
+        let (startup, address) = (&self.startup(None), address.clone());
+        let claimed_by = &|| port.as_ref().and_then(TcpTransport::claimed_by);
+        let mut join =
+            Join { startup, directory, address, service, claimed_by, listens_for, last_error: None };
+        join.run(initial, members, self.takes_over)
+    }
+}
+
+/// Checks the list of initial members, which must contain this server, and returns it as a set.
+fn initial_addresses(addresses: &[String], own: &str) -> Result<BTreeSet<String>, ServerError> {
+    let mut initial = BTreeSet::new();
+    for address in addresses {
+        if !initial.insert(address.clone()) {
+            return Err(ServerError::NamedTwice(address.clone()));
+        }
+    }
+    if initial.contains(own) { Ok(initial) } else { Err(ServerError::NotInList { own: own.to_owned() }) }
+}
+
+fn is_unspecified(address: &str) -> bool {
+    address.starts_with("0.0.0.0:") || address.starts_with("[::]:")
+}

@@ -1,0 +1,90 @@
+//! What the library needs to use futures without an async runtime: timers, and a way for a thread to wait for a future.
+
+mod timer;
+
+use std::{
+    future::{Future, poll_fn},
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
+
+pub(crate) use self::timer::{Sleep, sleep, wake_after};
+use crate::env::{
+    Instant,
+    thread::{self, Thread},
+};
+
+pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Waits for `future`, at most for `limit`.
+pub(crate) async fn timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+    until(sleep(limit), future).await
+}
+
+/// Waits for `future`, at most until `end` is ready.
+pub(crate) async fn until<T>(end: impl Future<Output = ()>, future: impl Future<Output = T>) -> Option<T> {
+    let (mut future, mut end) = (pin!(future), pin!(end));
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => end.as_mut().poll(context).map(|()| None),
+    })
+    .await
+}
+
+/// Waits for all futures at the same time, and passes each output to `on_output` as it arrives. Returns early, and
+/// returns `true`, if that returns `true`.
+pub(crate) async fn any<T>(
+    futures: impl IntoIterator<Item = impl Future<Output = T>>,
+    mut on_output: impl FnMut(T) -> bool,
+) -> bool {
+    let mut running: Vec<_> = futures.into_iter().map(Box::pin).collect();
+    poll_fn(|context| {
+        let mut is_decided = false;
+        running.retain_mut(|future| match future.as_mut().poll(context) {
+            Poll::Ready(output) => {
+                is_decided |= on_output(output);
+                false
+            }
+            Poll::Pending => true,
+        });
+        if is_decided || running.is_empty() { Poll::Ready(is_decided) } else { Poll::Pending }
+    })
+    .await
+}
+
+/// Runs a future on this thread, which is parked while the future is pending.
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        if let Some(output) = block_on_timeout(&mut future, Duration::MAX) {
+            return output;
+        }
+    }
+}
+
+/// Like [`block_on`], but returns `None` after `limit`.
+pub(crate) fn block_on_timeout<F: Future>(future: F, limit: Duration) -> Option<F::Output> {
+    let (waker, begin) = (thread_waker(), Instant::now());
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(output);
+        }
+        thread::park_timeout(limit.checked_sub(begin.elapsed()).filter(|rest| !rest.is_zero())?);
+    }
+}
+
+/// Returns a waker that unparks this thread.
+fn thread_waker() -> Waker {
+    struct Unpark(Thread);
+
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+
+    Waker::from(Arc::new(Unpark(thread::current())))
+}

@@ -1,0 +1,113 @@
+//! Timers for futures, without an async runtime. One thread wakes all tasks of the process whose pauses have ended.
+//!
+//! The crate `futures-timer` does the same, but it is hardly maintained any more, and panics if the system cannot
+//! create a thread.
+
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use crate::{
+    env::{
+        Instant, PerProcess,
+        sync::{Condvar, Mutex, unlocked},
+        thread,
+    },
+    runtime::call,
+};
+
+/// A future that completes when the pause has ended.
+pub(crate) struct Sleep {
+    end: End,
+}
+
+/// Longer pauses are cut to this, because an [`Instant`] cannot be arbitrarily late.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// The end of a pause, and a unique number.
+type End = (Instant, u64);
+
+static TIMER: PerProcess<Timer> = PerProcess::new();
+
+#[derive(Default)]
+struct Timer {
+    state: Mutex<TimerState>,
+    /// Notified when a pause begins that ends before all others.
+    sooner: Condvar,
+}
+
+#[derive(Default)]
+struct TimerState {
+    /// The task to wake at the end of each pause.
+    tasks: BTreeMap<End, Waker>,
+    /// Whether the thread is running. It ends when there are no tasks to wake.
+    is_running: bool,
+}
+
+/// Wakes `task` after `length`.
+pub(crate) fn wake_after(length: Duration, task: Waker) {
+    TIMER.get().wake_at(sleep(length).end, task);
+}
+
+/// Begins a pause.
+pub(crate) fn sleep(length: Duration) -> Sleep {
+    static NUMBER: AtomicU64 = AtomicU64::new(0);
+    Sleep { end: (Instant::now() + length.min(CENTURY), NUMBER.fetch_add(1, Ordering::Relaxed)) }
+}
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if self.end.0 <= Instant::now() {
+            return Poll::Ready(());
+        }
+        TIMER.get().wake_at(self.end, context.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Timer {
+    fn wake_at(self: &Arc<Self>, end: End, task: Waker) {
+        let mut state = self.state.lock();
+        state.tasks.insert(end, task);
+        if state.is_running {
+            if state.tasks.first_key_value().is_some_and(|(first, _)| *first == end) {
+                self.sooner.notify_one();
+            }
+            return;
+        }
+        let timer = thread::Builder::new().name("quorate-timer".to_owned());
+        let own = Arc::clone(self);
+        state.is_running = timer.spawn(move || own.run()).is_ok();
+        if !state.is_running {
+            // The system cannot create a thread. Wake the task at once. It checks the time and comes back here, until
+            // the pause has ended or a thread can be created.
+            let task = state.tasks.remove(&end);
+            drop(state);
+            task.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    /// Wakes tasks until there is none left.
+    fn run(&self) {
+        let mut state = self.state.lock();
+        while let Some((&end, _)) = state.tasks.first_key_value() {
+            if end.0 > Instant::now() {
+                self.sooner.wait_until(&mut state, end.0);
+            } else if let Some(task) = state.tasks.remove(&end) {
+                // Release the lock first, because an executor may poll the task in this call.
+                unlocked(&mut state, || call(Waker::wake, task));
+            }
+        }
+        state.is_running = false;
+    }
+}
