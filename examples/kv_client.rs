@@ -6,7 +6,7 @@
 use std::{error::Error, path::PathBuf};
 
 use clap::Parser;
-use quorate::server::{Client, ReadConsistency};
+use quorate::{Client, Consistency};
 use quorate_examples::kv_store::{Command, Store};
 
 /// Sends one command to the servers of `kv_server`.
@@ -27,15 +27,17 @@ struct Arguments {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
-    let mut builder = Client::<Store>::of(arguments.servers);
+    let mut builder = Client::<Store>::builder(arguments.servers);
     if let Some(path) = arguments.secret_file {
         builder = builder.secret_file(path)?;
     }
     let client = builder.connect();
 
-    let consistency = if arguments.local { ReadConsistency::Local } else { ReadConsistency::Linearizable };
+    let consistency = if arguments.local { Consistency::Local } else { Consistency::Linearizable };
     let reply = match &arguments.command {
-        read @ (Command::Get { .. } | Command::List { .. }) => client.look_at(consistency, read)?,
+        read @ (Command::Get { .. } | Command::List { .. }) => {
+            client.with_consistency(consistency).query(read)?
+        }
         write @ (Command::Put { .. } | Command::Swap { .. } | Command::Delete { .. }) => {
             client.call(write)?
         }

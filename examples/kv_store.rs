@@ -89,7 +89,7 @@ impl Replicated for Store {
                 self.put(key, value, None);
             }
             Command::Delete { key } => drop(self.entries.remove_mut(&key)),
-            Command::Get { .. } | Command::List { .. } => return self.look(&command).unwrap_or(Reply::Done),
+            Command::Get { .. } | Command::List { .. } => return self.query(&command).unwrap_or(Reply::Done),
         }
         Reply::Done
     }
@@ -111,7 +111,7 @@ impl Replicated for Store {
     }
 
     /// Reads are not written to the log.
-    fn look(&self, command: &Command) -> Option<Reply> {
+    fn query(&self, command: &Command) -> Option<Reply> {
         match command {
             Command::Get { key } => Some(Reply::Value(self.get(key))),
             Command::List { prefix } => {
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn a_list_contains_the_keys_with_the_prefix() {
         let store = store(&[("a", "1"), ("ab", "2"), ("abc", "3"), ("b", "4")]);
-        let Some(Reply::Entries(entries)) = store.look(&Command::List { prefix: "ab".into() }) else {
+        let Some(Reply::Entries(entries)) = store.query(&Command::List { prefix: "ab".into() }) else {
             panic!("no list")
         };
         assert_eq!(entries, [("ab".into(), "2".into()), ("abc".into(), "3".into())]);

@@ -50,7 +50,7 @@ fn start(data: &Path, address: &str) -> Result<Server<Queue>, ServerError> {
         .listen(address)
         .cluster(ADDRESSES)
         // A server that stops does not transfer its leadership first, so stopping it is like killing it.
-        .tune(|tuning| tuning.options.stop_transfer_ticks = 0)
+        .configure(|config| config.node.stop_transfer_ticks = 0)
         .start(Queue::default())
 }
 

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Replicated, Server, logging, server::Group};
+use quorate::{Group, Replicated, Server, logging};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ fn start(data: &Path, address: &str) -> Result<(Server<()>, Vec<Group<Counter>>)
         // Log messages would appear in the middle of the table.
         .logger(logging::discard())
         // A server that stops does not transfer its leadership first, so stopping it is like killing it.
-        .tune(|tuning| tuning.options.stop_transfer_ticks = 0)
+        .configure(|config| config.node.stop_transfer_ticks = 0)
         .start(())?;
     let others = (1..1_000).map(|n| format!("counter {n}"));
     let counters = server.group("counter 0").and(others).start_all(|_name| Counter::default())?;
@@ -79,7 +79,7 @@ fn main() -> Result<(), Failure> {
             watch(&server, &values, "The second server is killed. The others take over its counters.", 5);
             let (_second, _) = start(data.path(), ADDRESSES[1])?;
             watch(&server, &values, "The second server is back, and gets what it has missed.", 5);
-            server.spread_leaders().wait(Duration::from_secs(60))?;
+            server.balance_leaders().wait(Duration::from_secs(60))?;
             watch(&server, &values, "All servers lead again.", 5);
             Ok(())
         };

@@ -40,7 +40,7 @@ impl<R: State> ThreeServers<R> {
             .listen(address)
             .cluster(&self.addresses)
             // A server that stops does not transfer its leadership first, so stopping it is like killing it.
-            .tune(|tuning| tuning.options.stop_transfer_ticks = 0)
+            .configure(|config| config.node.stop_transfer_ticks = 0)
     }
 
     /// Kills the server that leads, and returns its address. The others go on.

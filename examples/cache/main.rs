@@ -12,11 +12,9 @@ mod tests;
 use std::{error::Error, thread, time::Duration};
 
 use quorate::{
+    Client,
+    Consistency::{self, Linearizable, Local, Sequential},
     logging,
-    server::{
-        Client,
-        ReadConsistency::{self, Linearizable, Local, Sequential},
-    },
     typed::CallError,
 };
 use quorate_examples::{
@@ -28,15 +26,15 @@ use quorate_examples::{
 fn client(cluster: &ThreeServers<Store>, nearest: usize) -> Client<Store> {
     let mut addresses = cluster.addresses().to_vec();
     addresses.rotate_left(nearest);
-    Client::of(addresses).timeout(Duration::from_secs(3)).connect()
+    Client::builder(addresses).timeout(Duration::from_secs(3)).connect()
 }
 
 fn put(key: &str, value: &str, expires: Option<u64>) -> Command {
     Command::Put { key: key.to_owned(), value: value.to_owned(), expires }
 }
 
-fn get(client: &Client<Store>, consistency: ReadConsistency, key: &str) -> Result<Reply, CallError> {
-    client.look_at(consistency, Command::Get { key: key.to_owned() })
+fn get(client: &Client<Store>, consistency: Consistency, key: &str) -> Result<Reply, CallError> {
+    client.with_consistency(consistency).query(Command::Get { key: key.to_owned() })
 }
 
 fn main() -> Result<(), Box<dyn Error>> {

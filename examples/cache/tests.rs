@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use quorate::{Replicated, runtime::Consistency};
+use quorate::{Consistency, Replicated};
 use quorate_examples::kv_store::{Command, Reply, Store};
 use quorate_simulator::{
     Random, Simulation,
@@ -113,8 +113,8 @@ impl Replicated for DeletesLaterValues {
         self.deadlines.iter().map(|(time, _)| time.saturating_sub(self.now)).min()
     }
 
-    fn look(&self, command: &Command) -> Option<Reply> {
-        self.store.look(command)
+    fn query(&self, command: &Command) -> Option<Reply> {
+        self.store.query(command)
     }
 }
 

@@ -8,7 +8,7 @@ mod tests;
 
 use std::{error::Error, sync::mpsc, thread, time::Duration};
 
-use quorate::{LeadershipChange, server::Group};
+use quorate::{Group, LeadershipChange};
 use quorate_examples::three_servers::ThreeServers;
 
 use entities::{Auction, Living, Saved};

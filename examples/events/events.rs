@@ -8,8 +8,7 @@
 use std::{collections::BTreeMap, error::Error, fs, io::Write as _, path::Path};
 
 use quorate::{
-    Replicated,
-    server::Client,
+    Client, Replicated,
     typed::{self, CallError},
 };
 use serde::{Deserialize, Serialize};
@@ -64,7 +63,7 @@ impl Replicated for Journal {
 
     fn apply(&mut self, command: Command) -> Reply {
         let Command::Record(event, known) = command else {
-            return self.look(&command).unwrap_or(Reply::Events(Vec::new()));
+            return self.query(&command).unwrap_or(Reply::Events(Vec::new()));
         };
         let account = self.accounts.entry(event.account.clone()).or_default();
         if *account != known {
@@ -75,7 +74,7 @@ impl Replicated for Journal {
         Reply::Recorded
     }
 
-    fn look(&self, command: &Command) -> Option<Reply> {
+    fn query(&self, command: &Command) -> Option<Reply> {
         Some(match command {
             Command::Record(..) => return None,
             Command::Account(name) => Reply::Account(self.accounts.get(name).copied().unwrap_or_default()),
@@ -88,7 +87,7 @@ impl Replicated for Journal {
 
 /// Pays money to or from an account. Returns `false` if there is not enough money on it.
 pub(crate) fn pay(client: &Client<Journal>, account: &str, money: i64) -> Result<bool, CallError> {
-    let mut reply = client.look(Command::Account(account.to_owned()))?;
+    let mut reply = client.query(Command::Account(account.to_owned()))?;
     while let Reply::Account(known) = reply {
         if known.money + money < 0 {
             return Ok(false);
@@ -102,7 +101,7 @@ pub(crate) fn pay(client: &Client<Journal>, account: &str, money: i64) -> Result
 /// Waits for events that are not yet included in the sum in this file, and adds them.
 pub(crate) fn follow(client: &Client<Journal>, path: &Path) -> Result<Sum, Box<dyn Error>> {
     let mut sum = if path.exists() { typed::decode(&fs::read(path)?)? } else { Sum::default() };
-    let news = client.look_when_changed(Command::After(sum.events), &Reply::Events(Vec::new()))?;
+    let news = client.watch(Command::After(sum.events), &Reply::Events(Vec::new()))?;
     if let Reply::Events(events) = news {
         events.iter().for_each(|event| sum.add(event));
     }

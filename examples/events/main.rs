@@ -7,7 +7,7 @@ mod tests;
 
 use std::error::Error;
 
-use quorate::server::Client;
+use quorate::Client;
 use quorate_examples::three_servers::ThreeServers;
 
 use events::{Journal, follow, pay};

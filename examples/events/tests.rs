@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, collections::BTreeMap, marker::PhantomData, time::Duration};
 
-use quorate::{Replicated, runtime::Consistency};
+use quorate::{Consistency, Replicated};
 use quorate_simulator::{
     Count, Random, Simulation,
     typed::{Done, Step, TypedWorkload, typed},
@@ -48,8 +48,8 @@ impl Replicated for Careless {
         self.0.apply(Command::Record(event, known))
     }
 
-    fn look(&self, command: &Command) -> Option<Reply> {
-        self.0.look(command)
+    fn query(&self, command: &Command) -> Option<Reply> {
+        self.0.query(command)
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::server::Client;
+use quorate::Client;
 use quorate_examples::three_servers::ThreeServers;
 
 use ids::{Command, Ids, Worker};

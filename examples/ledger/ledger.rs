@@ -122,7 +122,7 @@ impl OnDiskStateMachine for Ledger {
         }
     }
 
-    fn look(&self, command: &Command) -> Option<i64> {
+    fn query(&self, command: &Command) -> Option<i64> {
         match command {
             Command::Post(_) => None,
             Command::Balance(account) => self.balance(account).ok(),

@@ -14,10 +14,10 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns a server that commits the database, and compacts its log, after every few postings.
 fn builder(directory: &Path) -> ServerBuilder<OnDisk<Ledger>> {
-    Server::open(directory).timeout(PATIENCE).tune(|tuning| {
-        tuning.disk.segment_bytes = 1 << 20;
-        tuning.config.max_log_bytes_in_memory = 1;
-        (tuning.options.compact_after_bytes, tuning.options.keep_entries) = (2_000, 0);
+    Server::open(directory).timeout(PATIENCE).configure(|config| {
+        config.disk.segment_bytes = 1 << 20;
+        config.raft.max_log_bytes_in_memory = 1;
+        (config.node.compact_after_bytes, config.node.keep_entries) = (2_000, 0);
     })
 }
 

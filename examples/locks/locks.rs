@@ -72,7 +72,7 @@ impl Replicated for Locks {
         }
     }
 
-    fn look(&self, command: &Command) -> Option<Option<Token>> {
+    fn query(&self, command: &Command) -> Option<Option<Token>> {
         match command {
             Command::Holder { lock } => Some(self.holder(lock)),
             Command::Queue { .. } | Command::Renew { .. } | Command::Leave { .. } => None,
@@ -115,7 +115,7 @@ pub(crate) fn acquire(server: &Server<Locks>, lock: &str, lease: Duration) -> Re
         while let Some(token) = place {
             let name = lock.to_owned();
             let is_our_turn = move |locks: &Locks| (locks.holder(&name) == Some(token)).then_some(());
-            if server.query_when(is_our_turn).wait(lease / 3).is_ok() {
+            if server.wait_until_async(is_our_turn).wait(lease / 3).is_ok() {
                 return Ok(token);
             }
             // This also returns an error if the cluster does not answer.

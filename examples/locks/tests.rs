@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use quorate::{Replicated, runtime::Consistency};
+use quorate::{Consistency, Replicated};
 use quorate_simulator::{
     Random, Simulation,
     typed::{Done, Step, Typed, TypedWorkload, typed},
@@ -198,8 +198,8 @@ impl Replicated for Forgetful {
         self.0.apply(command)
     }
 
-    fn look(&self, command: &Command) -> Option<Option<Token>> {
-        self.0.look(command)
+    fn query(&self, command: &Command) -> Option<Option<Token>> {
+        self.0.query(command)
     }
 
     fn advance_time(&mut self, passed: Duration) {

@@ -8,7 +8,7 @@ mod tests;
 
 use std::{error::Error, time::Duration};
 
-use quorate::server::Client;
+use quorate::Client;
 use quorate_examples::{load::Load, three_servers::ThreeServers};
 use shards::{Router, SLOTS, Slots};
 
@@ -29,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         load.watch("All keys are in the servers' own state.", 3);
         (0..SLOTS).try_for_each(|slot| router().move_to(slot, slot % 4).map(drop))?;
         load.watch("Meanwhile, three of four slots have moved to other groups.", 0);
-        cluster.servers[0].spread_leaders().wait(Duration::from_secs(10))?;
+        cluster.servers[0].balance_leaders().wait(Duration::from_secs(10))?;
         load.watch("The servers share the work:", 3);
         for server in cluster.servers[0].loads() {
             println!("  {} has led {:?}.", server.address, server.leads.unwrap_or_default());

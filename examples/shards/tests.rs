@@ -276,7 +276,7 @@ impl Replicated for Planted {
                 self.old.insert(slot, data.clone());
             }
             (Request::Use(slot, command), (None, _)) if self.bug == Some(Bug::OldReads) => {
-                let reply = self.old.get(&slot).and_then(|data| data.look(&command));
+                let reply = self.old.get(&slot).and_then(|data| data.query(&command));
                 return (reply, Slot::default());
             }
             _ => {}

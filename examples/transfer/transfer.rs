@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::{Replicated, server::Group, typed::CallError};
+use quorate::{Group, Replicated, typed::CallError};
 use serde::{Deserialize, Serialize};
 
 /// The accounts of one group, and its part in unfinished transfers.

@@ -7,7 +7,7 @@ mod watch;
 
 use std::{error::Error, thread, time::Duration};
 
-use quorate::{server::Client, typed::CallError};
+use quorate::{Client, typed::CallError};
 use quorate_examples::three_servers::ThreeServers;
 
 use watch::{Command, News, Store, next_news};

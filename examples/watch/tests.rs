@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, marker::PhantomData};
 
-use quorate::{Replicated, runtime::Consistency};
+use quorate::{Consistency, Replicated};
 use quorate_simulator::{
     Count, Random, Simulation,
     typed::{Done, Step, Typed, TypedWorkload, typed},
@@ -92,7 +92,7 @@ impl Replicated for Conceals {
         self.0.apply(command)
     }
 
-    fn look(&self, command: &Command) -> Option<Reply> {
+    fn query(&self, command: &Command) -> Option<Reply> {
         let Command::Watch(prefix, after) = command else { return None };
         let kept = self.0.changes.front().map_or(0, |first| first.number - 1);
         Some(self.0.news(prefix, after.map(|after| after.max(kept))))

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate::{Replicated, server::Client, typed::CallError};
+use quorate::{Client, Replicated, typed::CallError};
 use serde::{Deserialize, Serialize};
 
 /// Keys with values, and their latest changes, the oldest first.
@@ -68,7 +68,7 @@ impl Replicated for Store {
     type Reply = Option<(u64, News)>;
 
     fn apply(&mut self, command: Command) -> Self::Reply {
-        let Command::Put(key, value) = command else { return self.look(&command).flatten() };
+        let Command::Put(key, value) = command else { return self.query(&command).flatten() };
         match value.clone() {
             Some(value) => self.values.insert(key.clone(), value),
             None => self.values.remove(&key),
@@ -81,7 +81,7 @@ impl Replicated for Store {
         None
     }
 
-    fn look(&self, command: &Command) -> Option<Self::Reply> {
+    fn query(&self, command: &Command) -> Option<Self::Reply> {
         let Command::Watch(prefix, after) = command else { return None };
         Some(self.news(prefix, *after))
     }
@@ -96,12 +96,12 @@ pub(crate) fn next_news(
 ) -> Result<News, CallError> {
     loop {
         let command = Command::Watch(prefix.to_owned(), *known);
-        match client.look_when_changed(command, &None) {
+        match client.watch(command, &None) {
             Ok(Some((last, news))) => {
                 *known = Some(last);
                 return Ok(news);
             }
-            Ok(None) | Err(CallError::NotYet) => {}
+            Ok(None) | Err(CallError::WaitTimedOut) => {}
             Err(error) => return Err(error),
         }
     }

@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{FencingToken, LeadershipChange, server::Client};
+use quorate::{Client, FencingToken, LeadershipChange};
 use quorate_examples::three_servers::ThreeServers;
 
 use supervisor::{Supervisor, Worker};

@@ -67,7 +67,7 @@ impl Replicated for Logs {
         Ok(json!({}))
     }
 
-    fn look(&self, request: &Request) -> Option<Self::Reply> {
+    fn query(&self, request: &Request) -> Option<Self::Reply> {
         match request {
             Request::Poll { offsets } => {
                 let read = |(key, from): (&String, &usize)| (key.clone(), json!(self.read(key, *from)));

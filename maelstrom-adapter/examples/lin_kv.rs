@@ -73,7 +73,7 @@ impl Replicated for Store {
         Ok(json!({}))
     }
 
-    fn look(&self, request: &Request) -> Option<Self::Reply> {
+    fn query(&self, request: &Request) -> Option<Self::Reply> {
         let Request::Read { key } = request else { return None };
         Some(self.read(key).map(|value| json!({ "value": value })))
     }

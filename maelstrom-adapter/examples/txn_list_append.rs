@@ -53,7 +53,7 @@ impl Replicated for Lists {
         Ok(json!({ "txn": txn }))
     }
 
-    fn look(&self, request: &Request) -> Option<Self::Reply> {
+    fn query(&self, request: &Request) -> Option<Self::Reply> {
         let Request::Txn { txn } = request;
         let read = |Step(action, key, _): &Step| match action {
             Action::Read => Some(Step(*action, key.clone(), json!(self.0.get(key)))),

@@ -53,7 +53,7 @@ impl Replicated for Registers {
     }
 
     /// Transactions that only read need no place in the order.
-    fn look(&self, request: &Request) -> Option<Self::Reply> {
+    fn query(&self, request: &Request) -> Option<Self::Reply> {
         let Request::Txn { txn } = request;
         let read = |Step(action, key, _): &Step| match action {
             Action::Read => Some(Step(*action, key.clone(), json!(self.0.get(key)))),

@@ -40,7 +40,7 @@
 //!
 //! # Read-only requests
 //! By default, every request is written to the log of all nodes. If a request changes nothing, this is not necessary:
-//! let [`Replicated::look`] answer it. Then it is not passed to `apply`, and a majority only confirms that the state of
+//! let [`Replicated::query`] answer it. Then it is not passed to `apply`, and a majority only confirms that the state of
 //! this node is current. Whether `look` returns an answer must depend on the request, and not on the state.
 //!
 //! ```
@@ -55,7 +55,7 @@
 //! #     type Command = Request;
 //! #     type Reply = maelstrom::Result<Value>;
 //! #     fn apply(&mut self, _: Request) -> Self::Reply { Ok(json!({})) }
-//! fn look(&self, request: &Request) -> Option<Self::Reply> {
+//! fn query(&self, request: &Request) -> Option<Self::Reply> {
 //!     match request {
 //!         Request::Read {} => Some(Ok(json!({ "value": self.0 }))),
 //!         Request::Add { .. } => None,

@@ -119,7 +119,7 @@ impl<S: Replicated> Service<S> {
         };
         // The initial state is good enough for this, because it only matters whether there is an answer, and not which
         // one.
-        let only_looks = unless_it_panics(|| self.state.look(request).is_some()).unwrap_or(false);
+        let only_looks = unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false);
         if only_looks {
             look(handle, command, answer);
         } else {

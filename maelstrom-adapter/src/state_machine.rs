@@ -77,7 +77,7 @@ impl<S: Replicated> StateMachine for Guarded<S> {
 
     fn query(&self, command: Bytes) -> Self::Answer {
         let Ok(request) = decode_command(&command) else { return Ok(None) };
-        unless_it_panics(|| self.state.look(&request))
+        unless_it_panics(|| self.state.query(&request))
     }
 
     fn snapshot(&self) -> SnapshotWriter {

@@ -41,16 +41,16 @@ impl Replicated for Queue {
 type Shared = State<Arc<Server<Queue>>>;
 
 async fn list(State(server): Shared) -> Result<Json<VecDeque<String>>, Unavailable> {
-    Ok(Json(in_time(server.query(|queue| queue.0.clone())).await?))
+    Ok(Json(in_time(server.read_async(|queue| queue.0.clone())).await?))
 }
 
 async fn add(State(server): Shared, Json(job): Json<String>) -> Result<StatusCode, Unavailable> {
-    in_time(server.propose(Command::Add(job))?).await?;
+    in_time(server.call_async(Command::Add(job))).await?;
     Ok(StatusCode::CREATED)
 }
 
 async fn take(State(server): Shared) -> Result<Json<Option<String>>, Unavailable> {
-    Ok(Json(in_time(server.propose(Command::Take)?).await?))
+    Ok(Json(in_time(server.call_async(Command::Take)).await?))
 }
 
 /// Waits for an answer of the cluster, for up to ten seconds.

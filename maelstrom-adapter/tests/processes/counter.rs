@@ -43,7 +43,7 @@ impl Replicated for Counter {
         Ok(json!({}))
     }
 
-    fn look(&self, request: &Request) -> Option<Self::Reply> {
+    fn query(&self, request: &Request) -> Option<Self::Reply> {
         let Request::Read {} = request else { return None };
         Some(Ok(json!({ "value": self.value, "changes": self.changes })))
     }

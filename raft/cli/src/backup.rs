@@ -7,7 +7,7 @@ use std::{
 
 use quorate::{
     backup::{self, BackupError, Progress},
-    server::Admin,
+    client::Admin,
 };
 
 use crate::{

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate::{
-    runtime::MemberReport,
-    server::{AskedServer, ServerReport},
-};
+use quorate::{client::ServerStatus, runtime::MemberReport, server::ServerReport};
 use serde::Serialize;
 
 /// The answers of all servers of a cluster.
-pub(crate) struct Cluster(pub(crate) Vec<AskedServer>);
+pub(crate) struct Cluster(pub(crate) Vec<ServerStatus>);
 
 /// A server as JSON.
 #[derive(Serialize)]

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use quorate::{
-    server::{Admin, ConnectionBuilder},
+    client::{Admin, ConnectionBuilder},
     transport::tcp::Tls,
 };
 
@@ -52,7 +52,7 @@ impl Connection {
                 "name a server of the cluster with --server, or in the environment variable QUORATE_SERVER";
             return Err(Failure::Usage(text.to_owned()));
         }
-        let mut builder = Admin::of(self.servers.clone());
+        let mut builder = Admin::builder(self.servers.clone());
         if let Some(id) = self.cluster_id {
             builder = builder.cluster_id(id);
         }

@@ -2,7 +2,7 @@
 
 use std::{error::Error, io, process::ExitCode};
 
-use quorate::server::OperationError;
+use quorate::client::OperationError;
 
 /// Why the command has failed.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl Failure {
         Some(match self {
             Self::Wrong | Self::Unread => return None,
             Self::Failed(text) | Self::Usage(text) => text.clone(),
-            Self::Operation(OperationError::UnderWay) => {
+            Self::Operation(OperationError::InProgress) => {
                 "not finished yet, and the cluster continues the operation: repeat the command to wait for the end"
                     .to_owned()
             }
@@ -40,8 +40,8 @@ impl Failure {
     pub(crate) fn code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::Unread => 0,
-            Self::Operation(OperationError::Unreachable(_) | OperationError::GivenUp) => 3,
-            Self::Operation(OperationError::UnderWay) => 4,
+            Self::Operation(OperationError::Unreachable(_) | OperationError::Aborted) => 3,
+            Self::Operation(OperationError::InProgress) => 4,
             Self::Operation(_) | Self::Failed(_) => 1,
             Self::Usage(_) => 2,
             Self::Wrong => 5,

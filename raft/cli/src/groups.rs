@@ -1,6 +1,6 @@
 //! `quorate groups`: shows where the groups of the cluster are, and which servers lead them.
 
-use quorate::server::Admin;
+use quorate::client::Admin;
 
 use crate::{
     failure::Failure,

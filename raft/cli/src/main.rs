@@ -1,7 +1,7 @@
 //! The command `quorate` for operators: it shows the state of a cluster, changes its members, makes backups, and helps
 //! after failures.
 //!
-//! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::server::Admin` for running
+//! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::client::Admin` for running
 //! clusters, and with `quorate::storage::inspect` for the directories of servers.
 
 mod backup;
@@ -57,7 +57,7 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         }
         Command::Replace { connection, old, new, group, choice, waiting } => match group {
             Some(group) => {
-                operations::replace_replica(&connection.admin()?, &group, &old, &new, &waiting, output)
+                operations::move_replica(&connection.admin()?, &group, &old, &new, &waiting, output)
             }
             None => operations::replace(&connection.admin()?, &old, &new, &choice, &waiting, output),
         },
@@ -65,7 +65,7 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             operations::transfer(&connection.admin()?, &server, group.as_deref(), &waiting, output)
         }
         Command::SpreadLeaders { connection, waiting } => {
-            operations::spread_leaders(&connection.admin()?, &waiting, output)
+            operations::balance_leaders(&connection.admin()?, &waiting, output)
         }
         Command::KeyBudget { connection, keys, group } => {
             operations::set_key_budget(&connection.admin()?, group.as_deref(), keys, output)

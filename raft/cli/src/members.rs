@@ -1,6 +1,6 @@
 //! `quorate members`: shows the members of the cluster or of a group, and how far each member is.
 
-use quorate::{runtime::MemberReport, server::Admin};
+use quorate::{client::Admin, runtime::MemberReport};
 
 use crate::{
     cluster::Cluster,

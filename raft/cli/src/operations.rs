@@ -1,6 +1,6 @@
-//! `quorate add`, `remove`, `replace`, `transfer`, `spread-leaders` and `key-budget`.
+//! `quorate add`, `remove`, `replace`, `transfer`, `balance-leaders` and `key-budget`.
 
-use quorate::server::Admin;
+use quorate::client::Admin;
 
 use crate::{
     cluster::Cluster,
@@ -61,7 +61,7 @@ pub(crate) fn replace(
     output.line(format_args!("replaced {old} by {new}. {old} may be switched off"))
 }
 
-pub(crate) fn replace_replica(
+pub(crate) fn move_replica(
     admin: &Admin,
     group: &str,
     old: &str,
@@ -70,7 +70,7 @@ pub(crate) fn replace_replica(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let what = format!("moving a replica of {group} from {old} to {new}");
-    waiting.for_end_of(admin.replace_replica(group, old, new), &what, || None)?;
+    waiting.for_end_of(admin.move_replica(group, old, new), &what, || None)?;
     output.line(format_args!("moved the replica of {group} from {old} to {new}"))
 }
 
@@ -91,8 +91,8 @@ pub(crate) fn transfer(
     output.line(format_args!("{server} leads{of}"))
 }
 
-pub(crate) fn spread_leaders(admin: &Admin, waiting: &Spinner, output: &mut Output) -> Result<(), Failure> {
-    waiting.for_end_of(admin.spread_leaders(), "distributing the leaders of the groups", || None)?;
+pub(crate) fn balance_leaders(admin: &Admin, waiting: &Spinner, output: &mut Output) -> Result<(), Failure> {
+    waiting.for_end_of(admin.balance_leaders(), "distributing the leaders of the groups", || None)?;
     output.line("all servers lead about the same number of groups")
 }
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate::recovery::{Plan, Survey, survey};
+use quorate::recovery::{DataDirReport, Plan, inspect};
 
 use crate::{
     failure::Failure,
@@ -23,13 +23,13 @@ pub(crate) fn run(
     choice: Confirmation,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let surveys = survivors.iter().map(|survivor| look_at(survivor)).collect::<Result<Vec<_>, _>>()?;
-    let surveys: Vec<_> = surveys.into_iter().flatten().collect();
+    let reports = survivors.iter().map(|survivor| reports_of(survivor)).collect::<Result<Vec<_>, _>>()?;
+    let reports: Vec<_> = reports.into_iter().flatten().collect();
     if json {
-        return output.json(&surveys);
+        return output.json(&reports);
     }
-    surveys.iter().try_for_each(|survey| output.line(format_args!("{survey}\n")))?;
-    let plan = Plan::of(surveys).map_err(Failure::of)?;
+    reports.iter().try_for_each(|report| output.line(format_args!("{report}\n")))?;
+    let plan = Plan::of(reports).map_err(Failure::of)?;
     output.line(&plan)?;
     let Some(into) = into else {
         return output
@@ -42,7 +42,7 @@ pub(crate) fn run(
     }
     if let Some(elsewhere) = plan.directories().find(|directory| !directory.is_dir()) {
         return Err(Failure::Failed(format!(
-            "{} has data that are needed here: copy that directory to this machine, and name the copy instead of the survey",
+            "{} has data that are needed here: copy that directory to this machine, and name the copy instead of the report",
             elsewhere.display()
         )));
     }
@@ -51,7 +51,7 @@ pub(crate) fn run(
         "Are all servers of the old cluster stopped, and do you accept the losses in the table?",
     )?;
     let bar = progress::bar("{bar:40} {pos} of {len} groups ({eta} left)");
-    let made = plan.carry_out(into, |done, of| {
+    let made = plan.execute(into, |done, of| {
         bar.set_length(of as u64);
         bar.set_position(done as u64);
     });
@@ -62,25 +62,25 @@ pub(crate) fn run(
         .line("\nKeep the old directories until the new cluster works, but do not start a server with them.")
 }
 
-/// Surveys the directory of a server, or reads surveys that were made on another machine.
-fn look_at(survivor: &Path) -> Result<Vec<Survey>, Failure> {
+/// Inspects the directory of a server, or reads reports that were made on another machine.
+fn reports_of(survivor: &Path) -> Result<Vec<DataDirReport>, Failure> {
     if survivor.is_dir() {
-        return survey(survivor).map(|survey| vec![survey]).map_err(Failure::of);
+        return inspect(survivor).map(|report| vec![report]).map_err(Failure::of);
     }
     let failed = |error: &dyn std::fmt::Display| {
         Failure::Failed(format!(
-            "{} is neither the directory of a server nor a survey that `quorate recover DIRECTORY --json` has made: {error}",
+            "{} is neither the directory of a server nor a report that `quorate recover DIRECTORY --json` has made: {error}",
             survivor.display()
         ))
     };
     let json = fs::read(survivor).map_err(|error| failed(&error))?;
-    let surveys: Vec<Survey> = serde_json::from_slice(&json).map_err(|error| failed(&error))?;
+    let reports: Vec<DataDirReport> = serde_json::from_slice(&json).map_err(|error| failed(&error))?;
     // There may be a directory with the same name on this machine, with other data.
-    let elsewhere = |survey: Survey| {
-        let place = format!("{}:{}", survivor.display(), survey.directory().display());
-        survey.moved_to(place)
+    let elsewhere = |report: DataDirReport| {
+        let place = format!("{}:{}", survivor.display(), report.directory().display());
+        report.moved_to(place)
     };
-    Ok(surveys.into_iter().map(elsewhere).collect())
+    Ok(reports.into_iter().map(elsewhere).collect())
 }
 
 /// Returns instructions for the directory of a new cluster's first server.

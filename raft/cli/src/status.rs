@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::server::{Admin, AskedServer};
+use quorate::client::{Admin, ServerStatus};
 use serde_json::json;
 
 use crate::{
@@ -50,7 +50,7 @@ fn table(cluster: &Cluster) -> Table {
     table
 }
 
-fn row(server: &AskedServer, cluster: &Cluster) -> [String; 10] {
+fn row(server: &ServerStatus, cluster: &Cluster) -> [String; 10] {
     let id = or_unknown(server.node.map(|node| format!("n{node}")));
     let member = cluster.member(server.node);
     let behind = or_unknown(member.and_then(|member| member.behind).map(number));

@@ -1,4 +1,4 @@
-//! Tests that all versions of requests, answers and the file `identity` can be read: see `raft/tests/formats`. They are
+//! Tests that all versions of requests, responses, system commands and the file `identity` can be read: see `raft/tests/formats`. They are
 //! unit tests because the types are private.
 
 #[path = "../../tests/formats/files.rs"]
@@ -8,109 +8,152 @@ use std::{collections::BTreeSet, fmt::Debug};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    catalogue::{GroupChange, PlacementTable},
-    codec::{decode, encode},
-    data_directory::{Record, Stage},
-    directory::{MemberChange, NewMember},
-    founding::{BootstrapState, InitialMember, InitialMembers},
-    protocol::{Admission, GroupRequest, Reason, Request, Response, Servers, SkipVote},
-    rejoining::SpareVote,
-    successor::Supersede,
-    versions::VersionSupport,
+use crate::{
+    consensus::LogIndex,
+    data_dir::{IdentityFile, Stage},
+    group::GroupId,
+    metadata::{
+        Admission, ClusterMetadata, GroupChange, GroupReply, InitialMember, InitialMembers, MemberChange,
+        MemberReply, NewMember, Supersede, SystemCommand, SystemReply, SystemSnapshot, SystemState,
+        codec::{decode, encode},
+    },
+    protocol::{
+        AdminRequest, BootstrapState, GroupRequest, Read, ReadResult, Reason, Reply, Request, Response,
+        Routing, SkipVote, SpareVote, VersionSupport,
+    },
+    runtime::Consistency,
+    sessions::{SessionId, SessionRefusal, SessionResponse},
 };
-use crate::{consensus::NodeId, group::GroupId};
 
 /// The files with the encoded values of each version, beginning with the oldest.
 const REQUESTS: [&str; 1] = ["server-requests-1"];
-const ANSWERS: [&str; 1] = ["server-answers-1"];
+const RESPONSES: [&str; 1] = ["server-responses-1"];
 const IDENTITIES: [&str; 1] = ["server-identities-1"];
-const CHANGES: [&str; 1] = ["server-changes-1"];
-const GROUP_CHANGES: [&str; 1] = ["server-group-changes-1"];
-const SUCCESSIONS: [&str; 1] = ["server-successions-1"];
-const CATALOGUES: [&str; 1] = ["server-catalogues-1"];
+const SYSTEM_COMMANDS: [&str; 1] = ["server-system-commands-1"];
+const SYSTEM_SNAPSHOTS: [&str; 1] = ["server-system-snapshots-1"];
 
-fn founder(number: u64) -> InitialMember {
-    InitialMember {
-        address: format!("10.0.0.{number}:7000"),
-        store: 1000 + number,
-        created_ms: 1_700_000_000_000,
-    }
+const GROUP: GroupId = GroupId(300);
+const CLOCK_MS: u64 = 1_800_000_000_000;
+
+fn address(number: u64) -> String {
+    format!("10.0.0.{number}:7000")
 }
 
-fn founders() -> InitialMembers {
-    InitialMembers::new([founder(1), founder(2)]).unwrap()
+fn member(number: u64) -> InitialMember {
+    InitialMember { address: address(number), store: 1000 + number, created_ms: 1_700_000_000_000 }
+}
+
+fn initial_members() -> InitialMembers {
+    InitialMembers::new([member(1), member(2)]).unwrap()
 }
 
 fn new_member() -> NewMember {
-    NewMember { address: "10.0.0.4:7000".to_owned(), store: 1004, takes_over: true }
+    NewMember { address: address(4), store: 1004, takes_over: true }
 }
 
 fn admission() -> Admission {
-    let addresses = [(1, "10.0.0.1:7000".to_owned()), (4, "10.0.0.4:7000".to_owned())].into();
-    Admission { node: 4, founders: founders(), addresses }
-}
-
-fn positions() -> [BootstrapState; 4] {
-    let addresses: BTreeSet<_> = [1, 2].map(|number| founder(number).address).into();
-    [
-        BootstrapState::Willing { founder: founder(1), addresses },
-        BootstrapState::Bound(founders()),
-        BootstrapState::Founded(founders()),
-        BootstrapState::Joining { store: 1004 },
-    ]
+    Admission {
+        node: 4,
+        initial_members: initial_members(),
+        addresses: [(1, address(1)), (4, address(4))].into(),
+    }
 }
 
 fn requests() -> Vec<Request> {
-    let from = founder(1).address;
-    let request =
-        |position| Request::BootstrapState { from: from.clone(), position, clock_ms: 1_800_000_000_000 };
-    let mut requests: Vec<_> = positions().into_iter().map(request).collect();
-    requests.extend([
-        Request::Join { new_member: new_member(), clock_ms: 1_800_000_000_000 },
+    let mut requests = vec![
+        GroupRequest::Propose("command".into()).to(GROUP),
+        GroupRequest::Routing.to(GROUP),
+        GroupRequest::TransferLeader { to: 1 }.to(GROUP),
+        GroupRequest::Report.to(GROUP),
+        Request::FindGroup { name: "orders".to_owned(), must_exist: true },
+        Request::FindServer(address(1)),
+        Request::Report,
+        Request::ListGroups { after: GROUP },
+        Request::LedGroups,
+        Request::Backup { group: None },
+        Request::Backup { group: Some(GROUP) },
+        Request::FetchChunk { download: 7, chunk: 300 },
+        Request::Join { cluster: Some(7), new_member: new_member(), clock_ms: CLOCK_MS },
         Request::Invite(admission()),
-        Request::Transfer { to: 1 },
-        Request::Servers,
-        Request::Command("command".into()),
-        Request::Look("command".into()),
-        Request::State,
+        Request::Versions(vec![GROUP]),
+        Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::Skip(300),
-        Request::FindGroup("orders".to_owned()),
-        Request::Led,
-    ]);
-    let of_group = [
-        GroupRequest::Command("command".into()),
-        GroupRequest::Look("command".into()),
-        GroupRequest::State,
-        GroupRequest::Servers,
-        GroupRequest::Transfer { to: 1 },
+        Request::CanSpare(address(1)),
     ];
-    requests.extend(of_group.map(|request| request.to(GroupId(300))));
-    requests.push(Request::Return { cluster: 7, new_member: new_member(), clock_ms: 1_800_000_000_000 });
-    requests
-        .extend([Request::Versions(vec![GroupId(300)]), Request::PromiseVersions(vec![(GroupId(300), 2)])]);
-    requests.extend([None, Some(GroupId(300))].map(|group| Request::Backup { group }));
-    requests.push(Request::Fetch { download: 7, piece: 300 });
-    requests.push(Request::Spare(founder(1).address));
-    for at_least in [None, Some(300)] {
-        let look = GroupRequest::LookAt { command: "command".into(), at_least };
-        requests.extend([GroupId::MAIN, GroupId(300)].map(|group| look.clone().to(group)));
-    }
+    let reads = [
+        (Read::Query("command".into()), Consistency::Linearizable),
+        (Read::Watch { command: "command".into(), seen: "reply".into() }, Consistency::Lease),
+        (Read::State, Consistency::Sequential),
+        (Read::State, Consistency::Local),
+        (Read::State, Consistency::AtLeast(LogIndex(300))),
+    ];
+    requests.extend(reads.map(|(read, consistency)| GroupRequest::Read { read, consistency }.to(GROUP)));
+    let operations = [
+        AdminRequest::AddServer(address(4)),
+        AdminRequest::RemoveServer(2),
+        AdminRequest::ReplaceServer { old: 2, new: address(4) },
+        AdminRequest::TransferLeader { group: GROUP, to: 1 },
+        AdminRequest::MoveReplica { group: GROUP, old: 2, new: 4 },
+        AdminRequest::RemoveGroup(GROUP),
+        AdminRequest::BalanceLeaders,
+    ];
+    requests.extend(operations.map(|request| Request::Admin { id: 7, request }));
+    let states = [
+        BootstrapState::Willing { member: member(1), addresses: [address(1), address(2)].into() },
+        BootstrapState::Bound(initial_members()),
+        BootstrapState::Created(initial_members()),
+        BootstrapState::Joining { store: 1004 },
+    ];
+    requests.extend(states.map(|state| Request::Bootstrap { from: address(1), state, clock_ms: CLOCK_MS }));
     requests
 }
 
-fn answers() -> Vec<Response> {
-    let responses = [
-        Response::Applied("reply".into()),
-        Response::Opened { index: 300, nonce: 9 },
-        Response::KeptAlive,
-        Response::Closed,
-        Response::Expired,
-        Response::Acknowledged,
-        Response::WindowFull,
-        Response::NotUnderstood,
-        Response::TooManyKeys,
-        Response::KeyTooLong,
+/// The replies to commands. The table of sessions stores them in snapshots too.
+fn replies() -> Vec<Reply> {
+    let of_members = [
+        MemberReply::Done,
+        MemberReply::Registered { node: 4 },
+        MemberReply::AddressTaken { by: 4 },
+        MemberReply::WasRemoved { node: 4 },
+        MemberReply::NotListed,
+        MemberReply::LastMember,
+    ];
+    let of_groups = [
+        GroupReply::Done,
+        GroupReply::Is(GROUP),
+        GroupReply::NoGroup,
+        GroupReply::NoServer(4),
+        GroupReply::NoReplica(4),
+        GroupReply::HasReplica(4),
+        GroupReply::Full,
+    ];
+    let mut replies = vec![Reply::User("reply".into()), Reply::Skipped, Reply::NotEncoded("why".to_owned())];
+    replies.extend([SystemReply::Done, SystemReply::Epoch(CLOCK_MS)].map(Reply::System));
+    replies.extend(of_members.map(SystemReply::Members).map(Reply::System));
+    replies.extend(of_groups.map(SystemReply::Groups).map(Reply::System));
+    replies
+}
+
+/// The responses to a [`GroupRequest`].
+fn group_responses() -> Vec<Response> {
+    let of_sessions = [
+        SessionResponse::Opened(SessionId { index: LogIndex(300), nonce: 9 }),
+        SessionResponse::KeptAlive,
+        SessionResponse::Closed,
+        SessionResponse::Done,
+        SessionResponse::Refused(SessionRefusal::Expired),
+        SessionResponse::Refused(SessionRefusal::Acknowledged),
+        SessionResponse::Refused(SessionRefusal::WindowFull),
+        SessionResponse::Refused(SessionRefusal::TooManyKeys),
+        SessionResponse::Refused(SessionRefusal::KeyTooLong),
+        SessionResponse::Refused(SessionRefusal::NotUnderstood),
+    ];
+    let results = [
+        ReadResult::Value("reply".into()),
+        ReadResult::Unchanged,
+        ReadResult::NotReadOnly,
+        ReadResult::UnknownCommand,
+        ReadResult::Failed("why".to_owned()),
     ];
     let reasons = [
         Reason::NoLeader,
@@ -124,80 +167,98 @@ fn answers() -> Vec<Response> {
         Reason::RefusedByLeader,
         Reason::ReadTimeout,
         Reason::Stopped,
+        Reason::VersionPending,
+        Reason::GroupRemoved,
+        Reason::NoReplica,
     ];
-    let (address, leader) = (founder(1).address, Some(founder(2).address));
-    let mut answers = vec![
-        Response::BootstrapState {
-            position: BootstrapState::Joining { store: 1004 },
-            clock_ms: 1_800_000_000_000,
-        },
-        Response::Admitted(admission()),
-        Response::Done,
-        Response::Servers(Servers { addresses: vec![address], leader: leader.clone() }),
-        Response::Seen(Some("reply".into())),
-        Response::Seen(None),
-        Response::State("state".into()),
+    let mut responses = vec![Response::Routing(Routing {
+        members: vec![address(1), address(2)],
+        is_current: true,
+        replicas: vec![address(2)],
+        leader: Some(address(2)),
+        has_replica: false,
+        leads: false,
+    })];
+    responses.extend(replies().into_iter().map(SessionResponse::Applied).map(Response::Applied));
+    responses.extend(of_sessions.map(Response::Applied));
+    responses.extend(results.map(|result| Response::Read { result, index: 300 }));
+    responses.extend(reasons.map(|reason| Response::Refused { reason, redirect: Some(address(2)) }));
+    responses
+}
+
+fn responses() -> Vec<Response> {
+    let mut responses = vec![
         Response::Unknown,
-        Response::Impossible("why".to_owned()),
-        Response::Removed,
-        Response::NoMember,
+        Response::Failed("why".to_owned()),
         Response::NotUnderstood,
-    ];
-    answers.extend(responses.map(Response::Applied));
-    answers.extend(reasons.map(|reason| Response::Refused { reason, leader: leader.clone() }));
-    answers.extend([SkipVote::Skips, SkipVote::WasNotTold, SkipVote::HasApplied].map(Response::Skip));
-    answers.extend([
-        Response::Group(GroupId(300)),
-        Response::Led(vec![(GroupId(300), 1000)]),
+        Response::NoMember,
         Response::NoGroup,
-        Response::GroupRemoved,
-        Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
-        Response::Refused { reason: Reason::VersionPending, leader },
+        Response::Done,
+        Response::InProgress,
+        Response::Group(GROUP),
+        Response::Server(4),
+        Response::Report("{}".into()),
+        Response::LedGroups(vec![(GROUP, 1000)]),
         Response::Download(7),
-        Response::Piece { bytes: "piece".into(), is_last: true },
-        Response::SpareVote(SpareVote {
-            spared: vec![GroupId(300)],
-            held: Some(vec![GroupId(300), GroupId::MAIN]),
-        }),
-        Response::Applied(Response::Done),
-        Response::SeenAt { reply: Some("reply".into()), index: 300 },
-        Response::SeenAt { reply: None, index: 300 },
-    ]);
-    answers
+        Response::Chunk { bytes: "chunk".into(), is_last: true },
+        Response::Bootstrap { state: BootstrapState::Joining { store: 1004 }, clock_ms: CLOCK_MS },
+        Response::Admitted(admission()),
+        Response::Removed,
+        Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
+        Response::Spare(SpareVote { spared: vec![GROUP], held: Some(vec![GROUP, GroupId::MAIN]) }),
+    ];
+    responses.extend([SkipVote::Skips, SkipVote::NotConfigured, SkipVote::HasApplied].map(Response::Skip));
+    responses.extend(group_responses());
+    responses
 }
 
-fn identities() -> Vec<Record> {
+fn identities() -> Vec<IdentityFile> {
     let member = |log| Stage::Member { admission: admission(), log };
-    let stages = [Stage::New, Stage::Bound(founders()), member(None), member(Some(7)), Stage::Removed];
-    stages.map(|stage| Record { store: 1004, created_ms: 1_700_000_000_000, stage }).into()
+    let stages = [Stage::New, Stage::Bound(initial_members()), member(None), member(Some(7)), Stage::Removed];
+    stages.map(|stage| IdentityFile { store: 1004, created_ms: 1_700_000_000_000, stage }).into()
 }
 
-/// The commands for the directory of servers. They are stored in the log.
-fn changes() -> Vec<Change> {
-    vec![
+fn create(name: &str) -> GroupChange {
+    GroupChange::Create { name: name.to_owned(), servers: vec![1, 2], clock_ms: CLOCK_MS }
+}
+
+/// The commands of the library itself. They are stored in the log.
+fn system_commands() -> Vec<SystemCommand> {
+    let of_members = [
         MemberChange::Register(new_member()),
         MemberChange::Admit(4),
         MemberChange::Dismiss(2),
         MemberChange::Forget(2),
-        MemberChange::BeginEpoch(1_800_000_000_000),
-    ]
-}
-
-/// The commands for the placement table of groups. They are stored in the log.
-fn group_changes() -> Vec<GroupChange> {
-    vec![
-        GroupChange::Create { name: "orders".to_owned(), servers: vec![1, 2], clock_ms: 1_800_000_000_000 },
-        GroupChange::Remove(GroupId(300)),
-        GroupChange::Replace { group: GroupId(300), old: 1, new: 4 },
-        GroupChange::Settle { group: GroupId(300), members: vec![NodeId(2), NodeId(4)] },
-    ]
+        MemberChange::CancelJoin(4),
+    ];
+    let of_groups = [
+        create("orders"),
+        GroupChange::Remove(GROUP),
+        GroupChange::Replace { group: GROUP, old: 1, new: 4 },
+        GroupChange::Settle { group: GROUP, generation: 2 },
+    ];
+    let groups = vec![(GroupId(1), GROUP)];
+    let mut commands = vec![
+        SystemCommand::BeginEpoch(CLOCK_MS),
+        SystemCommand::BeginVersion(2),
+        SystemCommand::Supersede(Supersede {
+            predecessor: 7,
+            node: 4,
+            store: 1004,
+            clock_ms: CLOCK_MS,
+            groups,
+        }),
+    ];
+    commands.extend(of_members.map(SystemCommand::Members));
+    commands.extend(of_groups.map(SystemCommand::Groups));
+    commands
 }
 
 /// Checks that the values can be read from the files of all versions, and that they are written as in the latest
 /// version. Values are identified by their position in the list, so add new ones at the end.
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(versions: &[&str], values: &[T]) {
     let names: Vec<_> = (1..=values.len()).map(|number| number.to_string()).collect();
-    let bytes = values.iter().map(|value| encode(value).unwrap().to_vec());
+    let bytes = values.iter().map(|value| encode(value).to_vec());
     let today: Vec<_> = names.iter().map(String::as_str).zip(bytes).collect();
     files::expect_today(versions[versions.len() - 1], &today);
     for version in versions {
@@ -216,8 +277,8 @@ fn servers_understand_requests_of_every_version() {
 }
 
 #[test]
-fn servers_and_clients_understand_answers_of_every_version() {
-    check(&ANSWERS, &answers());
+fn servers_and_clients_understand_responses_of_every_version() {
+    check(&RESPONSES, &responses());
 }
 
 #[test]
@@ -226,35 +287,23 @@ fn a_server_knows_itself_from_an_identity_of_every_version() {
 }
 
 #[test]
-fn the_directory_understands_changes_of_every_version() {
-    check(&CHANGES, &changes());
+fn replicas_understand_system_commands_of_every_version() {
+    check(&SYSTEM_COMMANDS, &system_commands());
 }
 
 #[test]
-fn the_catalogue_of_groups_understands_changes_of_every_version() {
-    check(&GROUP_CHANGES, &group_changes());
-}
-
-#[test]
-fn a_successor_begins_with_a_command_of_every_version() {
-    let groups = vec![(GroupId(1), GroupId(300))];
-    let succession = Supersede { predecessor: 7, node: 4, store: 1004, clock_ms: 1_800_000_000_000, groups };
-    check(&SUCCESSIONS, &[succession]);
-}
-
-#[test]
-fn a_catalogue_comes_back_from_snapshots_of_every_version() {
-    let (mut catalogue, servers) = (PlacementTable::default(), BTreeSet::from([1, 2, 4]));
-    let create =
-        |name: &str| GroupChange::Create { name: name.to_owned(), servers: vec![1, 2], clock_ms: 1_000 };
+fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
+    let (mut cluster, servers) = (ClusterMetadata::new(&initial_members()), BTreeSet::from([1, 2, 4]));
+    cluster.predecessors.insert(7);
     for change in [
         create("orders"),
         create("payments"),
         GroupChange::Replace { group: GroupId(1), old: 1, new: 4 },
-        GroupChange::Settle { group: GroupId(1), members: vec![NodeId(2), NodeId(4)] },
+        GroupChange::Settle { group: GroupId(1), generation: 1 },
         GroupChange::Replace { group: GroupId(2), old: 1, new: 4 },
     ] {
-        catalogue.change(change, &servers);
+        cluster.groups.apply(change, &servers);
     }
-    check(&CATALOGUES, &[catalogue]);
+    let state = SystemState { epoch: CLOCK_MS, version: 2 };
+    check(&SYSTEM_SNAPSHOTS, &[Some(cluster), None].map(|cluster| SystemSnapshot { state, cluster }));
 }

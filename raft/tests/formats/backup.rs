@@ -23,7 +23,7 @@ impl Replicated for Counter {
 }
 
 fn server(directory: &std::path::Path) -> ServerBuilder<Counter> {
-    Server::open(directory).logger(logging::discard()).tune(|tuning| tuning.disk.segment_bytes = 1 << 20)
+    Server::open(directory).logger(logging::discard()).configure(|config| config.disk.segment_bytes = 1 << 20)
 }
 
 #[test]

@@ -28,10 +28,10 @@ fn server(directory: &Path) -> ServerBuilder<Counter> {
         background: false,
         ..DiskOptions::default()
     };
-    Server::open(directory).logger(logging::discard()).tune(|tuning| {
-        tuning.disk = disk;
-        tuning.options.compact_after_bytes = 1_000;
-        tuning.options.keep_entries = 1;
+    Server::open(directory).logger(logging::discard()).configure(|config| {
+        config.disk = disk;
+        config.node.compact_after_bytes = 1_000;
+        config.node.keep_entries = 1;
     })
 }
 

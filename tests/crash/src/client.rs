@@ -74,7 +74,7 @@ impl Worker {
             let client = usize::try_from(self.number).unwrap_or_default();
             let operation = if self.random.random_ratio(1, 4) {
                 // A read without an answer is left out of the history.
-                let seen = no_effect(self.placement.look(register))?;
+                let seen = no_effect(self.placement.query(register))?;
                 seen.map(|seen| Operation::answered(client, call, now(), Action::Read(seen)))
             } else {
                 self.written += 1;

@@ -2,7 +2,7 @@
 
 use std::{iter, time::Duration};
 
-use quorate::{server::Client, typed::CallError};
+use quorate::{Client, Group, typed::CallError};
 
 use crate::registers::{Command, Registers};
 
@@ -12,14 +12,14 @@ pub(crate) fn name_of(group: u64) -> String {
 }
 
 /// Clients for all places. Neighbouring registers are in different places.
-pub(crate) struct Placement(Vec<Client<Registers>>);
+pub(crate) struct Placement(Vec<Group<Registers>>);
 
 impl Placement {
     /// Creates clients for a cluster of these servers, with this number of groups.
     pub(crate) fn of(servers: &[String], groups: u64, timeout: Duration) -> Self {
-        let first = Client::of(servers).timeout(timeout).connect();
+        let first = Client::<Registers>::builder(servers).timeout(timeout).connect();
         let others: Vec<_> = (1..=groups).map(|group| first.group(name_of(group))).collect();
-        Self(iter::once(first).chain(others).collect())
+        Self(iter::once(Group::clone(&first)).chain(others).collect())
     }
 
     fn index(&self, register: u64) -> usize {
@@ -27,7 +27,7 @@ impl Placement {
     }
 
     /// Returns the client for the place of this register.
-    pub(crate) fn client(&self, register: u64) -> &Client<Registers> {
+    pub(crate) fn client(&self, register: u64) -> &Group<Registers> {
         &self.0[self.index(register)]
     }
 
@@ -42,7 +42,7 @@ impl Placement {
     }
 
     /// Reads one register.
-    pub(crate) fn look(&self, register: u64) -> Result<u64, CallError> {
-        self.client(register).look(Command::Read { register })
+    pub(crate) fn query(&self, register: u64) -> Result<u64, CallError> {
+        self.client(register).query(Command::Read { register })
     }
 }

@@ -73,7 +73,7 @@ impl Replicated for Registers {
         }
     }
 
-    fn look(&self, command: &Command) -> Option<u64> {
+    fn query(&self, command: &Command) -> Option<u64> {
         match command {
             Command::Read { register } => Some(self.value(*register)),
             Command::Swap { .. } => None,

@@ -16,10 +16,10 @@ use clap::Parser;
 use maelstrom_adapter::LossyFileSystem;
 use parking_lot::RwLock;
 use quorate::{
-    Server, Status,
+    Consistency, Group, Server, Status,
+    client::{Operation, OperationError},
     logging::{self, Level},
-    runtime::Consistency,
-    server::{Group, GroupError, Operation, OperationError},
+    server::GroupError,
 };
 
 use crate::{placement::name_of, registers::Registers};
@@ -75,11 +75,11 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         .listen(arguments.listen)
         .logger(logging::to_stderr(Level::Debug))
         // Segments and snapshots are small, so that there are many of them.
-        .tune(|tuning| {
-            tuning.options.tick = Duration::from_millis(arguments.tick_ms);
-            tuning.options.compact_after_bytes = 32 << 10;
-            tuning.options.keep_entries = 64;
-            tuning.disk.segment_bytes = 64 << 10;
+        .configure(|config| {
+            config.node.tick = Duration::from_millis(arguments.tick_ms);
+            config.node.compact_after_bytes = 32 << 10;
+            config.node.keep_entries = 64;
+            config.disk.segment_bytes = 64 << 10;
         });
     if arguments.lose_unsynced {
         let files =
@@ -144,11 +144,11 @@ fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str
 /// Returns what the replica on this server has applied, and how many voters its group has.
 fn state(server: &Server<Registers>, groups: &[Group<Registers>], group: usize) -> String {
     let (digest, status) = match group.checked_sub(1).map(|position| groups.get(position)) {
-        None => (server.read_at(Consistency::Local, Registers::digest), server.status()),
+        None => (server.with_consistency(Consistency::Local).read(Registers::digest), server.status()),
         Some(None) => return "not started".to_owned(),
         Some(Some(group)) => {
             let Some(status) = group.status() else { return ELSEWHERE.to_owned() };
-            (group.read_at(Consistency::Local, Registers::digest), status)
+            (group.with_consistency(Consistency::Local).read(Registers::digest), status)
         }
     };
     digest.map_or_else(|error| error.to_string(), |digest| format!("{digest} {}", voters(status.core)))
@@ -157,9 +157,9 @@ fn state(server: &Server<Registers>, groups: &[Group<Registers>], group: usize) 
 /// Returns the value of each register in the replica on this server: `1=7 4=9`.
 fn values(server: &Server<Registers>, groups: &[Group<Registers>], group: usize) -> String {
     let values = match group.checked_sub(1).map(|position| groups.get(position)) {
-        None => server.read_at(Consistency::Local, Registers::to_string),
+        None => server.with_consistency(Consistency::Local).read(Registers::to_string),
         Some(Some(group)) if group.status().is_some() => {
-            group.read_at(Consistency::Local, Registers::to_string)
+            group.with_consistency(Consistency::Local).read(Registers::to_string)
         }
         Some(_) => return String::new(),
     };

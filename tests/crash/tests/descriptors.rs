@@ -19,7 +19,7 @@ use crash::{
     registers::{Command, Registers},
     servers::Servers,
 };
-use quorate::server::Client;
+use quorate::Client;
 
 /// How many files each server may open. Its connections alone could need more.
 const DESCRIPTORS: u32 = 150;
@@ -113,7 +113,7 @@ fn a_cluster_lives_though_false_peers_and_idle_clients_take_all_descriptors() {
     let mut servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();
     (1..=3).for_each(|id| servers.start(id).unwrap());
     let addresses = servers.member_addresses();
-    let client = Client::<Registers>::of(&addresses).timeout(TIMEOUT).connect();
+    let client = Client::<Registers>::builder(&addresses).timeout(TIMEOUT).connect();
     write(&client, 0).unwrap();
 
     let stop = AtomicBool::new(false);

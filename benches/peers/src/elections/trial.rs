@@ -116,7 +116,7 @@ impl<M: Member> Trial<M> {
     fn propose(&mut self, position: usize, term: u64) -> Result<Option<Write>, Failure> {
         let Some(node) = &mut self.nodes[position] else { return Ok(None) };
         let index = node.write()?;
-        self.carry_out(position)?;
+        self.execute(position)?;
         Ok(Some(Write { position, term, index }))
     }
 
@@ -145,7 +145,7 @@ impl<M: Member> Trial<M> {
                 && let Some(node) = &mut self.nodes[position]
             {
                 node.tick();
-                self.carry_out(position)?;
+                self.execute(position)?;
             }
         }
         Ok(())
@@ -159,7 +159,7 @@ impl<M: Member> Trial<M> {
             && let Some(node) = &mut self.nodes[position]
         {
             node.hear(message)?;
-            self.carry_out(position)?;
+            self.execute(position)?;
         }
         Ok(())
     }
@@ -167,7 +167,7 @@ impl<M: Member> Trial<M> {
     fn carry_out(&mut self, position: usize) -> Result<(), Failure> {
         let mut sent = Vec::new();
         if let Some(node) = &mut self.nodes[position] {
-            node.carry_out(&mut sent)?;
+            node.execute(&mut sent)?;
         }
         let due = self.now + DELAY;
         self.network.extend(sent.into_iter().map(|message| (due, message)));

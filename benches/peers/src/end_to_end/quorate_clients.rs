@@ -1,10 +1,10 @@
-//! Clients of our servers, in one thread. On a connection that several of them share, answers come in the order of the questions.
+//! Clients of our servers, in one thread. Several of them may share a connection.
 //!
-//! They speak the protocol of `docs/wire-format.md` themselves. A [`quorate::server::Client`] has a thread for each connection, and with
+//! They speak the protocol of `docs/wire-format.md` themselves. A [`quorate::Client`] has threads for each connection, and with
 //! hundreds of them on the servers' own machine, little else would be measured.
 
 use std::{
-    collections::VecDeque,
+    collections::HashMap,
     io::{self, ErrorKind, Read as _, Write as _},
     net,
     time::{Duration, Instant},
@@ -34,13 +34,16 @@ const PIECE_BYTES: usize = 16 << 10;
 const GREETING_BYTES: usize = 64;
 const HEAD_BYTES: usize = 9;
 
-/// The beginning of a request with a command, and of one with a read: the format, and the number in `docs/wire-format.md`.
-const COMMAND: [u8; 2] = [1, 5];
-const LOOK: [u8; 2] = [1, 6];
+/// What comes before the command in a proposal and in a query to the main group: see `docs/wire-format.md`.
+const PROPOSE: &[u8] = &[1, 0, 0, 0];
+const QUERY: &[u8] = &[1, 0, 0, 1, 0];
+
+/// What comes after the command in a linearizable query.
+const LINEARIZABLE: u8 = 0;
 
 /// Returns a request that contains `command` after its length, which has seven bits in each byte.
-fn request(head: [u8; 2], command: &[u8]) -> Vec<u8> {
-    let (mut request, mut length) = (head.to_vec(), command.len());
+fn request(id: u64, head: &[u8], command: &[u8]) -> Vec<u8> {
+    let (mut request, mut length) = ([&id.to_be_bytes(), head].concat(), command.len());
     while length >= 0x80 {
         request.push(length.to_le_bytes()[0] | 0x80);
         length >>= 7;
@@ -88,8 +91,9 @@ struct Connection {
     output: BytesMut,
     /// What has come of the next answer.
     input: Vec<u8>,
-    /// When they were asked, the oldest first.
-    asked: VecDeque<Instant>,
+    /// When each request was sent, by its id.
+    asked: HashMap<u64, Instant>,
+    last_id: u64,
 }
 
 impl Connection {
@@ -101,8 +105,8 @@ impl Connection {
         stream.set_nonblocking(true)?;
         let mut stream = TcpStream::from_std(stream);
         poll.registry().register(&mut stream, Token(number), Interest::READABLE | Interest::WRITABLE)?;
-        let (output, input, asked) = (BytesMut::new(), Vec::new(), VecDeque::new());
-        Ok(Self { stream, operation, value: value(), output, input, asked })
+        let (output, input, asked) = (BytesMut::new(), Vec::new(), HashMap::new());
+        Ok(Self { stream, operation, value: value(), output, input, asked, last_id: 0 })
     }
 
     fn is_asking(&self) -> bool {
@@ -112,15 +116,20 @@ impl Connection {
     /// Puts the next question behind those that are to be sent, if there is one.
     fn ask(&mut self, run: &mut Run) {
         let Some(key) = run.next_key() else { return };
-        self.asked.push_back(Instant::now());
+        self.last_id += 1;
+        self.asked.insert(self.last_id, Instant::now());
         // Texts can always be encoded.
         let request = match self.operation {
             Operation::Put => {
                 let command = encode(&Command::Put { key, value: self.value.clone(), expires: None })
                     .unwrap_or_default();
-                request(COMMAND, &SessionCommand::Plain(command).encode())
+                request(self.last_id, PROPOSE, &SessionCommand::Plain(command).encode())
             }
-            Operation::Read => request(LOOK, &encode(&Command::Get { key }).unwrap_or_default()),
+            Operation::Read => {
+                let mut query = request(self.last_id, QUERY, &encode(&Command::Get { key }).unwrap_or_default());
+                query.push(LINEARIZABLE);
+                query
+            }
         };
         frame::put(&mut self.output, Kind::Request, &request);
     }
@@ -161,9 +170,10 @@ impl Connection {
         while let Some(&[_, _, _, _, a, b, c, d, _]) = rest.first_chunk::<HEAD_BYTES>() {
             let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
             let Some(answer) = rest.get(HEAD_BYTES..HEAD_BYTES.saturating_add(length)) else { break };
+            let (id, answer) = answer.split_first_chunk().unwrap_or((&[0; 8], answer));
             self.check(answer)?;
             rest = &rest[HEAD_BYTES + length..];
-            if let Some(asked) = self.asked.pop_front() {
+            if let Some(asked) = self.asked.remove(&u64::from_be_bytes(*id)) {
                 run.on_answer(asked);
             }
             self.ask(run);
@@ -175,8 +185,8 @@ impl Connection {
     /// After the number of the format come that of the answer, and whether there is a reply.
     fn check(&self, answer: &[u8]) -> Result<(), LoadError> {
         match (self.operation, answer) {
-            (Operation::Put, [1, 4, 0, ..]) => Ok(()),
-            (Operation::Read, [1, 5, 1, reply @ ..]) if reply.len() > VALUE_BYTES => Ok(()),
+            (Operation::Put, [1, 0, 0, 0, ..]) => Ok(()),
+            (Operation::Read, [1, 1, 0, reply @ ..]) if reply.len() > VALUE_BYTES => Ok(()),
             _ => Err(LoadError::Unserved(format!("it answers {answer:?}"))),
         }
     }

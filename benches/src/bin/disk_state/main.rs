@@ -16,8 +16,7 @@ use std::{
 
 use clap::Parser;
 use quorate::{
-    Replicated, Server, ServerBuilder,
-    server::Call,
+    Pending, Replicated, Server, ServerBuilder,
     typed::{OnDisk, State},
 };
 use quorate_benches::Failure;
@@ -156,14 +155,14 @@ fn fill<R: State>(
     command: impl Fn() -> R::Command,
 ) -> Result<(), Failure> {
     let (begin, written) = (Instant::now(), bytes_written()?);
-    let mut under_way = VecDeque::<Call<R>>::new();
+    let mut under_way = VecDeque::<Pending<R>>::new();
     for _ in 0..total / bytes as u64 {
         if under_way.len() == OUTSTANDING
             && let Some(mut first) = under_way.pop_front()
         {
             first.wait(PATIENCE)?;
         }
-        under_way.push_back(server.propose(command())?);
+        under_way.push_back(server.call_async(command()));
     }
     under_way.iter_mut().try_for_each(|call| call.wait(PATIENCE).map(drop))?;
     let (seconds, written) = (begin.elapsed().as_secs_f64(), bytes_written()? - written);

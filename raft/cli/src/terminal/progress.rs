@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate::server::{Operation, OperationError};
+use quorate::client::{Operation, OperationError};
 
 use crate::{failure::Failure, options::duration};
 
@@ -36,7 +36,7 @@ impl Spinner {
             let left =
                 self.timeout.map_or(ROUND, |timeout| timeout.saturating_sub(began.elapsed()).min(ROUND));
             match operation.wait(left) {
-                Err(OperationError::UnderWay)
+                Err(OperationError::InProgress)
                     if self.timeout.is_none_or(|timeout| began.elapsed() < timeout) =>
                 {
                     let news = if bar.is_hidden() { None } else { news() };

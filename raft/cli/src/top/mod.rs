@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::server::{Admin, AskedServer, OperationError};
+use quorate::client::{Admin, OperationError, ServerStatus};
 
 use self::{
     rates::{Rates, Samples},
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The answers of all servers, or the reason why none has answered.
-type Answers = Result<Vec<AskedServer>, OperationError>;
+type Answers = Result<Vec<ServerStatus>, OperationError>;
 
 /// How often the keyboard is checked.
 const KEYS: Duration = Duration::from_millis(50);

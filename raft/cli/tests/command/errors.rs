@@ -61,6 +61,6 @@ fn a_reader_that_has_seen_enough_is_no_error() {
 fn each_shell_gets_completions() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let ran = try_it(&["completions", shell]);
-        assert!(ran.code == 0 && ran.output.contains("spread-leaders"), "{shell}: {}", ran.errors);
+        assert!(ran.code == 0 && ran.output.contains("balance-leaders"), "{shell}: {}", ran.errors);
     }
 }

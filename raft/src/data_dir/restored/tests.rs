@@ -19,7 +19,7 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new");
     let (initial, cluster) = example(3, "orders");
-    let predecessor = Predecessor { cluster: 7, free_node: cluster.directory.free_node() };
+    let predecessor = Predecessor { cluster: 7, free_node: cluster.members.free_node() };
     let begin = || RestoredCluster::begin(Arc::new(LocalFileSystem), &path, predecessor);
     let (mut successor, last) = (begin().unwrap(), EntryId::new(3, 40));
     assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
@@ -36,7 +36,7 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
     successor.add_entries(GROUP, &Entries::try_from(entries).unwrap()).unwrap();
     let admission = successor.finish().unwrap();
     assert_eq!(admission.node(), NodeId(4), "the predecessor had three servers");
-    assert_ne!(admission.initial.cluster(), 7);
+    assert_ne!(admission.initial_members.cluster(), 7);
 
     let log = DiskLog::open(path.join("log"), DiskOptions::default(), logging::discard()).unwrap();
     let only = Membership::of_voters([NodeId(4)]);

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Replicated, Server, runtime::Consistency, server::Client};
+use quorate::{Client, Consistency, Replicated, Server};
 
 use crate::{
     log::Log,
@@ -92,9 +92,9 @@ fn the_program() {
 fn run<Points: Replicated + Default + Debug>(order: &[&str]) {
     let builder = Server::open(order[0]).listen(order[1]).cluster(order[2].split(','));
     // So that servers also learn from snapshots in which version the state is.
-    let builder = builder.tune(|tuning| {
-        tuning.options.compact_after_bytes = 2_000;
-        tuning.options.keep_entries = 10;
+    let builder = builder.configure(|config| {
+        config.node.compact_after_bytes = 2_000;
+        config.node.keep_entries = 10;
     });
     let server = match builder.start(Points::default()) {
         Ok(server) => server,
@@ -105,7 +105,10 @@ fn run<Points: Replicated + Default + Debug>(order: &[&str]) {
         match question.unwrap().as_str() {
             "version" => println!("> {}", server.state_version()),
             "catch up" => println!("> {:?}", server.read(|_| "it is current")),
-            "state" => println!("> {:?}", server.read_at(Consistency::Local, |state| state.clone()).unwrap()),
+            "state" => println!(
+                "> {:?}",
+                server.with_consistency(Consistency::Local).read(|state| state.clone()).unwrap()
+            ),
             _ => {
                 server.stop().unwrap();
                 return println!("> stopped");
@@ -117,7 +120,7 @@ fn run<Points: Replicated + Default + Debug>(order: &[&str]) {
 /// Buys something for 150 cents again and again, and reports the first time. Returns how many points each time has
 /// brought.
 fn buy(addresses: &[String; 3], has_begun: &AtomicBool, is_over: &AtomicBool) -> Vec<u64> {
-    let client = Client::<version_1::Points>::of(addresses.clone()).timeout(PATIENCE).connect();
+    let client = Client::<version_1::Points>::builder(addresses.clone()).timeout(PATIENCE).connect();
     let (mut balance, mut points) = (0, Vec::new());
     while !is_over.load(Ordering::Relaxed) {
         let new = client.call(version_1::Command::Buy { cents: 150 }).unwrap();
@@ -145,8 +148,8 @@ fn servers_go_over_to_new_versions_together_while_a_client_writes() {
     let mut servers = [0, 1, 2].map(|at| start(1, at));
     servers.iter_mut().for_each(|server| assert_eq!(server.hear(), "started"));
 
-    let client = Client::<version_3::Points>::of(addresses.clone()).timeout(PATIENCE).connect();
-    let redeem = || client.propose(version_3::Command::Redeem { points: 1 }).unwrap();
+    let client = Client::<version_3::Points>::builder(addresses.clone()).timeout(PATIENCE).connect();
+    let redeem = || client.call_async(version_3::Command::Redeem { points: 1 });
     let (has_begun, is_over, buyers) = (AtomicBool::new(false), AtomicBool::new(false), addresses.clone());
     let (points, balance) = thread::scope(|scope| {
         // Also if this test fails, the client stops.
@@ -203,7 +206,7 @@ fn a_group_gets_no_replica_where_the_program_is_too_old_for_its_state() {
     wait_until("version 2 has begun", || groups.iter().all(|group| group.state_version() == 2));
     assert_eq!(groups[0].call(version_2::Command::Buy { cents: 150 }).unwrap(), 2);
 
-    let error = groups[0].replace(&addresses[2], &addresses[3]).wait(PATIENCE).unwrap_err().to_string();
+    let error = groups[0].move_replica(&addresses[2], &addresses[3]).wait(PATIENCE).unwrap_err().to_string();
     assert!(error.contains("the program on n4 supports it only up to version 1"), "{error}");
     assert!(outdated.status().is_none());
 

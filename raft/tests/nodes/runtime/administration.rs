@@ -1,8 +1,8 @@
 //! Changing who belongs to the cluster and who leads it, while it works.
 
 use quorate::{
-    ConfChange, Handle, LogIndex, Membership, NodeId, Outcome, RoleKind, Ticket,
-    runtime::{Consistency, MembershipError, RefusalReason, StopReason},
+    ConfChange, Consistency, Handle, LogIndex, Membership, NodeId, Outcome, RoleKind, Ticket,
+    runtime::{MembershipError, RefusalReason, StopReason},
 };
 
 use crate::runtime::cluster::{Cluster, Journal, eventually, options, outcome};

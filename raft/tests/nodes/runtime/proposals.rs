@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate::{
-    Envelope, LogIndex, Message, NodeId, Outcome, SnapshotStatus, Term,
-    runtime::{Consistency, RefusalReason, UnknownReason},
+    Consistency, Envelope, LogIndex, Message, NodeId, Outcome, SnapshotStatus, Term,
+    runtime::{RefusalReason, UnknownReason},
 };
 
 use crate::runtime::cluster::{Cluster, eventually, options, outcome};

@@ -1,11 +1,11 @@
 //! A cluster that is looked after from outside.
 
-use quorate::server::{Admin, OperationError};
+use quorate::client::{Admin, OperationError};
 
 use super::*;
 
 fn admin(addresses: &[String]) -> Admin {
-    Admin::of(addresses.iter().cloned()).secret(secret()).connect()
+    Admin::builder(addresses.iter().cloned()).secret(secret()).connect()
 }
 
 /// The node that leads, and the voters, as the servers that answer see it.
@@ -99,7 +99,7 @@ fn admin_moves_leaders_and_replicas() {
         admin.transfer_group("orders", address).wait(PATIENCE).unwrap();
         wait_until("it leads the group", || admin.group("orders").unwrap().server == node);
     }
-    admin.replace_replica("orders", "n1", &addresses[3]).wait(PATIENCE).unwrap();
+    admin.move_replica("orders", "n1", &addresses[3]).wait(PATIENCE).unwrap();
     let members = || admin.group("orders").unwrap().members.iter().map(|it| it.node).collect::<Vec<_>>();
     wait_until("the replica has moved", || members() == [2, 3, 4]);
     let overview = admin.groups().unwrap();
@@ -125,7 +125,7 @@ fn admin_says_at_once_why_no_server_can_help() {
         reports
     };
     let wrong = Secret::from_bytes("another secret, as long").unwrap();
-    let refused = trouble(Admin::of([&addresses[0]]).secret(wrong).connect());
+    let refused = trouble(Admin::builder([&addresses[0]]).secret(wrong).connect());
     assert!(refused.contains("secret"), "{refused}");
     let alone = trouble(admin(&addresses[1..]));
     assert!(alone.matches("nobody answers there").count() == 2, "{alone}");

@@ -2,10 +2,7 @@
 
 use std::sync::{Arc, Mutex, atomic::AtomicU64};
 
-use quorate::{
-    backup,
-    server::{Admin, Group},
-};
+use quorate::{Group, backup, client::Admin};
 
 use super::*;
 
@@ -83,7 +80,7 @@ fn a_program_without_a_server_takes_a_backup_and_goes_on_if_a_server_fails() {
     servers[0].call(add(&large)).unwrap();
     orders[0].call(add("order")).unwrap();
 
-    let admin = Admin::of(addresses).secret(secret()).connect();
+    let admin = Admin::builder(addresses).secret(secret()).connect();
     let path = data.path().join("cluster.backup");
     // The first follower is asked first, and fails when a piece has come.
     let follower = servers.remove(usize::from(leads == 0));

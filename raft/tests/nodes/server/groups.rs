@@ -3,10 +3,8 @@
 use std::fs;
 
 use quorate::{
-    DiskLog, DiskOptions, GroupId, LeadershipChange, Membership, NodeId,
-    runtime::RefusalReason,
-    server::{Group, GroupError, OperationError},
-    typed::CallError,
+    DiskLog, DiskOptions, Group, GroupId, LeadershipChange, Membership, NodeId, client::OperationError,
+    runtime::RefusalReason, server::GroupError, typed::CallError,
 };
 use slog::{Discard, Logger, o};
 
@@ -53,13 +51,13 @@ fn each_group_has_a_state_and_a_leader_of_its_own_and_survives_restarts() {
         }
         let (orders, payments) = (start_group(&servers, "orders"), start_group(&servers, "payments"));
         assert_eq!(orders[0].call(add("a")).unwrap(), 3 * round - 2);
-        assert_eq!(orders[1].propose(add("a")).unwrap().wait(PATIENCE).unwrap(), 3 * round - 1);
+        assert_eq!(orders[1].call_async(add("a")).wait(PATIENCE).unwrap(), 3 * round - 1);
         assert_eq!(orders[2].call_once(round.to_string(), add("a")).unwrap(), 3 * round);
         assert_eq!(orders[0].call_once(round.to_string(), add("a")).unwrap(), 3 * round);
         assert_eq!(payments[0].call(add("a")).unwrap(), round);
         assert_eq!(orders[1].read(count("a")).unwrap(), 3 * round);
-        assert_eq!(orders[2].query(count("a")).wait(PATIENCE).unwrap(), 3 * round);
-        assert_eq!(payments[2].look(Command::Count("a".into())).unwrap(), round);
+        assert_eq!(orders[2].read_async(count("a")).wait(PATIENCE).unwrap(), 3 * round);
+        assert_eq!(payments[2].query(Command::Count("a".into())).unwrap(), round);
         assert_eq!(servers[0].read(count("a")).unwrap(), 0, "the server's own state is another one");
     }
     let groups = start_group(&servers, "orders");
@@ -90,23 +88,24 @@ fn a_group_can_be_used_where_it_has_no_replica_and_from_other_processes() {
     assert_eq!(elsewhere.call(add("a")).unwrap(), 1);
     assert_eq!(elsewhere.call_once("key", add("a")).unwrap(), 2);
     assert_eq!(groups[1].call_once("key", add("a")).unwrap(), 2);
-    assert_eq!(elsewhere.look(Command::Count("a".into())).unwrap(), 2);
+    assert_eq!(elsewhere.query(Command::Count("a".into())).unwrap(), 2);
     assert_eq!(elsewhere.read(count("a")).unwrap(), 2);
-    assert_eq!(elsewhere.query(count("a")).wait(PATIENCE).unwrap(), 2);
-    assert!(matches!(elsewhere.look(add("a")), Err(CallError::NotReadOnly)));
+    assert_eq!(elsewhere.read_async(count("a")).wait(PATIENCE).unwrap(), 2);
+    assert!(matches!(elsewhere.query(add("a")), Err(CallError::NotReadOnly)));
 
     let main = client([addresses[0].clone()]);
     let orders = main.group::<Words>("orders");
     assert_eq!(orders.call(add("a")).unwrap(), 3);
-    assert_eq!(orders.look(Command::Count("a".into())).unwrap(), 3);
+    assert_eq!(orders.query(Command::Count("a".into())).unwrap(), 3);
     assert_eq!(orders.read(|words| words.0["a"]).unwrap(), 3);
     elsewhere.transfer(&addresses[2]).wait(PATIENCE).unwrap();
     assert_eq!((orders.call(add("a")).unwrap(), elsewhere.call(add("a")).unwrap()), (4, 5));
-    let same = orders.group::<Words>("orders");
-    assert_eq!(same.look(Command::Count("a".into())).unwrap(), 5);
+    let same = main.group::<Words>("orders");
+    assert_eq!(same.query(Command::Count("a".into())).unwrap(), 5);
     assert_eq!((main.call(add("a")).unwrap(), main.group::<Words>("orders").call(add("a")).unwrap()), (1, 6));
 
-    let hasty = Client::<()>::of([addresses[0].clone()]).secret(secret()).timeout(Duration::from_millis(500));
+    let hasty =
+        Client::<()>::builder([addresses[0].clone()]).secret(secret()).timeout(Duration::from_millis(500));
     let nothing = hasty.connect().group::<Words>("nothing");
     // On a busy machine, the last attempt may still be under way when the time is over.
     wait_until("the client says that there is no such group", || {
@@ -146,7 +145,7 @@ fn a_group_that_was_removed_and_created_anew_has_nothing_of_the_old_one() {
         start_on(&back, "orders").call(add("a")).unwrap();
         thread::sleep(Duration::from_millis(300));
         back.stop().unwrap();
-        held_groups(data.path(), &addresses[2]) == [GroupId::MAIN, new[0].id()]
+        held_groups(data.path(), &addresses[2]) == [GroupId::MAIN, new[0].id().unwrap()]
     });
 }
 
@@ -160,9 +159,9 @@ fn a_replica_moves_to_another_server_and_back_while_the_group_is_used() {
     let moving = (free + 1) % 4;
     let mut calls = 0;
     for (old, new) in [(moving, free), (free, moving)] {
-        let mut operation = groups[0].replace(&addresses[old], &addresses[new]);
+        let mut operation = groups[0].move_replica(&addresses[old], &addresses[new]);
         // Use the group on all servers, including those whose replicas are being created or removed.
-        while operation.wait(Duration::from_millis(20)) == Err(OperationError::UnderWay) {
+        while operation.wait(Duration::from_millis(20)) == Err(OperationError::InProgress) {
             for group in &groups {
                 calls += 1;
                 assert_eq!(group.call(add("a")).unwrap(), calls);
@@ -172,9 +171,10 @@ fn a_replica_moves_to_another_server_and_back_while_the_group_is_used() {
         operation.wait(PATIENCE).unwrap();
         wait_until("the old replica has gone", || !here(old) && here(new));
     }
-    let error = groups[0].replace(&addresses[free], &addresses[moving]).wait(PATIENCE);
+    let error = groups[0].move_replica(&addresses[free], &addresses[moving]).wait(PATIENCE);
     assert_eq!(error, Ok(()), "it was done before");
-    let error = groups[0].replace(&addresses[moving], &addresses[(free + 2) % 4]).wait(PATIENCE).unwrap_err();
+    let error =
+        groups[0].move_replica(&addresses[moving], &addresses[(free + 2) % 4]).wait(PATIENCE).unwrap_err();
     assert!(error.to_string().contains("has a replica on"), "{error}");
 }
 
@@ -271,7 +271,7 @@ fn a_program_sees_where_groups_are_and_can_spread_their_leaders() {
         loads.into_iter().map(|load| load.leads.unwrap().len()).collect::<Vec<_>>()
     };
     wait_until("the first server leads all groups", || leads(&servers[1]) == [6, 0, 0]);
-    servers[1].spread_leaders().wait(PATIENCE).unwrap();
+    servers[1].balance_leaders().wait(PATIENCE).unwrap();
     wait_until("each server leads two groups", || leads(&servers[2]) == [2, 2, 2]);
 }
 
@@ -308,11 +308,11 @@ fn a_server_that_was_away_begins_again_with_another_replica() {
     let groups: Vec<_> = servers.iter().map(place).collect();
     assert_eq!(groups[0].call(add("a")).unwrap(), 1);
     servers.pop().unwrap().stop().unwrap();
-    groups[1].replace(&addresses[3], &addresses[0]).wait(PATIENCE).unwrap();
+    groups[1].move_replica(&addresses[3], &addresses[0]).wait(PATIENCE).unwrap();
     assert_eq!(groups[1].call(add("a")).unwrap(), 2);
-    let mut back = groups[0].replace(&addresses[0], &addresses[3]);
+    let mut back = groups[0].move_replica(&addresses[0], &addresses[3]);
     thread::sleep(Duration::from_millis(300));
-    assert_eq!(back.wait(Duration::ZERO), Err(OperationError::UnderWay));
+    assert_eq!(back.wait(Duration::ZERO), Err(OperationError::InProgress));
 
     let again = server(data.path(), &addresses[3]).start(Words::default()).unwrap();
     let group = place(&again);

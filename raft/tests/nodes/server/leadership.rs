@@ -79,7 +79,7 @@ fn a_cluster_that_is_founded_anew_from_a_backup_has_greater_tokens() {
 fn the_status_tells_where_members_are_and_its_watcher_hears_of_the_end() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let [one, _two] = cluster(data.path(), &addresses);
-    let changes = one.watch();
+    let changes = one.status_changes();
     let watcher = thread::spawn(move || changes.collect::<Vec<_>>());
     one.call(add("a")).unwrap();
     let status = one.status();

@@ -2,25 +2,18 @@
 
 mod admin;
 mod backup;
-mod capacities;
-mod clients;
-mod cluster_ids;
-mod directories;
-mod founding;
+mod bootstrap;
+mod client;
+mod data_dirs;
 mod groups;
 mod leadership;
-mod liveness;
+mod log_messages;
 mod members;
-mod no_limit;
 mod on_disk;
 mod recovery;
-mod rejoining;
-mod skipping;
-mod story;
+mod rejoin;
+mod skip;
 mod time;
-mod types;
-mod visitors;
-mod waiting;
 
 use std::{
     net::{Ipv4Addr, TcpListener},
@@ -31,10 +24,7 @@ use std::{
 };
 
 use quorate::{
-    Replicated, Server, ServerBuilder,
-    server::{Client, ServerError},
-    transport::tcp::Secret,
-    typed::State,
+    Client, Replicated, Server, ServerBuilder, server::ServerError, transport::tcp::Secret, typed::State,
 };
 use serde::{Deserialize, Serialize};
 
@@ -58,20 +48,20 @@ impl Replicated for Words {
     fn apply(&mut self, command: Command) -> u64 {
         match command {
             Command::Add(word) => {
-                liveness::hold_up(&word);
+                client::liveness::hold_up(&word);
                 let count = self.0.entry(word).or_default();
                 *count += 1;
                 *count
             }
-            Command::Count(_) => self.look(&command).unwrap_or_default(),
+            Command::Count(_) => self.query(&command).unwrap_or_default(),
             Command::Panic => panic!("no more words"),
         }
     }
 
-    fn look(&self, command: &Command) -> Option<u64> {
+    fn query(&self, command: &Command) -> Option<u64> {
         match command {
             Command::Count(word) => {
-                liveness::hold_up(word);
+                client::liveness::hold_up(word);
                 Some(self.0.get(word).copied().unwrap_or_default())
             }
             Command::Add(_) | Command::Panic => None,
@@ -118,16 +108,16 @@ pub(crate) fn server(data: &Path, address: &str) -> ServerBuilder<Words> {
 
 fn server_in<R: State>(directory: &Path, address: &str) -> ServerBuilder<R> {
     let builder = Server::open(directory).listen(address).secret(secret()).timeout(PATIENCE);
-    builder.tune(|tuning| {
+    builder.configure(|config| {
         // Founders wait a little longer than this before they found a cluster.
-        tuning.tcp.max_backoff = Duration::from_millis(200);
+        config.tcp.max_backoff = Duration::from_millis(200);
         // Each server fills a whole segment when it starts, and many of these tests run at the same time.
-        tuning.disk.segment_bytes = 1 << 20;
+        config.disk.segment_bytes = 1 << 20;
     })
 }
 
 fn client(addresses: impl IntoIterator<Item = String>) -> Client<Words> {
-    Client::<Words>::of(addresses).secret(secret()).timeout(PATIENCE).connect()
+    Client::<Words>::builder(addresses).secret(secret()).timeout(PATIENCE).connect()
 }
 
 /// Starts these servers at the same time.

@@ -3,9 +3,8 @@
 use std::{fs, io::Read};
 
 use quorate::{
-    SnapshotWriter, backup,
-    recovery::{Plan, survey},
-    server::Group,
+    Group, SnapshotWriter, backup,
+    recovery::{Plan, inspect},
     typed::{self, DatabaseError, OnDisk, OnDiskStateMachine},
 };
 
@@ -61,9 +60,9 @@ impl OnDiskStateMachine for Book {
 
 /// A server that commits after every few commands, and then cuts its log.
 fn builder(directory: &Path, address: &str) -> ServerBuilder<OnDisk<Book>> {
-    server_in(directory, address).tune(|tuning| {
-        tuning.config.max_log_bytes_in_memory = 1;
-        (tuning.options.compact_after_bytes, tuning.options.keep_entries) = (2_000, 0);
+    server_in(directory, address).configure(|config| {
+        config.raft.max_log_bytes_in_memory = 1;
+        (config.node.compact_after_bytes, config.node.keep_entries) = (2_000, 0);
     })
 }
 
@@ -106,18 +105,18 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
     servers.iter().for_each(|server| server.stop().unwrap());
     [0, 1].iter().for_each(|lost| fs::remove_dir_all(path(*lost)).unwrap());
 
-    let found = survey(path(2)).unwrap();
+    let found = inspect(path(2)).unwrap();
     let text = found.to_string();
     assert!(text.contains("early") && text.contains("late") && found.damage().is_none(), "{text}");
     let new = data.path().join("new");
     let states = path(2).join("states");
     fs::rename(&states, data.path().join("states")).unwrap();
-    let without_states = Plan::of(vec![survey(path(2)).unwrap()]).unwrap_err().to_string();
+    let without_states = Plan::of(vec![inspect(path(2)).unwrap()]).unwrap_err().to_string();
     assert!(without_states.contains("it is damaged in"), "{without_states}");
     fs::rename(data.path().join("states"), &states).unwrap();
     let plan = Plan::of(vec![found]).unwrap();
     assert!(plan.lost().is_empty(), "{plan}");
-    plan.carry_out(&new, |_, _| ()).unwrap();
+    plan.execute(&new, |_, _| ()).unwrap();
     let first = start(builder(&new, &addresses[2]));
     assert_eq!(first.read(count).unwrap(), 100);
     assert_eq!(first.addresses().len(), 1, "only itself is in the directory of servers");

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, fs};
 
 use quorate::{
     GroupId,
-    recovery::{Plan, RecoveryError, Survey, survey},
+    recovery::{DataDirReport, Plan, RecoveryError, inspect},
 };
 
-use super::{directories::copy, *};
+use super::{data_dirs::copy, *};
 use crate::log::Log;
 
 /// Three servers with a group beside the main one, all of them stopped again after some commands.
@@ -20,7 +20,7 @@ fn stopped_cluster(data: &Path, addresses: &[String; 3]) {
     servers.iter().for_each(|server| server.stop().unwrap());
 }
 
-fn start_group(server: &Server<Words>) -> quorate::server::Group<Words> {
+fn start_group(server: &Server<Words>) -> quorate::Group<Words> {
     server.group("words").start(Words::default()).unwrap().with_timeout(PATIENCE)
 }
 
@@ -34,7 +34,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// The plan with what these servers have left.
 fn plan(data: &Path, survivors: &[String]) -> Result<Plan, RecoveryError> {
-    Plan::of(survivors.iter().map(|address| survey(directory(data, address)).unwrap()).collect())
+    Plan::of(survivors.iter().map(|address| inspect(directory(data, address)).unwrap()).collect())
 }
 
 #[test]
@@ -50,9 +50,9 @@ fn one_of_three_servers_goes_on_as_a_successor_which_the_others_join() {
     let text = plan.to_string();
     assert!(text.contains("words") && text.contains("only n1 n2 had them"), "{text}");
     let new = data.path().join("new");
-    plan.carry_out(&new, |_, _| ()).unwrap();
+    plan.execute(&new, |_, _| ()).unwrap();
     assert!(contents(&survivor) == before, "the survivor's data are as they were");
-    let again = plan.carry_out(&new, |_, _| ()).unwrap_err().to_string();
+    let again = plan.execute(&new, |_, _| ()).unwrap_err().to_string();
     assert!(again.contains("is not empty"), "{again}");
 
     let first = server_in(&new, &addresses[2]).start(Words::default()).unwrap().with_timeout(PATIENCE);
@@ -76,7 +76,7 @@ fn a_server_of_the_old_cluster_that_comes_back_is_refused_and_told_why() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     stopped_cluster(data.path(), &addresses);
     let new = data.path().join("new");
-    plan(data.path(), &addresses[2..]).unwrap().carry_out(&new, |_, _| ()).unwrap();
+    plan(data.path(), &addresses[2..]).unwrap().execute(&new, |_, _| ()).unwrap();
     let log = Log::default();
     let first = server_in(&new, &addresses[2]).logger(log.logger()).start(Words::default()).unwrap();
     let first = first.with_timeout(PATIENCE);
@@ -114,18 +114,18 @@ fn what_one_of_the_survivors_knows_to_be_committed_is_never_given_up_for_a_damag
     let survivors = plan(data.path(), &addresses[1..]).unwrap();
     assert_eq!(survivors.directory_of(&survivors.choices()[0]), path(1).canonicalize().unwrap());
     assert!(survivors.is_needless(), "two of three are a majority: {survivors}");
-    let twice = Plan::of(vec![survey(path(1)).unwrap(), survey(data.path().join("older")).unwrap()]);
+    let twice = Plan::of(vec![inspect(path(1)).unwrap(), inspect(data.path().join("older")).unwrap()]);
     assert!(matches!(twice, Err(RecoveryError::SameServer { .. })), "{twice:?}");
 
     let segment = path(1).join("log/segment-0000000000000001");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[4096 + 200] ^= 1;
     fs::write(&segment, bytes).unwrap();
-    let damaged = survey(path(1)).unwrap();
+    let damaged = inspect(path(1)).unwrap();
     assert!(damaged.damage().is_some_and(|damage| damage.contains("segment")), "{damaged}");
     let damaged_too = Plan::of(vec![damaged.clone()]).unwrap_err().to_string();
     assert!(damaged_too.contains("cannot create a new cluster from these directories"), "{damaged_too}");
-    let other = Plan::of(vec![damaged, survey(path(2)).unwrap()]).unwrap();
+    let other = Plan::of(vec![damaged, inspect(path(2)).unwrap()]).unwrap();
     assert_eq!(other.directory_of(&other.choices()[0]), path(2).canonicalize().unwrap());
     assert!(other.to_string().contains("not used"), "{other}");
 }
@@ -135,20 +135,20 @@ fn a_survey_can_be_carried_to_another_machine() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let server = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
     server.call(add("a")).unwrap();
-    let running = survey(directory(data.path(), &addresses[0])).unwrap();
+    let running = inspect(directory(data.path(), &addresses[0])).unwrap();
     let plan = Plan::of(vec![running]).unwrap();
-    let in_use = plan.carry_out(data.path().join("new"), |_, _| ());
+    let in_use = plan.execute(data.path().join("new"), |_, _| ());
     assert!(matches!(in_use, Err(RecoveryError::InUse(_))), "{in_use:?}");
     server.stop().unwrap();
     drop(server);
 
-    let found = survey(directory(data.path(), &addresses[0])).unwrap();
-    let carried: Survey = serde_json::from_str(&serde_json::to_string(&found).unwrap()).unwrap();
+    let found = inspect(directory(data.path(), &addresses[0])).unwrap();
+    let carried: DataDirReport = serde_json::from_str(&serde_json::to_string(&found).unwrap()).unwrap();
     assert_eq!(carried, found);
     let elsewhere = data.path().join("elsewhere");
     fs::rename(found.directory(), &elsewhere).unwrap();
     let plan = Plan::of(vec![carried.moved_to(&elsewhere)]).unwrap();
     assert_eq!(plan.directories().collect::<Vec<_>>(), [&elsewhere]);
     assert_eq!(plan.choices()[0].group, GroupId::MAIN);
-    plan.carry_out(data.path().join("newer"), |_, _| ()).unwrap();
+    plan.execute(data.path().join("newer"), |_, _| ()).unwrap();
 }

@@ -3,9 +3,7 @@
 use std::{fs, io::Read, time::Instant};
 
 use quorate::{
-    RoleKind, SnapshotWriter,
-    runtime::Consistency,
-    server::Group,
+    Consistency, Group, RoleKind, SnapshotWriter,
     typed::{self, DatabaseError, OnDisk, OnDiskStateMachine},
 };
 
@@ -57,7 +55,7 @@ fn expires(call: impl FnOnce(Keep), held: impl Fn() -> usize, meanwhile: impl Fn
 }
 
 fn held(server: &Server<Tokens>) -> usize {
-    server.read_at(Consistency::Local, |tokens| tokens.tokens.len()).unwrap()
+    server.with_consistency(Consistency::Local).read(|tokens| tokens.tokens.len()).unwrap()
 }
 
 fn start_all(data: &Path) -> Vec<Server<Tokens>> {
@@ -65,7 +63,7 @@ fn start_all(data: &Path) -> Vec<Server<Tokens>> {
     let start = |address: &String| {
         let builder = server_in::<Tokens>(&directory(data, address), address).cluster(&addresses);
         // A stopped leader does not transfer its leadership, as if it had been killed.
-        let builder = builder.tune(|tuning| tuning.options.stop_transfer_ticks = 0);
+        let builder = builder.configure(|config| config.node.stop_transfer_ticks = 0);
         builder.start(Tokens::default()).unwrap().with_timeout(PATIENCE)
     };
     thread::scope(|scope| {
@@ -99,8 +97,9 @@ fn a_group_that_sleeps_is_woken_when_a_value_expires() {
         group.unwrap().with_timeout(PATIENCE)
     };
     let groups: Vec<_> = servers.iter().map(start).collect();
-    let held =
-        |group: &Group<Tokens>| group.read_at(Consistency::Local, |tokens| tokens.tokens.len()).unwrap();
+    let held = |group: &Group<Tokens>| {
+        group.with_consistency(Consistency::Local).read(|tokens| tokens.tokens.len()).unwrap()
+    };
     let held = || groups.iter().map(held).sum();
     let all_sleep = || {
         let is_quiesced = |group: &Group<Tokens>| group.status().is_some_and(|status| status.is_quiesced);
@@ -224,11 +223,11 @@ fn a_value_on_disk_expires_although_nobody_calls_and_also_after_a_restart() {
     let data = tempfile::tempdir().unwrap();
     let start = || {
         let server = Server::open(data.path()).timeout(PATIENCE);
-        let server = server.tune(|tuning| tuning.options.compact_after_bytes = 1);
+        let server = server.configure(|config| config.node.compact_after_bytes = 1);
         server.start(OnDisk::new(Stored::open)).unwrap()
     };
     let held = |server: &Server<OnDisk<Stored>>| {
-        server.read_at(Consistency::Local, |stored| stored.tokens.tokens.len()).unwrap()
+        server.with_consistency(Consistency::Local).read(|stored| stored.tokens.tokens.len()).unwrap()
     };
     let server = start();
     expires(|keep| server.call(keep).unwrap(), || held(&server), || ());

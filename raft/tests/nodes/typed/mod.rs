@@ -4,8 +4,8 @@ mod cluster;
 
 use cluster::{Cluster, NewCommand, NewQueue, OldCommand, OldQueue, PATIENCE, eventually, options};
 use quorate::{
-    Node, Options, Outcome,
-    runtime::{Consistency, RefusalReason, StopReason},
+    Consistency, Node, Options, Outcome,
+    runtime::{RefusalReason, StopReason},
     typed::{CallError, EncodingError, Query, Stored, Typed, encode},
 };
 
@@ -21,7 +21,7 @@ fn commands_and_reads_have_types_on_every_node() {
         let queue = node.handle().typed().with_timeout(PATIENCE);
         assert_eq!(queue.call(&add("job")).unwrap(), count);
         assert_eq!(queue.read(|queue| queue.0.len()).unwrap(), count);
-        assert_eq!(queue.read_at(Consistency::Local, |queue| queue.0.len()).unwrap(), count);
+        assert_eq!(queue.with_consistency(Consistency::Local).read(|queue| queue.0.len()).unwrap(), count);
         let outcome = queue.propose(&OldCommand::Take).wait(PATIENCE).unwrap();
         assert_eq!(outcome, Outcome::Applied(Stored(count - 1)));
         queue.call(&add("job")).unwrap();
@@ -86,7 +86,11 @@ fn a_state_comes_back_through_snapshots_and_restarts() {
 }
 
 fn jobs(node: &Node<Typed<OldQueue>>) -> Vec<String> {
-    node.handle().typed().read_at(Consistency::Local, |queue| queue.0.clone()).unwrap_or_default()
+    node.handle()
+        .typed()
+        .with_consistency(Consistency::Local)
+        .read(|queue| queue.0.clone())
+        .unwrap_or_default()
 }
 
 fn refusal<T>(outcome: &Outcome<T>) -> Option<RefusalReason> {

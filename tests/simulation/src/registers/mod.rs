@@ -10,8 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use linearizability::{Operation, check};
 use quorate::{
-    Outcome, StateError,
-    runtime::Consistency,
+    Consistency, Outcome, StateError,
     sessions::{SessionResponse, Sessions},
     typed::Place,
 };

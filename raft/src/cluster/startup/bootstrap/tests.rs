@@ -4,6 +4,7 @@ use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64;
 
 use super::*;
+use crate::consensus::NodeId;
 
 fn member(number: usize, store: u64) -> InitialMember {
     InitialMember { address: format!("s{number}"), store, created_ms: 7 }
@@ -185,7 +186,7 @@ fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
         let servers = simulate(seed, 0.02);
         let begun: Vec<_> = servers.iter().filter_map(|server| server.begun.as_ref()).collect();
         for (one, other) in begun.iter().flat_map(|one| begun.iter().map(move |other| (one, other))) {
-            let shares = one.0.iter().any(|member| other.node_of(member.store).is_some());
+            let shares = one.nodes().any(|(_, member)| other.node_of(member.store).is_some());
             assert!(one == other || !shares, "seed {seed}: two clusters share a store");
         }
         founded_in_part += u32::from(!begun.is_empty() && begun.len() < servers.len());

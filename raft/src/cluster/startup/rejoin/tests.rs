@@ -8,25 +8,17 @@ use crate::{logging, storage::LocalFileSystem, transport::TcpOptions};
 #[test]
 fn a_start_goes_on_where_the_last_one_was_interrupted() {
     let files: Arc<dyn FileSystem> = Arc::new(LocalFileSystem);
-    let (world, logger) = (World::new(TcpOptions::default(), None), logging::discard());
+    let startup = Startup::new(&TcpOptions::default(), None, Some(Duration::ZERO), &logging::discard());
     let names = ["identity", "log", "incarnations"];
     for moved in 0..=names.len() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         let aside = path.join("damaged-1");
-        let rejoining = Rejoining {
-            files: &files,
-            path,
-            address: "a:1",
-            named: &[],
-            surroundings: &world,
-            logger: &logger,
-            timeout: None,
-        };
+        let rejoin = Rejoin { files: &files, path, address: "a:1", named: &[], startup: &startup };
         names.iter().for_each(|name| fs::write(path.join(name), "old").unwrap());
-        let prepare = || block_on(rejoining.prepare(false));
+        let prepare = || rejoin.prepare(false);
         let members = vec!["b:1".to_owned(), "c:1".to_owned()];
-        rejoining.write_decision(&Decision { aside: Some(1), members: members.clone() }).unwrap();
+        rejoin.write_decision(&Decision { aside: Some(1), members: members.clone() }).unwrap();
         fs::create_dir(&aside).unwrap();
         names[..moved].iter().for_each(|name| fs::rename(path.join(name), aside.join(name)).unwrap());
 
@@ -36,7 +28,7 @@ fn a_start_goes_on_where_the_last_one_was_interrupted() {
         fs::write(path.join("identity"), "new").unwrap();
         assert_eq!(prepare().unwrap(), Some(members));
         assert_eq!(fs::read(path.join("identity")).unwrap(), b"new");
-        rejoining.finish().unwrap();
+        rejoin.finish().unwrap();
         assert_eq!(prepare().unwrap(), None);
     }
 }
@@ -44,26 +36,17 @@ fn a_start_goes_on_where_the_last_one_was_interrupted() {
 #[test]
 fn a_damaged_decision_is_made_again() {
     let files: Arc<dyn FileSystem> = Arc::new(LocalFileSystem);
-    let (world, logger) = (World::new(TcpOptions::default(), None), logging::discard());
+    let startup = Startup::new(&TcpOptions::default(), None, Some(Duration::ZERO), &logging::discard());
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let named = ["127.0.0.1:1".to_owned()];
-    let timeout = Some(Duration::ZERO);
-    let rejoining = Rejoining {
-        files: &files,
-        path,
-        address: "a:1",
-        named: &named,
-        surroundings: &world,
-        logger: &logger,
-        timeout,
-    };
+    let rejoin = Rejoin { files: &files, path, address: "a:1", named: &named, startup: &startup };
     for name in ["rejoining", "identity"] {
         fs::write(path.join(name), "damaged").unwrap();
     }
-    let error = block_on(rejoining.prepare(false)).unwrap_err();
+    let error = rejoin.prepare(false).unwrap_err();
     assert!(matches!(&error, ServerError::Damaged(file) if *file == path.join("rejoining")), "{error}");
-    let error = block_on(rejoining.prepare(true)).unwrap_err().to_string();
+    let error = rejoin.prepare(true).unwrap_err().to_string();
     assert!(error.contains("waited for 127.0.0.1:1"), "{error}");
     assert!(path.join("identity").exists(), "the others have not confirmed anything");
 }

@@ -12,40 +12,43 @@ use super::*;
 
 const PONG: u8 = 3;
 const REQUEST: u8 = 11;
-const ANSWER: u8 = 12;
+const RESPONSE: u8 = 12;
 
-/// The kinds of answers that the tests wait for: the second byte of each.
-const APPLIED: u8 = 4;
-const STATE: u8 = 6;
-const NOT_UNDERSTOOD: u8 = 12;
+/// The kinds of responses that the tests wait for: the second byte of each.
+const APPLIED: u8 = 0;
+const READ: u8 = 1;
+const NOT_UNDERSTOOD: u8 = 6;
 
-/// Returns a greeting without an identity, as described in `docs/wire-format.md`.
-fn greeting(word: u8) -> Vec<u8> {
-    let mut greeting = Vec::from(*b"quorate\n");
-    greeting.extend([0, 1, word, 0]);
-    greeting.resize(44, 0);
-    greeting.extend((16u32 << 20).to_be_bytes());
-    greeting.extend(3_000u32.to_be_bytes());
-    greeting.resize(60, 0);
-    greeting.extend(crc32fast::hash(&greeting).to_be_bytes());
-    greeting
+/// A linearizable read of the whole state of the main group.
+const READ_STATE: [u8; 6] = [1, 0, 0, 1, 2, 0];
+
+/// Returns a hello without an identity, as described in `docs/wire-format.md`.
+fn hello(purpose: u8) -> Vec<u8> {
+    let mut hello = Vec::from(*b"quorate\n");
+    hello.extend([0, 1, purpose, 0]);
+    hello.resize(44, 0);
+    hello.extend((16u32 << 20).to_be_bytes());
+    hello.extend(3_000u32.to_be_bytes());
+    hello.resize(60, 0);
+    hello.extend(crc32fast::hash(&hello).to_be_bytes());
+    hello
 }
 
-/// Answers the greeting of a client, like a server without a secret.
-pub(super) fn welcome(client: &mut TcpStream) {
+/// Answers the hello of a client, like a server without a secret.
+pub(super) fn accept(client: &mut TcpStream) {
     client.read_exact(&mut [0; 64]).unwrap();
-    client.write_all(&greeting(0)).unwrap();
+    client.write_all(&hello(0)).unwrap();
 }
 
 /// Connects to a server as a client. The test can then send arbitrary bytes.
-pub(super) fn visit(address: &str) -> TcpStream {
-    let mut visitor = TcpStream::connect(address).unwrap();
-    visitor.write_all(&greeting(4)).unwrap();
+pub(super) fn connect(address: &str) -> TcpStream {
+    let mut connection = TcpStream::connect(address).unwrap();
+    connection.write_all(&hello(4)).unwrap();
     let mut answer = [0; 64];
-    visitor.read_exact(&mut answer).unwrap();
+    connection.read_exact(&mut answer).unwrap();
     assert_eq!((&answer[..8], answer[10]), (&b"quorate\n"[..], 0), "it is welcome");
-    visitor.set_read_timeout(Some(PATIENCE)).unwrap();
-    visitor
+    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    connection
 }
 
 fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -53,6 +56,10 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     frame.push(kind);
     frame.extend(body);
     [&crc32fast::hash(&frame).to_be_bytes()[..], &frame].concat()
+}
+
+fn request(id: u64, message: &[u8]) -> Vec<u8> {
+    frame(REQUEST, &[&id.to_be_bytes(), message].concat())
 }
 
 /// Returns a request that adds a word, as described in `docs/wire-format.md`.
@@ -63,57 +70,66 @@ fn request_to_add(word: &str) -> Vec<u8> {
 fn request_to_propose(command: &[u8]) -> Vec<u8> {
     // 0x30 is a command that needs no session. The leader fills in the 16 bytes of its timestamp.
     let command = [&[0x30][..], &[0; 16], command].concat();
-    // 5 is a command for the log.
-    let mut request = vec![1, 5];
-    prost::encode_length_delimiter(command.len(), &mut request).unwrap();
-    frame(REQUEST, &[request, command].concat())
+    // This proposes to the main group.
+    let mut message = vec![1, 0, 0, 0];
+    prost::encode_length_delimiter(command.len(), &mut message).unwrap();
+    request(0, &[message, command].concat())
 }
 
 /// Proposes any bytes as a command, and returns the answer.
-pub(super) fn propose(visitor: &mut TcpStream, command: &[u8]) -> Vec<u8> {
-    visitor.write_all(&request_to_propose(command)).unwrap();
-    answer(visitor).unwrap()
+pub(super) fn propose(connection: &mut TcpStream, command: &[u8]) -> Vec<u8> {
+    connection.write_all(&request_to_propose(command)).unwrap();
+    answer(connection).unwrap()
 }
 
-/// Reads the next answer.
-fn answer(visitor: &mut TcpStream) -> io::Result<Vec<u8>> {
+/// Reads the next response, without its id.
+fn answer(connection: &mut TcpStream) -> io::Result<Vec<u8>> {
+    Ok(response_with_id(connection)?.1)
+}
+
+fn response_with_id(connection: &mut TcpStream) -> io::Result<(u64, Vec<u8>)> {
     let mut header = [0; 9];
-    visitor.read_exact(&mut header)?;
+    connection.read_exact(&mut header)?;
     if header[8] == PONG {
-        return answer(visitor);
+        return response_with_id(connection);
     }
-    assert_eq!(header[8], ANSWER);
+    assert_eq!(header[8], RESPONSE);
     let length = u32::from_be_bytes(header[4..8].try_into().unwrap());
     let mut body = vec![0; length.try_into().unwrap()];
-    visitor.read_exact(&mut body)?;
-    Ok(body)
+    connection.read_exact(&mut body)?;
+    let (id, message) = body.split_first_chunk().unwrap();
+    Ok((u64::from_be_bytes(*id), message.to_vec()))
 }
 
 /// Starts a server without a secret that serves at most `max_clients` clients.
 fn open_server(data: &Path, address: &str, max_clients: usize) -> Server<Words> {
-    let builder = Server::open(data).listen(address).tune(|tuning| tuning.max_clients = Some(max_clients));
+    let builder =
+        Server::open(data).listen(address).configure(|config| config.max_clients = Some(max_clients));
     builder.start(Words::default()).unwrap().with_timeout(PATIENCE)
 }
 
 fn open_client(address: &str) -> Client<Words> {
-    Client::<Words>::of([address]).timeout(PATIENCE).connect()
+    Client::<Words>::builder([address]).timeout(PATIENCE).connect()
 }
 
 #[test]
-fn answers_come_in_the_order_of_the_requests() {
+fn commands_keep_their_order_and_each_response_has_the_id_of_its_request() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let server = open_server(data.path(), &address, 8);
     // A server refuses commands until it leads.
     server.call(add("b")).unwrap();
-    let mut visitor = visit(&address);
+    let mut connection = connect(&address);
     // A command has to be written to the disk. The server knows at once that it does not understand the other request.
-    let pair = [request_to_add("a"), frame(REQUEST, b"?")].concat();
-    visitor.write_all(&pair.repeat(120)).unwrap();
-    for count in 1..=120 {
-        let added = answer(&mut visitor).unwrap();
-        assert_eq!((added[1], added.last()), (APPLIED, Some(&count)), "{added:?}");
-        assert_eq!(answer(&mut visitor).unwrap()[1], NOT_UNDERSTOOD);
-    }
+    let pairs = (1..=120).flat_map(|id| [request_to_add("a"), request(id, b"?")].concat());
+    connection.write_all(&pairs.collect::<Vec<_>>()).unwrap();
+    let (added, refused): (Vec<_>, Vec<_>) =
+        (0..240).map(|_| response_with_id(&mut connection).unwrap()).partition(|(id, _)| *id == 0);
+    assert!(
+        added.iter().map(|(_, added)| (added[1], added[added.len() - 1])).eq((1..=120).map(|n| (APPLIED, n)))
+    );
+    assert!(
+        refused.iter().map(|(id, refused)| (*id, refused[1])).eq((1..=120).map(|id| (id, NOT_UNDERSTOOD)))
+    );
 }
 
 #[test]
@@ -122,13 +138,13 @@ fn an_answer_does_not_wait_for_half_a_request_that_follows() {
     let server = open_server(data.path(), &address, 8);
     // A server refuses commands until it leads.
     server.call(add("b")).unwrap();
-    let mut visitor = visit(&address);
-    let request = request_to_add("a");
-    let (begin, end) = request.split_at(request.len() / 2);
-    visitor.write_all(&[&request, begin].concat()).unwrap();
-    assert_eq!(answer(&mut visitor).unwrap().last(), Some(&1));
-    visitor.write_all(end).unwrap();
-    assert_eq!(answer(&mut visitor).unwrap().last(), Some(&2));
+    let mut connection = connect(&address);
+    let whole = request_to_add("a");
+    let (begin, end) = whole.split_at(whole.len() / 2);
+    connection.write_all(&[&whole, begin].concat()).unwrap();
+    assert_eq!(answer(&mut connection).unwrap().last(), Some(&1));
+    connection.write_all(end).unwrap();
+    assert_eq!(answer(&mut connection).unwrap().last(), Some(&2));
 }
 
 #[test]
@@ -138,16 +154,16 @@ fn a_client_that_sends_no_more_is_answered_to_the_end() {
     for letter in 'a'..'i' {
         server.call(add(&letter.to_string().repeat(1 << 20))).unwrap();
     }
-    let mut visitor = visit(&address);
+    let mut connection = connect(&address);
     // The state is larger than the buffers of the socket, so the server has to wait until the client reads.
-    let states = frame(REQUEST, &[1, 7]).repeat(3);
-    visitor.write_all(&[request_to_add("a").repeat(100), states].concat()).unwrap();
-    visitor.shutdown(Shutdown::Write).unwrap();
-    for count in 1..=100 {
-        assert_eq!(answer(&mut visitor).unwrap().last(), Some(&count));
-    }
-    (0..3).for_each(|_| assert_eq!(answer(&mut visitor).unwrap()[1], STATE));
-    assert_eq!(visitor.read(&mut [0]).unwrap(), 0, "then the server closes the connection");
+    let states = request(0, &READ_STATE).repeat(3);
+    connection.write_all(&[request_to_add("a").repeat(100), states].concat()).unwrap();
+    connection.shutdown(Shutdown::Write).unwrap();
+    let (added, states): (Vec<_>, Vec<_>) =
+        (0..103).map(|_| answer(&mut connection).unwrap()).partition(|answer| answer[1] == APPLIED);
+    assert!(added.iter().map(|added| added[added.len() - 1]).eq(1..=100));
+    assert!(states.iter().all(|state| state[1] == READ && state.len() > 8 << 20));
+    assert_eq!(connection.read(&mut [0]).unwrap(), 0, "then the server closes the connection");
 }
 
 #[test]
@@ -165,15 +181,15 @@ fn idle_connections_make_room_for_others() {
 fn a_thousand_idle_connections_hold_up_nobody() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let _server = open_server(data.path(), &address, 2_000);
-    let idle: Vec<_> = (0..1_000).map(|_| visit(&address)).collect();
+    let idle: Vec<_> = (0..1_000).map(|_| connect(&address)).collect();
     let client = open_client(&address);
     for count in 1..=100 {
         assert_eq!(client.call(add("a")).unwrap(), count);
     }
     // All of them are still served.
-    for mut visitor in idle {
-        visitor.write_all(&frame(REQUEST, b"?")).unwrap();
-        assert_eq!(answer(&mut visitor).unwrap()[1], NOT_UNDERSTOOD);
+    for mut connection in idle {
+        connection.write_all(&request(0, b"?")).unwrap();
+        assert_eq!(answer(&mut connection).unwrap()[1], NOT_UNDERSTOOD);
     }
 }
 
@@ -189,7 +205,7 @@ const ADDRESS: &str = "QUORATE_TEST_IDLE_AT";
 fn ten_thousand_idle_connections_hold_up_nobody() {
     const COUNT: usize = 10_000;
     if let Ok(address) = env::var(ADDRESS) {
-        let _idle: Vec<_> = (0..COUNT).map(|_| visit(&address)).collect();
+        let _idle: Vec<_> = (0..COUNT).map(|_| connect(&address)).collect();
         println!("connected");
         // Wait until the other process closes the pipe.
         return drop(io::stdin().read_to_end(&mut Vec::new()));
@@ -199,7 +215,7 @@ fn ten_thousand_idle_connections_hold_up_nobody() {
     let client = open_client(&address);
     let measure = |what: &str| {
         let begin = Instant::now();
-        (0..1_000).for_each(|_| assert_eq!(client.look(Command::Count("a".into())).unwrap(), 0));
+        (0..1_000).for_each(|_| assert_eq!(client.query(Command::Count("a".into())).unwrap(), 0));
         let (read, busy) = (begin.elapsed() / 1_000, processor_time());
         thread::sleep(Duration::from_secs(5));
         let busy = (processor_time() - busy) / 5;
@@ -210,7 +226,7 @@ fn ten_thousand_idle_connections_hold_up_nobody() {
     };
     measure("no idle connection");
     let mut other = process::Command::new(env::current_exe().unwrap());
-    let name = "server::visitors::ten_thousand_idle_connections_hold_up_nobody";
+    let name = "server::client::raw::ten_thousand_idle_connections_hold_up_nobody";
     other.args([name, "--exact", "--ignored", "--nocapture"]).env(ADDRESS, &address);
     let mut other = other.stdin(process::Stdio::piped()).stdout(process::Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(other.stdout.take().unwrap()).lines();
@@ -237,8 +253,8 @@ fn memory() -> u64 {
 fn whoever_never_finishes_a_request_makes_room_too() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let _server = open_server(data.path(), &address, 4);
-    let half = |visitor: &mut TcpStream| visitor.write_all(&frame(REQUEST, &[7; 100])[..50]).unwrap();
-    let mut slow: Vec<_> = (0..20).map(|_| visit(&address)).collect();
+    let half = |connection: &mut TcpStream| connection.write_all(&frame(REQUEST, &[7; 100])[..50]).unwrap();
+    let mut slow: Vec<_> = (0..20).map(|_| connect(&address)).collect();
     slow.iter_mut().skip(16).for_each(half);
     assert_eq!(open_client(&address).call(add("a")).unwrap(), 1);
 }
@@ -247,21 +263,22 @@ fn whoever_never_finishes_a_request_makes_room_too() {
 fn unfinished_requests_take_a_bounded_amount_of_memory() {
     const LARGEST: usize = 1 << 20;
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
-    let small = |tuning: &mut quorate::server::Tuning| {
-        (tuning.config.max_entry_bytes, tuning.config.max_message_bytes) = (LARGEST / 2, LARGEST / 2);
-        tuning.tcp.max_message_bytes = LARGEST;
-        tuning.max_clients = Some(100);
+    let small = |config: &mut quorate::server::ServerConfig| {
+        (config.raft.max_entry_bytes, config.raft.max_message_bytes) = (LARGEST / 2, LARGEST / 2);
+        config.tcp.max_message_bytes = LARGEST;
+        config.max_clients = Some(100);
     };
-    let _server = Server::open(data.path()).listen(&address).tune(small).start(Words::default()).unwrap();
+    let _server =
+        Server::open(data.path()).listen(&address).configure(small).start(Words::default()).unwrap();
     let almost = frame(REQUEST, &vec![7; LARGEST])[..LARGEST].to_vec();
-    let mut visitors: Vec<_> = (0..40).map(|_| visit(&address)).collect();
+    let mut connections: Vec<_> = (0..40).map(|_| connect(&address)).collect();
     // The server may have closed some by then.
-    visitors.iter_mut().for_each(|visitor| drop(visitor.write_all(&almost)));
-    visitors.iter().for_each(|visitor| visitor.set_nonblocking(true).unwrap());
-    let is_closed = |visitor: &mut TcpStream| !matches!(visitor.read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
+    connections.iter_mut().for_each(|connection| drop(connection.write_all(&almost)));
+    connections.iter().for_each(|connection| connection.set_nonblocking(true).unwrap());
+    let is_closed = |connection: &mut TcpStream| !matches!(connection.read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
     wait_until("the server has closed most of them", || {
-        visitors.retain_mut(|visitor| !is_closed(visitor));
-        visitors.len() <= 17
+        connections.retain_mut(|connection| !is_closed(connection));
+        connections.len() <= 17
     });
     assert_eq!(open_client(&address).call(add("a")).unwrap(), 1);
 }
@@ -272,12 +289,12 @@ fn whoever_never_reads_an_answer_holds_up_nobody_else() {
     let server = open_server(data.path(), &address, 100);
     server.call(add(&"x".repeat(1 << 20))).unwrap();
     // Each client requests the whole state a hundred times.
-    let requests = frame(REQUEST, &[1, 7]).repeat(100);
-    let mut deaf: Vec<_> = (0..10).map(|_| visit(&address)).collect();
-    deaf.iter_mut().for_each(|visitor| visitor.write_all(&requests).unwrap());
+    let requests = request(0, &READ_STATE).repeat(100);
+    let mut deaf: Vec<_> = (0..10).map(|_| connect(&address)).collect();
+    deaf.iter_mut().for_each(|connection| connection.write_all(&requests).unwrap());
     assert_eq!(open_client(&address).call(add("a")).unwrap(), 1);
     let state = answer(&mut deaf[0]).unwrap();
-    assert!(state[1] == STATE && state.len() > 1 << 20);
+    assert!(state[1] == READ && state.len() > 1 << 20);
 }
 
 #[test]
@@ -290,23 +307,23 @@ fn arbitrary_bytes_harm_nobody() {
         usize::try_from(random >> 33).unwrap() % below
     };
     // The server answers requests of every kind with arbitrary contents.
-    let mut visitor = visit(&address);
+    let mut connection = connect(&address);
     for _ in 0..3_000 {
-        let mut body = vec![1, u8::try_from(next(11)).unwrap()];
+        let mut body = vec![1, u8::try_from(next(17)).unwrap()];
         let (length, below) = (next(30), [4, 256][next(2)]);
         body.extend((0..length).map(|_| u8::try_from(next(below)).unwrap()));
-        visitor.write_all(&frame(REQUEST, &body)).unwrap();
-        answer(&mut visitor).unwrap_or_else(|error| panic!("{error} after {body:?}"));
+        connection.write_all(&request(0, &body)).unwrap();
+        answer(&mut connection).unwrap_or_else(|error| panic!("{error} after {body:?}"));
     }
     // The server closes the connection after invalid frames, and after frames that clients must not send.
     for said in
         [frame(1, b"message"), frame(99, b""), vec![0xff; 100], frame(REQUEST, b"x").repeat(2)[..15].to_vec()]
     {
-        let mut visitor = visit(&address);
-        visitor.write_all(&said).unwrap();
-        visitor.shutdown(Shutdown::Write).unwrap();
+        let mut connection = connect(&address);
+        connection.write_all(&said).unwrap();
+        connection.shutdown(Shutdown::Write).unwrap();
         // The connection may be reset.
-        let _read = visitor.read_to_end(&mut Vec::new());
+        let _read = connection.read_to_end(&mut Vec::new());
     }
     let before = server.read(|words| words.0.get("a").copied().unwrap_or_default()).unwrap();
     assert_eq!(open_client(&address).call(add("a")).unwrap(), before + 1);
@@ -314,10 +331,10 @@ fn arbitrary_bytes_harm_nobody() {
 
 /// A caller without the secret gets no information.
 #[test]
-fn strangers_are_shown_the_door() {
+fn a_caller_without_the_secret_is_refused() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let server = server(data.path(), &address).start(Words::default()).unwrap();
-    for said in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], b"quorate\n", &greeting(4)] {
+    for said in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], b"quorate\n", &hello(4)] {
         let mut stranger = TcpStream::connect(&address).unwrap();
         stranger.write_all(said).unwrap();
         stranger.shutdown(Shutdown::Write).unwrap();

@@ -3,12 +3,12 @@
 use std::{env, io::Read as _, net::TcpListener, process};
 
 use quorate::{
+    Consistency::{Linearizable, Local, Sequential},
     runtime::RefusalReason,
-    server::ReadConsistency::{Linearizable, Local, Sequential},
     typed::CallError,
 };
 
-use super::{visitors::welcome, *};
+use super::{raw::accept, *};
 use crate::executor::block_on;
 
 #[test]
@@ -36,9 +36,9 @@ fn a_client_follows_the_leader_and_does_nothing_twice() {
         servers.push(again);
     }
     adding.join().unwrap();
-    assert_eq!(client.look(Command::Count("a".into())).unwrap(), 200);
+    assert_eq!(client.query(Command::Count("a".into())).unwrap(), 200);
     assert_eq!(client.read(|words| words.0["b"]).unwrap(), 3);
-    assert!(matches!(client.look(add("a")), Err(CallError::NotReadOnly)));
+    assert!(matches!(client.query(add("a")), Err(CallError::NotReadOnly)));
 }
 
 #[test]
@@ -46,12 +46,12 @@ fn commands_and_reads_can_be_awaited() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let _server = server(data.path(), &address).start(Words::default()).unwrap();
     let client = client([address]);
-    let calls: Vec<_> = (0..500).map(|_| client.propose(add("a")).unwrap()).collect();
+    let calls: Vec<_> = (0..500).map(|_| client.call_async(add("a"))).collect();
     let mut counts: Vec<_> = calls.into_iter().map(|call| block_on(call).unwrap()).collect();
     counts.sort_unstable();
     assert_eq!(counts, (1..=500).collect::<Vec<_>>());
-    let looks: Vec<_> = (0..500).map(|_| client.query(Command::Count("a".into())).unwrap()).collect();
-    assert!(looks.into_iter().all(|look| block_on(look).unwrap() == 500));
+    let queries: Vec<_> = (0..500).map(|_| client.query_async(Command::Count("a".into()))).collect();
+    assert!(queries.into_iter().all(|query| block_on(query).unwrap() == 500));
 }
 
 #[test]
@@ -75,16 +75,18 @@ fn a_sequential_read_never_goes_back() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let mut servers = Vec::from(cluster(data.path(), &addresses));
     let new_client =
-        |patience| Client::<Words>::of(addresses.clone()).secret(secret()).timeout(patience).connect();
+        |patience| Client::<Words>::builder(addresses.clone()).secret(secret()).timeout(patience).connect();
     let (writer, reader) = (new_client(Duration::from_secs(5)), new_client(PATIENCE));
-    let count = |client: &Client<Words>, consistency| client.look_at(consistency, Command::Count("a".into()));
+    let count = |client: &Client<Words>, consistency| {
+        client.with_consistency(consistency).query(Command::Count("a".into()))
+    };
     for written in 1..=20 {
         assert_eq!(writer.call(add("a")).unwrap(), written);
         // A client always sees its own writes, even if a follower answers.
         assert_eq!(count(&writer, Sequential).unwrap(), written);
     }
     assert!(count(&reader, Sequential).unwrap() <= 20);
-    assert!(matches!(reader.look_at(Local, add("a")), Err(CallError::NotReadOnly)));
+    assert!(matches!(reader.with_consistency(Local).query(add("a")), Err(CallError::NotReadOnly)));
 
     servers.remove(0).stop().unwrap();
     assert_eq!(writer.call(add("a")).unwrap(), 21);
@@ -114,21 +116,21 @@ fn a_client_leaves_a_server_that_has_fallen_silent() {
         for caller in silent.incoming() {
             // Accept the client, and never answer its requests.
             let mut caller = caller.unwrap();
-            welcome(&mut caller);
+            accept(&mut caller);
             thread::spawn(move || drop(caller.read_to_end(&mut Vec::new())));
         }
     });
-    let client = Client::<Words>::of(addresses).timeout(PATIENCE).connect();
+    let client = Client::<Words>::builder(addresses).timeout(PATIENCE).connect();
     assert_eq!(client.call(add("a")).unwrap(), 1);
-    assert_eq!(client.look(Command::Count("a".into())).unwrap(), 1);
+    assert_eq!(client.query(Command::Count("a".into())).unwrap(), 1);
 }
 
 #[test]
 fn a_key_of_ones_own_works_across_clients_and_restarts() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let start = || {
-        let often = |tuning: &mut quorate::server::Tuning| tuning.options.compact_after_bytes = 1_000;
-        server(data.path(), &address).tune(often).start(Words::default()).unwrap()
+        let often = |config: &mut quorate::server::ServerConfig| config.node.compact_after_bytes = 1_000;
+        server(data.path(), &address).configure(often).start(Words::default()).unwrap()
     };
     let mut running = start();
     for _ in 0..2 {
@@ -146,7 +148,7 @@ fn a_key_of_ones_own_works_across_clients_and_restarts() {
 }
 
 /// The name of the next test, which starts itself in another process, and the variable that tells it where the server is.
-const KEY_TEST: &str = "server::clients::a_key_of_ones_own_works_across_processes";
+const KEY_TEST: &str = "server::client::calls::a_key_of_ones_own_works_across_processes";
 const ADDRESS: &str = "QUORATE_TEST_ADDRESS";
 
 #[test]
@@ -187,9 +189,9 @@ fn a_call_whose_key_was_forgotten_is_a_new_one() {
 #[test]
 fn a_client_gives_up_in_time_and_says_whether_the_command_may_still_happen() {
     let [address] = free_addresses::<1>();
-    let nobody = Client::<Words>::of([address.clone()]).timeout(Duration::from_millis(200)).connect();
+    let nobody = Client::<Words>::builder([address.clone()]).timeout(Duration::from_millis(200)).connect();
     let calls: [&dyn Fn() -> Result<u64, CallError>; 3] =
-        [&|| nobody.call(add("a")), &|| nobody.call_once("key", add("a")), &|| nobody.look(add("a"))];
+        [&|| nobody.call(add("a")), &|| nobody.call_once("key", add("a")), &|| nobody.query(add("a"))];
     for call in calls {
         // On a busy machine, the last attempt may still be under way at the deadline.
         wait_until("the client knows that nobody is there", || {
@@ -207,12 +209,12 @@ fn a_client_gives_up_in_time_and_says_whether_the_command_may_still_happen() {
     let (heard, hears) = std::sync::mpsc::channel();
     thread::spawn(move || {
         let mut caller = silent.accept().unwrap().0;
-        welcome(&mut caller);
+        accept(&mut caller);
         caller.read_exact(&mut [0; 20]).unwrap();
         heard.send(caller).unwrap();
     });
-    let client = Client::<Words>::of([silent_address]).connect();
-    let mut call = client.propose(add("a")).unwrap();
+    let client = Client::<Words>::builder([silent_address]).connect();
+    let mut call = client.call_async(add("a"));
     let caller = hears.recv_timeout(PATIENCE).unwrap();
     let error = call.wait(Duration::from_millis(10)).unwrap_err();
     assert!(error == CallError::TimedOut && error.may_have_taken_effect(), "{error}");
@@ -227,9 +229,11 @@ fn a_read_without_a_majority_tells_what_is_wrong_with_each_server() {
     assert_eq!(patient.call(add("a")).unwrap(), 1);
     first.stop().unwrap();
     second.stop().unwrap();
-    let hasty =
-        Client::<Words>::of(addresses.clone()).secret(secret()).timeout(Duration::from_secs(5)).connect();
-    let error = hasty.look(Command::Count("a".into())).unwrap_err();
+    let hasty = Client::<Words>::builder(addresses.clone())
+        .secret(secret())
+        .timeout(Duration::from_secs(5))
+        .connect();
+    let error = hasty.query(Command::Count("a".into())).unwrap_err();
     assert!(matches!(error, CallError::Unreachable(_)), "{error}");
     for address in &addresses {
         assert!(error.to_string().contains(address), "{error}");
@@ -241,7 +245,7 @@ fn a_client_with_another_secret_is_told_so() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let _server = server(data.path(), &address).start(Words::default()).unwrap();
     let other = Secret::from_bytes("fedcba9876543210").unwrap();
-    let client = Client::<Words>::of([address]).secret(other).timeout(Duration::from_secs(1)).connect();
+    let client = Client::<Words>::builder([address]).secret(other).timeout(Duration::from_secs(1)).connect();
     // On a busy machine, the first attempts may only find that the server does not answer in time.
     wait_until("the error names the secret", || {
         client.call(add("a")).unwrap_err().to_string().contains("secret")
@@ -273,10 +277,10 @@ fn a_state_that_is_too_large_is_not_sent() {
     }
     let error = client.read(|words| words.0.len()).unwrap_err();
     assert!(
-        matches!(&error, CallError::ReadFailed(reason) if reason.contains("Replicated::look")),
+        matches!(&error, CallError::ReadFailed(reason) if reason.contains("Replicated::query")),
         "{error}"
     );
-    assert_eq!(client.look(Command::Count("a".repeat(6 << 20))).unwrap(), 1);
+    assert_eq!(client.query(Command::Count("a".repeat(6 << 20))).unwrap(), 1);
 }
 
 /// Has the commands of [`Words`], and another type of replies.
@@ -296,7 +300,7 @@ impl Replicated for OtherReplies {
 fn a_reply_of_another_type_is_reported_as_such_and_not_as_a_timeout() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let [server] = cluster(data.path(), &addresses);
-    let client = Client::<OtherReplies>::of(addresses).secret(secret()).timeout(PATIENCE).connect();
-    assert_eq!(client.call(add("a")), Err(CallError::Misunderstood));
+    let client = Client::<OtherReplies>::builder(addresses).secret(secret()).timeout(PATIENCE).connect();
+    assert_eq!(client.call(add("a")), Err(CallError::TypeMismatch));
     assert_eq!(server.call(add("a")), Ok(2));
 }

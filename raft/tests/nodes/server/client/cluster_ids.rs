@@ -1,10 +1,7 @@
 //! Clients stay with their cluster, and follow only its successors.
 
 use quorate::{
-    backup,
-    runtime::RefusalReason,
-    server::{Admin, Group, ReadConsistency::Sequential},
-    typed::CallError,
+    Consistency::Sequential, Group, backup, client::Admin, runtime::RefusalReason, typed::CallError,
 };
 
 use super::*;
@@ -41,7 +38,7 @@ fn no_request_reaches_a_new_cluster_at_the_same_address() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let old = alone(data.path(), "old", &address);
     let (client, admin) =
-        (client([address.clone()]), Admin::of([&address]).secret(secret()).timeout(PATIENCE).connect());
+        (client([address.clone()]), Admin::builder([&address]).secret(secret()).timeout(PATIENCE).connect());
     assert_eq!((client.cluster_id(), client.call(add("a"))), (None, Ok(1)));
     admin.reports().unwrap();
     let expected = old.cluster_id();
@@ -51,15 +48,18 @@ fn no_request_reaches_a_new_cluster_at_the_same_address() {
     let new = alone(data.path(), "new", &address);
     let (other, found) = (super::client([address.clone()]), new.cluster_id());
     assert_eq!(other.call(add("b")), Ok(1));
-    let given =
-        Client::<Words>::of([&address]).secret(secret()).cluster_id(expected).timeout(PATIENCE).connect();
+    let given = Client::<Words>::builder([&address])
+        .secret(secret())
+        .cluster_id(expected)
+        .timeout(PATIENCE)
+        .connect();
     // Most of these open their first connection only now.
     let results = [
         client.call(add("c")),
         client.call_once("key", add("c")),
-        client.look(count("b")),
-        client.look_at(Sequential, count("b")),
-        client.look_when_changed(count("b"), &0),
+        client.query(count("b")),
+        client.with_consistency(Sequential).query(count("b")),
+        client.watch(count("b"), &0),
         client.read(|_| 0),
         client.group::<Words>("orders").call(add("c")),
         given.call(add("c")),
@@ -82,22 +82,22 @@ fn a_server_of_another_cluster_does_not_keep_a_client_from_its_own() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let (foreign, own) =
         (alone(data.path(), "foreign", &addresses[0]), alone(data.path(), "own", &addresses[1]));
-    let builder = Client::<Words>::of(&addresses).secret(secret()).cluster_id(own.cluster_id());
+    let builder = Client::<Words>::builder(&addresses).secret(secret()).cluster_id(own.cluster_id());
     let client = builder.timeout(PATIENCE).connect();
     assert_eq!(client.call(add("a")), Ok(1));
     assert_eq!(client.group::<Words>("orders").call(add("a")), Ok(1));
-    assert_eq!(client.look_at(Sequential, count("a")), Ok(1));
+    assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(1));
 
     // The client does not give up while its own server is down.
     own.stop().unwrap();
-    let mut look = client.query(count("a")).unwrap();
+    let mut query = client.query_async(count("a"));
     wait_until("the client has tried both", || {
-        let error = look.wait(Duration::from_millis(100)).unwrap_err();
+        let error = query.wait(Duration::from_millis(100)).unwrap_err();
         assert!(matches!(error, CallError::Unreachable(_)), "{error}");
         error.to_string().contains(&format!("{:016x}", foreign.cluster_id()))
     });
     let _own = alone(data.path(), "own", &addresses[1]);
-    assert_eq!(look.wait(PATIENCE), Ok(1));
+    assert_eq!(query.wait(PATIENCE), Ok(1));
     assert_eq!(foreign.read(|words| words.0.len()), Ok(0));
 }
 
@@ -106,7 +106,7 @@ fn a_client_follows_successors_but_not_their_siblings() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let (data, first) = (data.path(), alone(data.path(), "first", &address));
     let (client, admin) =
-        (client([address.clone()]), Admin::of([&address]).secret(secret()).timeout(PATIENCE).connect());
+        (client([address.clone()]), Admin::builder([&address]).secret(secret()).timeout(PATIENCE).connect());
     let (orders, late) = (client.group::<Words>("orders"), client.group::<Words>("late"));
     assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(1), Ok(1)));
     admin.reports().unwrap();
@@ -115,15 +115,15 @@ fn a_client_follows_successors_but_not_their_siblings() {
     group(&first, "late");
     assert_eq!(late.call(add("a")), Ok(1));
     (2..=50).for_each(|count| assert_eq!(client.call(add("a")), Ok(count)));
-    assert_eq!(client.look_at(Sequential, count("a")), Ok(50));
-    let mut watch = client.query_when_changed(count("a"), &50).unwrap();
+    assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(50));
+    let mut watch = client.watch_async(count("a"), &50);
     first.stop().unwrap();
 
     // The client is idle during the whole life of the second cluster.
     restore(&alone(data, "second", &address), data, &["third"]);
     let third = alone(data, "third", &address);
     group(&third, "late");
-    assert_eq!(client.look_at(Sequential, count("a")), Ok(1));
+    assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(1));
     assert_eq!(watch.wait(PATIENCE), Ok(1));
     assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(2), Ok(2)));
     let error = late.call(add("a")).unwrap_err();
@@ -151,11 +151,11 @@ fn a_client_that_has_seen_the_successor_leaves_its_open_connections_to_the_prede
     let client = client([proxy.address.to_string(), new_address.clone()]);
     assert_eq!(client.call(add("old")), Ok(1));
     proxy.cut();
-    client.look(count("old")).unwrap();
-    let mut watch = client.query_when_changed(count("a"), &0).unwrap();
+    client.query(count("old")).unwrap();
+    let mut watch = client.watch_async(count("a"), &0);
     let new = alone(data.path(), "new", &new_address);
     new.call(add("new")).unwrap();
-    assert_eq!(client.look_at(Sequential, count("new")), Ok(1));
+    assert_eq!(client.with_consistency(Sequential).query(count("new")), Ok(1));
 
     old.call(add("a")).unwrap();
     assert_eq!(client.call_once("key", add("b")), Ok(1));

@@ -3,11 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use parking_lot::Mutex;
-use quorate::{
-    runtime::ApplyOn,
-    server::{Admin, Group},
-    typed::CallError,
-};
+use quorate::{Group, client::Admin, runtime::ApplyOn, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;
@@ -19,7 +15,7 @@ const SLOW: Duration = Duration::from_secs(4);
 static HELD: Mutex<BTreeMap<String, (u32, bool)>> = Mutex::new(BTreeMap::new());
 
 /// Blocks a state machine that processes a word which begins with `slow`, until the test releases that word.
-pub(super) fn hold_up(word: &str) {
+pub(in crate::server) fn hold_up(word: &str) {
     if word.starts_with("slow") {
         HELD.lock().entry(word.to_owned()).or_default().0 += 1;
         wait_until("the word is released", || HELD.lock()[word].1);
@@ -45,7 +41,7 @@ fn proxy_to(address: &str) -> Proxy {
 /// Starts a group whose only replica is at `address`. Its state machine does not block a thread that others need.
 fn start_group(server: &Server<Words>, name: &str, address: &str) -> Group<Words> {
     let builder =
-        server.group(name).on([address]).tune(|tuning| tuning.options.apply_on = ApplyOn::OwnThread);
+        server.group(name).on([address]).configure(|config| config.node.apply_on = ApplyOn::OwnThread);
     builder.start(Words::default()).unwrap().with_timeout(PATIENCE)
 }
 
@@ -88,14 +84,14 @@ fn a_client_that_keeps_sending_leaves_a_leader_whose_link_is_dead() {
 
     proxies[old].stall();
     let _old = servers.remove(old);
-    let (stalled, mut call, mut look) =
-        (Instant::now(), client.propose(add("a")).unwrap(), client.query(count("b")).unwrap());
+    let (stalled, mut call, mut query) =
+        (Instant::now(), client.call_async(add("a")), client.query_async(count("b")));
     while_sending(&client, || {
         leader(&servers);
         let elected = stalled.elapsed();
         assert_eq!(call.wait(PATIENCE).unwrap(), 2);
         let called = stalled.elapsed();
-        assert_eq!(look.wait(PATIENCE).unwrap(), 0);
+        assert_eq!(query.wait(PATIENCE).unwrap(), 0);
         println!(
             "new leader after {elected:.1?}, command after {called:.1?}, read after {:.1?}",
             stalled.elapsed()
@@ -113,17 +109,17 @@ fn a_slow_read_stays_with_its_server_while_other_requests_go_to_the_new_leader()
     let new_client = || client((0..3).map(|step| addresses[(old + step) % 3].clone()));
     let shared = new_client();
     assert_eq!(shared.call(add("a")).unwrap(), 1);
-    let mut look = shared.query(count("slow leader")).unwrap();
-    wait_until("the read has begun", || look.wait(Duration::ZERO).is_err() && runs("slow leader") > 0);
+    let mut query = shared.query_async(count("slow leader"));
+    wait_until("the read has begun", || query.wait(Duration::ZERO).is_err() && runs("slow leader") > 0);
 
     assert_eq!(shared.call(add("a")).unwrap(), 2);
     // These reads go to the old leader first, which never begins them.
     thread::scope(|scope| {
-        scope.spawn(|| assert_eq!(new_client().look_when_changed(count("a"), &0).unwrap(), 2));
-        assert_eq!(new_client().look(count("a")).unwrap(), 2);
+        scope.spawn(|| assert_eq!(new_client().watch(count("a"), &0).unwrap(), 2));
+        assert_eq!(new_client().query(count("a")).unwrap(), 2);
     });
     release("slow leader");
-    assert_eq!((look.wait(PATIENCE).unwrap(), runs("slow leader")), (0, 1));
+    assert_eq!((query.wait(PATIENCE).unwrap(), runs("slow leader")), (0, 1));
 }
 
 #[test]
@@ -136,11 +132,11 @@ fn slow_reads_and_commands_run_once_and_succeed() {
     let remote = |name| client(addresses.clone()).group::<Words>(name);
     type Request<'a> = &'a (dyn Fn(&str) -> Result<u64, CallError> + Sync);
     let requests: [(&str, Request<'_>); 6] = [
-        ("slow main", &|word| client(addresses.clone()).look(count(word))),
-        ("slow local", &|word| local.look(count(word))),
-        ("slow forwarded", &|word| forwarded.look(count(word))),
-        ("slow read", &|word| remote("read").look(count(word))),
-        ("slow watch", &|word| remote("watch").look_when_changed(count(word), &7)),
+        ("slow main", &|word| client(addresses.clone()).query(count(word))),
+        ("slow local", &|word| local.query(count(word))),
+        ("slow forwarded", &|word| forwarded.query(count(word))),
+        ("slow read", &|word| remote("read").query(count(word))),
+        ("slow watch", &|word| remote("watch").watch(count(word), &7)),
         ("slow command", &|word| remote("command").call(add(word))),
     ];
     thread::scope(|scope| {
@@ -170,12 +166,12 @@ fn large_requests_replies_and_backups_pass_a_slow_link() {
     let proxies = [(); 3].map(|()| proxy_to(&address));
     proxies.iter().for_each(|proxy| proxy.delay(170));
     let through = |proxy: usize| [proxies[proxy].address.to_string()];
-    let admin = Admin::of(through(0)).secret(secret()).timeout(PATIENCE).connect();
+    let admin = Admin::builder(through(0)).secret(secret()).timeout(PATIENCE).connect();
     let mut backup = admin.backup(data.path().join("backup"), |_| {});
     let (asking, reading) = (client(through(1)), client(through(2)));
-    let mut look = asking.query(count(&word)).unwrap();
+    let mut query = asking.query_async(count(&word));
     assert_eq!(reading.read(|words| words.0.len()).unwrap(), 1);
-    assert_eq!(look.wait(PATIENCE).unwrap(), 1);
+    assert_eq!(query.wait(PATIENCE).unwrap(), 1);
     backup.wait(PATIENCE).unwrap();
     assert_eq!(proxies.map(|proxy| proxy.connections()), [1; 3]);
 }
@@ -188,7 +184,7 @@ fn a_silent_server_does_not_make_an_admin_miss_the_others() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let given = [addresses[0].clone(), silent.local_addr().unwrap().to_string()];
     let answers_of_both = || {
-        let admin = Admin::of(&given).secret(secret()).timeout(Duration::from_millis(500)).connect();
+        let admin = Admin::builder(&given).secret(secret()).timeout(Duration::from_millis(500)).connect();
         admin
             .reports()
             .is_ok_and(|servers| servers.iter().filter(|server| server.report.is_ok()).count() == 2)
@@ -202,12 +198,12 @@ fn a_server_without_a_replica_reads_behind_a_slow_command() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let servers = cluster(data.path(), &addresses);
     let [near, far] = servers.each_ref().map(|server| start_group(server, "orders", &addresses[0]));
-    let mut call = near.propose(add("slow order")).unwrap();
+    let mut call = near.call_async(add("slow order"));
     wait_until("the command has begun", || {
         call.wait(Duration::from_millis(100)).is_err() && runs("slow order") > 0
     });
     // The replica's server refuses this read once, because it cannot begin it.
-    let reading = far.query(|words| words.0.len());
+    let mut reading = far.read_async(|words| words.0.len());
     thread::sleep(SLOW);
     release("slow order");
     assert_eq!(reading.wait(PATIENCE), Ok(1));

@@ -21,7 +21,10 @@ fn three_servers_found_a_cluster_and_go_on_without_their_leader() {
     // The list need not be given again.
     let again = server(data.path(), &lost).start(Words::default()).unwrap();
     wait_until("the server has what it missed", || {
-        again.read_at(quorate::runtime::Consistency::Local, |words| words.0.get("a").copied()).unwrap()
+        again
+            .with_consistency(quorate::runtime::Consistency::Local)
+            .read(|words| words.0.get("a").copied())
+            .unwrap()
             == Some(4)
     });
 }

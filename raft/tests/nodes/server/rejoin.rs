@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{recovery::survey, server::ServerError};
+use quorate::{recovery::inspect, server::ServerError};
 
 use super::{Words, add, cluster, directory, free_addresses, leader, server, wait_until};
 
@@ -21,7 +21,7 @@ fn damage_log(directory: &Path) {
         let Some(byte) = bytes.get_mut(at) else { continue };
         *byte ^= 1;
         fs::write(path, bytes).unwrap();
-        let survey = survey(directory).unwrap();
+        let survey = inspect(directory).unwrap();
         if survey.damage().is_some() || survey.groups().any(|(_, group)| group.damage.is_some()) {
             return;
         }

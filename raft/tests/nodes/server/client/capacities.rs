@@ -18,9 +18,9 @@ fn a_reply_that_nobody_collects_holds_up_no_later_command() {
     let addresses = free_addresses::<1>();
     let [server] = cluster(data.path(), &addresses);
     let client = client(addresses);
-    let mut kept = [server.propose(add("kept")).unwrap(), client.propose(add("kept")).unwrap()];
+    let mut kept = [server.call_async(add("kept")), client.call_async(add("kept"))];
     for _ in 0..2 * window() / 64 {
-        let both = |_| [server.propose(add("later")).unwrap(), client.propose(add("later")).unwrap()];
+        let both = |_| [server.call_async(add("later")), client.call_async(add("later"))];
         let calls: Vec<_> = (0..64).flat_map(both).collect();
         calls.into_iter().for_each(|mut call| assert!(call.wait(PATIENCE).unwrap() > 0));
     }
@@ -37,7 +37,7 @@ fn many_more_commands_than_the_window_are_each_sent_once() {
     let (client, count) = (client(addresses), 6 * window());
     let entries = || server.status().core.last_index.0;
     let before = entries();
-    let both = |_| [server.propose(add("word")).unwrap(), client.propose(add("word")).unwrap()];
+    let both = |_| [server.call_async(add("word")), client.call_async(add("word"))];
     let calls: Vec<_> = (0..count).flat_map(both).collect();
     // The last one first: it must not depend on the collection of the other replies.
     calls.into_iter().rev().for_each(|mut call| assert!(call.wait(PATIENCE).unwrap() > 0));
@@ -51,16 +51,20 @@ fn commands_that_nobody_waits_for_are_sent_again_when_the_leader_dies() {
     let data = tempfile::tempdir().unwrap();
     let addresses = free_addresses::<3>();
     let start_one = |address: &String| {
-        server(data.path(), address).cluster(&addresses).tune(|tuning| tuning.options.stop_transfer_ticks = 0)
+        server(data.path(), address)
+            .cluster(&addresses)
+            .configure(|config| config.node.stop_transfer_ticks = 0)
     };
     let mut servers: Vec<_> = start(addresses.each_ref().map(start_one)).map(Result::unwrap).into();
     let client = client(addresses.clone());
     client.call(add("first")).unwrap();
     let leader = servers.remove(leader(&servers));
-    let mut kept: Vec<_> = (0..2 * window()).map(|_| client.propose(add("kept")).unwrap()).collect();
+    let mut kept: Vec<_> = (0..2 * window()).map(|_| client.call_async(add("kept"))).collect();
     leader.stop().unwrap();
     assert_eq!(client.call(add("later")).unwrap(), 1);
-    wait_until("all commands are applied", || client.look(Command::Count("kept".into())) == Ok(2 * window()));
+    wait_until("all commands are applied", || {
+        client.query(Command::Count("kept".into())) == Ok(2 * window())
+    });
     let mut replies: Vec<_> = kept.iter_mut().map(|call| call.wait(PATIENCE).unwrap()).collect();
     replies.sort_unstable();
     assert!(replies.into_iter().eq(1..=2 * window()), "each command has taken effect once");

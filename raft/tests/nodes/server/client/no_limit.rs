@@ -1,8 +1,11 @@
 //! `Duration::MAX` means that there is no limit, in every timeout and option.
 
 use quorate::{
-    Config, MemNetwork, MemStorage, Node, NodeId, Options,
-    server::{Admin, ReadConsistency::Sequential, Tuning},
+    Config,
+    Consistency::Sequential,
+    MemNetwork, MemStorage, Node, NodeId, Options,
+    client::Admin,
+    server::ServerConfig,
     sessions::{Session, SessionOptions, Sessions},
     typed::{self, Typed},
 };
@@ -12,10 +15,10 @@ use super::*;
 
 const MAX: Duration = Duration::MAX;
 
-fn without_limits(tuning: &mut Tuning) {
-    let tcp = &mut tuning.tcp;
+fn without_limits(config: &mut ServerConfig) {
+    let tcp = &mut config.tcp;
     (tcp.connect_timeout, tcp.handshake_timeout, tcp.idle_timeout) = (MAX, MAX, MAX);
-    (tcp.max_backoff, tcp.snapshot_resume_timeout, tuning.options.stop_timeout) = (MAX, MAX, MAX);
+    (tcp.max_backoff, tcp.snapshot_resume_timeout, config.node.stop_timeout) = (MAX, MAX, MAX);
 }
 
 fn count() -> Command {
@@ -26,14 +29,14 @@ fn count() -> Command {
 fn servers_groups_clients_and_admins_work_without_limits() {
     let (data, [first, second]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let start = |builder: ServerBuilder<Words>| {
-        let server = builder.timeout(MAX).tune(without_limits).start(Words::default()).unwrap();
+        let server = builder.timeout(MAX).configure(without_limits).start(Words::default()).unwrap();
         server.with_timeout(MAX).with_key_lifetime(MAX)
     };
     let one = start(server(data.path(), &first));
     assert_eq!((one.call(add("a")), one.call_once("1", add("a"))), (Ok(1), Ok(2)));
-    assert_eq!(one.propose(add("a")).unwrap().wait(MAX), Ok(3));
-    assert_eq!((one.read(|_| 1), one.query(|_| 1).wait(MAX)), (Ok(1), Ok(1)));
-    assert_eq!((one.read_when(|_| Some(1)), one.query_when(|_| Some(1)).wait(MAX)), (Ok(1), Ok(1)));
+    assert_eq!(one.call_async(add("a")).wait(MAX), Ok(3));
+    assert_eq!((one.read(|_| 1), one.read_async(|_| 1).wait(MAX)), (Ok(1), Ok(1)));
+    assert_eq!((one.wait_until(|_| Some(1)), one.wait_until_async(|_| Some(1)).wait(MAX)), (Ok(1), Ok(1)));
     assert_eq!(one.call_once("1", add("a")), Ok(2));
 
     let two = start(server(data.path(), &second).join(&first));
@@ -42,22 +45,23 @@ fn servers_groups_clients_and_admins_work_without_limits() {
         let group = group.with_timeout(MAX).with_key_lifetime(MAX);
         group.call(add("a")).unwrap();
         let added = group.call_once(key, add("a"));
-        assert_eq!([group.look(count()), group.look_when_changed(count(), &0)], [added.clone(), added]);
-        assert_eq!((group.read(|_| 1), group.read_when(|_| Some(1))), (Ok(1), Ok(1)));
+        assert_eq!([group.query(count()), group.watch(count(), &0)], [added.clone(), added]);
+        assert_eq!((group.read(|_| 1), group.wait_until(|_| Some(1))), (Ok(1), Ok(1)));
     }
 
-    let client = Client::<Words>::of([&first]).secret(secret()).timeout(MAX).connect().with_key_lifetime(MAX);
+    let client =
+        Client::<Words>::builder([&first]).secret(secret()).timeout(MAX).connect().with_key_lifetime(MAX);
     assert_eq!((client.call(add("a")), client.call_once("2", add("a"))), (Ok(4), Ok(5)));
     let reads = [
-        client.look(count()),
-        client.look_at(Sequential, count()),
-        client.look_when_changed(count(), &0),
-        client.query(count()).unwrap().wait(MAX),
+        client.query(count()),
+        client.with_consistency(Sequential).query(count()),
+        client.watch(count(), &0),
+        client.query_async(count()).wait(MAX),
         client.read(|words| words.0["a"]),
     ];
     assert_eq!(reads, [const { Ok(5) }; 5]);
 
-    let admin = Admin::of([&first]).secret(secret()).timeout(MAX).connect();
+    let admin = Admin::builder([&first]).secret(secret()).timeout(MAX).connect();
     assert_eq!((admin.reports().unwrap().len(), admin.groups().unwrap().len()), (2, 1));
     admin.group("orders").unwrap();
     admin.transfer(&second).wait(MAX).unwrap();
@@ -68,13 +72,13 @@ fn servers_groups_clients_and_admins_work_without_limits() {
 #[test]
 fn a_server_works_whose_ticks_and_pauses_never_end() {
     let (data, [address, absent]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
-    let builder = server(data.path(), &address).tune(without_limits);
-    let server = builder.tune(|tuning| (tuning.options.tick, tuning.tcp.min_backoff) = (MAX, MAX));
+    let builder = server(data.path(), &address).configure(without_limits);
+    let server = builder.configure(|config| (config.node.tick, config.tcp.min_backoff) = (MAX, MAX));
     let server = server.start(Words::default()).unwrap().with_timeout(PATIENCE);
     assert_eq!(server.call(add("a")), Ok(1));
     server.stop().unwrap();
 
-    let founder = super::server(data.path(), &absent).cluster([&address, &absent]).tune(without_limits);
+    let founder = super::server(data.path(), &absent).cluster([&address, &absent]).configure(without_limits);
     let error = founder.timeout(Duration::ZERO).start(Words::default()).map(drop).unwrap_err();
     assert!(matches!(error, ServerError::TimedOut(_)), "{error}");
 }

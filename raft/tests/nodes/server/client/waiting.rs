@@ -31,17 +31,17 @@ fn a_change_is_told_at_once_on_every_server_and_to_clients() {
     let servers = cluster(data.path(), &addresses);
     let client = client(addresses);
     // The first call connects, which may take a while.
-    assert_eq!(client.look_when_changed(count("a"), &7).unwrap(), 0);
+    assert_eq!(client.watch(count("a"), &7).unwrap(), 0);
     let mut soonest = Duration::MAX;
     for seen in 0..5 {
         let mut waiting: Vec<_> =
-            servers.iter().map(|server| server.query_when(more_than(seen, "a"))).collect();
+            servers.iter().map(|server| server.wait_until_async(more_than(seen, "a"))).collect();
         thread::scope(|scope| {
             let told = |end: Result<u64, CallError>| (end.unwrap(), Instant::now());
             let mut threads: Vec<_> =
-                waiting.drain(..).map(|wait| scope.spawn(move || told(wait.wait(PATIENCE)))).collect();
+                waiting.drain(..).map(|mut wait| scope.spawn(move || told(wait.wait(PATIENCE)))).collect();
             let client = client.clone();
-            threads.push(scope.spawn(move || told(client.look_when_changed(count("a"), &seen))));
+            threads.push(scope.spawn(move || told(client.watch(count("a"), &seen))));
             // By now, all of them have found nothing.
             thread::sleep(Duration::from_millis(300));
             assert!(threads.iter().all(|thread| !thread.is_finished()), "somebody was told of nothing");
@@ -66,7 +66,7 @@ fn who_waits_misses_no_change_while_leaders_change_and_servers_stop() {
     let follow = |client: Client<Words>| {
         let mut seen = 0;
         while seen < CHANGES {
-            let now = client.look_when_changed(count("a"), &seen).unwrap();
+            let now = client.watch(count("a"), &seen).unwrap();
             assert!(now > seen, "{now} was told after {seen}");
             seen = now;
         }
@@ -83,7 +83,7 @@ fn who_waits_misses_no_change_while_leaders_change_and_servers_stop() {
             // Who waits on a server that stops is told so.
             let leader = servers.remove(leader(&servers));
             let address = leader.report().address;
-            let waiting = leader.query_when(more_than(CHANGES, "a"));
+            let mut waiting = leader.wait_until_async(more_than(CHANGES, "a"));
             let waiting = thread::spawn(move || waiting.wait(PATIENCE));
             thread::sleep(Duration::from_millis(100));
             leader.stop().unwrap();
@@ -107,16 +107,16 @@ fn who_waits_in_vain_is_told_in_time_and_may_wait_again() {
     let server = server(data.path(), &address).start(Words::default()).unwrap();
     server.call(add("a")).unwrap();
     let server = server.with_timeout(short);
-    let client = Client::<Words>::of([address]).secret(secret()).timeout(short).connect();
+    let client = Client::<Words>::builder([address]).secret(secret()).timeout(short).connect();
     wait_until("the client is connected, and hears that nothing has changed", || {
-        let error = client.look_when_changed(count("a"), &1).unwrap_err();
-        error == CallError::NotYet
+        let error = client.watch(count("a"), &1).unwrap_err();
+        error == CallError::WaitTimedOut
     });
-    assert_eq!(server.read_when(more_than(1, "a")), Err(CallError::NotYet));
-    assert_eq!(server.read_when(more_than(0, "a")), Ok(1));
+    assert_eq!(server.wait_until(more_than(1, "a")), Err(CallError::WaitTimedOut));
+    assert_eq!(server.wait_until(more_than(0, "a")), Ok(1));
     // A command that changes something is not looked up.
-    assert_eq!(client.look_when_changed(add("a"), &1), Err(CallError::NotReadOnly));
-    assert_eq!(block_on(client.query_when_changed(count("a"), &0).unwrap()), Ok(1));
+    assert_eq!(client.watch(add("a"), &1), Err(CallError::NotReadOnly));
+    assert_eq!(block_on(client.watch_async(count("a"), &0)), Ok(1));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
     let servers = addresses.each_ref().map(|address| {
         let server = server(data.path(), address).cluster(&addresses);
         // The node itself refuses a read much sooner than the caller does.
-        server.tune(|tuning| tuning.options.read_timeout_ticks = 2)
+        server.configure(|config| config.node.read_timeout_ticks = 2)
     });
     let [first, second] = start(servers).map(Result::unwrap);
     first.call(add("a")).unwrap();
@@ -157,7 +157,7 @@ fn many_who_wait_do_not_hold_up_a_busy_state() {
     let waiting: Vec<_> = (0..READERS)
         .map(|_| {
             let (looks, found) = (Arc::clone(&looks), more_than(2_999, "a"));
-            let wait = server.query_when(move |words: &Words| {
+            let mut wait = server.wait_until_async(move |words: &Words| {
                 looks.fetch_add(1, Ordering::Relaxed);
                 found(words)
             });
@@ -167,7 +167,7 @@ fn many_who_wait_do_not_hold_up_a_busy_state() {
     wait_until("all have looked", || looks.load(Ordering::Relaxed) >= READERS);
     // No more may be under way at a time.
     for _ in 0..3 {
-        let calls: Vec<_> = (0..1_000).map(|_| server.propose(add("a")).unwrap()).collect();
+        let calls: Vec<_> = (0..1_000).map(|_| server.call_async(add("a"))).collect();
         assert!(calls.into_iter().all(|call| block_on(call).is_ok()));
     }
     for thread in waiting {
@@ -189,8 +189,8 @@ fn a_group_tells_of_changes_also_where_it_has_no_replica() {
     wait_until("three of four servers have a replica", || replicas() == 3);
     thread::scope(|scope| {
         for group in &groups {
-            scope.spawn(|| assert_eq!(group.read_when(more_than(0, "a")), Ok(1)));
-            scope.spawn(|| assert_eq!(group.look_when_changed(count("a"), &0), Ok(1)));
+            scope.spawn(|| assert_eq!(group.wait_until(more_than(0, "a")), Ok(1)));
+            scope.spawn(|| assert_eq!(group.watch(count("a"), &0), Ok(1)));
         }
         thread::sleep(Duration::from_millis(300));
         assert_eq!(groups[0].call(add("a")).unwrap(), 1);

@@ -81,7 +81,7 @@ impl Replicated for Bank {
         Reply::Done
     }
 
-    fn look(&self, order: &Order) -> Option<Reply> {
+    fn query(&self, order: &Order) -> Option<Reply> {
         matches!(order, Order::Tip).then_some(Reply::Ambiguous(Number::Long(1)))
     }
 }
@@ -127,16 +127,17 @@ impl Site {
     }
 
     fn start(&self, directory: &str) -> Server<Bank> {
-        let builder = Server::open(self.data.path().join(directory)).listen(&self.address).tune(|tuning| {
-            tuning.disk.segment_bytes = 1 << 20;
-            (tuning.options.compact_after_bytes, tuning.options.keep_entries) = (500, 0);
-        });
+        let builder =
+            Server::open(self.data.path().join(directory)).listen(&self.address).configure(|config| {
+                config.disk.segment_bytes = 1 << 20;
+                (config.node.compact_after_bytes, config.node.keep_entries) = (500, 0);
+            });
         let bank = Bank { owners: vec!["Ann".into()], ..Bank::default() };
         builder.start(bank).unwrap().with_timeout(PATIENCE)
     }
 
     fn client<R: State>(&self) -> Client<R> {
-        Client::<R>::of([&self.address]).timeout(PATIENCE).connect()
+        Client::<R>::builder([&self.address]).timeout(PATIENCE).connect()
     }
 }
 
@@ -211,8 +212,8 @@ fn a_command_that_is_nested_too_deeply_is_refused() {
     let level = &outer[1..=outer.len() - inner.len()];
     let command = [&inner[..1], &level.repeat(100_000 / level.len()), &inner[1..]].concat();
     assert_eq!(client.call(nested(63)), Ok(Reply::Done));
-    let answer = visitors::propose(&mut visitors::visit(&site.address), &command);
-    assert_eq!(answer[..3], [1, 7, 3], "refused as an unknown command");
+    let answer = raw::propose(&mut raw::connect(&site.address), &command);
+    assert_eq!(answer[..3], [1, 3, 3], "refused as an unknown command");
 
     let error = client.call(nested(1_000)).unwrap_err();
     assert!(error.to_string().contains("nested") && !error.may_have_taken_effect(), "{error}");
@@ -272,7 +273,7 @@ fn a_reply_that_cannot_be_encoded_is_an_error_and_stops_nothing() {
         assert!(error.to_string().contains("was applied") && error.may_have_taken_effect(), "{error}");
     };
     tip(site.client());
-    let looked = site.client::<Bank>().look(Order::Tip);
+    let looked = site.client::<Bank>().query(Order::Tip);
     assert!(matches!(looked, Err(CallError::ReadFailed(_))), "{looked:?}");
 
     wait_for_snapshots(&server);
