@@ -280,7 +280,7 @@ pub struct Report {
 
 /// Executes a plan. A panic in the workload or its state machine violates the guarantee [`Violation::NO_PANIC`].
 ///
-/// A plan for [whole servers](Plan::servers) does not use the workload, because these servers have their own state.
+/// A plan for [whole servers](Plan::servers) only uses a [typed](crate::typed) workload. It ignores any other.
 #[must_use]
 pub fn run<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
     workload.execute(plan, keeps_records)
@@ -289,7 +289,7 @@ pub fn run<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report 
 /// Implements [`Workload::execute`].
 pub(super) fn execute<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
     if plan.servers {
-        return servers::run(plan, keeps_records);
+        return servers::run(plan, Vec::new(), keeps_records);
     }
     let mut world = World::new(plan, workload, keeps_records);
     let end = panics::listen(|| world.run());

@@ -77,8 +77,8 @@ impl Profile {
         Self::Everything,
     ];
 
-    /// The profiles for whole [`Server`](quorate::Server)s. They have their own state, so they do not use a
-    /// [`Workload`](crate::Workload).
+    /// The profiles for whole [`Server`](quorate::Server)s. They run the state of a [typed](crate::typed)
+    /// workload, and ignore any other [`Workload`](crate::Workload).
     pub const SERVERS: &[Self] =
         &[Self::Founding, Self::Servers, Self::Clients, Self::Disasters, Self::Sharded];
 

@@ -54,7 +54,7 @@ pub(super) enum Request {
     Call(Command),
     /// Appends the command with this number, which is also its key.
     CallOnce(u64),
-    Query(Consistency),
+    Query(Consistency, Command),
     /// Reads with a closure.
     Read,
     /// Waits with a closure until the state has this many commands.

@@ -29,7 +29,11 @@ pub(super) struct History {
 
 /// Checks what the state itself has noticed.
 pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
-    view.broken_rule.as_ref().map_or(Ok(()), |rule| Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)))
+    match (&view.broken_rule, &view.broken_invariant) {
+        (Some(rule), _) => Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)),
+        (None, Some(invariant)) => Err(BrokenGuarantee::new("the workload's invariant", invariant)),
+        (None, None) => Ok(()),
+    }
 }
 
 impl History {

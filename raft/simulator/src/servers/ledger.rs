@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use quorate::{
     Replicated, SnapshotWriter,
     storage::OpenMode,
@@ -17,6 +18,7 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::workload::UserState;
 use crate::os;
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
@@ -37,6 +39,8 @@ pub(super) struct Contents {
     pub(super) view: View,
     /// The position of each command, by its number.
     pub(super) positions: BTreeMap<u64, u64>,
+    /// The state of the user's workload, from its first command on.
+    pub(super) user: Option<UserState>,
     clock: Duration,
     lease_end: Duration,
 }
@@ -57,21 +61,41 @@ pub(super) struct View {
     pub(super) is_foreign: bool,
     /// A rule that the library has broken when it called the state.
     pub(super) broken_rule: Option<String>,
+    /// What the user's workload has found wrong with its state.
+    pub(super) broken_invariant: Option<String>,
+    /// The reply of the user's state.
+    pub(super) user_reply: Option<Bytes>,
 }
 
 /// The commands. Each one that changes the state has a unique number.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Command {
     Append(u64),
     /// Does the same as `Append`, but exists only from version 2 on.
     AppendV2(u64),
     /// Does the same as `Append`, and begins a lease that lasts for [`LEASE`].
     Lease(u64),
+    /// Does the same as `Append`, and applies a command to the user's state of this group.
+    User(u64, usize, Bytes),
     Get,
+    /// Does the same as `Get`, and queries the user's state of this group.
+    GetUser(usize, Bytes),
+}
+
+impl Command {
+    /// Returns the number of a command that changes the state.
+    pub(super) const fn number(&self) -> Option<u64> {
+        match self {
+            Self::Append(number) | Self::AppendV2(number) | Self::Lease(number) | Self::User(number, ..) => {
+                Some(*number)
+            }
+            Self::Get | Self::GetUser(..) => None,
+        }
+    }
 }
 
 /// A command as a program for the versions up to `VERSION` knows it. It cannot decode later ones.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Command", into = "Command")]
 pub(super) struct Known<const VERSION: u32>(Command);
 
@@ -97,12 +121,12 @@ impl Contents {
         Self { view, ..Self::default() }
     }
 
-    fn apply(&mut self, command: Command) -> View {
-        let (Command::Append(number) | Command::AppendV2(number) | Command::Lease(number)) = command else {
+    fn apply(&mut self, command: &Command) -> View {
+        let Some(number) = command.number() else {
             return self.view.clone();
         };
         let view = &mut self.view;
-        if introduced_in(&command) > view.upgrades + 1 {
+        if introduced_in(command) > view.upgrades + 1 {
             view.broken_rule = Some(format!("{command:?} was applied before its version began"));
         }
         view.origin.get_or_insert(number);
@@ -116,11 +140,20 @@ impl Contents {
         if let Command::Lease(_) = command {
             (view.has_lease, self.lease_end) = (true, self.clock + LEASE);
         }
-        view.clone()
+        let Command::User(_, group, command) = command else { return view.clone() };
+        let (reply, broken) = self.user.get_or_insert_with(|| UserState::new(*group)).apply(command);
+        view.broken_invariant = view.broken_invariant.take().or(broken);
+        View { user_reply: Some(reply), ..view.clone() }
     }
 
     fn query(&self, command: &Command) -> Option<View> {
-        (*command == Command::Get).then(|| self.view.clone())
+        let user_reply = match (command, &self.user) {
+            (Command::Get, _) => None,
+            (Command::GetUser(_, query), Some(user)) => Some(user.query(query)?),
+            (Command::GetUser(group, query), None) => Some(UserState::new(*group).query(query)?),
+            _ => return None,
+        };
+        Some(View { user_reply, ..self.view.clone() })
     }
 
     fn begin_version(&mut self, version: u32, supported: u32) {
@@ -135,11 +168,13 @@ impl Contents {
 
     fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
+        self.user.iter_mut().for_each(|user| user.advance_time(passed));
         self.view.has_lease &= self.clock < self.lease_end;
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.view.has_lease.then(|| self.lease_end.saturating_sub(self.clock))
+        let lease = self.view.has_lease.then(|| self.lease_end.saturating_sub(self.clock));
+        lease.into_iter().chain(self.user.as_ref().and_then(UserState::next_deadline)).min()
     }
 }
 
@@ -187,7 +222,7 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
     const VERSION: u32 = VERSION;
 
     fn apply(&mut self, Known(command): Known<VERSION>) -> View {
-        self.contents.apply(command)
+        self.contents.apply(&command)
     }
 
     fn look(&self, Known(command): &Known<VERSION>) -> Option<View> {
@@ -219,7 +254,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Ledger<VERSION> {
     const VERSION: u32 = VERSION;
 
     fn apply(&mut self, Known(command): Known<VERSION>) -> Result<View, DatabaseError> {
-        Ok(self.contents.apply(command))
+        Ok(self.contents.apply(&command))
     }
 
     fn look(&self, Known(command): &Known<VERSION>) -> Option<View> {

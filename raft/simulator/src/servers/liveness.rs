@@ -33,7 +33,12 @@ impl Director {
         self.probe(ProbeKind::Requests, self.wanted_groups())?;
         let group = self.random.pick(&self.wanted_groups()).copied();
         self.probe(ProbeKind::Notification, group.into_iter().collect())?;
-        self.converge()
+        self.expect(|director| {
+            (director.context.lock().workload_steps > 0)
+                .then(|| "a client of the workload is still waiting".to_owned())
+        })?;
+        self.converge()?;
+        self.check_workloads()
     }
 
     /// Ends all faults and installs the latest program everywhere, if any server has it. Then the cluster must settle.

@@ -9,6 +9,7 @@
 //! | `api` | all calls of the library's servers and clients |
 //! | `ledger`, `history` | the replicated state, and the checks of its replies |
 //! | `program`, `clients` | the programs of servers and of clients |
+//! | `workload` | a user's own state and clients |
 //! | `shared` | what all threads know together |
 //! | `hosts` | starts and stops the programs of servers, and checks their identities |
 //! | `advice` | what an operator does when a program has ended |
@@ -34,6 +35,7 @@ mod program;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -52,6 +54,7 @@ use crate::{
     random::Random,
     simulation::Report,
     trace::{Trace, What},
+    typed::AnyUsers,
     violation::{BrokenGuarantee, Violation},
 };
 
@@ -95,8 +98,10 @@ struct Director {
     probes: u64,
 }
 
-/// Executes a plan for whole servers.
-pub(crate) fn run(plan: Plan, keeps_records: bool) -> Report {
+/// Executes a plan for whole servers, with the user's workload for each group that has one.
+pub(crate) fn run(mut plan: Plan, workloads: Vec<Option<Box<dyn AnyUsers>>>, keeps_records: bool) -> Report {
+    workload::install(workloads);
+    workload::restrict(&mut plan);
     let groups = (0..=plan.groups.len())
         .map(|group| GroupState { is_wanted: exists_at_first(&plan, group), ..GroupState::default() });
     let shared = Shared { trace: Trace::new(keeps_records), groups: groups.collect(), ..Shared::default() };
@@ -107,6 +112,7 @@ pub(crate) fn run(plan: Plan, keeps_records: bool) -> Report {
         let context = Context { os, plan: Arc::new(plan), shared: of_director };
         let _violated = Director::new(context).run();
     });
+    workload::install(Vec::new());
     let Shared { mut trace, counts, violation, requests, .. } = std::mem::take(&mut *shared.lock());
     let violation = violation.or_else(|| {
         let failure = outcome.result.err()?;
@@ -159,6 +165,7 @@ impl Director {
         let plan = Arc::clone(&self.context.plan);
         self.publish_addresses();
         self.start_clients();
+        clients::spawn_for_workloads(&self.context, &self.operators.machine);
         let mut previous = Duration::ZERO;
         for (number, planned) in plan.actions.iter().enumerate() {
             self.run_for(planned.at.saturating_sub(previous))?;

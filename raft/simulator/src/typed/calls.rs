@@ -43,12 +43,12 @@ pub(super) enum Sent {
 }
 
 /// A step that has ended, with the encoded command and reply.
-pub(super) struct Ended {
-    pub(super) client: usize,
-    pub(super) began: Duration,
-    pub(super) ended: Duration,
-    pub(super) command: Bytes,
-    pub(super) result: Result<Bytes, CallError>,
+pub(crate) struct Ended {
+    pub(crate) client: usize,
+    pub(crate) began: Duration,
+    pub(crate) ended: Duration,
+    pub(crate) command: Bytes,
+    pub(crate) result: Result<Bytes, CallError>,
 }
 
 impl Caller {

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     Call, Leadership, Payload, Random, Report, Request, Workload,
     plan::Plan,
+    servers,
     simulation::{self, fail},
 };
 
@@ -36,7 +37,8 @@ pub struct Typed {
 /// A state of any type, with encoded commands and replies.
 pub struct AnyMachine(Box<dyn AnyState>);
 
-trait AnyState: Send {
+pub(crate) trait AnyState: Send {
+    fn boxed_clone(&self) -> Box<dyn AnyState>;
     fn apply(&mut self, command: &Bytes) -> Bytes;
     fn look(&self, command: &Bytes) -> Option<Bytes>;
     fn advance_time(&mut self, passed: Duration);
@@ -46,7 +48,7 @@ trait AnyState: Send {
     fn as_any(&self) -> &dyn Any;
 }
 
-trait AnyUsers {
+pub(crate) trait AnyUsers {
     fn state(&self) -> Box<dyn AnyState>;
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes>;
     fn on_done(&mut self, ended: Ended);
@@ -63,6 +65,10 @@ struct Users<W>(W);
 struct State<R>(R);
 
 impl<R: Replicated> AnyState for State<R> {
+    fn boxed_clone(&self) -> Box<dyn AnyState> {
+        Box::new(Self(self.0.clone()))
+    }
+
     fn apply(&mut self, command: &Bytes) -> Bytes {
         encoded(&self.0.apply(decoded(command)))
     }
@@ -265,9 +271,15 @@ impl Workload for Typed {
         }
     }
 
-    /// Repeats the default implementation. Without this, each crate that simulates a replicated type would compile the
+    /// Passes the workload to whole servers, and otherwise repeats the default implementation. Without that, each crate that simulates a replicated type would compile the
     /// simulator again, and without the optimizations of this crate.
     fn execute(self, plan: Plan, keeps_records: bool) -> Report {
-        simulation::execute(plan, self, keeps_records)
+        if !plan.servers {
+            return simulation::execute(plan, self, keeps_records);
+        }
+        let others = (1..=plan.groups.len()).map(|group| Some(self.users.for_another_group(group)?.users));
+        let mut workloads: Vec<_> = others.collect();
+        workloads.insert(0, Some(self.users));
+        servers::run(plan, workloads, keeps_records)
     }
 }

@@ -48,6 +48,10 @@
 //! Clients behave like [`Server::call`](quorate::Server::call): they repeat a command until it is answered, and it
 //! takes effect only once. Some clients give up earlier. Their commands may still take effect later, as in production.
 //!
+//! With one of the profiles in [`Profile::SERVERS`](crate::plan::Profile::SERVERS), the state runs on real
+//! [`Server`](quorate::Server)s instead, and each client is a real `Client`. That takes about ten times as long, and
+//! [`on_leadership`](TypedWorkload::on_leadership) is not called.
+//!
 //! Traces show commands and replies as JSON, because replicated types do not have to implement `Debug`.
 //!
 //! The simulation does not cover states in a database ([`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine)), or
@@ -63,6 +67,8 @@ use std::time::Duration;
 use quorate::{NodeId, Replicated, runtime::Consistency, typed::CallError};
 
 use super::{random::Random, workload::Leadership};
+pub(crate) use calls::Ended;
+pub(crate) use erased::{AnyState, AnyUsers};
 pub use erased::{Typed, typed};
 
 /// Describes what clients do with a [`Replicated`] type, and what must always be true: see [the module](self).

@@ -107,6 +107,16 @@ fn commands_that_take_effect_twice_are_noticed() {
     assert_eq!(violation.guarantee, "the workload's end", "{violation}");
 }
 
+#[test]
+fn a_state_runs_on_whole_servers_too() {
+    let on_servers =
+        |simulation: Simulation| simulation.profile(Profile::Clients).fault_phase(Duration::from_secs(8));
+    Simulation::check([1], on_servers, || typed(Counting::default()));
+    let doubling = || typed(Counting { doubles: true, ..Counting::default() });
+    let (_, violation) = Simulation::first_violation([1], on_servers, doubling).expect("the sum is wrong");
+    assert_eq!(violation.guarantee, "the workload's end", "{violation}");
+}
+
 /// What the clients of several groups know together.
 #[derive(Default)]
 struct Ledger {

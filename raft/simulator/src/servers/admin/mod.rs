@@ -24,8 +24,8 @@ use crate::{
 
 /// The operations in progress.
 pub(super) struct Operators {
-    /// The machine on which each `Admin` runs.
-    machine: Machine,
+    /// The machine on which each `Admin` runs. It never fails.
+    pub(super) machine: Machine,
     jobs: Vec<Job>,
     /// An operation that was done while nothing else happened, and the time by which its effect must be visible.
     pub(super) expectation: Option<(Goal, usize, Duration)>,

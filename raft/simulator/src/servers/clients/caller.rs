@@ -2,6 +2,7 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::{server::ReadConsistency as Consistency, typed::CallError};
 
@@ -82,15 +83,31 @@ impl Caller {
                 let last = self.context.lock().groups[self.group].history.last_keyed;
                 self.send(Request::CallOnce(last.unwrap_or(number)))
             }
-            Step::Query(consistency) => self.send(Request::Query(consistency)),
+            Step::Query(consistency) => self.send(Request::Query(consistency, Command::Get)),
             Step::Read if has_closures => self.send(Request::Read),
             Step::WaitUntil if has_closures => {
                 let position = self.execute(Step::Call)?.position;
                 self.send(Request::WaitUntil(position))
             }
-            Step::Read | Step::WaitUntil => self.send(Request::Query(Consistency::Linearizable)),
+            Step::Read | Step::WaitUntil => {
+                self.send(Request::Query(Consistency::Linearizable, Command::Get))
+            }
             Step::Watch => self.watch().map(|(view, _)| view),
         }
+    }
+
+    /// Sends a command of the user's workload, or a query with this consistency. Returns the encoded reply.
+    pub(super) fn send_for_user(
+        &self,
+        command: Bytes,
+        consistency: Option<Consistency>,
+    ) -> Result<Bytes, CallError> {
+        let number = self.next_number();
+        let view = self.send(match consistency {
+            Some(consistency) => Request::Query(consistency, Command::GetUser(self.group, command)),
+            None => Request::Call(Command::User(number, self.group, command)),
+        })?;
+        view.user_reply.ok_or(CallError::TimedOut)
     }
 
     /// Sends a command without waiting for its reply.
@@ -113,7 +130,7 @@ impl Caller {
         self.send(Request::Call(Command::Lease(self.next_number())))?;
         let granted = self.context.now();
         loop {
-            let view = self.send(Request::Query(Consistency::Linearizable))?;
+            let view = self.send(Request::Query(Consistency::Linearizable, Command::Get))?;
             let now = self.context.now();
             if !view.has_lease || now > granted + LEASE_MAX {
                 let is_punctual = !view.has_lease && now + Duration::from_millis(2) >= sent + LEASE;
@@ -178,10 +195,13 @@ impl Caller {
             Request::Call(_) | Request::CallOnce(_) if error.may_have_taken_effect() => {
                 shared.counts.count(Count::CommandsUnknown);
             }
-            Request::Call(Command::Append(number) | Command::AppendV2(number)) => {
+            Request::Call(command) => {
                 shared.counts.count(Count::CommandsRefused);
                 let state = &mut shared.groups[self.group];
-                state.history.refused.extend((state.incarnation == self.incarnation).then_some(number));
+                state
+                    .history
+                    .refused
+                    .extend(command.number().filter(|_| state.incarnation == self.incarnation));
             }
             _ => shared.counts.count(Count::ReadsRefused),
         }
@@ -216,9 +236,9 @@ impl Caller {
         shared.counts.count(match request {
             Request::Call(_) => Count::Commands,
             Request::CallOnce(_) => Count::CommandsWithKeys,
-            Request::Query(Consistency::Local | Consistency::Sequential) => Count::ReadsLocal,
+            Request::Query(Consistency::Local | Consistency::Sequential, _) => Count::ReadsLocal,
             Request::Watch(_) | Request::WaitUntil(_) => Count::ChangesTold,
-            Request::Query(_) | Request::Read => Count::ReadsLinearizable,
+            Request::Query(..) | Request::Read => Count::ReadsLinearizable,
         });
         let history = &mut shared.groups[self.group].history;
         let at_least = |least: u64| {
@@ -227,17 +247,17 @@ impl Caller {
             })
         };
         match request {
-            Request::Query(Consistency::Local) => return history.on_view(view),
-            Request::Query(Consistency::Sequential) => {
+            Request::Query(Consistency::Local, _) => return history.on_view(view),
+            Request::Query(Consistency::Sequential, _) => {
                 at_least(before.seen).and_then(|()| history.on_view(view))?
             }
             Request::Watch(seen) => {
                 ensure(view != seen, MONOTONIC_READS, || "the state has not changed".into())?;
                 at_least(seen.position.min(before.seen)).and_then(|()| history.on_view(view))?;
             }
-            Request::Call(Command::Append(number) | Command::AppendV2(number) | Command::Lease(number)) => {
+            Request::Call(command) => {
                 history.on_linearizable(view, before.latest + 1)?;
-                history.on_acknowledged(*number, view)?;
+                history.on_acknowledged(command.number().unwrap_or_default(), view)?;
             }
             Request::CallOnce(number) => {
                 // The reply may be that of an earlier call with the same key.

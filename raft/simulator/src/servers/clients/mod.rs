@@ -18,11 +18,13 @@ use super::{
     ledger::View,
     program::Program,
     shared::{ClientId, Context, Probe, ProbeKind, group_name},
+    workload,
 };
 use crate::{
     os::{self, Machine},
     plan::{ClientBehavior, ClientProgram, ClientRoute, Plan},
     random::Random,
+    typed,
 };
 
 /// The steps of a probe. All other steps are drawn from these too.
@@ -69,6 +71,18 @@ pub(super) fn spawn_local(context: &Context, host: usize, server: &Arc<Program>)
         let client =
             Client::new(context, ClientId { number, host: Some(host) }, program, Some(Arc::clone(server)));
         os::spawn("client", move || client.run());
+    }
+}
+
+/// Starts the clients of the user's workloads, on a machine that never fails.
+pub(super) fn spawn_for_workloads(context: &Context, machine: &Machine) {
+    let count = context.plan.clients.count;
+    for group in workload::groups(context) {
+        for client in 0..count {
+            let id = ClientId { number: (group + 1) * count + client, host: None };
+            let program = Client::new(context, id, ClientProgram::default(), None);
+            machine.start_process("workload").spawn("client", move || program.run_workload(group, client));
+        }
     }
 }
 
@@ -125,6 +139,35 @@ impl Client {
                     os::sleep(if rest.is_zero() { POLL } else { rest.min(POLL) });
                 }
             }
+        }
+    }
+
+    /// Does what the user's workload says for the client with this number.
+    fn run_workload(mut self, group: usize, client: usize) {
+        loop {
+            os::sleep(self.draw_pause());
+            let is_idle = {
+                let shared = self.context.lock();
+                shared.is_idle
+                    || shared.cluster.is_none()
+                    || shared.requests >= self.context.plan.clients.requests
+            };
+            let Some(mut caller) = self.caller(group).filter(|_| !is_idle) else { continue };
+            let began = self.context.now();
+            let (command, consistency) =
+                match workload::with(group, |workload| workload.next(client, began, &mut self.random)) {
+                    Some(typed::Step::Call(command)) => (command, None),
+                    Some(typed::Step::Look(command, consistency)) => (command, Some(consistency)),
+                    Some(typed::Step::Pause) | None => continue,
+                };
+            if self.random.per_mille(100) {
+                caller.timeout = Duration::from_millis(1 << self.random.below(9));
+            }
+            self.context.lock().workload_steps += 1;
+            let result = caller.send_for_user(command.clone(), consistency);
+            self.context.lock().workload_steps -= 1;
+            let ended = typed::Ended { client, began, ended: self.context.now(), command, result };
+            workload::with(group, |workload| workload.on_done(ended));
         }
     }
 
