@@ -3,12 +3,10 @@
 use std::{any::Any, sync::Arc, time::Duration};
 
 use quorate::{
-    GroupId, NodeId, Server, ServerBuilder,
-    runtime::{Consistency as LocalConsistency, NodeStatus, StopReason},
-    server::{
-        Admin, Client, Group, GroupError, GroupOverview, OperationError, ReadConsistency as Consistency,
-        ServerError,
-    },
+    Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
+    client::{Admin, OperationError},
+    runtime::{NodeStatus, StopReason},
+    server::{GroupError, GroupOverview, ServerError},
     typed::{CallError, OnDisk, State},
 };
 use slog::Logger;
@@ -23,6 +21,9 @@ pub(super) const DIRECTORY: &str = "/data";
 
 /// How long a server waits for others when it starts, before its operator checks its options.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The time after which the cluster gives up a join that makes no progress.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The number of keys that operators let a group remember. It is more than any simulation uses.
 const KEY_BUDGET: u64 = 100_000;
@@ -83,30 +84,30 @@ pub(super) trait Handle: Send + Sync {
 
     /// Sends a command, and returns what the caller would wait for.
     fn call_async(&self, command: Command) -> Box<dyn Any + Send>;
-}
 
-/// The handle of a group in the process of a server.
-pub(super) trait LocalHandle: Handle {
-    fn id(&self) -> GroupId;
+    fn id(&self) -> Option<GroupId>;
 
     /// Returns the status of the replica on this server, if there is one.
     fn status(&self) -> Option<NodeStatus>;
 
-    /// Returns the state of the replica on this server. The positions of the commands are only copied on request.
-    fn local_state(&self, with_positions: bool) -> Result<Contents, CallError>;
+    /// Returns the state of the replica on this server. Only its [`View`] is copied, unless `is_complete` is true.
+    fn local_state(&self, is_complete: bool) -> Result<Contents, CallError>;
 
-    /// Executes an operation. The handle must be that of the group which the request names, or of the main group.
-    fn administer(&self, request: &AdminRequest) -> Result<(), OperationError>;
+    /// Executes an operation on this group. Returns `None` for an operation on the whole cluster.
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>>;
 }
 
 /// A running server.
 pub(super) trait AnyServer: Send + Sync {
-    fn main_group(&self) -> Arc<dyn LocalHandle>;
-    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn LocalHandle>, GroupError>;
+    fn main_group(&self) -> Arc<dyn Handle>;
+    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn Handle>, GroupError>;
     fn cluster_id(&self) -> u64;
     fn addresses(&self) -> Vec<(NodeId, String)>;
     fn groups(&self) -> Vec<GroupOverview>;
     fn stop(&self) -> Result<(), StopReason>;
+
+    /// Executes an operation on the whole cluster. Returns `None` for an operation on one group.
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>>;
 }
 
 /// A ledger of any version, in memory or on disk.
@@ -150,7 +151,7 @@ fn start<S: AnyLedger>(
     };
     let builder = if options.takes_over { builder.take_over() } else { builder };
     let builder = if options.rejoins { builder.rejoin_if_damaged() } else { builder };
-    let server = Arc::new(builder.start(state.clone())?.with_timeout(context.plan.clients.timeout));
+    let server = builder.start(state.clone())?.with_timeout(context.plan.clients.timeout);
     Ok(Box::new(TypedServer { server, state, context: context.clone() }))
 }
 
@@ -167,15 +168,16 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 
 fn builder<S: State>(context: &Context, directory: &str, address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
-    Server::open(directory).listen(address).insecure().tune(|config| {
-        config.options.compact_after_bytes = nodes.compact_after_bytes;
-        config.options.keep_entries = nodes.keep_entries;
+    Server::open(directory).listen(address).insecure().configure(|config| {
+        config.node.compact_after_bytes = nodes.compact_after_bytes;
+        config.node.keep_entries = nodes.keep_entries;
+        config.join_timeout = JOIN_TIMEOUT;
         config.disk.segment_bytes = nodes.segment_bytes;
     })
 }
 
 pub(super) fn connect(addresses: &[String], cluster: Option<u64>, timeout: Duration) -> RemoteClient {
-    let builder = Client::of(addresses).timeout(timeout);
+    let builder = Client::builder(addresses).timeout(timeout);
     match cluster {
         Some(cluster) => builder.cluster_id(cluster).connect(),
         None => builder.connect(),
@@ -184,7 +186,7 @@ pub(super) fn connect(addresses: &[String], cluster: Option<u64>, timeout: Durat
 
 /// Returns the handle of the group with this name, or of the main group.
 pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<dyn Handle> {
-    Arc::new(name.map_or_else(|| client.clone(), |name| client.group(name)))
+    Arc::new(name.map_or_else(|| Group::clone(client), |name| client.group(name)))
 }
 
 /// Executes an operation with a new [`Admin`].
@@ -193,16 +195,16 @@ pub(super) fn administer(
     cluster: u64,
     request: &AdminRequest,
 ) -> Result<(), OperationError> {
-    let admin = Admin::of(addresses).cluster_id(cluster).connect();
+    let admin = Admin::builder(addresses).cluster_id(cluster).connect();
     let mut operation = match request {
         AdminRequest::Add(address) => admin.add(address),
         AdminRequest::Remove(address) => admin.remove(address),
         AdminRequest::Replace { old, new } => admin.replace(old, new),
         AdminRequest::Transfer { group: None, to } => admin.transfer(to),
         AdminRequest::Transfer { group: Some(group), to } => admin.transfer_group(group, to),
-        AdminRequest::RemoveGroup(_) => return Err(OperationError::GivenUp),
-        AdminRequest::MoveReplica { group, old, new } => admin.replace_replica(group, old, new),
-        AdminRequest::BalanceLeaders => admin.spread_leaders(),
+        AdminRequest::RemoveGroup(name) => admin.remove_group(name),
+        AdminRequest::MoveReplica { group, old, new } => admin.move_replica(group, old, new),
+        AdminRequest::BalanceLeaders => admin.balance_leaders(),
         AdminRequest::SetKeyBudget(group) => return admin.set_key_budget(group.as_deref(), KEY_BUDGET),
         AdminRequest::Backup(path) => admin.backup(path, |_| ()),
     };
@@ -210,23 +212,23 @@ pub(super) fn administer(
 }
 
 struct TypedServer<S: State> {
-    server: Arc<Server<S>>,
+    server: Server<S>,
     /// The initial state of each group.
     state: S,
     context: Context,
 }
 
 impl<S: AnyLedger> AnyServer for TypedServer<S> {
-    fn main_group(&self) -> Arc<dyn LocalHandle> {
-        Arc::clone(&self.server) as _
+    fn main_group(&self) -> Arc<dyn Handle> {
+        Arc::new(Group::clone(&self.server))
     }
 
-    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn LocalHandle>, GroupError> {
+    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn Handle>, GroupError> {
         let plan = &self.context.plan;
-        let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).tune(|config| {
-            config.options.compact_after_bytes =
-                config.options.compact_after_bytes.min(plan.nodes.compact_after_bytes);
-            config.options.keep_entries = config.options.keep_entries.min(plan.nodes.keep_entries);
+        let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {
+            config.node.compact_after_bytes =
+                config.node.compact_after_bytes.min(plan.nodes.compact_after_bytes);
+            config.node.keep_entries = config.node.keep_entries.min(plan.nodes.keep_entries);
         });
         Ok(Arc::new(builder.start(self.state.clone())?.with_timeout(plan.clients.timeout)))
     }
@@ -246,6 +248,19 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     fn stop(&self) -> Result<(), StopReason> {
         self.server.stop()
     }
+
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>> {
+        let mut operation = match request {
+            AdminRequest::Add(address) => self.server.add(address),
+            AdminRequest::Remove(address) => self.server.remove(address),
+            AdminRequest::Replace { old, new } => self.server.replace(old, new),
+            AdminRequest::RemoveGroup(name) => self.server.remove_group(name),
+            AdminRequest::BalanceLeaders => self.server.balance_leaders(),
+            AdminRequest::Backup(path) => self.server.backup(path),
+            _ => return None,
+        };
+        Some(operation.wait(Duration::MAX))
+    }
 }
 
 /// Converts a command. A program cannot send one of a later version.
@@ -257,108 +272,30 @@ fn view(ledger: &impl AsRef<Contents>) -> View {
     ledger.as_ref().view.clone()
 }
 
-fn copy(contents: &Contents, with_positions: bool) -> Contents {
-    if with_positions { contents.clone() } else { Contents::of_view(contents.view.clone()) }
-}
-
-impl<S: AnyLedger> Handle for Server<S> {
-    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
-        match request {
-            Request::Call(command) => self.propose(known::<S>(command)?)?.wait(timeout),
-            Request::CallOnce(number) => {
-                self.call_once(number.to_string(), known::<S>(Command::Append(number))?)
-            }
-            Request::Query(Consistency::Local) => self.read_at(LocalConsistency::Local, |state| view(state)),
-            Request::Query(_) | Request::Read => self.query(|state| view(state)).wait(timeout),
-            Request::WaitUntil(least) => {
-                self.read_when(move |state| Some(view(state)).filter(|view| view.position >= least))
-            }
-            Request::Watch(seen) => {
-                self.read_when(move |state| Some(view(state)).filter(|view| *view != seen))
-            }
-        }
-    }
-
-    fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
-        Box::new(known::<S>(command).map(|command| self.propose(command)))
-    }
-}
-
 impl<S: AnyLedger> Handle for Group<S> {
     fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
+        let group = self.with_timeout(timeout);
         match request {
-            Request::Call(command) => self.propose(known::<S>(command)?)?.wait(timeout),
+            Request::Call(command) => group.call(known::<S>(command)?),
             Request::CallOnce(number) => {
-                self.call_once(number.to_string(), known::<S>(Command::Append(number))?)
+                group.call_once(number.to_string(), known::<S>(Command::Append(number))?)
             }
-            Request::Query(_) => self.look(known::<S>(Command::Get)?),
-            Request::Read => self.query(|state| view(state)).wait(timeout),
+            Request::Query(consistency, command) => {
+                group.with_consistency(consistency).query(known::<S>(command)?)
+            }
+            Request::Read => group.read(|state| view(state)),
             Request::WaitUntil(least) => {
-                self.read_when(move |state| Some(view(state)).filter(|view| view.position >= least))
+                group.wait_until(move |state| Some(view(state)).filter(|view| view.position >= least))
             }
-            Request::Watch(seen) => self.look_when_changed(known::<S>(Command::Get)?, &seen),
+            Request::Watch(seen) => group.watch(known::<S>(Command::Get)?, &seen),
         }
     }
 
     fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
-        Box::new(known::<S>(command).map(|command| self.propose(command)))
-    }
-}
-
-impl Handle for RemoteClient {
-    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
-        match request {
-            Request::Call(command) => self.propose(known::<Ledger<LATEST>>(command)?)?.wait(timeout),
-            Request::CallOnce(number) => {
-                self.call_once(number.to_string(), known::<Ledger<LATEST>>(Command::Append(number))?)
-            }
-            Request::Query(Consistency::Linearizable) | Request::WaitUntil(_) => {
-                self.query(known::<Ledger<LATEST>>(Command::Get)?)?.wait(timeout)
-            }
-            Request::Query(consistency) => self.look_at(consistency, known::<Ledger<LATEST>>(Command::Get)?),
-            Request::Read => self.read(view),
-            Request::Watch(seen) => self.look_when_changed(known::<Ledger<LATEST>>(Command::Get)?, &seen),
-        }
+        Box::new(known::<S>(command).map(|command| self.call_async(command)))
     }
 
-    fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
-        Box::new(known::<Ledger<LATEST>>(command).map(|command| self.propose(command)))
-    }
-}
-
-impl<S: AnyLedger> LocalHandle for Server<S> {
-    fn id(&self) -> GroupId {
-        GroupId::MAIN
-    }
-
-    fn status(&self) -> Option<NodeStatus> {
-        Some(self.status())
-    }
-
-    fn local_state(&self, with_positions: bool) -> Result<Contents, CallError> {
-        self.read_at(LocalConsistency::Local, move |state| copy(state.as_ref(), with_positions))
-    }
-
-    fn administer(&self, request: &AdminRequest) -> Result<(), OperationError> {
-        let mut operation = match request {
-            AdminRequest::Add(address) => self.add(address),
-            AdminRequest::Remove(address) => self.remove(address),
-            AdminRequest::Replace { old, new } => self.replace(old, new),
-            AdminRequest::Transfer { to, .. } => self.transfer(to),
-            AdminRequest::RemoveGroup(name) => self.remove_group(name),
-            AdminRequest::BalanceLeaders => self.spread_leaders(),
-            AdminRequest::Backup(path) => self.backup(path),
-            AdminRequest::SetKeyBudget(_) => {
-                return self.set_key_budget(KEY_BUDGET).map_err(|_| OperationError::GivenUp);
-            }
-            AdminRequest::MoveReplica { .. } => return Err(OperationError::GivenUp),
-        };
-        operation.wait(Duration::MAX)
-    }
-}
-
-impl<S: AnyLedger> LocalHandle for Group<S> {
-    fn id(&self) -> GroupId {
+    fn id(&self) -> Option<GroupId> {
         self.id()
     }
 
@@ -366,15 +303,20 @@ impl<S: AnyLedger> LocalHandle for Group<S> {
         self.status()
     }
 
-    fn local_state(&self, with_positions: bool) -> Result<Contents, CallError> {
-        self.read_at(LocalConsistency::Local, move |state| copy(state.as_ref(), with_positions))
+    fn local_state(&self, is_complete: bool) -> Result<Contents, CallError> {
+        self.with_consistency(Consistency::Local).read(move |state| {
+            if is_complete { state.as_ref().clone() } else { Contents::of_view(view(state)) }
+        })
     }
 
-    fn administer(&self, request: &AdminRequest) -> Result<(), OperationError> {
-        match request {
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>> {
+        Some(match request {
             AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
-            AdminRequest::MoveReplica { old, new, .. } => self.replace(old, new).wait(Duration::MAX),
-            _ => self.set_key_budget(KEY_BUDGET).map_err(|_| OperationError::GivenUp),
-        }
+            AdminRequest::MoveReplica { old, new, .. } => self.move_replica(old, new).wait(Duration::MAX),
+            AdminRequest::SetKeyBudget(_) => {
+                self.set_key_budget(KEY_BUDGET).map_err(|_| OperationError::Aborted)
+            }
+            _ => return None,
+        })
     }
 }

@@ -225,7 +225,7 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
         self.contents.apply(&command)
     }
 
-    fn look(&self, Known(command): &Known<VERSION>) -> Option<View> {
+    fn query(&self, Known(command): &Known<VERSION>) -> Option<View> {
         self.contents.query(command)
     }
 
@@ -257,7 +257,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Ledger<VERSION> {
         Ok(self.contents.apply(&command))
     }
 
-    fn look(&self, Known(command): &Known<VERSION>) -> Option<View> {
+    fn query(&self, Known(command): &Known<VERSION>) -> Option<View> {
         self.contents.query(command)
     }
 

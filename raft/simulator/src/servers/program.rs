@@ -10,12 +10,13 @@ use std::{
 use parking_lot::Mutex;
 use quorate::{
     NodeId,
+    client::OperationError,
     runtime::StopReason,
     server::{GroupError, GroupOverview, ServerError},
 };
 
 use super::{
-    api::{self, AnyServer, LocalHandle, ServerOptions},
+    api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
     clients,
     history::check_rules,
     ledger::Contents,
@@ -33,7 +34,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Program {
     server: Box<dyn AnyServer>,
     /// The groups that were started, each with its [incarnation](super::shared::GroupState::incarnation).
-    groups: Mutex<BTreeMap<usize, (u64, Arc<dyn LocalHandle>)>>,
+    groups: Mutex<BTreeMap<usize, (u64, Arc<dyn Handle>)>>,
 }
 
 /// What a program tells the director.
@@ -89,11 +90,17 @@ impl Status {
 
 impl Program {
     /// Returns the handle of a group and its incarnation, if the group was started.
-    pub(super) fn group(&self, group: usize) -> Option<(u64, Arc<dyn LocalHandle>)> {
+    pub(super) fn group(&self, group: usize) -> Option<(u64, Arc<dyn Handle>)> {
         self.groups.lock().get(&group).cloned()
     }
 
-    fn all_groups(&self) -> BTreeMap<usize, (u64, Arc<dyn LocalHandle>)> {
+    /// Executes an operation, if necessary through the handle of this group.
+    pub(super) fn administer(&self, group: usize, request: &AdminRequest) -> Result<(), OperationError> {
+        let result = self.server.administer(request).or_else(|| self.group(group)?.1.administer(request));
+        result.unwrap_or(Err(OperationError::Aborted))
+    }
+
+    fn all_groups(&self) -> BTreeMap<usize, (u64, Arc<dyn Handle>)> {
         self.groups.lock().clone()
     }
 
@@ -107,13 +114,16 @@ impl Program {
             };
             match self.server.start_group(&group_name(group).unwrap_or_default(), &placement) {
                 Ok(handle) => {
-                    let is_new =
-                        ensure(!removed.contains(&handle.id()), "finality of a group's removal", || {
+                    let is_new = ensure(
+                        handle.id().is_none_or(|id| !removed.contains(&id)),
+                        "finality of a group's removal",
+                        || {
                             format!(
-                                "`start` returns {}, whose removal was reported as done before",
+                                "`start` returns {:?}, whose removal was reported as done before",
                                 handle.id()
                             )
-                        });
+                        },
+                    );
                     context.report(group, is_new);
                     let _earlier = self.groups.lock().insert(group, (incarnation, handle));
                 }

@@ -28,8 +28,9 @@ fn run_server(
         let builder = Server::open(directory).listen(format!("{}:7000", ip(0, 1))).insecure();
         let builder =
             if joins { builder.wait_to_be_added().timeout(Duration::from_secs(1)) } else { builder };
-        let builder =
-            builder.logger(quorate::logging::discard()).tune(|config| config.disk.segment_bytes = 1 << 16);
+        let builder = builder
+            .logger(quorate::logging::discard())
+            .configure(|config| config.disk.segment_bytes = 1 << 16);
         let server = builder.start(Ledger::<1>::default())?;
         let result = (
             server.cluster_id(),
@@ -72,9 +73,9 @@ fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
         run_server(machine, "/old", false).unwrap().unwrap();
         let disk = machine.disk();
         let recovering = machine.start_process("tool").spawn("main", move || {
-            let plan = Plan::of(vec![recovery::survey("/old").unwrap()]).unwrap();
+            let plan = Plan::of(vec![recovery::inspect("/old").unwrap()]).unwrap();
             disk.fail_at(disk.statistics().operations() + operation, Fault::Crash);
-            plan.carry_out("/new", |_, _| ()).unwrap();
+            plan.execute("/new", |_, _| ()).unwrap();
         });
         let is_done = recovering.join().is_some();
         machine.power_off(Unsynced::Random);

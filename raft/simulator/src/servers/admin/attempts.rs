@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::server::OperationError;
+use quorate::client::OperationError;
 
 use super::{Attempt, Goal, Job, effects::EFFECT};
 use crate::{
@@ -105,8 +105,7 @@ impl Director {
         let attempt = if via == Via::Server {
             let (process, program) = (running.process.clone(), running.output.lock().program.clone());
             let task = process.spawn("operator", move || {
-                let handle = program.upgrade().and_then(|program| program.group(group));
-                handle.ok_or(OperationError::GivenUp)?.1.administer(&request)
+                program.upgrade().ok_or(OperationError::Aborted)?.administer(group, &request)
             });
             Attempt { task, process, host: Some(at), began, backup }
         } else {
@@ -129,7 +128,7 @@ impl Director {
     /// Handles the end of an attempt. Returns the job if it must be repeated.
     fn end_attempt(&mut self, mut job: Job, attempt: Attempt) -> Option<Job> {
         let Attempt { task, process, host, backup, .. } = attempt;
-        let result = task.join().unwrap_or(Err(OperationError::GivenUp));
+        let result = task.join().unwrap_or(Err(OperationError::Aborted));
         if host.is_none() {
             process.kill();
         }

@@ -5,7 +5,7 @@ mod effects;
 
 use std::time::Duration;
 
-use quorate::{GroupId, server::OperationError};
+use quorate::{GroupId, client::OperationError};
 
 use super::{
     Abort, Director, Step,
@@ -147,8 +147,6 @@ impl Director {
         is_undisturbed: bool,
     ) {
         self.context.note(format!("an operator begins {goal:?}"));
-        // Only a server can remove a group.
-        let via = if let Goal::RemoveGroup(_) = goal { Via::Server } else { via };
         let (retry_at, undisturbed_since) = (self.now(), is_undisturbed.then(|| self.now()));
         self.operators.jobs.push(Job {
             goal,

@@ -4,7 +4,7 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate::{server::ReadConsistency as Consistency, typed::CallError};
+use quorate::{Consistency, typed::CallError};
 
 use crate::{
     counts::Count,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{server::ReadConsistency as Consistency, typed::CallError};
+use quorate::{Consistency, typed::CallError};
 
 use self::caller::{Caller, Step};
 use super::{
@@ -290,7 +290,7 @@ impl Client {
         if is_wanted && self.callers.get(&group).is_none_or(|caller| caller.incarnation != incarnation) {
             let client = self.connection.as_ref().map(|connection| connection.client.clone());
             let handle = match &self.server {
-                Some(server) => server.group(group).filter(|(started, _)| *started == incarnation)?.1 as _,
+                Some(server) => server.group(group).filter(|(started, _)| *started == incarnation)?.1,
                 None => api::remote_group(client.as_ref()?, group_name(group)),
             };
             let (context, id, timeout) = (self.context.clone(), self.id, self.context.plan.clients.timeout);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use quorate::{
-    recovery::{self, Plan, RecoveryError, Survey},
+    recovery::{self, Plan, RecoveryError, DataDirReport},
     storage::{FileSystem as _, OpenMode},
 };
 
@@ -172,16 +172,16 @@ impl Director {
         }
         let context = self.context.clone();
         self.run_tool(first, new, move || {
-            let surveys = places.iter().map(recovery::survey);
-            let surveys = surveys.filter(|survey| !matches!(survey, Err(RecoveryError::NoMember(_))));
-            let surveys: Vec<Survey> =
-                surveys.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-            // Operators copy the surveys between machines as JSON.
-            let copied = serde_json::to_string(&surveys).and_then(|json| serde_json::from_str(&json));
+            let reports = places.iter().map(recovery::inspect);
+            let reports = reports.filter(|report| !matches!(report, Err(RecoveryError::NoMember(_))));
+            let reports: Vec<DataDirReport> =
+                reports.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+            // Operators copy the reports between machines as JSON.
+            let copied = serde_json::to_string(&reports).and_then(|json| serde_json::from_str(&json));
             let plan =
                 Plan::of(copied.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
             context.note(plan.to_string());
-            plan.carry_out(DIRECTORY, |_, _| ()).map_err(|error| error.to_string())
+            plan.execute(DIRECTORY, |_, _| ()).map_err(|error| error.to_string())
         })
     }
 
