@@ -155,6 +155,8 @@ pub enum AdminOp {
     BalanceLeaders,
     /// Sets how many keys the group remembers.
     SetKeyBudget,
+    /// Asks for the reports on all servers and groups.
+    Inspect,
     /// Takes a backup of the cluster.
     Backup,
     /// Names a server of another cluster in an operation, which must fail. The number chooses the operation.
@@ -276,6 +278,7 @@ impl fmt::Display for AdminOp {
             Self::MoveReplica(target) => write!(f, "move the replica away from {}", machine(*target)),
             Self::BalanceLeaders => f.write_str("balance the leaders"),
             Self::SetKeyBudget => f.write_str("set the key budget"),
+            Self::Inspect => f.write_str("ask for reports"),
             Self::Backup => f.write_str("take a backup"),
             Self::Misdirected(_) => f.write_str("name a server of another cluster"),
         }

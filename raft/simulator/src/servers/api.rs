@@ -69,12 +69,26 @@ pub(super) enum Request {
 pub(super) enum AdminRequest {
     Add(String),
     Remove(String),
-    Replace { old: String, new: String },
-    Transfer { group: Option<String>, to: String },
+    Replace {
+        old: String,
+        new: String,
+    },
+    Transfer {
+        group: Option<String>,
+        to: String,
+    },
     RemoveGroup(String),
-    MoveReplica { group: String, old: String, new: String },
+    MoveReplica {
+        group: String,
+        old: String,
+        new: String,
+    },
     BalanceLeaders,
     SetKeyBudget(Option<String>),
+    /// Asks for all reports, and fails unless this many servers answer.
+    Inspect {
+        servers: usize,
+    },
     Backup(String),
 }
 
@@ -206,9 +220,21 @@ pub(super) fn administer(
         AdminRequest::MoveReplica { group, old, new } => admin.move_replica(group, old, new),
         AdminRequest::BalanceLeaders => admin.balance_leaders(),
         AdminRequest::SetKeyBudget(group) => return admin.set_key_budget(group.as_deref(), KEY_BUDGET),
+        AdminRequest::Inspect { servers } => {
+            admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).map(drop))?;
+            return have_answered(
+                admin.reports()?.iter().filter(|server| server.report.is_ok()).count(),
+                *servers,
+            );
+        }
         AdminRequest::Backup(path) => admin.backup(path, |_| ()),
     };
     operation.wait(Duration::MAX)
+}
+
+fn have_answered(answered: usize, servers: usize) -> Result<(), OperationError> {
+    let failed = || OperationError::Refused(format!("{answered} of {servers} servers have answered"));
+    if answered == servers { Ok(()) } else { Err(failed()) }
 }
 
 struct TypedServer<S: State> {
@@ -256,6 +282,13 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
             AdminRequest::Replace { old, new } => self.server.replace(old, new),
             AdminRequest::RemoveGroup(name) => self.server.remove_group(name),
             AdminRequest::BalanceLeaders => self.server.balance_leaders(),
+            AdminRequest::Inspect { servers } => {
+                drop((self.server.report(), self.server.metrics()));
+                return Some(have_answered(
+                    self.server.loads().iter().filter(|load| load.leads.is_some()).count(),
+                    *servers,
+                ));
+            }
             AdminRequest::Backup(path) => self.server.backup(path),
             _ => return None,
         };

@@ -192,7 +192,6 @@ impl<W: Workload> World<W> {
                 Ok(Opened::Runs(Box::new(process)))
             }
             Err(error) if self.group.checker.may_be_damaged(node.id) => Ok(self.give_up(at, &error)),
-            Err(error @ StartError::Restore(_)) if machine.may_be_outdated => Ok(self.try_again(at, &error)),
             // The power has failed during the start.
             Err(error) if machine.files.is_down() => Ok(self.try_again(at, &error)),
             // The node has the disk of another node.
@@ -226,11 +225,11 @@ impl<W: Workload> World<W> {
         let options = self.plan.nodes.disk_options(seed);
         let (founders, logger) = (node.founders.clone(), self.logger.clone());
         if self.others.len() == 1 {
-            return DiskStorage::open_in(files, machine.directory, founders, options, logger);
+            return DiskStorage::open_in(files, DIRECTORY, founders, options, logger);
         }
         let log = match machine.log.take() {
             Some(log) => log,
-            None => DiskLog::open_in(files, machine.directory, options, logger)?,
+            None => DiskLog::open_in(files, DIRECTORY, options, logger)?,
         };
         machine.log.insert(log).group(self.group.id(), node.id, founders)
     }
@@ -254,12 +253,6 @@ impl<W: Workload> World<W> {
     /// Handles a process that has stopped by itself, for example because its disk has failed. It is started again.
     pub(super) fn on_failed(&mut self, at: usize, reason: &StopReason) -> Step {
         let id = self.group.nodes[at].id;
-        if let StopReason::Restore(_) | StopReason::UnknownCommand { .. } = reason
-            && self.machines[at].may_be_outdated
-        {
-            self.end_process(at, PowerLoss::None, &reason.to_string());
-            return Ok(());
-        }
         if let StopReason::Panicked { .. }
         | StopReason::CommandPanicked { .. }
         | StopReason::Restore(_)

@@ -12,8 +12,6 @@ pub(crate) struct Machine {
     /// The id of its server. The first node of a group on this machine has the same id.
     pub(super) id: NodeId,
     pub(crate) files: SimulatedFileSystem,
-    /// The directory of the log, which all groups share.
-    pub(super) directory: &'static str,
     /// The log, if the process is running and has opened it.
     pub(super) log: Option<DiskLog>,
     /// Monitors the other machines while the process is running, if there are several groups.
@@ -32,8 +30,6 @@ pub(crate) struct Machine {
     /// The minimum duration of a batch in its state machines, by the number of the fault that causes it.
     pub(crate) machine_slowness: Vec<(usize, Duration)>,
     pub(crate) is_later_version: bool,
-    /// Its program may be too old for what the others have committed, and may stop because of that.
-    pub(crate) may_be_outdated: bool,
     /// The power has failed, and is not back yet.
     pub(super) is_without_power: bool,
     /// After which time it is started again if its process ends by itself. `None` means the usual time.
@@ -46,7 +42,6 @@ impl Machine {
         Self {
             id,
             files: SimulatedFileSystem::new(seed.wrapping_mul(1024).wrapping_add(id.0)),
-            directory: DIRECTORY,
             log: None,
             failure_detector: None,
             clock: NodeClock::new(clock_rate),
@@ -57,7 +52,6 @@ impl Machine {
             slowness: Vec::new(),
             machine_slowness: Vec::new(),
             is_later_version: false,
-            may_be_outdated: false,
             is_without_power: false,
             down: None,
         }

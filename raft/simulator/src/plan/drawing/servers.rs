@@ -313,10 +313,23 @@ impl Drawing<'_> {
     }
 
     fn server_op(&mut self) -> AdminOp {
-        use AdminOp::{Add, Backup, Join, Misdirected, Remove, Replace, Transfer};
+        use AdminOp::{Add, Backup, Inspect, Join, Misdirected, Remove, Replace, Transfer};
         let (target, wrong) = (self.target(), Misdirected(self.pick(&[0, 1, 2, 3])));
         let (remove, replace) = (Remove(target), Replace(target));
-        self.pick(&[Join, Join, Add, Add, remove, remove, replace, replace, Transfer(target), Backup, wrong])
+        self.pick(&[
+            Join,
+            Join,
+            Add,
+            Add,
+            remove,
+            remove,
+            replace,
+            replace,
+            Transfer(target),
+            Backup,
+            Inspect,
+            wrong,
+        ])
     }
 
     fn group_op(&mut self) -> AdminOp {

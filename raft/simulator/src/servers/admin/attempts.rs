@@ -73,6 +73,7 @@ impl Director {
                 new: address(new),
             },
             Goal::BalanceLeaders => AdminRequest::BalanceLeaders,
+            Goal::Inspect => AdminRequest::Inspect { servers: self.wanted().len() },
             Goal::SetKeyBudget => AdminRequest::SetKeyBudget(group),
             Goal::Backup => AdminRequest::Backup(format!("/backup-{}", self.now().as_micros())),
             Goal::Misdirected(request) => request.clone(),
@@ -148,8 +149,11 @@ impl Director {
                 self.install(new, true, RESTART_AFTER)
             }
             Goal::Add(_) | Goal::Replace { .. } | Goal::Remove(_) | Goal::RemoveGroup(_) => {}
-            Goal::Backup if job.undisturbed_since.is_some_and(|since| since >= self.last_action) => {
-                self.violate(0, EFFECT, format!("a backup fails although nothing else does: {text}"));
+            // These are possible in every healthy cluster.
+            Goal::Backup | Goal::Inspect | Goal::BalanceLeaders
+                if job.undisturbed_since.is_some_and(|since| since >= self.last_action) =>
+            {
+                self.violate(0, EFFECT, format!("{:?} fails although nothing else does: {text}", job.goal));
             }
             Goal::Backup if job.attempts < ATTEMPTS_MAX => {}
             _ if is_refused || job.attempts == ATTEMPTS_MAX => return None,

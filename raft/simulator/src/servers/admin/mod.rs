@@ -49,6 +49,7 @@ pub(super) enum Goal {
     },
     BalanceLeaders,
     SetKeyBudget,
+    Inspect,
     Backup,
     /// Nothing: the request must fail.
     Misdirected(AdminRequest),
@@ -205,6 +206,7 @@ impl Director {
             }
             AdminOp::BalanceLeaders => Goal::BalanceLeaders,
             AdminOp::SetKeyBudget => Goal::SetKeyBudget,
+            AdminOp::Inspect => Goal::Inspect,
             AdminOp::Backup => Goal::Backup,
             AdminOp::Misdirected(choice) => {
                 let (wrong, old) =

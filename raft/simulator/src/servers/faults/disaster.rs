@@ -9,7 +9,7 @@ use std::{
 };
 
 use quorate::{
-    recovery::{self, Plan, RecoveryError, DataDirReport},
+    recovery::{self, DataDirReport, Plan, RecoveryError},
     storage::{FileSystem as _, OpenMode},
 };
 
