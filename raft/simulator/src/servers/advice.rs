@@ -95,8 +95,8 @@ impl Director {
             JoinError::Claimed { .. } if !members.is_empty() => {
                 (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
             }
-            JoinError::EmptiedWhileFounding { .. } if self.was_settled => return false,
-            JoinError::EmptiedWhileFounding { .. } => self.found_again(),
+            JoinError::EmptiedDuringBootstrap { .. } if self.was_settled => return false,
+            JoinError::EmptiedDuringBootstrap { .. } => self.found_again(),
             // The address belongs to the server that was here before, or the program is too old.
             JoinError::Refused { reason, .. } if reason.contains("version") => host.options.is_latest = true,
             JoinError::Refused { .. } => host.options.takes_over = true,

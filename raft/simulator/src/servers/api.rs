@@ -2,6 +2,7 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     client::{Admin, OperationError},
@@ -125,12 +126,9 @@ pub(super) trait AnyServer: Send + Sync {
 }
 
 /// A ledger of any version, in memory or on disk.
-trait AnyLedger:
-    State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone + Sync
-{
-}
+trait AnyLedger: State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone {}
 
-impl<S: State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone + Sync> AnyLedger
+impl<S: State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone> AnyLedger
     for S
 {
 }
@@ -166,7 +164,7 @@ fn start<S: AnyLedger>(
     let builder = if options.takes_over { builder.take_over() } else { builder };
     let builder = if options.rejoins { builder.rejoin_if_damaged() } else { builder };
     let server = builder.start(state.clone())?.with_timeout(context.plan.clients.timeout);
-    Ok(Box::new(TypedServer { server, state, context: context.clone() }))
+    Ok(Box::new(TypedServer { server, state: Mutex::new(state), context: context.clone() }))
 }
 
 /// Runs the only server of another cluster, until its process is killed.
@@ -240,7 +238,7 @@ fn have_answered(answered: usize, servers: usize) -> Result<(), OperationError> 
 struct TypedServer<S: State> {
     server: Server<S>,
     /// The initial state of each group.
-    state: S,
+    state: Mutex<S>,
     context: Context,
 }
 
@@ -250,13 +248,13 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 
     fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn Handle>, GroupError> {
-        let plan = &self.context.plan;
+        let (plan, state) = (&self.context.plan, self.state.lock().clone());
         let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {
             config.node.compact_after_bytes =
                 config.node.compact_after_bytes.min(plan.nodes.compact_after_bytes);
             config.node.keep_entries = config.node.keep_entries.min(plan.nodes.keep_entries);
         });
-        Ok(Arc::new(builder.start(self.state.clone())?.with_timeout(plan.clients.timeout)))
+        Ok(Arc::new(builder.start(state)?.with_timeout(plan.clients.timeout)))
     }
 
     fn cluster_id(&self) -> u64 {

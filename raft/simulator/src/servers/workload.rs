@@ -72,7 +72,7 @@ impl UserState {
     }
 
     pub(super) fn query(&self, command: &Bytes) -> Option<Bytes> {
-        self.state.look(command)
+        self.state.query(command)
     }
 
     pub(super) fn advance_time(&mut self, passed: Duration) {

@@ -99,7 +99,7 @@ impl Caller {
     pub(super) fn hear_answer(&mut self, call: Call<Option<Bytes>>) -> Option<Ended> {
         assert!(
             !matches!(call.outcome, Outcome::Applied(None)),
-            "a command was looked up that `Replicated::look` does not answer"
+            "a command was looked up that `Replicated::query` does not answer"
         );
         self.end(call.outcome, call.ended)
     }

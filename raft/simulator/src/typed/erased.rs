@@ -40,7 +40,7 @@ pub struct AnyMachine(Box<dyn AnyState>);
 pub(crate) trait AnyState: Send {
     fn boxed_clone(&self) -> Box<dyn AnyState>;
     fn apply(&mut self, command: &Bytes) -> Bytes;
-    fn look(&self, command: &Bytes) -> Option<Bytes>;
+    fn query(&self, command: &Bytes) -> Option<Bytes>;
     fn advance_time(&mut self, passed: Duration);
     fn next_deadline(&self) -> Option<Duration>;
     fn snapshot(&self) -> SnapshotWriter;
@@ -73,8 +73,8 @@ impl<R: Replicated> AnyState for State<R> {
         encoded(&self.0.apply(decoded(command)))
     }
 
-    fn look(&self, command: &Bytes) -> Option<Bytes> {
-        self.0.look(&decoded(command)).map(|reply| encoded(&reply))
+    fn query(&self, command: &Bytes) -> Option<Bytes> {
+        self.0.query(&decoded(command)).map(|reply| encoded(&reply))
     }
 
     fn advance_time(&mut self, passed: Duration) {
@@ -186,7 +186,7 @@ impl StateMachine for AnyMachine {
     }
 
     fn query(&self, command: Bytes) -> Option<Bytes> {
-        self.0.look(&command)
+        self.0.query(&command)
     }
 
     fn snapshot(&self) -> SnapshotWriter {

@@ -146,7 +146,7 @@ pub trait TypedWorkload: 'static {
 pub enum Step<C> {
     /// The client sends a command.
     Call(C),
-    /// The client sends a [read-only command](Replicated::look).
+    /// The client sends a [read-only command](Replicated::query).
     Look(C, Consistency),
     /// The client does nothing for now, and is asked again later.
     Pause,

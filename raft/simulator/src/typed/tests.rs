@@ -38,7 +38,7 @@ impl Replicated for Counter {
         self.time += passed;
     }
 
-    fn look(&self, command: &Command) -> Option<u64> {
+    fn query(&self, command: &Command) -> Option<u64> {
         (*command == Command::Show).then_some(self.sum)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{clock::NodeClock, lifecycle::DIRECTORY};
+use super::clock::NodeClock;
 use crate::disk::SimulatedFileSystem;
 use quorate::{NodeId, internals::quiesce::FailureDetector, storage::DiskLog};
 

@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use quorate::{
     Replicated, Server, backup,
-    server::{Admin, Client},
+    client::{Admin, Client},
     transport::tcp::Secret,
 };
 use quorate_simulator::{
@@ -55,7 +55,7 @@ fn start(os: &Os, machine: &Machine, cluster: &'static [&str]) -> (Process, Task
     let started = process.spawn("start", move || {
         let builder = Server::open("/data").listen(format!("{host}:7000")).secret(secret()).logger(logger);
         // The log fills each new segment with zeros, and the default size would take most of the time.
-        let builder = builder.tune(|config| config.disk.segment_bytes = 64 << 10);
+        let builder = builder.configure(|config| config.disk.segment_bytes = 64 << 10);
         let server = builder.cluster(cluster.iter().copied()).start(Sum::default()).unwrap();
         let group = server.group("more").start(Sum::default()).unwrap();
         os::spawn("main", move || {
@@ -68,7 +68,8 @@ fn start(os: &Os, machine: &Machine, cluster: &'static [&str]) -> (Process, Task
 
 /// Adds 1 to the main group and 10 to the other one, and returns both sums.
 fn add(addresses: &[&str]) -> (u64, u64) {
-    let client = Client::<Sum>::of(addresses.iter().copied()).secret(secret()).timeout(60 * SECOND).connect();
+    let client =
+        Client::<Sum>::builder(addresses.iter().copied()).secret(secret()).timeout(60 * SECOND).connect();
     (client.call(1).unwrap(), client.group::<Sum>("more").call(10).unwrap())
 }
 
@@ -88,7 +89,7 @@ fn scenario(os: &Os) {
 
     let fourth = machine(os, 4);
     let restored = fourth.start_process("admin").spawn("main", || {
-        let admin = Admin::of(ADDRESSES).secret(secret()).connect();
+        let admin = Admin::builder(ADDRESSES).secret(secret()).connect();
         admin.transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
         admin.backup("/backup", |_| {}).wait(60 * SECOND).unwrap();
         backup::open("/backup").unwrap().restore("/data", |_| {}).unwrap();
@@ -140,7 +141,7 @@ fn a_killed_server_is_freed_wherever_it_is_kept() {
             let (copy, logger) = (state.clone(), Logger::root(ToTrace(os.clone()), o!()));
             let server = process.spawn("main", move || {
                 let builder = Server::open("/data").listen(ADDRESSES[0]).secret(secret()).logger(logger);
-                let builder = builder.tune(|config| config.disk.segment_bytes = 64 << 10);
+                let builder = builder.configure(|config| config.disk.segment_bytes = 64 << 10);
                 let server = builder.cluster([ADDRESSES[0]]).start(copy).unwrap();
                 if !is_kept_by_the_test {
                     server.wait();
