@@ -337,7 +337,8 @@ impl<S: StateMachine> Handle<S> {
         self.senders.shared.reached()
     }
 
-    /// Returns the latest status of the node. The node updates it in every tick, and when the leader changes.
+    /// Returns the latest status of the node. The node updates it in every tick, and when the leader or the membership
+    /// changes.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         let mut status = self.senders.shared.status();

@@ -145,6 +145,10 @@ impl MainLoop {
         }
 
         let is_news = self.driver.run(&mut self.outbox)?;
+        if self.driver.take_membership_change() {
+            // A client that learns of the change may plan the next one from the status, so the status comes first.
+            self.publish_status();
+        }
         self.send(effects)?;
         effects.execute(&mut self.driver, &mut self.outbox)?;
         self.send(effects)?;
@@ -159,11 +163,13 @@ impl MainLoop {
         let has_turned = self.update_quiescence(is_tick, effects);
         self.shrink_if_idle(is_tick);
         if is_tick || is_news || has_turned {
-            self.mailbox
-                .shared
-                .publish(NodeStatus { is_quiesced: self.is_quiesced(), ..self.driver.status() });
+            self.publish_status();
         }
         if self.driver.may_stop() { Err(StopReason::Requested.into()) } else { Ok(()) }
+    }
+
+    fn publish_status(&self) {
+        self.mailbox.shared.publish(NodeStatus { is_quiesced: self.is_quiesced(), ..self.driver.status() });
     }
 
     /// Returns whether another turn would have something to do before the next tick.

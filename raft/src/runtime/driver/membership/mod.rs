@@ -37,6 +37,8 @@ pub(crate) struct MembershipChanges {
     pub(crate) transfers: Vec<(NodeId, Completion<()>)>,
     /// Results that have to wait before they are reported.
     after_apply: VecDeque<(Due, AfterApply)>,
+    /// Whether a change was applied that the published status does not show yet.
+    is_unpublished: bool,
     /// The number of the `Ready` that is being processed.
     pub(crate) ready: u64,
     /// Everything up to this Ready is durable.
@@ -72,6 +74,7 @@ impl MembershipChanges {
             operation: None,
             transfers: Vec::new(),
             after_apply: VecDeque::new(),
+            is_unpublished: false,
             ready: 0,
             written: 0,
             stop_deadline: None,
@@ -210,6 +213,7 @@ impl Driver {
             return;
         };
         let result = self.raw.apply_conf_change(&change);
+        self.membership_changes.is_unpublished = true;
         // After a restart, old changes are applied again. Do not log them again.
         if entry.id.index > self.known_before {
             match &result {
@@ -226,6 +230,11 @@ impl Driver {
         let told = AfterApply::Change(entry.id, result, waiter);
         let due = Due { applied: entry.id.index, written: self.membership_changes.ready, settled };
         self.membership_changes.after_apply.push_exact((due, told));
+    }
+
+    /// Returns whether a change of the membership was applied since the last call.
+    pub(crate) fn take_membership_change(&mut self) -> bool {
+        std::mem::take(&mut self.membership_changes.is_unpublished)
     }
 
     /// Ends the current operation if this node has lost its leadership, because an operation belongs to one leader. But
