@@ -50,7 +50,7 @@ pub enum ServerAction {
         via: Via,
     },
     /// All faults end, and then a new server vanishes while it catches up. Clients, timers and the next join must not
-    /// wait for it. In the end, the operator removes it.
+    /// wait for it. In the end, the operator removes it, or its join times out.
     FailJoin {
         /// The time from its start to its end.
         #[serde(with = "serde_micros")]

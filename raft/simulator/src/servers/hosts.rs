@@ -201,7 +201,7 @@ impl Director {
                 if !is_checked {
                     self.on_started(at, &status);
                 }
-                self.hosts[at].is_established |= status.is_voter && status.leader.is_some();
+                self.hosts[at].is_established |= status.is_voter() && status.leader.is_some();
             }
             if !is_alive || exit.is_some() {
                 let downtime = self.hosts[at].downtime.take().unwrap_or(RESTART_AFTER);

@@ -115,6 +115,8 @@ impl Director {
         statuses.iter().find_map(|(at, status)| {
             let trouble = if status.leader.is_none() {
                 "no leader".to_owned()
+            } else if status.is_changing {
+                "a change of the membership that has not ended".to_owned()
             } else if status.addresses != members || !status.voters.iter().eq(members.keys()) {
                 format!(
                     "the servers {:?} and the voters {:?} instead of {members:?}",

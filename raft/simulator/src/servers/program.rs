@@ -57,10 +57,10 @@ pub(super) struct Status {
     pub(super) cluster: u64,
     pub(super) node: NodeId,
     pub(super) leader: Option<NodeId>,
-    /// The voters of the main group. Empty while it has learners or two sets of voters.
+    /// The voters of the main group.
     pub(super) voters: BTreeSet<NodeId>,
-    /// Whether this server is a voter of the main group.
-    pub(super) is_voter: bool,
+    /// Whether the main group has learners, or two sets of voters.
+    pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) groups: Vec<GroupOverview>,
     /// The incarnation of each group that the program has started.
@@ -81,6 +81,10 @@ pub(super) enum Exit {
 }
 
 impl Status {
+    pub(super) fn is_voter(&self) -> bool {
+        self.voters.contains(&self.node)
+    }
+
     /// Returns what the server knows about a named group.
     pub(super) fn group(&self, group: usize) -> Option<&GroupOverview> {
         let name = group_name(group)?;
@@ -180,8 +184,8 @@ impl Program {
                 cluster: self.server.cluster_id(),
                 node: core.id,
                 leader: core.leader,
-                voters: members.voters.nodes().filter(|_| !is_changing).collect(),
-                is_voter: members.voters.contains(core.id),
+                voters: members.voters.nodes().collect(),
+                is_changing,
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),

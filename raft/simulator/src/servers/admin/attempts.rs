@@ -136,6 +136,7 @@ impl Director {
         let text = result.as_ref().map_or_else(ToString::to_string, |()| "done".to_owned());
         self.context.note(format!("{:?}: {text}", job.goal));
         let is_refused = matches!(result, Err(OperationError::Refused(_)));
+        self.operators.refusals += u64::from(is_refused);
         if result.is_ok() || (is_refused && self.was_done_before(&job)) {
             if let Some((path, histories)) = backup {
                 self.keep_backup(&process.machine(), &path, histories);
@@ -171,7 +172,7 @@ impl Director {
                 let mut others = statuses
                     .iter()
                     .filter(|status| {
-                        status.is_voter && own.as_ref().is_none_or(|own| own.node != status.node)
+                        status.is_voter() && own.as_ref().is_none_or(|own| own.node != status.node)
                     })
                     .peekable();
                 others.peek().is_some()

@@ -30,6 +30,8 @@ pub(super) struct Operators {
     /// An operation that was done while nothing else happened, and the time by which its effect must be visible.
     pub(super) expectation: Option<(Goal, usize, Duration)>,
     pub(super) backups: Vec<Backup>,
+    /// How many attempts the library has refused.
+    pub(super) refusals: u64,
 }
 
 /// What an operation should achieve. Hosts are given by their indexes.
@@ -82,7 +84,7 @@ struct Attempt {
 impl Operators {
     pub(super) fn new(context: &Context) -> Self {
         let machine = context.os.add_machine("admin", ip(1, 1));
-        Self { machine, jobs: Vec::new(), expectation: None, backups: Vec::new() }
+        Self { machine, jobs: Vec::new(), expectation: None, backups: Vec::new(), refusals: 0 }
     }
 
     /// Describes an operation that is in progress, if there is one.

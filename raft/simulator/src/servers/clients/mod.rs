@@ -341,8 +341,15 @@ impl Client {
         if self.program.route == ClientRoute::OneAddress {
             servers.truncate(1);
         }
-        let addresses: Vec<_> =
+        let mut addresses: Vec<_> =
             servers.iter().map(|(host, address)| self.address_of(*host, address)).collect();
+        if self.program.route == ClientRoute::Proxy {
+            // It cannot learn the ports of later servers, which may get all replicas of a group.
+            let hosts =
+                usize::try_from(self.context.plan.voters + self.context.plan.spares).unwrap_or_default();
+            let later = (0..hosts).filter(|host| servers.iter().all(|(known, _)| known != host));
+            addresses.extend(later.map(proxy_address));
+        }
         let cluster = cluster.filter(|_| self.random.per_mille(500));
         let client = api::connect(&addresses, cluster, self.context.plan.clients.timeout);
         self.connection = Some(Connection {

@@ -15,6 +15,9 @@ const DETECTION: Duration = Duration::from_secs(4);
 /// How long an operation during an outage runs before the clients are probed. It may be unable to finish.
 const OPERATION_WAIT: Duration = Duration::from_secs(5);
 
+/// The time in which an operation must be refused, including the time for asking the servers that are down.
+const REFUSAL_MAX: Duration = Duration::from_secs(30);
+
 impl Director {
     /// Lets the clients connect to the server that will stop, and completes some operations.
     pub(super) fn change_before_outage(
@@ -60,11 +63,7 @@ impl Director {
         let groups = self.groups_with_majority(stopped);
         let is_complete = groups == self.wanted_groups();
         if let Some((op, via)) = during {
-            match self.begin_operation(group, op, via, Duration::ZERO) {
-                Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
-                begun => begun?,
-            }
-            self.run_until(OPERATION_WAIT, |director| director.operators.unfinished().is_none())?;
+            self.operate_during_outage(group, op, via, &servers[count..])?;
         }
         self.check_service(&groups)?;
         if is_complete && count == 1 && self.operators.is_removing(first) {
@@ -78,47 +77,74 @@ impl Director {
         Ok(())
     }
 
+    /// Begins an operation while only these servers are running. It must be refused if it would stop the cluster.
+    fn operate_during_outage(&mut self, group: usize, op: AdminOp, via: Via, running: &[usize]) -> Step {
+        let (servers, refusals) = (self.wanted().len(), self.operators.refusals);
+        match self.begin_operation(group, op, via, Duration::ZERO) {
+            Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
+            begun => begun?,
+        }
+        let takes_majority = matches!(op, AdminOp::Remove(_))
+            && running.iter().any(|at| self.operators.is_removing(*at))
+            && 2 * (running.len() - 1) < servers;
+        if takes_majority
+            && !self.run_until(REFUSAL_MAX, |director| director.operators.refusals > refusals)?
+        {
+            let message =
+                format!("{op} is not refused, although only {} of {servers} servers run", running.len());
+            return Err(self.violate(0, "refusal of an unsafe removal", message));
+        }
+        self.run_until(OPERATION_WAIT, |director| director.operators.unfinished().is_none()).map(drop)
+    }
+
     /// Lets a new server vanish while it joins, and checks that nothing waits for it.
     pub(super) fn fail_join(&mut self, after: Duration, via: Via) -> Step {
         self.heal()?;
         require(self.wanted().len() >= 2, "one server is no majority of two")?;
-        let joiner = self.set_up_latest()?;
+        let joiner = self.set_up_joiner()?;
         // It needs some time to catch up over slow links.
         self.add_link_fault(joiner, LinkFault::Slow, Duration::from_secs(10));
         self.disturb();
         self.expect(|director| {
             director.hosts[joiner].status().is_none().then(|| "a new server has not started".to_owned())
         })?;
+        let node = self.hosts[joiner].status().map(|status| status.node);
         self.run_for(after)?;
         self.keep_down(joiner, PowerLoss::Whole);
         self.end_network_faults();
         self.context.count(Count::JoinsFailed);
         self.run_for(Duration::from_secs(1))?;
         self.check_service(&self.wanted_groups())?;
-        if let Ok(next) = self.set_up_latest() {
+        if let Ok(next) = self.set_up_joiner() {
             self.expect(|director| {
                 (!director.hosts[next].is_established).then(|| "the next server has not joined".to_owned())
             })?;
         }
-        self.begin_job(0, Goal::Remove(joiner), via, Duration::ZERO, false);
-        self.heal_without(joiner)
+        let is_voter = |director: &Self| {
+            director.statuses().any(|status| node.is_some_and(|node| status.voters.contains(&node)))
+        };
+        if is_voter(self) || self.random.per_mille(700) {
+            self.begin_job(0, Goal::Remove(joiner), via, Duration::ZERO, false);
+            self.expect(|director| director.operators.unfinished())?;
+        } else {
+            self.expect(|director| {
+                let is_listed = director
+                    .statuses()
+                    .any(|status| node.is_some_and(|node| status.addresses.contains_key(&node)));
+                is_listed.then(|| "the join of the server that vanished has not timed out".to_owned())
+            })?;
+            self.retire(joiner);
+        }
+        self.network.is_unreliable = true;
+        Ok(())
     }
 
     /// Starts a new server with `join`, and with the same program as the others.
-    fn set_up_latest(&mut self) -> Step<usize> {
+    fn set_up_joiner(&mut self) -> Step<usize> {
         let is_latest = self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
         let at = self.set_up(Bootstrap::Join(self.contact_addresses()))?;
         self.hosts[at].options.is_latest = is_latest;
         Ok(at)
-    }
-
-    /// Waits until a server that is down was removed.
-    fn heal_without(&mut self, at: usize) -> Step {
-        self.expect(|director| {
-            director.hosts[at].is_wanted.then(|| "the server that vanished cannot be removed".to_owned())
-        })?;
-        self.network.is_unreliable = true;
-        Ok(())
     }
 
     fn keep_down(&mut self, at: usize, power: PowerLoss) {
