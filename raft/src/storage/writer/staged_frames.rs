@@ -77,7 +77,8 @@ impl StagedFrames {
 
     /// Returns whether frames of this group are staged.
     pub(crate) fn has(&self, group: GroupId) -> bool {
-        self.frames.iter().any(|frame| frame.group == group)
+        // A frame of the garbage collection names the main group, but changes nothing in it.
+        self.frames.iter().any(|frame| frame.group == group && !matches!(frame.purpose, FramePurpose::Gc(_)))
     }
 
     /// Returns the term of the group's entry at `index`, if it is staged and no later frame replaces it.
