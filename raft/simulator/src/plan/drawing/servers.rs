@@ -376,7 +376,7 @@ impl Drawing<'_> {
             vec![AdminOp::Add; usize::try_from(3_u64.saturating_sub(self.plan.voters)).unwrap_or(0)];
         let (other, any) = (self.target(), self.server_op());
         let changes =
-            [AdminOp::Add, AdminOp::Replace(other), AdminOp::Remove(other), AdminOp::MoveReplica(other)];
+            [AdminOp::Add, AdminOp::Replace(other), AdminOp::Remove(other), AdminOp::MoveReplica(target)];
         if self.random.per_mille(400) {
             before.push(self.pick(&changes));
         }
