@@ -81,7 +81,7 @@ fn admin_replaces_every_server_of_a_cluster() {
     let unknown = admin.remove("10.0.0.9:7000").wait(PATIENCE).unwrap_err().to_string();
     assert!(unknown.contains("its servers are n3 at") && unknown.contains(&addresses[3]), "{unknown}");
     let unknown = admin.remove("n9").wait(PATIENCE).unwrap_err().to_string();
-    assert_eq!(unknown, "n9 does not belong to the cluster");
+    assert!(unknown.starts_with("no server n9 belongs to the cluster; its servers are n3 at"), "{unknown}");
 }
 
 #[test]

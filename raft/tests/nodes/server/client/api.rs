@@ -31,7 +31,7 @@ impl Fixture {
         client([self.addresses[3].clone()])
     }
 
-    fn run_suite(mut self, group: &Group<Words>) {
+    fn run_suite(&mut self, group: &Group<Words>) {
         writes_take_effect_once(group);
         reads_see_the_writes_before_them(group);
         each_consistency_keeps_its_promise(group);
@@ -136,35 +136,35 @@ fn every_method_outlives_a_server(group: &Group<Words>) {
 
 #[test]
 fn on_a_server_for_the_main_group() {
-    let fixture = Fixture::start();
+    let mut fixture = Fixture::start();
     let group = Group::clone(&fixture.servers[1]);
     fixture.run_suite(&group);
 }
 
 #[test]
 fn on_a_server_for_a_named_group() {
-    let fixture = Fixture::start();
+    let mut fixture = Fixture::start();
     let group = fixture.named[1].clone();
     fixture.run_suite(&group);
 }
 
 #[test]
 fn on_a_server_without_a_replica_of_the_group() {
-    let fixture = Fixture::start();
+    let mut fixture = Fixture::start();
     let group = fixture.named[0].clone();
     fixture.run_suite(&group);
 }
 
 #[test]
 fn in_a_client_for_the_main_group() {
-    let fixture = Fixture::start();
+    let mut fixture = Fixture::start();
     let client = fixture.client();
     fixture.run_suite(&client);
 }
 
 #[test]
 fn in_a_client_for_a_named_group() {
-    let fixture = Fixture::start();
+    let mut fixture = Fixture::start();
     let client = fixture.client();
     fixture.run_suite(&client.group("named"));
     assert_eq!(
