@@ -102,8 +102,7 @@ impl GroupService {
             return Ok(());
         }
         Err(format!(
-            "the answer has {size} bytes, and messages have {max_bytes} at most: ask for less (`Replicated::query`), or raise \
-             max_message_bytes of the servers and of this program"
+            "the answer has {size} bytes, and messages have {max_bytes} at most: ask for less (`Replicated::query`)"
         ))
     }
 }

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
+mod bootstrap;
 mod cluster;
 mod files;
 mod network;

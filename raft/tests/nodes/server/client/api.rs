@@ -7,6 +7,9 @@ use crate::executor::block_on;
 
 const SHORT: Duration = Duration::from_millis(200);
 
+/// The maximum size of an entry.
+const ENTRY_BYTES: usize = 10_000;
+
 /// Four servers. The group `named` has no replica on the first.
 struct Fixture {
     servers: Vec<Server<Words>>,
@@ -18,7 +21,12 @@ struct Fixture {
 impl Fixture {
     fn start() -> Self {
         let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
-        let servers = Vec::from(cluster(data.path(), &addresses));
+        let builders = addresses.each_ref().map(|address| {
+            server(data.path(), address)
+                .cluster(&addresses)
+                .configure(|config| config.raft.max_entry_bytes = ENTRY_BYTES)
+        });
+        let servers = Vec::from(start(builders).map(|server| server.unwrap().with_timeout(PATIENCE)));
         let start = |server: &Server<Words>| {
             let builder = server.group("named").on(&addresses[1..]).timeout(PATIENCE);
             builder.start(Words::default()).unwrap().with_timeout(PATIENCE)
@@ -114,10 +122,14 @@ fn a_wait_ends_when_the_state_changes(group: &Group<Words>) {
 fn errors_say_that_nothing_happened(group: &Group<Words>) {
     assert_eq!(group.query(add("error")), Err(CallError::NotReadOnly));
     assert_eq!(group.watch(add("error"), &0), Err(CallError::NotReadOnly));
-    let error = group.call(add(&"x".repeat(20 << 20))).unwrap_err();
-    let is_too_large = |reason| matches!(reason, RefusalReason::TooLarge { .. });
-    assert!(matches!(&error, CallError::NotAccepted(refusal) if is_too_large(refusal.reason)), "{error}");
-    assert!(!error.may_have_taken_effect());
+    // If the handle has left a slow server meanwhile, it cannot know that this server has refused the command too.
+    wait_until("the command is refused", || {
+        let error = group.call(add(&"x".repeat(ENTRY_BYTES))).unwrap_err();
+        let is_too_large = |reason| matches!(reason, RefusalReason::TooLarge { .. });
+        let is_refused = matches!(&error, CallError::NotAccepted(refusal) if is_too_large(refusal.reason));
+        assert_ne!(is_refused, error.may_have_taken_effect(), "{error}");
+        is_refused
+    });
     assert_eq!(group.query(count("error")), Ok(0));
 }
 
