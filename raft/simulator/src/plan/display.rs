@@ -48,12 +48,8 @@ impl fmt::Display for Action {
             Self::SlowMachine { target, batch, lasts } => {
                 write!(f, "state machine of {target} slow ({batch:?} a batch), for {lasts:?}")
             }
-            Self::FailSync { target, down } => {
-                write!(f, "{target} fails to sync, back after {down:?}")
-            }
-            Self::FlipBit { target, down, .. } => {
-                write!(f, "a bit of {target}'s log flips, back after {down:?}")
-            }
+            Self::FailSync { target, down } => write!(f, "{target} fails to sync, back after {down:?}"),
+            Self::FlipBit { target, down, .. } => write!(f, "bit flip on {target}, back after {down:?}"),
             Self::ClockRate { target, rate, lasts } => {
                 write!(f, "clock of {target} {rate:+} millionths faster, for {lasts:?}")
             }

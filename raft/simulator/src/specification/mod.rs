@@ -26,10 +26,9 @@
 //! 8. **Refused votes teach the commit index.** Without that, two servers that need each other's votes could wait for ever.
 //! 9. **The leader's own copy counts when it is durable** (thesis §10.2.1). The text has the leader acknowledge its own entries at once.
 //! 10. **An acknowledgement can be taken back** by a follower that has lost its disk. The leader asks it first, because a rejection may be late.
-//! 11. **A change of membership is in effect when it is applied**, as in etcd, and there are joint configurations,
-//! which its text leaves out. 12. **The answer to a read tells the commit index**, as a heartbeat does. The text has no
-//! reads. 13. **A change names the configuration that it changes**, for servers that do not know the initial one. In
-//! the text, all servers know it.
+//! 11. **A change of membership is in effect when it is applied**, as in etcd, and there are joint configurations, which its text leaves out.
+//! 12. **The answer to a read tells the commit index**, as a heartbeat does. The text has no reads.
+//! 13. **A change names the configuration that it changes**, for servers that do not know the initial one. In the text, all servers know it.
 
 mod log;
 mod membership;

@@ -38,7 +38,7 @@ use crate::{
 pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, unauthenticated: OpenSocket) {
     match accept(shared, socket) {
         Ok(Some((caller, reading, writing))) => {
-            serve(shared, caller, socket, unauthenticated, reading, writing)
+            serve(shared, caller, socket, unauthenticated, reading, writing);
         }
         Ok(None) => unauthenticated.release(),
         Err(error) => refuse(shared, socket, &error),
