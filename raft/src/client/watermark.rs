@@ -32,7 +32,7 @@ impl ReadWatermark {
     /// Begins a read from the cluster of this generation.
     pub(super) fn begin(&self, consistency: Consistency, generation: u64) -> OpenRead {
         let before = *self.0.lock();
-        // A successor has a new log, which may never reach the indexes that the client has seen in the old one.
+        // A restored cluster has a new log, which may never reach the indexes that the client has seen in the old one.
         let is_indexed = before.covered == before.unindexed && before.generation == generation;
         let consistency = match consistency {
             Consistency::Sequential if is_indexed => Consistency::AtLeast(LogIndex(before.index)),

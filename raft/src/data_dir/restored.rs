@@ -1,14 +1,14 @@
-//! Creates a restored cluster, the **successor**, which continues with the state of an earlier cluster, its **predecessor**. This is
+//! Creates a **restored cluster**, which continues with the state of an earlier cluster, its **predecessor**. This is
 //! used to restore a backup, and to recover a cluster that has lost its majority.
 //!
-//! A successor begins with one server, and the others join it with empty directories. This module creates the directory
-//! of that first server, without running it. Each group begins with a snapshot, which entries may follow, and has one
-//! replica. The last entries of each group are commands that turn the replicated state of the predecessor into that of
-//! the successor ([`Supersede`]).
+//! A restored cluster begins with one server, and the others join it with empty directories. This module creates the
+//! directory of that first server, without running it. Each group begins with a snapshot, which entries may follow, and
+//! has one replica. The last entries are commands that turn the replicated state of the predecessor into that of the
+//! restored cluster ([`Supersede`]).
 //!
-//! **The two clusters never mix.** The successor has a new id. Its first server has a node id that no server of the
-//! predecessor ever had, so that neither servers nor replicas can be mistaken for earlier ones. The successor stores
-//! the ids of its predecessors. If one of their servers connects, it is told why it is refused.
+//! **The two clusters never mix.** The restored cluster has a new id. Its first server has a node id that no server of
+//! the predecessor ever had, so that neither servers nor replicas can be mistaken for earlier ones. It stores the ids
+//! of its predecessors. If one of their servers connects, that server is told why it is refused.
 //!
 //! **No id is used twice.** The predecessor may have created groups in entries that are lost, and clients may still use
 //! them. So the ids of new groups begin after a large gap, and so do the epochs of fencing tokens.
@@ -36,7 +36,7 @@ use crate::{
     util::atomic_file,
 };
 
-/// The reasons why a successor cluster cannot be created.
+/// The reasons why a restored cluster cannot be created.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoredClusterError {
@@ -61,7 +61,7 @@ pub enum RestoredClusterError {
 
 quorate_consensus::debug_as_display!(RestoredClusterError);
 
-/// The directory of a successor's first server, while it is being created.
+/// The directory of a restored cluster's first server, while it is being created.
 pub(crate) struct RestoredCluster {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
@@ -79,7 +79,7 @@ struct NewReplica {
 }
 
 impl RestoredCluster {
-    /// Begins to create a successor in the directory `path`, which must be empty or must not exist.
+    /// Begins to create a restored cluster in the directory `path`, which must be empty or must not exist.
     pub(crate) fn begin(
         files: Arc<dyn FileSystem>,
         path: &Path,

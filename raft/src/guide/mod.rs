@@ -20,7 +20,7 @@
 //! | [`from_raft_rs`] | The counterpart of every call of raft-rs, and how to migrate a running cluster |
 //! | [`faq`] | Questions that users of Raft libraries ask |
 //!
-//! The guide is about [`Server`](crate::Server) and [`Client`](crate::server::Client). Most programs need nothing else.
+//! The guide is about [`Server`](crate::Server) and [`Client`](crate::Client). Most programs need nothing else.
 //! The [crate's front page](crate) lists the layers below them.
 
 pub mod getting_started {

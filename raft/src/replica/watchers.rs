@@ -25,7 +25,7 @@ const READERS_MAX: usize = 10_000;
 /// The minimum number of new readers after which those that have stopped waiting are removed.
 const SWEEP_AFTER: usize = 64;
 
-/// The readers that wait until a replica's state watchers. If the replica ends, they are notified too.
+/// The readers that wait until a replica's state changes. If the replica ends, they are notified too.
 pub(crate) struct Watchers {
     /// Each reader is told how much longer than usual it must wait before its next check.
     readers: Mutex<Readers>,
@@ -97,7 +97,7 @@ mod tests {
         assert!(told > READERS_MAX / 2, "{told}");
     }
 
-    /// For example, clients repeat their request every two seconds while nothing watchers.
+    /// For example, clients repeat their request every two seconds while nothing changes.
     #[test]
     fn readers_who_have_gone_take_little_memory() {
         let watchers = Watchers::new();

@@ -41,18 +41,18 @@ pub enum CallError {
     /// The command was refused, and will never take effect. Or the read was refused.
     #[error(transparent)]
     NotAccepted(#[from] Refusal),
-    /// A [`Client`](crate::server::Client) could not reach any server that accepts the request, so nothing was done.
+    /// A [`Client`](crate::Client) could not reach any server that accepts the request, so nothing was done.
     /// The text says what is wrong with each server.
     #[error(
         "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers are running"
     )]
     Unreachable(Arc<str>),
     /// It is unknown whether the command has taken effect. To be able to try again without applying a command twice,
-    /// use [`Server::call_once`](crate::Server::call_once) or [sessions](crate::sessions).
+    /// use [`Group::call_once`](crate::Group::call_once) or [sessions](crate::sessions).
     #[error("it is unknown whether the command has taken effect: {0}")]
     Unknown(UnknownReason),
     /// The timeout has passed without a result. The command may have taken effect, or may still do so. To be able to
-    /// try again without applying a command twice, use [`Server::call_once`](crate::Server::call_once) or
+    /// try again without applying a command twice, use [`Group::call_once`](crate::Group::call_once) or
     /// [sessions](crate::sessions).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
@@ -76,7 +76,7 @@ pub enum CallError {
         "the command made the servers panic, and was skipped by an operator's decision: do not send it again"
     )]
     Skipped,
-    /// The key of [`Server::call_once`](crate::Server::call_once) cannot be used. The command was not applied.
+    /// The key of [`Group::call_once`](crate::Group::call_once) cannot be used. The command was not applied.
     #[error(transparent)]
     Key(SessionError),
     /// The servers do not know the command, or their reply has another type than this program expects. The command may

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::state_machine::{ApplyError, StateError, StateMachine};
 
-/// The state of a [`Server`](crate::Server), a [`Group`](crate::server::Group) or a [`Client`](crate::server::Client):
+/// The state of a [`Server`](crate::Server), a [`Group`](crate::Group) or a [`Client`](crate::Client):
 /// a [`Replicated`] type, or [`OnDisk`](super::OnDisk).
 ///
 /// Do not implement this trait yourself. Every type that implements [`Replicated`] implements it too.

@@ -79,7 +79,7 @@ impl RemoteAdmin {
             if let (Ok(report), Some(expected)) = (&server.report, self.pool.pin().id())
                 && report.cluster != expected
             {
-                // It belongs to a predecessor, and has responded before a server of the successor did.
+                // It belongs to a predecessor, and has responded before a server of the restored cluster did.
                 server.report =
                     Err(HandshakeError::OtherCluster { expected, found: report.cluster }.to_string());
             }

@@ -2,8 +2,8 @@
 //!
 //! An address does not identify a cluster: its server may be emptied and started again, or the address may be given to
 //! another machine. So a client names its cluster in each handshake. A server accepts it only if it belongs to that
-//! cluster, or to a successor that was restored from it. In the second case, the client belongs to the successor from
-//! then on. It can never go back, because no cluster is a successor of its own successor.
+//! cluster, or to one that was restored from it. In the second case, the client belongs to the restored cluster from
+//! then on. It can never go back, because the old cluster was not restored from the new one.
 
 use std::{
     sync::{
@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct ClusterPin {
     /// `None` until the first contact with a member of a cluster.
     id: Mutex<Option<u64>>,
-    /// How often the client has followed a successor. It changes only while `id` is locked.
+    /// How often the client has followed a restored cluster. It changes only while `id` is locked.
     generation: AtomicU64,
     follows_successors: bool,
 }
@@ -36,8 +36,8 @@ impl ClusterPin {
         Arc::new(Self { id: Mutex::new(id), generation: AtomicU64::new(0), follows_successors: true })
     }
 
-    /// Returns the pin of a server that sends requests to other servers. It does not follow a successor, because its
-    /// own replicas stay in the old cluster, and its program would see a mixture of both. A server that has no
+    /// Returns the pin of a server that sends requests to other servers. It does not follow a restored cluster, because
+    /// its own replicas stay in the old cluster, and its program would see a mixture of both. A server that has no
     /// cluster yet talks to all servers.
     pub(crate) fn of_server(id: Option<u64>) -> Arc<Self> {
         Arc::new(Self { id: Mutex::new(id), generation: AtomicU64::new(0), follows_successors: false })
@@ -47,8 +47,8 @@ impl ClusterPin {
         *self.id.lock()
     }
 
-    /// Returns how often the client has followed a successor. Connections and log indexes of an earlier generation
-    /// belong to a predecessor, and must not be used any more.
+    /// Returns how often the client has followed a restored cluster. Connections and log indexes of an earlier
+    /// generation belong to a predecessor, and must not be used any more.
     pub(in crate::client) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }

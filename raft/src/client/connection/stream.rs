@@ -166,7 +166,7 @@ impl Stream {
         (Arc::new(Self { pin, generation, socket, writing, requests, writer, max_request_bytes }), reading)
     }
 
-    /// Returns whether the server belongs to a cluster whose successor the client has followed meanwhile.
+    /// Returns whether the server belongs to a cluster that the client has left for a restored one.
     pub(super) fn is_outdated(&self) -> bool {
         self.generation != self.pin.generation()
     }
@@ -178,7 +178,7 @@ impl Stream {
             return outgoing.refuse(RefusalReason::TooLarge { size, max });
         }
         if outgoing.generation.is_some_and(|generation| generation != self.generation) {
-            // The caller tries again with a request for the successor.
+            // The caller tries again with a request for the restored cluster.
             return outgoing.refuse(RefusalReason::NoLeader);
         }
         let mut requests = self.requests.lock();
@@ -247,7 +247,7 @@ impl Stream {
     /// Reads responses until the stream ends.
     pub(super) fn receive(&self, reading: Reading, max_response_bytes: usize) {
         let mut frames = FrameReader::new(reading, max_response_bytes);
-        // A caller that has seen the successor must not get a response of the predecessor afterwards.
+        // A caller that has seen the restored cluster must not get a response of the old one afterwards.
         while let Ok(frame) = frames.read_next()
             && !self.is_outdated()
         {

@@ -1,4 +1,4 @@
-//! Tests of the directory of a successor's first server.
+//! Tests of the directory of a restored cluster's first server.
 
 use super::*;
 use crate::{

@@ -18,8 +18,8 @@ use crate::consensus::Term;
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct FencingToken {
     /// The epoch, which is compared first. If a cluster is set up again, its terms begin at 1 again, so it needs a
-    /// greater epoch. A [`Server`](crate::Server) takes the epoch from the clock when a cluster is founded, and keeps
-    /// it in the replicated state ([`Server::begin_epoch`](crate::Server::begin_epoch)). For other nodes, it is the
+    /// greater epoch. A [`Server`](crate::Server) takes the epoch from the clock when a cluster is created, and keeps
+    /// it in the replicated state ([`Group::begin_epoch`](crate::Group::begin_epoch)). For other nodes, it is the
     /// greater one of [`Options::epoch`](crate::Options::epoch) and
     /// [`StateMachine::epoch`](crate::StateMachine::epoch).
     pub epoch: u64,

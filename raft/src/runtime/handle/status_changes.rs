@@ -6,8 +6,8 @@ use crate::runtime::{main_loop::mailbox::Shared, status::NodeStatus};
 
 /// An iterator over the status of a node, with a new item whenever something important has changed: the leader, the
 /// role of this node, the membership, which members are silent, whether the storage is full, and whether the node has
-/// stopped. [`Handle::status_changes`](crate::Handle::status_changes) and [`Server::watch`](crate::Server::watch)
-/// create one.
+/// stopped. [`Handle::status_changes`](crate::Handle::status_changes) and
+/// [`Server::status_changes`](crate::Server::status_changes) create one.
 ///
 /// The first call of [`next`](Iterator::next) returns the current status. Each further call blocks until there is a
 /// change. If there were several changes since the last call, it returns only the latest status. The last item contains

@@ -107,9 +107,9 @@ impl Host {
     ///
     /// A quiesced group needs no processor time. Instead, this server exchanges one signal with each other server in
     /// every `heartbeat`, for all groups together. A server is considered dead if nothing has arrived from it for an
-    /// `election_timeout`. Set both to the same times as the nodes': [`heartbeat_ticks`](Config::heartbeat_ticks) and
-    /// [`election_ticks`](Config::election_ticks). All servers must call this. Otherwise the groups that they share do
-    /// not quiesce.
+    /// `election_timeout`. Set both to the same times as the nodes':
+    /// [`heartbeat_ticks`](crate::Config::heartbeat_ticks) and [`election_ticks`](crate::Config::election_ticks). All
+    /// servers must call this. Otherwise the groups that they share do not quiesce.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.

@@ -82,7 +82,7 @@ pub enum RefusalReason {
     Stopped,
     /// This process runs no node itself, and could not connect to a server. Nothing was sent.
     Unreachable,
-    /// All servers that the client knows belong to another cluster, which is not a successor of the client's. Nothing
+    /// All servers that the client knows belong to another cluster, which was not restored from the client's. Nothing
     /// was sent to them.
     OtherCluster {
         /// The id of the client's cluster.
@@ -90,7 +90,7 @@ pub enum RefusalReason {
         /// The id of the servers' cluster.
         found: u64,
     },
-    /// The [group](crate::server::Group) was removed, together with its state.
+    /// The [group](crate::Group) was removed, together with its state.
     GroupRemoved,
     /// The command belongs to a newer version of the state, which the cluster does not use yet
     /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).

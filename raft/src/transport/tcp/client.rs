@@ -61,7 +61,7 @@ pub(crate) struct ServerConnection {
 /// Connects to the server at `address`, which may be a host name. The timeouts of `options` apply. Later reads and
 /// writes fail after `timeout`.
 ///
-/// If a cluster is `expected`, servers of other clusters refuse the connection, except those of its successors.
+/// If a cluster is `expected`, servers of other clusters refuse the connection, unless they were restored from it.
 pub(crate) fn connect_to_server(
     address: &str,
     options: &TcpOptions,

@@ -4,7 +4,7 @@
 //! Such a state machine stores metadata together with its state. The metadata says which entries of the log the state
 //! contains. When the log is compacted, the storage gets a **checkpoint marker** instead of a snapshot. The checkpoint
 //! marker records that the state machine had committed everything up to this entry. It also contains the data that the
-//! library keeps besides the user's state. So a [survey](crate::recovery) can read these without the user's program.
+//! library keeps besides the user's state. So a [recovery](crate::recovery) can read these without the user's program.
 //!
 //! The state machine always commits before the checkpoint marker is written. So even after a crash, the state is never
 //! behind the checkpoint marker. If it is, the data were lost or replaced by an older copy, and the node must not start
