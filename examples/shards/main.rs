@@ -18,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         server.group("one").and(["two", "three"]).start_all(|_| Slots::default())?;
     }
     let first = Client::<Slots>::connect(cluster.addresses());
-    let groups = [first.clone(), first.group("one"), first.group("two"), first.group("three")];
+    let groups = [(*first).clone(), first.group("one"), first.group("two"), first.group("three")];
     let ask = |group: usize, request| groups[group].call(request);
     let router = || Router { ask, patience: Duration::from_millis(20), groups: [0; SLOTS] };
     let connect = || {

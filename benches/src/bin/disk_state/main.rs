@@ -155,7 +155,7 @@ fn fill<R: State>(
     command: impl Fn() -> R::Command,
 ) -> Result<(), Failure> {
     let (begin, written) = (Instant::now(), bytes_written()?);
-    let mut under_way = VecDeque::<Pending<R>>::new();
+    let mut under_way = VecDeque::<Pending<R::Reply>>::new();
     for _ in 0..total / bytes as u64 {
         if under_way.len() == OUTSTANDING
             && let Some(mut first) = under_way.pop_front()
