@@ -208,6 +208,20 @@ fn groups_of_a_cluster_that_began_with_one_server_follow_when_others_come() {
         start_on(&new, "orders");
         servers.push(new);
     }
+    let members = || first.status().map_or(0, |status| status.core.membership.voters.incoming.nodes().len());
+    wait_until("the group is on all servers", || members() == 3);
+    servers.remove(0).stop().unwrap();
+    assert_eq!(start_on(&servers[0], "orders").call(add("a")).unwrap(), 2);
+}
+
+#[test]
+fn a_server_that_has_not_started_a_group_does_not_hold_up_the_one_that_comes_after_it() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let founder = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
+    let first = start_on(&founder, "orders");
+    assert_eq!(first.call(add("a")).unwrap(), 1);
+    let join = |at: usize| server(data.path(), &addresses[at]).join(&addresses[0]).start(Words::default());
+    let _second = join(1).unwrap();
     wait_until("the group waits for its second replica", || founder.groups()[0].is_moving);
     let third = join(2).unwrap();
     assert_eq!(start_on(&third, "orders").call(add("a")).unwrap(), 2);
