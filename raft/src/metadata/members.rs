@@ -170,7 +170,7 @@ impl MemberTable {
         // The server gets its address when it is started.
         let member = Member { address: String::new(), store, state: MemberState::Voter };
         self.members.insert(node, member);
-        self.next = self.next.max(node + 1);
+        self.next = self.next.max(node.saturating_add(1));
     }
 
     /// Returns the next free node id. No server ever had this id or a greater one.
@@ -198,7 +198,7 @@ impl MemberTable {
             }
         }
         let node = known.unwrap_or(self.next);
-        self.next = self.next.max(node + 1);
+        self.next = self.next.max(node.saturating_add(1));
         let new = Member { address: String::new(), store, state: MemberState::Joining };
         self.members.entry(node).or_insert(new).address = address;
         MemberReply::Registered { node }

@@ -272,10 +272,12 @@ impl PlacementTable {
     fn take(&mut self, group: GroupId) -> Option<Placement> {
         let placement = self.groups.remove(&group)?;
         self.names.remove(&placement.name);
-        self.unsettled.remove(&group);
+        let was_unsettled = self.unsettled.remove(&group);
+        debug_assert_ne!(was_unsettled, placement.is_settled, "the index of unsettled groups is wrong");
         for node in placement.replicas() {
             let server = server_of(node).0;
             let load = self.loads.remove(&server).unwrap_or_default();
+            debug_assert!(load > 0, "each replica is counted in the load of its server");
             if load > 1 {
                 self.loads.insert(server, load - 1);
             }
@@ -291,7 +293,8 @@ impl PlacementTable {
         for node in placement.replicas() {
             *self.loads.entry(server_of(node).0).or_default() += 1;
         }
-        self.groups.insert(group, placement);
+        let replaced = self.groups.insert(group, placement);
+        debug_assert!(replaced.is_none(), "a placement is taken out before it is changed");
     }
 }
 

@@ -169,7 +169,20 @@ impl Requests {
                 self.put(id, &response);
             }
         }
+        self.check();
         mem::take(&mut self.output)
+    }
+
+    /// In debug builds, checks the counters on which the limits of a connection depend.
+    fn check(&self) {
+        debug_assert_eq!(self.classes.iter().map(|(active, _)| active).sum::<usize>(), self.active.len());
+        debug_assert!(
+            Class::ALL.iter().zip(&self.classes).all(|(class, (active, _))| *active <= class.limit())
+        );
+        debug_assert_eq!(
+            self.is_empty(),
+            self.active.is_empty() && self.classes.iter().all(|(_, queue)| queue.is_empty())
+        );
     }
 
     /// Makes a queued request active, and returns its number.

@@ -165,6 +165,10 @@ impl Router {
             drop(state);
             return on_response(Outcome::refused(reason_of(&skipped), None));
         };
+        debug_assert!(
+            skipped.iter().all(|(tried, _)| *tried != connection.address),
+            "each server is tried once"
+        );
         let (number, now) = (state.next_number, Instant::now());
         state.next_number += 1;
         state.in_flight.insert(number, InFlight::new(&connection, &request, now, on_response));

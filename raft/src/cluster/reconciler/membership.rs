@@ -191,6 +191,11 @@ impl MembershipTask {
         voters: Vec<NodeId>,
         learners: Vec<NodeId>,
     ) -> Result<(), String> {
+        debug_assert!(!voters.is_empty() && !learners.iter().any(|learner| voters.contains(learner)));
+        debug_assert!(
+            voters.iter().all(|voter| status.membership.contains(*voter)),
+            "a voter is first a learner"
+        );
         let (node, group) = (&self.replica.node, self.replica.group);
         let promoted: Vec<_> =
             voters.iter().copied().filter(|new| !status.membership.voters.contains(*new)).collect();
