@@ -77,7 +77,8 @@ fn expand(tree: &str) -> Vec<String> {
 fn lines_and_imports(file: &Source) -> Vec<(usize, String)> {
     let (mut found, mut import) = (Vec::new(), String::new());
     for (number, line) in file.code() {
-        if import.is_empty() && !line.split_whitespace().take(2).any(|word| word == "use") {
+        let is_import = line.split_whitespace().find(|word| !word.starts_with("pub")) == Some("use");
+        if import.is_empty() && !is_import {
             found.push((number, line.to_owned()));
             continue;
         }

@@ -35,9 +35,6 @@ const LAYERS: [(&str, &str); 6] = [
     ("wire", "proto to_wire from_wire tests"),
 ];
 
-/// Modules that are being rebuilt. Neither their imports nor imports of them are checked.
-const EXEMPT: [&str; 2] = ["server", "readable"];
-
 /// The maximum number of source files and scripts side by side.
 const FILES_MAX: usize = 15;
 
@@ -140,9 +137,6 @@ fn a_module_imports_only_lower_layers() {
     for (file, module) in &modules {
         for import in paths_at(file, module, &["crate::", "super::"], true) {
             let import = resolve(import, &re_exports);
-            if [module, &import].iter().any(|path| path.first().is_some_and(|top| EXEMPT.contains(&&**top))) {
-                continue;
-            }
             let shared = module.iter().zip(&import).take_while(|(one, other)| one == other).count();
             let order = LAYERS.iter().find(|(parent, _)| item_path(parent) == module[..shared]);
             let layer = |path: &ItemPath| {
@@ -164,7 +158,7 @@ fn every_module_has_a_layer() {
         let order = LAYERS.iter().find(|(listed, _)| item_path(listed) == parent);
         let is_missing =
             order.is_some_and(|(_, order)| !order.split_whitespace().any(|listed| listed == name));
-        if is_missing && !EXEMPT.contains(&name.as_str()) {
+        if is_missing {
             offences.push(file.path);
         }
     }
@@ -200,8 +194,7 @@ fn no_folder_has_more_than_15_source_files() {
             counts.insert(scripts.join(topic.file_name()), files.count());
         }
     }
-    let is_exempt = |folder: &Path| EXEMPT.iter().any(|module| folder.ends_with(module));
-    let crowded = counts.iter().filter(|(folder, count)| **count > FILES_MAX && !is_exempt(folder));
+    let crowded = counts.iter().filter(|(_, count)| **count > FILES_MAX);
     let offences: Vec<_> = crowded.map(|(folder, count)| format!("{}: {count}", folder.display())).collect();
     expect_none(&offences, "merge files that are one mechanism, or group them in a folder");
 }

@@ -88,10 +88,10 @@
 //!
 //! # How to read the code
 //!
-//! [`RawNode`] is the public interface. `raft.rs` has the state of a node. `role.rs` has the data of each role, and is
+//! [`RawNode`] is the public interface. `raft/mod.rs` has the state of a node. `role.rs` has the data of each role, and is
 //! the only file in which the role, the term and the vote change. `step.rs` compares the terms of messages, and has the
 //! table of their handlers. Then there is one file for each part of the protocol, with requests and answers together,
-//! as described above. `log` tracks the positions in the log, with the help of `runs.rs`. `progress` is the leader's
+//! as described above. `log` tracks the positions in the log, with the help of `in_memory.rs`. `progress` is the leader's
 //! view of its followers. `quorum` computes majorities, for one or two sets of voters. `storage` is the interface to
 //! the disk. `invariants.rs` says what is always true, and debug builds check it after each call.
 //!

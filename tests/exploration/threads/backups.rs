@@ -1,11 +1,11 @@
-//! A client fetches a backup in pieces, while a thread of the server writes it. If that thread panics, or the server
+//! A client fetches a backup in chunks, while a thread of the server writes it. If that thread panics, or the server
 //! stops, neither of them waits forever.
 
 use std::{io::Write, sync::Arc, time::Duration};
 
 use loom::thread;
 
-use crate::{downloads::pieces::Download, explore};
+use crate::{downloads::chunks::Download, explore};
 
 /// Explores a client that fetches what `write` writes, byte by byte. Another thread does `meanwhile`. Checks how many
 /// bytes the client gets, and whether the download is complete.
@@ -16,17 +16,17 @@ fn fetch(
 ) {
     explore(3, move || {
         let download = Download::new();
-        let (writer, visitor) = (Arc::clone(&download), Arc::clone(&download));
+        let (writer, client) = (Arc::clone(&download), Arc::clone(&download));
         let writer = thread::spawn(move || writer.write(1, write));
-        let visitor = thread::spawn(move || {
+        let client = thread::spawn(move || {
             let (mut bytes, mut number) = (0, 1);
             loop {
-                if let Some(written) = visitor.ask(number) {
+                if let Some(written) = client.ask(number) {
                     written.wait(Duration::from_secs(1)).unwrap().applied();
                 }
-                match visitor.piece(number) {
-                    Ok(Some(piece)) if piece.is_last => return check(bytes + piece.bytes.len(), true),
-                    Ok(Some(piece)) => (bytes, number) = (bytes + piece.bytes.len(), number + 1),
+                match client.chunk(number) {
+                    Ok(Some(chunk)) if chunk.is_last => return check(bytes + chunk.bytes.len(), true),
+                    Ok(Some(chunk)) => (bytes, number) = (bytes + chunk.bytes.len(), number + 1),
                     Ok(None) => {}
                     Err(_) => return check(bytes, false),
                 }
@@ -34,7 +34,7 @@ fn fetch(
         });
         meanwhile(&download);
         writer.join().unwrap();
-        visitor.join().unwrap();
+        client.join().unwrap();
     });
 }
 
@@ -43,12 +43,12 @@ fn two_bytes(output: &mut dyn Write) -> Result<(), String> {
 }
 
 #[test]
-fn a_visitor_gets_all_pieces() {
+fn a_client_gets_all_chunks() {
     fetch(two_bytes, |_| {}, |bytes, is_complete| assert_eq!((bytes, is_complete), (2, true)));
 }
 
 #[test]
-fn a_visitor_learns_that_the_writing_thread_has_panicked() {
+fn a_client_learns_that_the_writing_thread_has_panicked() {
     let write = |output: &mut dyn Write| {
         two_bytes(output).unwrap();
         std::panic::resume_unwind(Box::new("the state cannot be written"))
@@ -57,7 +57,7 @@ fn a_visitor_learns_that_the_writing_thread_has_panicked() {
 }
 
 #[test]
-fn the_end_of_a_download_reaches_the_writing_thread_and_the_visitor() {
+fn the_end_of_a_download_reaches_the_writing_thread_and_the_client() {
     // The server stops, or it has heard nothing from the client for too long.
     for end in [Download::cancel, Download::expire] {
         fetch(two_bytes, end, |bytes, is_complete| assert!(bytes == 2 || !is_complete));

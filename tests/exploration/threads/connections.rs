@@ -27,15 +27,15 @@ impl Item for Message {
 }
 
 /// A connection. It accepts only some messages without blocking.
-struct Outlet {
-    disk_full: usize,
+struct PeerWriter {
+    capacity: usize,
     /// Messages that a thread has taken out of the queue, and that the connection has not accepted yet.
     begun: Vec<Message>,
 }
 
 struct Peer {
     queue: Queue<Message>,
-    outlet: Mutex<Option<Outlet>>,
+    writer: Mutex<Option<PeerWriter>>,
     /// The number of messages that were written, or whose loss was reported.
     settled: AtomicUsize,
     /// The number of messages that will be sent.
@@ -45,24 +45,24 @@ struct Peer {
 impl Peer {
     /// Creates a peer to which `expected` messages will be sent. At most `max_waiting` of them wait in the queue.
     fn new(expected: usize, max_waiting: usize) -> Arc<Self> {
-        let (queue, outlet) = (Queue::new(max_waiting, usize::MAX), Mutex::default());
-        Arc::new(Self { queue, outlet, settled: AtomicUsize::new(0), expected })
+        let (queue, writer) = (Queue::new(max_waiting, usize::MAX), Mutex::default());
+        Arc::new(Self { queue, writer, settled: AtomicUsize::new(0), expected })
     }
 
     /// Sends a message from the main loop of a group.
     fn send(&self) {
         let dropped = self.queue.push(Message);
         self.settle(dropped.len());
-        self.queue.send(&self.outlet, |outlet| {
-            if !outlet.begun.is_empty() {
+        self.queue.send(&self.writer, |writer| {
+            if !writer.begun.is_empty() {
                 return false;
             }
-            self.queue.take(&mut outlet.begun, 1);
-            let written = outlet.begun.len().min(outlet.disk_full);
-            outlet.disk_full -= written;
-            outlet.begun.truncate(outlet.begun.len() - written);
+            self.queue.take(&mut writer.begun, 1);
+            let written = writer.begun.len().min(writer.capacity);
+            writer.capacity -= written;
+            writer.begun.truncate(writer.begun.len() - written);
             self.settle(written);
-            outlet.begun.is_empty()
+            writer.begun.is_empty()
         });
     }
 
@@ -75,19 +75,19 @@ impl Peer {
         }
     }
 
-    /// Writes to one connection after another, like the peer's thread. Each of them accepts `disk_full` messages without
+    /// Writes to one connection after another, like the peer's thread. Each of them accepts `capacity` messages without
     /// blocking.
-    fn work(&self, disk_full: usize) {
+    fn work(&self, capacity: usize) {
         while !self.queue.is_closed() {
             self.queue.settle();
-            *self.outlet.lock() = Some(Outlet { disk_full, begun: Vec::new() });
+            *self.writer.lock() = Some(PeerWriter { capacity, begun: Vec::new() });
             while self.queue.wait(Deadline::after(Duration::ZERO)) == Woken::Messages {
-                if let Some(outlet) = &mut *self.outlet.lock() {
-                    self.queue.take(&mut outlet.begun, 1);
-                    self.settle(mem::take(&mut outlet.begun).len());
+                if let Some(writer) = &mut *self.writer.lock() {
+                    self.queue.take(&mut writer.begun, 1);
+                    self.settle(mem::take(&mut writer.begun).len());
                 }
             }
-            let lost = self.outlet.lock().take().map_or(0, |outlet| outlet.begun.len());
+            let lost = self.writer.lock().take().map_or(0, |writer| writer.begun.len());
             self.settle(lost + self.queue.clear().len());
         }
     }
@@ -99,12 +99,12 @@ struct Traffic {
     messages: usize,
     max_waiting: usize,
     /// The number of messages that each connection accepts without blocking.
-    disk_full: usize,
+    capacity: usize,
     /// Whether the first connection breaks.
     breaks: bool,
 }
 
-fn explore_traffic(Traffic { messages, max_waiting, disk_full, breaks }: Traffic) {
+fn explore_traffic(Traffic { messages, max_waiting, capacity, breaks }: Traffic) {
     explore(2, move || {
         let peer = Peer::new(2 * messages, max_waiting);
         let senders = [0; 2].map(|_| {
@@ -112,7 +112,7 @@ fn explore_traffic(Traffic { messages, max_waiting, disk_full, breaks }: Traffic
             thread::spawn(move || (0..messages).for_each(|_| peer.send()))
         });
         let own = Arc::clone(&peer);
-        let thread = thread::spawn(move || own.work(disk_full));
+        let thread = thread::spawn(move || own.work(capacity));
         if breaks {
             peer.queue.interrupt();
         }
@@ -124,16 +124,16 @@ fn explore_traffic(Traffic { messages, max_waiting, disk_full, breaks }: Traffic
 
 #[test]
 fn every_message_is_written_by_the_sender_or_by_the_peers_thread() {
-    explore_traffic(Traffic { messages: 1, max_waiting: 9, disk_full: 0, breaks: false });
-    explore_traffic(Traffic { messages: 2, max_waiting: 9, disk_full: 2, breaks: false });
+    explore_traffic(Traffic { messages: 1, max_waiting: 9, capacity: 0, breaks: false });
+    explore_traffic(Traffic { messages: 2, max_waiting: 9, capacity: 2, breaks: false });
 }
 
 #[test]
 fn what_a_full_queue_drops_is_reported_to_the_sender() {
-    explore_traffic(Traffic { messages: 2, max_waiting: 1, disk_full: 0, breaks: false });
+    explore_traffic(Traffic { messages: 2, max_waiting: 1, capacity: 0, breaks: false });
 }
 
 #[test]
 fn what_a_broken_connection_leaves_is_reported_or_sent_on_the_next_one() {
-    explore_traffic(Traffic { messages: 1, max_waiting: 9, disk_full: 1, breaks: true });
+    explore_traffic(Traffic { messages: 1, max_waiting: 9, capacity: 1, breaks: true });
 }

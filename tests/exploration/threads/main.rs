@@ -123,10 +123,10 @@ mod group {
     pub(crate) struct GroupId;
 }
 
-#[path = "../../../raft/src/server/downloads"]
+#[path = "../../../raft/src/rpc/downloads"]
 #[expect(dead_code, reason = "the rest of the library uses more of this file")]
 mod downloads {
-    pub(crate) mod pieces;
+    pub(crate) mod chunks;
 }
 
 #[path = "../../../raft/src/transport"]

@@ -126,7 +126,8 @@ impl Connection {
                 request(self.last_id, PROPOSE, &SessionCommand::Plain(command).encode())
             }
             Operation::Read => {
-                let mut query = request(self.last_id, QUERY, &encode(&Command::Get { key }).unwrap_or_default());
+                let mut query =
+                    request(self.last_id, QUERY, &encode(&Command::Get { key }).unwrap_or_default());
                 query.push(LINEARIZABLE);
                 query
             }

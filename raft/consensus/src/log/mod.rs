@@ -9,7 +9,7 @@
 //!
 //! `applied ≤ applying ≤ min(committed, durable)`, and `committed ≤ last`. A leader may commit entries that are not
 //! durable here, if they are durable on a quorum of other nodes. Recent entries stay in memory as shared
-//! [runs](in_memory), so that writing, sending and applying them copies nothing. [`writes`] tracks which of them are
+//! [runs](in_memory), so that writing, sending and applying them copies nothing. [`unstable`] tracks which of them are
 //! being written, and [`applying`] which of them the state machine has not applied yet. `Log::check` states what is true
 //! of these positions.
 

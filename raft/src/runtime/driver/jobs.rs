@@ -155,11 +155,11 @@ impl CommittedEntries {
 pub struct ApplyReport {
     /// The index of the last entry that the state machine contains, if it has changed.
     pub(crate) applied: Option<LogIndex>,
-    /// See [`StateMachine::epoch`].
+    /// See [`StateMachine::epoch`](crate::StateMachine::epoch).
     pub(crate) epoch: u64,
-    /// See [`StateMachine::next_deadline`]. Like the next field, it is set only together with `applied`.
+    /// See [`StateMachine::next_deadline`](crate::StateMachine::next_deadline). Like the next field, it is set only together with `applied`.
     pub(crate) next_deadline: Option<Duration>,
-    /// See [`StateMachine::key_usage`].
+    /// See [`StateMachine::key_usage`](crate::StateMachine::key_usage).
     pub(crate) key_usage: Option<KeyUsage>,
     pub(crate) entries: u64,
     pub(crate) batches: u64,

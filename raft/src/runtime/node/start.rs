@@ -139,7 +139,7 @@ fn stop_deadline(options: &Options) -> Duration {
 impl Host {
     /// Starts a node with the state that is in `storage`.
     ///
-    /// The transport must pass messages from peers to the node's [`Handle`](crate::Handle). Until it does, the node
+    /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node
     /// receives nothing.
     ///
     /// # Errors

@@ -13,7 +13,7 @@
 //!   ([`ApplyOn::AnyThread`](super::ApplyOn::AnyThread)). It then also runs the other loops to which these send
 //!   something.
 //!
-//! `hand_over.rs` ensures that no call is lost, `worker.rs` is the body of the threads, and `beat.rs` is the clock. If a turn takes longer than a tick, another
+//! `run_queue.rs` ensures that no call is lost, `worker.rs` is the body of the threads, and `ticker.rs` is the clock. If a turn takes longer than a tick, another
 //! thread replaces the worker that is stuck in it. So a slow state machine of one node does not delay the heartbeats of
 //! the others.
 

@@ -1,4 +1,4 @@
-//! Tests of the threads of a pool. `tests/exploration/threads/workers.rs` tries every order of their steps.
+//! Tests of the threads of a pool. `tests/exploration/threads/scheduler.rs` tries every order of their steps.
 
 use std::{
     sync::{

@@ -39,7 +39,7 @@ pub struct SnapshotTask {
     cancellation: Cancellation,
 }
 
-/// The result of a [`SnapshotTask`], for the [`Driver`](super::Driver).
+/// The result of a [`SnapshotTask`], for the [`Driver`].
 pub struct SnapshotMade {
     pub(crate) result: Result<Snapshot, String>,
     /// Whether the snapshot was not saved, but is to be sent to a follower.
