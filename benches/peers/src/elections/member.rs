@@ -34,7 +34,7 @@ pub(super) trait Member: Sized {
     fn receiver_of(message: &Self::Message) -> u64;
 
     /// Does what is to be done, and appends what is to be sent.
-    fn carry_out(&mut self, sent: &mut Vec<Self::Message>) -> Result<(), Failure>;
+    fn execute(&mut self, sent: &mut Vec<Self::Message>) -> Result<(), Failure>;
 
     /// Of which term it is the leader.
     fn leads(&self) -> Option<u64>;

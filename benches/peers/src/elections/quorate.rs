@@ -39,7 +39,7 @@ impl Member for Node {
         message.to.0
     }
 
-    fn carry_out(&mut self, sent: &mut Vec<Envelope>) -> Result<(), Failure> {
+    fn execute(&mut self, sent: &mut Vec<Envelope>) -> Result<(), Failure> {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready()?;
             sent.append(&mut ready.messages);

@@ -50,7 +50,7 @@ impl Member for Node {
     }
 
     /// In the order of `examples/single_mem_node` of raft-rs.
-    fn carry_out(&mut self, sent: &mut Vec<Message>) -> Result<(), Failure> {
+    fn execute(&mut self, sent: &mut Vec<Message>) -> Result<(), Failure> {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             sent.append(&mut ready.take_messages());

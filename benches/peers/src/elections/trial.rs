@@ -164,7 +164,7 @@ impl<M: Member> Trial<M> {
         Ok(())
     }
 
-    fn carry_out(&mut self, position: usize) -> Result<(), Failure> {
+    fn execute(&mut self, position: usize) -> Result<(), Failure> {
         let mut sent = Vec::new();
         if let Some(node) = &mut self.nodes[position] {
             node.execute(&mut sent)?;
