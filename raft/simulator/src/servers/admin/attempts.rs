@@ -11,7 +11,7 @@ use crate::{
     servers::{
         Director,
         api::{self, AdminRequest},
-        hosts::RESTART_AFTER,
+        hosts::{Directory, RESTART_AFTER},
         shared::group_name,
     },
 };
@@ -168,15 +168,12 @@ impl Director {
         let statuses: Vec<_> = self.statuses().collect();
         match job.goal {
             Goal::Remove(old) | Goal::Replace { old, .. } => {
-                let (own, address) = (self.hosts[old].status(), self.hosts[old].address());
-                let mut others = statuses
-                    .iter()
-                    .filter(|status| {
-                        status.is_voter() && own.as_ref().is_none_or(|own| own.node != status.node)
-                    })
-                    .peekable();
-                others.peek().is_some()
-                    && others.all(|status| !status.addresses.values().any(|listed| *listed == address))
+                let (Directory::Of(node) | Directory::Damaged(node)) = self.hosts[old].directory else {
+                    return false;
+                };
+                let mut others =
+                    statuses.iter().filter(|status| status.is_voter() && status.node != node).peekable();
+                others.peek().is_some() && others.all(|status| !status.addresses.contains_key(&node))
             }
             Goal::RemoveGroup(_) => true,
             _ => false,
