@@ -151,7 +151,7 @@ pub enum AdminOp {
     RemoveGroup,
     /// Moves the group's replica from this server to one that has none.
     MoveReplica(Target),
-    /// Distributes the leaders of the groups evenly.
+    /// Distributes the leaders of the groups evenly. Unless it is interrupted, all faults end first, and its effect is checked.
     BalanceLeaders,
     /// Sets how many keys the group remembers.
     SetKeyBudget,

@@ -98,10 +98,12 @@ impl Program {
         self.groups.lock().get(&group).cloned()
     }
 
-    /// Executes an operation, if necessary through the handle of this group.
-    pub(super) fn administer(&self, group: usize, request: &AdminRequest) -> Result<(), OperationError> {
+    /// Executes an operation, if necessary through the handle of this group. Returns whether replicas are still moving when
+    /// it is reported as done.
+    pub(super) fn administer(&self, group: usize, request: &AdminRequest) -> Result<bool, OperationError> {
         let result = self.server.administer(request).or_else(|| self.group(group)?.1.administer(request));
-        result.unwrap_or(Err(OperationError::Aborted))
+        result.unwrap_or(Err(OperationError::Aborted))?;
+        Ok(self.server.groups().iter().any(|group| group.is_moving))
     }
 
     fn all_groups(&self) -> BTreeMap<usize, (u64, Arc<dyn Handle>)> {

@@ -252,10 +252,13 @@ impl Drawing<'_> {
             }
             Kind::GroupOp => {
                 let op = self.group_op();
+                if op == AdminOp::BalanceLeaders {
+                    // The others take over the leadership of this server's groups.
+                    self.fault(at, target, MachineFault::Stop);
+                }
                 self.admin(at, op);
                 if op == AdminOp::RemoveGroup && self.random.per_mille(700) {
-                    let later = self.random.duration(at, self.plan.fault_phase);
-                    self.admin(later, AdminOp::CreateGroup);
+                    self.create_again();
                 }
             }
             Kind::Outage => self.outage(target, via),
@@ -347,6 +350,18 @@ impl Drawing<'_> {
             BalanceLeaders,
             SetKeyBudget,
         ])
+    }
+
+    /// Creates a group again that is removed now. Often a server misses the removal.
+    fn create_again(&mut self) {
+        let latest = if self.random.per_mille(500) { self.at } else { self.plan.fault_phase };
+        let (later, target) = (self.random.duration(self.at, latest), self.machine());
+        self.admin(later, AdminOp::CreateGroup);
+        if self.random.per_mille(600) {
+            let lasts = later.saturating_sub(self.at) + Duration::from_secs(1);
+            let partition = ServerAction::Machine { target, fault: MachineFault::Partition, lasts };
+            self.add(self.at.saturating_sub(Duration::from_millis(1)), partition);
+        }
     }
 
     fn damage(&mut self, at: Duration, target: Target) {

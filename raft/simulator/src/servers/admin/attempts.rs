@@ -116,7 +116,8 @@ impl Director {
                 self.contact_addresses()
             };
             let process = self.operators.machine.start_process("admin");
-            let task = process.spawn("operator", move || api::administer(&addresses, cluster, &request));
+            let task = process
+                .spawn("operator", move || api::administer(&addresses, cluster, &request).map(|()| false));
             Attempt { task, process, host: None, began, backup }
         };
         let job = &mut self.operators.jobs[number];
@@ -133,10 +134,19 @@ impl Director {
         if host.is_none() {
             process.kill();
         }
-        let text = result.as_ref().map_or_else(ToString::to_string, |()| "done".to_owned());
+        let text = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
         self.context.note(format!("{:?}: {text}", job.goal));
         let is_refused = matches!(result, Err(OperationError::Refused(_)));
         self.operators.refusals += u64::from(is_refused);
+        let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= self.last_action);
+        if result == Ok(true) && is_undisturbed && matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. })
+        {
+            self.violate(
+                job.group,
+                EFFECT,
+                format!("{:?} is reported as done while replicas are moving", job.goal),
+            );
+        }
         if result.is_ok() || (is_refused && self.was_done_before(&job)) {
             if let Some((path, histories)) = backup {
                 self.keep_backup(&process.machine(), &path, histories);
@@ -151,9 +161,7 @@ impl Director {
             }
             Goal::Add(_) | Goal::Replace { .. } | Goal::Remove(_) | Goal::RemoveGroup(_) => {}
             // These are possible in every healthy cluster.
-            Goal::Backup | Goal::Inspect | Goal::BalanceLeaders
-                if job.undisturbed_since.is_some_and(|since| since >= self.last_action) =>
-            {
+            Goal::Backup | Goal::Inspect | Goal::BalanceLeaders if is_undisturbed => {
                 self.violate(0, EFFECT, format!("{:?} fails although nothing else does: {text}", job.goal));
             }
             Goal::Backup if job.attempts < ATTEMPTS_MAX => {}

@@ -72,7 +72,8 @@ struct Job {
 }
 
 struct Attempt {
-    task: Task<Result<(), OperationError>>,
+    /// Returns whether replicas are known to be moving when the operation is done.
+    task: Task<Result<bool, OperationError>>,
     process: Process,
     /// The host of the server that runs it, unless an `Admin` does.
     host: Option<usize>,
@@ -132,11 +133,22 @@ impl Director {
         if !self.was_settled && !matches!(op, AdminOp::Join | AdminOp::CreateGroup) {
             self.await_settled()?;
         }
+        // The effect of this operation can only be checked if nothing else happens until it is visible.
+        let is_checked = op == AdminOp::BalanceLeaders
+            && interrupt.is_zero()
+            && self.hosts.iter().all(|host| host.start_at.is_some());
+        if is_checked {
+            self.heal()?;
+        }
         let is_undisturbed = self.context.lock().settled_since.is_some() && self.is_without_faults();
         let goal = self.prepare(group, op)?;
         self.disturb();
         if let Some(goal) = goal {
             self.begin_job(group, goal, via, interrupt, is_undisturbed);
+        }
+        if is_checked {
+            self.expect(|director| director.operators.unfinished())?;
+            self.run_until(Duration::from_secs(2), |director| director.operators.expectation.is_none())?;
         }
         Ok(())
     }
