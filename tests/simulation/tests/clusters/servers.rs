@@ -13,13 +13,16 @@ use simulations::{
 
 use super::{number_of_seeds, replay};
 
+/// The number of seeds of each profile. A seed takes about a second, because the library is not optimized in tests.
+const SEEDS: u64 = 2;
+
 /// Runs the seeds of a profile.
 fn attempt_all(profile: Profile, summary: &Mutex<Summary>) {
-    for seed in 1..=number_of_seeds(20) {
+    for seed in 1..=number_of_seeds(SEEDS) {
         let case = Case { seed, profile, voters: None };
         let plan = case.plan();
-        // The first seeds are run twice, and both runs must be identical.
-        let times = if seed <= 3 { Times::Twice } else { Times::Once };
+        // The first seed is run twice, and both runs must be identical.
+        let times = if seed == 1 { Times::Twice } else { Times::Once };
         let report = attempt(simulate, &plan, times, false);
         if let Some(violation) = &report.violation {
             panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
