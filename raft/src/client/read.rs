@@ -5,7 +5,6 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::Arc,
     task::{Context, Poll, Waker},
-    thread,
     time::Duration,
 };
 
@@ -17,7 +16,7 @@ use super::{
     route::{Destination, GroupRoute, cluster_refusal},
 };
 use crate::{
-    env::{self, sync::Mutex},
+    env::{self, sync::Mutex, thread},
     protocol::{GroupRequest, Read, ReadResult, Response},
     replica::Replica,
     runtime::{Completion, Consistency, Outcome, Refusal, RefusalReason},

@@ -62,6 +62,9 @@ pub(crate) enum MemberChange {
     Forget(u64),
     /// Like `Dismiss`, but has no effect if the node has become a voter meanwhile.
     CancelJoin(u64),
+    /// Like `Dismiss`, but only if these are still the voters. They were checked to be able to continue without the node,
+    /// and another removal may have been committed since.
+    DismissAmong { node: u64, voters: BTreeSet<u64> },
 }
 
 /// The result of a [`MemberChange`].
@@ -79,6 +82,8 @@ pub(crate) enum MemberReply {
     NotListed,
     /// The server cannot be removed, because it is the last member.
     LastMember,
+    /// The voters are not the expected ones.
+    VotersChanged,
 }
 
 impl MemberTable {
@@ -148,7 +153,10 @@ impl MemberTable {
                 Some(_) => MemberReply::Done,
                 None => MemberReply::NotListed,
             },
-            MemberChange::Dismiss(node) => self.dismiss(node),
+            MemberChange::DismissAmong { voters, .. } if voters != self.voters() => {
+                MemberReply::VotersChanged
+            }
+            MemberChange::Dismiss(node) | MemberChange::DismissAmong { node, .. } => self.dismiss(node),
             MemberChange::Forget(node) => {
                 if let Some(member) = self.members.remove(&node) {
                     self.removed.insert(member.store, node);

@@ -127,7 +127,13 @@ pub(crate) enum Response {
     Versions(Vec<VersionSupport>),
     Skip(SkipVote),
     Spare(SpareVote),
+    /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
+    /// connection on which it has been asked for [routing](GroupRequest::Routing).
+    Members(Vec<String>),
 }
+
+/// The id of a response that belongs to no request.
+pub(crate) const NOTICE_ID: u64 = u64::MAX;
 
 /// The number of bytes of the id with which each request and its response begin. The client chooses the ids, and the
 /// server may respond in any order.

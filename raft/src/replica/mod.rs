@@ -12,7 +12,6 @@ use std::{
     any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, OnceLock},
-    thread,
     time::Duration,
 };
 
@@ -29,7 +28,7 @@ use self::{machine::ReplicaQuery, state_type::StateType, watchers::Watchers};
 use crate::{
     consensus::{NodeId, RoleKind},
     data_dir::Versions,
-    env::sync::Mutex,
+    env::{sync::Mutex, thread},
     group::GroupId,
     protocol::{Read, ReadResult, Reply},
     runtime::{Completion, Consistency, Handle, Outcome, RefusalReason, Ticket},

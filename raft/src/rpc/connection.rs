@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use super::requests::{Requests, Service, Serving};
 use crate::{
     env::{Instant, net::Event},
-    protocol::{self, Response},
+    protocol::{self, GroupRequest, NOTICE_ID, Request, Response},
     transport::tcp::{
         ClientConnection, Codec, Socket,
         frame::{self, FrameError, Kind},
@@ -68,6 +68,8 @@ pub(super) struct Connection {
     waited_ticks: u32,
     /// Whether a pong must be sent.
     is_pong_due: bool,
+    /// Whether the client has asked for the addresses of the servers.
+    follows_members: bool,
 }
 
 /// When a connection continues.
@@ -101,6 +103,7 @@ impl Connection {
             has_received: false,
             waited_ticks: 0,
             is_pong_due: false,
+            follows_members: false,
         }
     }
 
@@ -132,6 +135,16 @@ impl Connection {
             self.is_pong_due = self.waited_ticks > quiet_ticks && self.output.is_empty();
         }
         self.requests.wake_reads() || self.is_pong_due || !self.output.is_empty()
+    }
+
+    /// Tells the client that the addresses of the servers have changed, if it has asked for them before. Otherwise an idle
+    /// client would lose the cluster with the last server that it knows. Returns whether the connection must
+    /// [run](Self::run).
+    pub(super) fn announce(&mut self, members: &[String]) -> bool {
+        if self.follows_members {
+            self.requests.add(NOTICE_ID, 0, Serving::Ready(Response::Members(members.to_vec())));
+        }
+        self.follows_members
     }
 
     /// Returns why the connection must be closed, if the client has not done anything for too long.
@@ -188,6 +201,8 @@ impl Connection {
         {
             let request = protocol::decode(body).filter(|_| kind == Kind::Request);
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
+            self.follows_members |=
+                matches!(request, Some(Request::Group { request: GroupRequest::Routing, .. }));
             let serving =
                 request.map_or(Serving::Ready(Response::NotUnderstood), |request| service.serve(request));
             self.requests.add(id, length, serving);

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, io,
+    fmt, io, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
@@ -41,6 +41,8 @@ pub(super) struct IoThread {
     /// connection.
     next_number: usize,
     service: Arc<dyn Service>,
+    /// The addresses of the servers at the last tick.
+    members: Vec<String>,
     max_connections: usize,
     max_bytes: usize,
     opened: Instant,
@@ -89,6 +91,7 @@ impl IoThread {
             queue,
             connections,
             next_number,
+            members: service.members(),
             service,
             max_connections,
             max_bytes,
@@ -163,7 +166,7 @@ impl IoThread {
 
     /// Takes over new clients. Returns `false` if the thread must end.
     fn take_accepted(&mut self, ready: &mut Vec<usize>) -> bool {
-        let Some(accepted) = self.queue.accepted.lock().as_mut().map(std::mem::take) else { return false };
+        let Some(accepted) = self.queue.accepted.lock().as_mut().map(mem::take) else { return false };
         for client in accepted {
             if self.connections.len() >= self.max_connections && !self.close_most_idle() {
                 self.warn_of_lost_client(
@@ -246,9 +249,11 @@ impl IoThread {
 
     /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
     fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
-        let logger = &self.logger;
+        let have_changed = mem::replace(&mut self.members, self.service.members()) != self.members;
+        let (logger, members) = (&self.logger, &self.members);
         self.connections.retain(|number, connection| {
-            if connection.tick() {
+            let has_news = have_changed && connection.announce(members);
+            if connection.tick() || has_news {
                 ready.push(*number);
             }
             let reason = connection.overdue(now);

@@ -34,6 +34,11 @@ pub(crate) trait Service: Send + Sync {
     fn knows_predecessors(&self) -> bool {
         true
     }
+
+    /// Returns the addresses of the cluster's servers.
+    fn members(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// The service of a server that is starting.

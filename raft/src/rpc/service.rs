@@ -37,6 +37,10 @@ impl Service for RpcService {
         self.cluster.context.metadata.is_current()
     }
 
+    fn members(&self) -> Vec<String> {
+        self.cluster.context.metadata.latest_addresses().into_values().collect()
+    }
+
     fn serve(&self, request: Request) -> Serving {
         let (cluster, shared) = (&self.cluster, || Arc::clone(&self.cluster));
         Serving::Ready(match request {

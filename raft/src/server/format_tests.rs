@@ -117,6 +117,7 @@ fn replies() -> Vec<Reply> {
         MemberReply::WasRemoved { node: 4 },
         MemberReply::NotListed,
         MemberReply::LastMember,
+        MemberReply::VotersChanged,
     ];
     let of_groups = [
         GroupReply::Done,
@@ -204,6 +205,7 @@ fn responses() -> Vec<Response> {
         Response::Bootstrap { state: BootstrapState::Joining { store: 1004 }, clock_ms: CLOCK_MS },
         Response::Admitted(admission()),
         Response::Removed,
+        Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
         Response::Spare(SpareVote { spared: vec![GROUP], held: Some(vec![GROUP, GroupId::MAIN]) }),
     ];
@@ -251,6 +253,7 @@ fn system_commands() -> Vec<SystemCommand> {
     ];
     commands.extend(of_members.map(SystemCommand::Members));
     commands.extend(of_groups.map(SystemCommand::Groups));
+    commands.push(SystemCommand::Members(MemberChange::DismissAmong { node: 2, voters: [1, 2].into() }));
     commands
 }
 

@@ -40,8 +40,6 @@ pub(crate) struct ConnectionPool {
     /// Returns the addresses that the program has given. They are never forgotten, because the cluster may list its
     /// servers with addresses that this program cannot reach.
     seeds: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// The addresses that the servers have reported.
-    members: Mutex<Vec<String>>,
     connections: Mutex<BTreeMap<String, Arc<Connection>>>,
 }
 
@@ -50,6 +48,8 @@ struct Dialer {
     tcp: TcpOptions,
     pin: Arc<ClusterPin>,
     is_closed: AtomicBool,
+    /// The addresses that the servers have reported.
+    members: Mutex<Vec<String>>,
 }
 
 /// Sends requests to one server, if it belongs to the pool's cluster. Connects again when necessary.
@@ -86,13 +86,9 @@ impl ConnectionPool {
         pin: Arc<ClusterPin>,
         seeds: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let dialer = Arc::new(Dialer { tcp, pin, is_closed: AtomicBool::new(false) });
-        Arc::new(Self {
-            dialer,
-            seeds: Box::new(seeds),
-            members: Mutex::default(),
-            connections: Mutex::default(),
-        })
+        let dialer =
+            Arc::new(Dialer { tcp, pin, is_closed: AtomicBool::new(false), members: Mutex::default() });
+        Arc::new(Self { dialer, seeds: Box::new(seeds), connections: Mutex::default() })
     }
 
     pub(in crate::client) fn pin(&self) -> &ClusterPin {
@@ -115,17 +111,17 @@ impl ConnectionPool {
     }
 
     pub(in crate::client) fn members(&self) -> Vec<String> {
-        self.members.lock().clone()
+        self.dialer.members.lock().clone()
     }
 
     /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known already.
     pub(in crate::client) fn learn(&self, mut addresses: Vec<String>, is_current: bool) {
-        addresses.retain(|address| !address.is_empty());
-        let mut members = self.members.lock();
         if !is_current {
-            addresses.retain(|address| !members.contains(address));
-            members.append(&mut addresses);
-        } else if *members != addresses {
+            return self.dialer.add_members(addresses);
+        }
+        addresses.retain(|address| !address.is_empty());
+        let mut members = self.dialer.members.lock();
+        if *members != addresses {
             let former = mem::replace(&mut *members, addresses);
             let has_left = |address: &String| former.contains(address) && !members.contains(address);
             let mut connections = self.connections.lock();
@@ -140,6 +136,14 @@ impl ConnectionPool {
         for connection in connections {
             connection.state.lock().stream.iter().for_each(|stream| stream.close());
         }
+    }
+}
+
+impl Dialer {
+    fn add_members(&self, mut addresses: Vec<String>) {
+        let mut members = self.members.lock();
+        addresses.retain(|address| !address.is_empty() && !members.contains(address));
+        members.append(&mut addresses);
     }
 }
 
@@ -220,7 +224,8 @@ impl Connection {
 
     /// Connects, and reads the responses of the server until the stream ends.
     fn run(self: Arc<Self>) {
-        let Dialer { tcp, pin, is_closed } = &*self.dialer;
+        let dialer = Arc::clone(&self.dialer);
+        let Dialer { tcp, pin, is_closed, .. } = &*dialer;
         let (stream, reading) = match pin.connect(&self.address, tcp, WRITE_TIMEOUT) {
             Ok((connection, generation)) => Stream::new(connection, Arc::clone(pin), generation),
             Err(error) => return self.fail(Some(error)),
@@ -233,9 +238,10 @@ impl Connection {
         before.queue.into_iter().for_each(|outgoing| stream.send(outgoing));
 
         // Keep only a weak reference, so that this thread does not keep the client alive.
-        let (max_bytes, connection) = (tcp.max_message_bytes, Arc::downgrade(&self));
+        let connection = Arc::downgrade(&self);
         drop(self);
-        stream.receive(reading, max_bytes);
+        // The server may lag behind the others, so no address is forgotten because of it.
+        stream.receive(reading, tcp.max_message_bytes, |members| dialer.add_members(members));
         if let Some(connection) = connection.upgrade() {
             connection.state.lock().stream.take_if(|current| Arc::ptr_eq(current, &stream));
         }

@@ -244,8 +244,13 @@ impl Stream {
         !requests.unsent.is_empty()
     }
 
-    /// Reads responses until the stream ends.
-    pub(super) fn receive(&self, reading: Reading, max_response_bytes: usize) {
+    /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of the cluster.
+    pub(super) fn receive(
+        &self,
+        reading: Reading,
+        max_response_bytes: usize,
+        on_members: impl Fn(Vec<String>),
+    ) {
         let mut frames = FrameReader::new(reading, max_response_bytes);
         // A caller that has seen the restored cluster must not get a response of the old one afterwards.
         while let Ok(frame) = frames.read_next()
@@ -256,6 +261,10 @@ impl Stream {
             }
             let response = protocol::decode(&frame.body).filter(|_| frame.kind == Kind::Response);
             let Some((id, Some(response))) = response else { break };
+            if let Response::Members(members) = response {
+                on_members(members);
+                continue;
+            }
             let Some(caller) = self.requests.lock().take_caller(id) else { break };
             (caller.on_response)(Outcome::Applied(response));
             let mut requests = self.requests.lock();

@@ -8,7 +8,10 @@ use crate::{
     env,
     error::ProgramTooOld,
     group::{GroupId, server_of},
-    metadata::{Admission, MemberChange, MemberReply, MemberState, NewMember, SystemCommand, SystemReply},
+    metadata::{
+        Admission, ClusterMetadata, MemberChange, MemberReply, MemberState, NewMember, SystemCommand,
+        SystemReply,
+    },
     protocol::{BootstrapState, Request, Response, VersionSupport},
     runtime::StopReason,
     task::block_on,
@@ -81,6 +84,13 @@ impl Cluster {
         };
         match self.call_address(address, &request) {
             Ok(Response::Bootstrap { state: BootstrapState::Joining { store }, .. }) => return Ok(store),
+            Ok(Response::Bootstrap { state: BootstrapState::Created(members), .. })
+                if members == self.context.initial_members =>
+            {
+                return refused(format!(
+                    "the server at {address} belongs to this cluster already, and is running"
+                ));
+            }
             Ok(_) => {}
             Err(RpcError::Unreachable(error)) if is_of_other_cluster(&error) => {}
             Err(error) => return refused(format!("the server at {address} cannot be asked: {error}")),
@@ -163,8 +173,7 @@ impl Cluster {
 
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
     pub(super) fn remove_server(&self, node: NodeId) -> Result<(), OperationError> {
-        self.check_majorities_without(node)?;
-        match self.commit_one(SystemCommand::Members(MemberChange::Dismiss(node.0)))? {
+        match self.dismiss(node)? {
             SystemReply::Members(MemberReply::LastMember) => {
                 return refused(format!(
                     "{node} is the last member of its cluster: to end the cluster, stop it"
@@ -186,10 +195,26 @@ impl Cluster {
         }
     }
 
+    /// Commits that a server must leave, if that is safe. Of two removals at the same time, the second is checked again.
+    fn dismiss(&self, node: NodeId) -> Result<SystemReply, OperationError> {
+        let attempt = || {
+            let metadata = self.context.metadata.read().clone();
+            let voters = metadata.members.voters();
+            self.check_majorities_without(node, metadata)?;
+            self.commit_one(SystemCommand::Members(MemberChange::DismissAmong { node: node.0, voters }))
+        };
+        let is_outdated = Ok(SystemReply::Members(MemberReply::VotersChanged));
+        self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
+    }
+
     /// Refuses to remove a running server if a group would then lack a running majority. Removing a server that is down
     /// never reduces the number of running replicas.
-    fn check_majorities_without(&self, node: NodeId) -> Result<(), OperationError> {
-        let mut after = self.context.metadata.read().clone();
+    fn check_majorities_without(
+        &self,
+        node: NodeId,
+        metadata: ClusterMetadata,
+    ) -> Result<(), OperationError> {
+        let mut after = metadata;
         if after.members.get(node).is_none_or(|member| member.state != MemberState::Voter) {
             return Ok(());
         }

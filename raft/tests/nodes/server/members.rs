@@ -128,3 +128,15 @@ fn a_server_that_removes_itself_says_that_it_is_done() {
     assert!(matches!(one.stop(), Err(StopReason::Removed)));
     assert_eq!(two.call(add("a")).unwrap(), 1);
 }
+
+#[test]
+fn of_two_removals_that_are_safe_only_alone_one_is_refused() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
+    let servers = cluster(data.path(), &addresses);
+    servers[3].stop().unwrap();
+    servers[2].call(add("a")).unwrap();
+    let removals = [0, 1].map(|place| servers[2].remove(&addresses[place]));
+    let errors: Vec<_> =
+        removals.into_iter().filter_map(|mut removal| removal.wait(PATIENCE).err()).collect();
+    assert!(matches!(&errors[..], [error] if error.to_string().contains("would stop")), "{errors:?}");
+}

@@ -69,6 +69,21 @@ fn a_client_learns_of_servers_that_nobody_has_named_to_it() {
     assert_eq!(client.call(add("a")).unwrap(), 5);
 }
 
+#[test]
+fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let first = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
+    let client = client([addresses[0].clone()]);
+    assert_eq!(client.call(add("a")).unwrap(), 1);
+    let join = |at: usize| server(data.path(), &addresses[at]).join(&addresses[0]).start(Words::default());
+    let _others = [join(1).unwrap(), join(2).unwrap()];
+    addresses[1..].iter().for_each(|address| first.add(address).wait(PATIENCE).unwrap());
+    // The server looks for changes four times a second, and a client cannot be asked what it knows.
+    thread::sleep(Duration::from_secs(1));
+    first.stop().unwrap();
+    assert_eq!(client.call(add("a")).unwrap(), 2);
+}
+
 /// A server with old data may answer a sequential read only if the client has not seen anything newer.
 #[test]
 fn a_sequential_read_never_goes_back() {
