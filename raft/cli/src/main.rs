@@ -64,7 +64,7 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         Command::Transfer { connection, server, group, waiting } => {
             operations::transfer(&connection.admin()?, &server, group.as_deref(), &waiting, output)
         }
-        Command::SpreadLeaders { connection, waiting } => {
+        Command::BalanceLeaders { connection, waiting } => {
             operations::balance_leaders(&connection.admin()?, &waiting, output)
         }
         Command::KeyBudget { connection, keys, group } => {

@@ -117,7 +117,7 @@ pub(crate) enum Command {
         connection: Connection,
     },
     /// Distribute the leaders of the groups evenly among the servers
-    SpreadLeaders {
+    BalanceLeaders {
         #[command(flatten)]
         waiting: Spinner,
         #[command(flatten)]

@@ -122,7 +122,8 @@ async fn find_group(cluster: Arc<Cluster>, name: String, must_exist: bool) -> Re
 }
 
 async fn find_server(cluster: Arc<Cluster>, server: String) -> Response {
-    if !cluster.refresh().await {
+    // Without a leader, the refresh would wait for one, while another server may know it.
+    if cluster.main.node.status().core.leader.is_none() || !cluster.refresh().await {
         return Response::refused(Reason::NoLeader);
     }
     cluster.server_named(&server).map_or_else(|error| Response::Failed(error.to_string()), Response::Server)
