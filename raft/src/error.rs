@@ -344,11 +344,11 @@ impl ProgramTooOld {
 
 /// Returns additional advice if the server can solve the problem itself.
 fn advice(error: &OpenError) -> &'static str {
-    match error {
-        OpenError::Damaged(_) => {
-            ". A server does the latter by itself if it is started with `rejoin_if_damaged`"
-        }
-        _ => "",
+    let is_damaged = matches!(error, OpenError::Damaged(_));
+    if is_damaged {
+        ". A server does the latter by itself if it is started with `rejoin_if_damaged`"
+    } else {
+        ""
     }
 }
 

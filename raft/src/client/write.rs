@@ -22,6 +22,7 @@ use crate::{
 };
 
 /// A command that its session repeats until there is a reply.
+#[expect(clippy::large_enum_variant, reason = "a `Pending` keeps it in a box already")]
 pub(super) enum Command {
     Numbered(SessionTicket<ErasedMachine>),
     Keyed(KeyedCall<Reply>),

@@ -223,7 +223,11 @@ impl Cluster {
         *self.context.engine.write() = None;
         let slots: Vec<_> = self.slots.read().values().cloned().collect();
         slots.iter().for_each(|slot| slot.begin_stop());
+        let mut result = Ok(());
         // The main group is the first slot, and its result is that of the server.
-        slots.iter().rev().fold(Ok(()), |_, slot| slot.end(RefusalReason::Stopped, &self.context))
+        for slot in slots.iter().rev() {
+            result = slot.end(RefusalReason::Stopped, &self.context);
+        }
+        result
     }
 }

@@ -128,7 +128,9 @@ impl Replica {
             };
             match self.run_query(consistency, check_or_watch).await.map(Result::transpose) {
                 Outcome::Applied(None) => on_waiting(),
-                end => return end,
+                end @ (Outcome::Applied(Some(_)) | Outcome::NotAccepted(_) | Outcome::Unknown(_)) => {
+                    return end;
+                }
             }
             // The state of a replica never goes back, so later reads see at least what the first one has seen.
             consistency = Consistency::Local;

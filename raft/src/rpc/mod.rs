@@ -18,8 +18,6 @@
 //! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that was idle for
 //!   longest is closed. Clients do not notice this, because they open a new connection for their next request.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected replies are treated alike")]
-
 mod connection;
 mod downloads;
 mod group_service;

@@ -204,7 +204,7 @@ impl<R: State> ServerBuilder<R> {
         match &mut self.settings.mode {
             BootstrapMode::Join(members) => members.push(member.into()),
             BootstrapMode::Alone | BootstrapMode::Create(_) => {
-                self.settings.mode = BootstrapMode::Join(vec![member.into()])
+                self.settings.mode = BootstrapMode::Join(vec![member.into()]);
             }
         }
         self

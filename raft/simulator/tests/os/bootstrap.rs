@@ -40,7 +40,7 @@ fn start(machine: &Machine, cluster: &'static [&str]) -> Start {
 }
 
 fn run<T>(seed: u64, main: impl FnOnce(Os) -> T) -> T {
-    os::run(Config::new(seed), main).result.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"))
+    os::run(Config::new(seed), main).result.map_err(|failure| format!("seed {seed}: {failure}")).unwrap()
 }
 
 /// Runs a bootstrap again and again, and calls `interrupt` a little later each time, until the bootstrap has finished by

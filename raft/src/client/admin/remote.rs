@@ -52,12 +52,12 @@ impl RemoteAdmin {
     ) -> Result<Response, OperationError> {
         let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0));
         loop {
-            match self.router.send(request.clone()).wait(timeout.saturating_sub(begin.elapsed())) {
+            match self.router.send(request).wait(timeout.saturating_sub(begin.elapsed())) {
                 Ok(Outcome::Applied(Response::Failed(reason))) => return refused(reason),
                 Ok(Outcome::Applied(Response::NotUnderstood)) => return not_understood(),
                 // If the connection was lost, the server may have stopped because it was removed.
                 Ok(Outcome::Applied(Response::Refused { .. }) | Outcome::Unknown(_)) | Err(_) => {
-                    is_cluster_known = true
+                    is_cluster_known = true;
                 }
                 Ok(Outcome::Applied(response)) => return Ok(response),
                 Ok(Outcome::NotAccepted(_)) => {}

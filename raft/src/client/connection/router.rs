@@ -119,7 +119,7 @@ impl Router {
     }
 
     /// Sends any request to a server of the group. Does not wait.
-    pub(in crate::client) fn send(self: &Arc<Self>, request: Request) -> Ticket<Response> {
+    pub(in crate::client) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
         let (completion, ticket) = Completion::ticket();
         self.attempt(request, Box::new(|outcome| completion.complete(outcome)), Vec::new());
         ticket
@@ -128,7 +128,7 @@ impl Router {
     /// Sends a request to the group, after looking up its id if necessary. Does not wait.
     pub(in crate::client) fn send_to_group(self: &Arc<Self>, request: GroupRequest, on_response: OnResponse) {
         if let Some(group) = self.target.id.get() {
-            return self.attempt(request.to(*group), on_response, Vec::new());
+            return self.attempt(&request.to(*group), on_response, Vec::new());
         }
         let router = Arc::clone(self);
         let on_found = move |outcome| match outcome {
@@ -142,7 +142,7 @@ impl Router {
             outcome => on_response(outcome),
         };
         let find = Request::FindGroup { name: self.target.name.clone(), must_exist: false };
-        self.attempt(find, Box::new(on_found), Vec::new());
+        self.attempt(&find, Box::new(on_found), Vec::new());
     }
 
     /// Describes why the servers do not respond, as far as this is known.
@@ -159,7 +159,7 @@ impl Router {
     }
 
     /// Sends a request to a server that has not been `skipped`. Goes on to the next one if that certainly cannot serve it.
-    fn attempt(self: &Arc<Self>, request: Request, on_response: OnResponse, mut skipped: Skipped) {
+    fn attempt(self: &Arc<Self>, request: &Request, on_response: OnResponse, mut skipped: Skipped) {
         let mut state = self.state.lock();
         let Some(connection) = self.choose(&mut state, &skipped) else {
             drop(state);
@@ -171,7 +171,7 @@ impl Router {
         );
         let (number, now) = (state.next_number, Instant::now());
         state.next_number += 1;
-        state.in_flight.insert(number, InFlight::new(&connection, &request, now, on_response));
+        state.in_flight.insert(number, InFlight::new(&connection, request, now, on_response));
         let starts_timer = !mem::replace(&mut state.has_timer, true);
         let probes = state.probed_at.is_none_or(|probed_at| now >= probed_at + PROBE_INTERVAL);
         if probes {
@@ -197,9 +197,9 @@ impl Router {
             }
             let Some(reason) = reason_to_skip(&outcome) else { return on_response(outcome) };
             skipped.push((source.address.clone(), reason));
-            router.attempt(again, on_response, skipped);
+            router.attempt(&again, on_response, skipped);
         };
-        connection.send_with(&request, Box::new(on_outcome));
+        connection.send_with(request, Box::new(on_outcome));
     }
 
     /// Returns the connection to the current server, or to the best other one. `None` if all of them were `skipped`.

@@ -226,10 +226,9 @@ impl MembershipTask {
 
 /// Describes why a request has failed. `None` stands for a timeout.
 fn result_of<T>(outcome: Option<Outcome<T>>) -> Result<(), String> {
-    match outcome {
-        Some(Outcome::Applied(_)) => Ok(()),
-        Some(Outcome::NotAccepted(refusal)) => Err(refusal.to_string()),
-        Some(Outcome::Unknown(reason)) => Err(reason.to_string()),
-        None => Err("a majority of the replicas does not answer".to_owned()),
+    match outcome.ok_or("a majority of the replicas does not answer")? {
+        Outcome::Applied(_) => Ok(()),
+        Outcome::NotAccepted(refusal) => Err(refusal.to_string()),
+        Outcome::Unknown(reason) => Err(reason.to_string()),
     }
 }

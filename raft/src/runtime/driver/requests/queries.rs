@@ -67,7 +67,7 @@ impl<Q> Queries<Q> {
                 self.is_time_to_ask = true;
             }
             Consistency::Sequential | Consistency::Local => {
-                self.answerable.push((LogIndex::ZERO, vec![query]))
+                self.answerable.push((LogIndex::ZERO, vec![query]));
             }
             Consistency::AtLeast(index) => self.answerable.push((index, vec![query])),
         }
