@@ -52,7 +52,7 @@ pub enum ServerAction {
     /// All faults end, and then a new server vanishes while it catches up. Clients, timers and the next join must not
     /// wait for it. In the end, the operator removes it, or its join times out.
     FailJoin {
-        /// The time from its start to its end.
+        /// The time from its start to its end. With zero, it ends as soon as it is a learner.
         #[serde(with = "serde_micros")]
         after: Duration,
         /// The interface that the operator uses.
@@ -252,6 +252,9 @@ impl fmt::Display for ServerAction {
                 before.iter().try_for_each(|op| write!(f, "{op} via {via:?}, then "))?;
                 write!(f, "an outage of {}{}", machine(*target), if *two { " and another" } else { "" })?;
                 during.map_or(Ok(()), |op| write!(f, ", and meanwhile {op} via {via:?}"))
+            }
+            Self::FailJoin { after, .. } if after.is_zero() => {
+                f.write_str("a new server vanishes as a learner")
             }
             Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
             Self::Disaster { target, lost, damage } => {

@@ -192,8 +192,11 @@ impl Program {
                 groups: self.server.groups(),
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
+            // A new server is a learner only for a moment, which the director must not miss.
+            let is_joining =
+                status.leader == Some(status.node) && status.addresses.len() > status.voters.len();
             output.lock().status = Some(Arc::new(status));
-            os::sleep(STATUS_INTERVAL);
+            os::sleep(if is_joining { STATUS_INTERVAL / 10 } else { STATUS_INTERVAL });
             if output.lock().should_stop {
                 break;
             }

@@ -264,6 +264,7 @@ impl Drawing<'_> {
             Kind::Outage => self.outage(target, via),
             Kind::FailJoin => {
                 let after = around(self.random, Duration::from_millis(200));
+                let after = if after < Duration::from_millis(320) { Duration::ZERO } else { after / 3 };
                 self.add(at, ServerAction::FailJoin { after, via });
             }
             Kind::Disaster => self.disaster(target),

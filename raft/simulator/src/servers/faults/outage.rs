@@ -109,6 +109,9 @@ impl Director {
             director.hosts[joiner].status().is_none().then(|| "a new server has not started".to_owned())
         })?;
         let node = self.hosts[joiner].status().map(|status| status.node);
+        if after.is_zero() {
+            self.run_until(DETECTION, |director| director.statuses().any(|status| status.is_changing))?;
+        }
         self.run_for(after)?;
         self.keep_down(joiner, PowerLoss::Whole);
         self.end_network_faults();
