@@ -36,6 +36,9 @@ pub(crate) struct Budget {
 /// The time limit for a build. Builds always end by themselves, but the first one can take long.
 const BUILD_MAX: Duration = Duration::from_secs(3600);
 
+/// The seeds of each profile for the check `servers`. Its test runs too few by itself to find a rare fault.
+const SERVER_SEEDS: u64 = 70;
+
 /// The checks in the order in which they run. Those with the clearest messages come first.
 const CHECKS: [Check; 19] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
@@ -104,7 +107,7 @@ impl Check {
         command.args(self.module).current_dir(&program.package).env("RUST_BACKTRACE", "0");
         // By default, the check `durability` tries only some of them.
         command.env("QUORATE_OPERATION", "all");
-        if let Some(seeds) = budget.seeds {
+        if let Some(seeds) = budget.seeds.or((self.name == "servers").then_some(SERVER_SEEDS)) {
             command.env("QUORATE_SEEDS", seeds.to_string());
         }
         let ended = run_bounded(&mut command, limit).map_err(Error::Cargo)?;

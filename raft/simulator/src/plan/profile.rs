@@ -36,7 +36,7 @@ pub enum Profile {
     Everything,
     /// Whole servers create a cluster, while they crash, lose their directories, and are given different lists of
     /// founders.
-    Founding,
+    Bootstrap,
     /// Servers join and leave a cluster, replace each other, and get other addresses.
     Servers,
     /// Clients in other processes follow the leader over connections that break.
@@ -80,7 +80,7 @@ impl Profile {
     /// The profiles for whole [`Server`](quorate::Server)s. They run the state of a [typed](crate::typed)
     /// workload, and ignore any other [`Workload`](crate::Workload).
     pub const SERVERS: &[Self] =
-        &[Self::Founding, Self::Servers, Self::Clients, Self::Disasters, Self::Sharded];
+        &[Self::Bootstrap, Self::Servers, Self::Clients, Self::Disasters, Self::Sharded];
 
     /// Returns its name, as on a command line.
     #[must_use]
@@ -98,7 +98,7 @@ impl Profile {
             Self::Upgrades => "upgrades",
             Self::Groups => "groups",
             Self::Everything => "everything",
-            Self::Founding => "founding",
+            Self::Bootstrap => "bootstrap",
             Self::Servers => "servers",
             Self::Clients => "clients",
             Self::Disasters => "disasters",
@@ -122,7 +122,7 @@ impl Profile {
             Self::Upgrades => "nodes are shut down one by one and come back with a later version",
             Self::Groups => "several groups on machines that crash, pause, and are cut off",
             Self::Everything => "all of these faults together",
-            Self::Founding => {
+            Self::Bootstrap => {
                 "servers create a cluster while they crash, lose their data, and are given lists that differ"
             }
             Self::Servers => "servers join, leave, replace each other, and get other addresses",

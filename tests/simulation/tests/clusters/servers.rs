@@ -1,7 +1,13 @@
 //! Tests that there are no violations with seeds of the profiles for whole servers, and that the same seed always gives
 //! the same result.
 
-use std::{sync::Mutex, thread};
+use std::{
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
 
 use quorate_simulator::plan::Profile;
 use simulations::{
@@ -16,15 +22,16 @@ use super::{number_of_seeds, replay};
 /// The number of seeds of each profile. A seed takes about a second, because the library is not optimized in tests.
 const SEEDS: u64 = 2;
 
-/// Runs the seeds of a profile.
-fn attempt_all(profile: Profile, summary: &Mutex<Summary>) {
-    for seed in 1..=number_of_seeds(SEEDS) {
+/// Runs the seeds of a profile, until a seed of any profile has failed.
+fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
+    for seed in (1..=number_of_seeds(SEEDS)).take_while(|_| !has_failed.load(Ordering::Relaxed)) {
         let case = Case { seed, profile, voters: None };
         let plan = case.plan();
         // The first seed is run twice, and both runs must be identical.
         let times = if seed == 1 { Times::Twice } else { Times::Once };
         let report = attempt(simulate, &plan, times, false);
         if let Some(violation) = &report.violation {
+            has_failed.store(true, Ordering::Relaxed);
             panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
         }
         summary.lock().expect("it is only locked to add a report").add(case, &report);
@@ -33,11 +40,11 @@ fn attempt_all(profile: Profile, summary: &Mutex<Summary>) {
 
 #[test]
 fn servers_keep_their_promises() {
-    let summary = Mutex::new(Summary::new());
+    let (summary, has_failed) = (Mutex::new(Summary::new()), AtomicBool::new(false));
     // Each simulation uses one core.
     thread::scope(|scope| {
         for profile in Profile::SERVERS {
-            scope.spawn(|| attempt_all(*profile, &summary));
+            scope.spawn(|| attempt_all(*profile, &summary, &has_failed));
         }
     });
     let summary = summary.into_inner().expect("it is only locked to add a report");

@@ -162,7 +162,7 @@ impl ActionMix {
             }
             Profile::Everything => (seconds(30, 90), (20, 70), EVERYTHING),
             // The actions for whole servers are drawn in `servers.rs`.
-            Profile::Founding
+            Profile::Bootstrap
             | Profile::Servers
             | Profile::Clients
             | Profile::Disasters
@@ -199,7 +199,7 @@ const fn effects(profile: Profile) -> &'static [Count] {
     };
     match profile {
         Profile::Calm => &[Leaders, Guards],
-        Profile::Founding | Profile::Servers | Profile::Clients | Profile::Disasters | Profile::Sharded => {
+        Profile::Bootstrap | Profile::Servers | Profile::Clients | Profile::Disasters | Profile::Sharded => {
             &[]
         }
         Profile::Clocks => &[Leaders, GuardedWritesRefused],

@@ -40,7 +40,7 @@ pub(super) fn draw(profile: Profile, plan: &mut Plan) {
         | Profile::Snapshots
         | Profile::Everything
         // Servers have their own groups.
-        | Profile::Founding
+        | Profile::Bootstrap
         | Profile::Servers
         | Profile::Clients
         | Profile::Disasters | Profile::Sharded => 0,

@@ -53,7 +53,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         Process, RestoreBackup, RestoreDirectory, ServerOp,
     };
     match profile {
-        Profile::Founding => {
+        Profile::Bootstrap => {
             &[(Process, 7), (Network, 2), (Empty, 3), (OmitFounder, 2), (RestoreDirectory, 1), (Join, 1)]
         }
         Profile::Clients => &[
@@ -78,7 +78,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
 /// Returns the events that must have happened at least once over enough seeds.
 pub(super) fn expected(profile: Profile) -> Vec<Count> {
     let own: &[Count] = match profile {
-        Profile::Founding => &[Count::FoundersMisled, Count::DirectoriesEmptied, Count::AdviceTaken],
+        Profile::Bootstrap => &[Count::FoundersMisled, Count::DirectoriesEmptied, Count::AdviceTaken],
         Profile::Clients => {
             &[Count::CommandsUnknown, Count::ConnectionsBroken, Count::ChangesTold, Count::Outages]
         }
@@ -106,15 +106,15 @@ pub(super) fn draw(profile: Profile, seed: u64, founders: Option<u64>) -> Plan {
     let mut random = Random::new(seed, &format!("servers of {profile}"));
     let drawn = FOUNDERS[random.index(FOUNDERS.len())];
     let voters = founders.unwrap_or(drawn).max(1);
-    let seconds = if profile == Profile::Founding { (3, 10) } else { (8, 20) };
-    let is_on_disk = profile != Profile::Founding && random.per_mille(300);
+    let seconds = if profile == Profile::Bootstrap { (3, 10) } else { (8, 20) };
+    let is_on_disk = profile != Profile::Bootstrap && random.per_mille(300);
     let clients = draw_clients(profile, &mut random);
     let mut plan = Plan {
         seed,
         profile: profile.name().to_owned(),
         voters,
         learners: 0,
-        spares: if profile == Profile::Founding { 1 } else { 3 },
+        spares: if profile == Profile::Bootstrap { 1 } else { 3 },
         nodes: draw_nodes(&mut random),
         network: draw_network(&mut random),
         disks: DiskSettings {
@@ -195,7 +195,7 @@ fn draw_program(random: &mut Random) -> ClientProgram {
 fn draw_groups(profile: Profile, founders: u64, random: &mut Random) -> Vec<GroupSettings> {
     let count = if profile == Profile::Sharded { 1 + random.below(4) } else { random.below(3) };
     let mut group = || {
-        let is_placed = profile != Profile::Founding && random.per_mille(400);
+        let is_placed = profile != Profile::Bootstrap && random.per_mille(400);
         let (first, count) = (random.below(founders), [1, 2, 3, 3][random.index(4)].min(founders));
         let voters = (first..first + count).filter(|_| is_placed).map(|number| NodeId(1 + number % founders));
         GroupSettings { voters: voters.collect(), clients: 0, keeps_guard: false, is_needed: false }
