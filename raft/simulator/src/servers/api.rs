@@ -314,7 +314,7 @@ impl<S: AnyLedger> Handle for Group<S> {
             Request::Query(consistency, command) => {
                 group.with_consistency(consistency).query(known::<S>(command)?)
             }
-            Request::Read => group.read(|state| view(state)),
+            Request::Read => group.read(view),
             Request::WaitUntil(least) => {
                 group.wait_until(move |state| Some(view(state)).filter(|view| view.position >= least))
             }

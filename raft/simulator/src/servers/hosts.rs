@@ -238,10 +238,8 @@ impl Director {
             self.context
                 .record(Some(status.node), What::Stopped(format!("the process on m{} has ended", at + 1)));
         }
-        if let Some(running) = host.running.take() {
-            if power == PowerLoss::None {
-                running.process.kill();
-            }
+        if let Some(running) = host.running.take().filter(|_| power == PowerLoss::None) {
+            running.process.kill();
         }
         if power == PowerLoss::Whole && host.machine.is_on() {
             host.machine.power_off(Unsynced::Random);

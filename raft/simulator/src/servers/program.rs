@@ -30,11 +30,14 @@ pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which the program reads the states of its replicas.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The [incarnation](super::shared::GroupState::incarnation) of a group, and its handle.
+type StartedGroup = (u64, Arc<dyn Handle>);
+
 /// A server and its groups. Only threads of the server's process may own it.
 pub(super) struct Program {
     server: Box<dyn AnyServer>,
-    /// The groups that were started, each with its [incarnation](super::shared::GroupState::incarnation).
-    groups: Mutex<BTreeMap<usize, (u64, Arc<dyn Handle>)>>,
+    /// The groups that were started.
+    groups: Mutex<BTreeMap<usize, StartedGroup>>,
 }
 
 /// What a program tells the director.
@@ -94,7 +97,7 @@ impl Status {
 
 impl Program {
     /// Returns the handle of a group and its incarnation, if the group was started.
-    pub(super) fn group(&self, group: usize) -> Option<(u64, Arc<dyn Handle>)> {
+    pub(super) fn group(&self, group: usize) -> Option<StartedGroup> {
         self.groups.lock().get(&group).cloned()
     }
 
@@ -106,7 +109,7 @@ impl Program {
         Ok(self.server.groups().iter().any(|group| group.is_moving))
     }
 
-    fn all_groups(&self) -> BTreeMap<usize, (u64, Arc<dyn Handle>)> {
+    fn all_groups(&self) -> BTreeMap<usize, StartedGroup> {
         self.groups.lock().clone()
     }
 

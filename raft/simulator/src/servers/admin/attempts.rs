@@ -157,7 +157,7 @@ impl Director {
         (job.retry_at, job.interrupt) = (self.now() + RETRY_AFTER, Duration::ZERO);
         match job.goal {
             Goal::Add(new) | Goal::Replace { new, .. } if text.contains("too old") => {
-                self.install(new, true, RESTART_AFTER)
+                self.install(new, true, RESTART_AFTER);
             }
             Goal::Add(_) | Goal::Replace { .. } | Goal::Remove(_) | Goal::RemoveGroup(_) => {}
             // These are possible in every healthy cluster.

@@ -166,6 +166,7 @@ impl Caller {
         self.client.as_ref().map_or_else(|| self.context.lock().cluster, RemoteClient::cluster_id)
     }
 
+    #[expect(clippy::needless_pass_by_value, reason = "each caller creates the request for this call")]
     fn send(&self, request: Request) -> Result<View, CallError> {
         let (cluster, seen) = (self.cluster_id(), *self.seen.lock());
         let before = Before { cluster, seen, latest: self.context.lock().groups[self.group].history.latest };
@@ -249,7 +250,7 @@ impl Caller {
         match request {
             Request::Query(Consistency::Local, _) => return history.on_view(view),
             Request::Query(Consistency::Sequential, _) => {
-                at_least(before.seen).and_then(|()| history.on_view(view))?
+                at_least(before.seen).and_then(|()| history.on_view(view))?;
             }
             Request::Watch(seen) => {
                 ensure(view != seen, MONOTONIC_READS, || "the state has not changed".into())?;

@@ -18,6 +18,9 @@ const OPERATION_WAIT: Duration = Duration::from_secs(5);
 /// The time in which an operation must be refused, including the time for asking the servers that are down.
 const REFUSAL_MAX: Duration = Duration::from_secs(30);
 
+/// The time in which a server must join. It must end before a failed join times out, which would hide a wait for that.
+const JOIN_MAX: Duration = Duration::from_secs(20);
+
 impl Director {
     /// Lets the clients connect to the server that will stop, and completes some operations.
     pub(super) fn change_before_outage(
@@ -118,10 +121,12 @@ impl Director {
         self.context.count(Count::JoinsFailed);
         self.run_for(Duration::from_secs(1))?;
         self.check_service(&self.wanted_groups())?;
-        if let Ok(next) = self.set_up_joiner() {
-            self.expect(|director| {
-                (!director.hosts[next].is_established).then(|| "the next server has not joined".to_owned())
-            })?;
+        if let Ok(next) = self.set_up_joiner()
+            && !self.run_until(JOIN_MAX, |director| director.hosts[next].is_established)?
+        {
+            let message =
+                format!("m{} has not joined in {JOIN_MAX:?}, after m{} has vanished", next + 1, joiner + 1);
+            return Err(self.violate(0, "independence of joins", message));
         }
         let is_voter = |director: &Self| {
             director.statuses().any(|status| node.is_some_and(|node| status.voters.contains(&node)))
