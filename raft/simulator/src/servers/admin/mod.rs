@@ -182,7 +182,12 @@ impl Director {
         let overview = self.statuses().find_map(|status| status.group(group).cloned());
         let is_wanted = self.context.lock().groups[group].is_wanted;
         Ok(Some(match op {
-            AdminOp::Join => return self.set_up(Bootstrap::Join(self.contact_addresses())).map(|_| None),
+            AdminOp::Join => {
+                if self.contact_addresses().iter().any(|address| self.network.has_foreign_server(address)) {
+                    self.network.stop_foreign_servers();
+                }
+                return self.set_up(Bootstrap::Join(self.contact_addresses())).map(|_| None);
+            }
             AdminOp::Add => Goal::Add(self.set_up(Bootstrap::WaitToBeAdded)?),
             AdminOp::Remove(target) => Goal::Remove(self.removable(group, target)?),
             AdminOp::Replace(target) => Goal::Replace {

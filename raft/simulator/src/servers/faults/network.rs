@@ -122,7 +122,7 @@ impl Network {
     }
 
     /// Stops all servers of other clusters at addresses of this one. A server without data could join them.
-    pub(super) fn stop_foreign_servers(&mut self) {
+    pub(in crate::servers) fn stop_foreign_servers(&mut self) {
         self.foreign.drain(..).for_each(|(process, ..)| process.kill());
     }
 }
