@@ -1,10 +1,6 @@
 //! Tests the simulated operating system, and that the real server, client and admin run on it from a seed.
 
-#![expect(
-    clippy::panic,
-    clippy::unwrap_used,
-    reason = "a test should fail at once if an assumption is wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
 mod bootstrap;
 mod cluster;
