@@ -45,7 +45,7 @@
 //! println!("{checked}");
 //! ```
 //!
-//! Clients behave like [`Server::call`](quorate::Server::call): they repeat a command until it is answered, and it
+//! Clients behave like [`Group::call`](quorate::Group::call): they repeat a command until it is answered, and it
 //! takes effect only once. Some clients give up earlier. Their commands may still take effect later, as in production.
 //!
 //! With one of the profiles in [`Profile::SERVERS`](crate::plan::Profile::SERVERS), the state runs on real
@@ -162,7 +162,7 @@ pub struct Done<R: Replicated> {
     pub ended: Duration,
     /// The command that the client has sent.
     pub command: R::Command,
-    /// The result, like that of [`Server::call`](quorate::Server::call). After [`CallError::TimedOut`], the command may
+    /// The result, like that of [`Group::call`](quorate::Group::call). After [`CallError::TimedOut`], the command may
     /// still take effect.
     pub result: Result<R::Reply, CallError>,
 }
