@@ -119,6 +119,30 @@ fn a_seed_repeats_the_run_of_a_cluster_with_crashes_and_a_restored_backup() {
     assert_ne!(first.trace, run(2, true).trace);
 }
 
+/// The first attempt ends after some seconds with an unknown outcome, when the leader finds that it is alone.
+#[test]
+fn a_call_uses_its_whole_timeout_after_a_slow_attempt() {
+    let outcome = os::run(Config::new(1), |os| {
+        let machines = [1, 2, 3].map(|number| machine(&os, number));
+        let started = machines.each_ref().map(|machine| start(&os, machine, &ADDRESSES));
+        let processes = started.map(|(process, started)| started.join().map(|()| process).unwrap());
+        Admin::builder(ADDRESSES)
+            .secret(secret())
+            .connect()
+            .transfer(ADDRESSES[0])
+            .wait(60 * SECOND)
+            .unwrap();
+        let client = Client::<Sum>::builder(ADDRESSES).secret(secret()).timeout(10 * SECOND).connect();
+        client.call(1).unwrap();
+        processes[1..].iter().for_each(Process::kill);
+        let begin = os.now();
+        assert!(client.call(1).unwrap_err().may_have_taken_effect());
+        os.now().saturating_sub(begin)
+    });
+    let waited = outcome.result.unwrap();
+    assert!(waited > 9 * SECOND, "{waited:?} of simulated time");
+}
+
 /// A state that tells whether a copy of it still exists.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counted {
