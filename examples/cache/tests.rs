@@ -41,7 +41,7 @@ impl<S: Replicated<Command = Command, Reply = Reply>> TypedWorkload for Keys<S> 
         let own = &mut self.clients[client];
         let key = format!("{client}/{}", own.number);
         if own.value.is_some() && random.per_mille(700) {
-            return Step::Look(Command::Get { key }, Consistency::Linearizable);
+            return Step::Query(Command::Get { key }, Consistency::Linearizable);
         }
         own.puts += 1;
         let expires = random.per_mille(700).then_some(1);
@@ -145,7 +145,7 @@ impl TypedWorkload for Counting {
     fn next(&mut self, client: usize, _now: Duration, _random: &mut Random) -> Step<Command> {
         let key = "count".to_owned();
         if client > 0 {
-            return Step::Look(Command::Get { key }, self.reads);
+            return Step::Query(Command::Get { key }, self.reads);
         }
         let old = (self.count > 0).then(|| self.count.to_string());
         Step::Call(Command::Swap { key, value: (self.count + 1).to_string(), old })

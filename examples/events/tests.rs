@@ -99,7 +99,7 @@ impl<V: Variant> TypedWorkload for Paying<V> {
     fn next(&mut self, client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
         if client == STATISTICIAN {
             self.store(random);
-            return Step::Look(Command::After(self.total.events), Consistency::Linearizable);
+            return Step::Query(Command::After(self.total.events), Consistency::Linearizable);
         }
         if let Some(command) = self.decided.remove(&client) {
             return Step::Call(command);
@@ -109,7 +109,7 @@ impl<V: Variant> TypedWorkload for Paying<V> {
         self.wishes.insert(client, Event { account: account.clone(), money });
         // A server that is behind returns an outdated sum. The payment is then refused.
         let consistency = if random.per_mille(300) { Consistency::Local } else { Consistency::Linearizable };
-        Step::Look(Command::Account(account), consistency)
+        Step::Query(Command::Account(account), consistency)
     }
 
     fn on_done(&mut self, done: Done<V>) {

@@ -139,7 +139,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
                 self.work(client, token);
                 Step::Pause
             }
-            _ => Step::Look(Command::Holder { lock: lock() }, Consistency::Linearizable),
+            _ => Step::Query(Command::Holder { lock: lock() }, Consistency::Linearizable),
         }
     }
 

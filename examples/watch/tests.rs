@@ -163,7 +163,7 @@ impl<V: Variant> TypedWorkload for Watching<V> {
             // A server that is behind returns no changes, which does no harm.
             let consistency =
                 if random.per_mille(500) { Consistency::Local } else { Consistency::Linearizable };
-            return Step::Look(Command::Watch(prefix, after), consistency);
+            return Step::Query(Command::Watch(prefix, after), consistency);
         }
         self.written += 1;
         let key = format!("{}/{}", random.pick(&["a", "b"]).unwrap_or(&"a"), random.below(3));

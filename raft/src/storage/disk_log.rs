@@ -66,7 +66,7 @@ impl DiskLog {
     }
 
     /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this server.
-    /// `founders` is the membership with which the group was created. If the log already contains the group, `founders`
+    /// `initial` is the membership with which the group was created. If the log already contains the group, `initial`
     /// is ignored.
     ///
     /// A new group becomes durable with its first write. If the log contains an earlier replica of the group, that
@@ -84,9 +84,9 @@ impl DiskLog {
         &self,
         group: GroupId,
         replica: NodeId,
-        founders: Membership,
+        initial: Membership,
     ) -> Result<DiskStorage, OpenError> {
-        self.open_group(group, Some(replica), founders)
+        self.open_group(group, Some(replica), initial)
     }
 
     /// Does the same as [`group`](Self::group), but `replica` is optional. With `None`, the log does not record the
@@ -95,7 +95,7 @@ impl DiskLog {
         &self,
         group: GroupId,
         replica: Option<NodeId>,
-        founders: Membership,
+        initial: Membership,
     ) -> Result<DiskStorage, OpenError> {
         let failed = |error| OpenError::from_storage(&self.open.shared.directory, error);
         let mut writer = self.open.writer().map_err(failed)?;
@@ -128,7 +128,7 @@ impl DiskLog {
                 log
             }
             None => {
-                let description = GroupDescription { replica, membership: founders };
+                let description = GroupDescription { replica, membership: initial };
                 begin(&mut writer, group, description).map_err(failed)?
             }
         };

@@ -90,9 +90,9 @@ impl DiskLog {
 }
 
 impl DiskStorage {
-    /// Opens the log of a node in `directory`, or creates one if there is none. `founders` is the membership with which
-    /// the cluster was created. All founding members, and all nodes that join later, must be given the same one,
-    /// because the log contains only the changes since then. If a log already exists, `founders` is ignored.
+    /// Opens the log of a node in `directory`, or creates one if there is none. `initial` is the membership with which
+    /// the cluster was created. All initial members, and all nodes that join later, must be given the same one,
+    /// because the log contains only the changes since then. If a log already exists, `initial` is ignored.
     ///
     /// This is the [`DiskLog`] of a server with only one group, [`GroupId::MAIN`].
     ///
@@ -100,11 +100,11 @@ impl DiskStorage {
     /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the node must not start with the remaining data.
     pub fn open(
         directory: impl Into<PathBuf>,
-        founders: Membership,
+        initial: Membership,
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
-        Self::open_in(file_system(), directory, founders, options, logger)
+        Self::open_in(file_system(), directory, initial, options, logger)
     }
 
     /// Does the same as [`open`](Self::open), in the given file system.
@@ -114,12 +114,12 @@ impl DiskStorage {
     pub fn open_in(
         files: Arc<dyn FileSystem>,
         directory: impl Into<PathBuf>,
-        founders: Membership,
+        initial: Membership,
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
         let log = DiskLog::open_in(files, directory, options, logger)?;
-        let mut storage = log.open_group(GroupId::MAIN, None, founders)?;
+        let mut storage = log.open_group(GroupId::MAIN, None, initial)?;
         // If the group was just created, make that durable.
         let synced = storage.sync();
         synced.map_err(|error| OpenError::from_storage(&log.open.shared.directory, error))?;

@@ -37,7 +37,7 @@ pub(crate) fn config(choices: &mut Choices<'_>) -> Config {
 pub(crate) fn disk(choices: &mut Choices<'_>) -> MemStorage {
     let mut founding = membership(choices);
     if founding.voters.incoming.nodes().is_empty() {
-        // Without founding members, the disk of a new node is completely empty.
+        // Without initial members, the disk of a new node is completely empty.
         founding = Membership::default();
     }
     let disk = MemStorage::with_membership(founding);

@@ -38,7 +38,7 @@ impl Cluster {
         Self::build(&Membership::of_voters((1..=voters).map(NodeId)), spares, change, |_, _| {})
     }
 
-    /// Replaces a node by one that has empty storage, and does not even know the founding members.
+    /// Replaces a node by one that has empty storage, and does not even know the initial members.
     pub fn start_empty(&mut self, id: u64) {
         *self.node(id) = Node::new(Config::new(NodeId(id), id), MemStorage::new(), IoMode::AtOnce);
     }

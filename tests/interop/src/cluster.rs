@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// Replaces a node by one of this library whose storage is empty, so that it does not know the founding members.
+    /// Replaces a node by one of this library whose storage is empty, so that it does not know the initial members.
     ///
     /// # Panics
     /// Panics if there is no such node.

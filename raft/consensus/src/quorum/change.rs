@@ -20,7 +20,7 @@ pub struct ConfChange {
     pub context: Bytes,
     /// The membership to which the change applies. Leave this `None` in a proposal: the leader fills it in.
     ///
-    /// The founding members are in no entry of the log. So this is how a node that has joined with empty storage learns
+    /// The initial members are in no entry of the log. So this is how a node that has joined with empty storage learns
     /// who the members are. A change that a leader of raft-rs has appended does not have it.
     pub base: Option<Box<Membership>>,
 }
@@ -67,8 +67,8 @@ pub enum ChangeError {
     NoVoters,
     /// The membership is empty, and the change has no [`base`](ConfChange::base) because a leader of raft-rs has
     /// appended it. The change would make the node that it adds a cluster of its own.
-    #[error("nobody votes here yet: start this node from the founding membership, or wait for a snapshot")]
-    NotFounded,
+    #[error("nobody votes here yet: start this node from the initial membership, or wait for a snapshot")]
+    NotBootstrapped,
     /// 0 is not a valid id.
     #[error("node 0 cannot be a member: number nodes from 1")]
     ZeroId,
@@ -201,14 +201,14 @@ impl Membership {
     /// The same for a committed change. It may come from a leader of another library, which allows more.
     ///
     /// If the change has a base, that counts instead of this membership. The two differ only on a node that was not
-    /// started with the founding members.
+    /// started with the initial members.
     pub(crate) fn after_committed(&self, change: &ConfChange) -> Result<Self, ChangeError> {
         change.base.as_deref().unwrap_or(self).after_steps(change)
     }
 
     fn after_steps(&self, change: &ConfChange) -> Result<Self, ChangeError> {
         if self.voters.incoming.nodes().is_empty() {
-            return Err(ChangeError::NotFounded);
+            return Err(ChangeError::NotBootstrapped);
         }
         if change.is_leave() {
             return self.after_joint();

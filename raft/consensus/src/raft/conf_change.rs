@@ -90,11 +90,11 @@ impl Raft {
             return self.apply_overtaken_change(change);
         }
         let membership = self.membership.after_committed(change).inspect_err(|error| {
-            if *error == ChangeError::NotFounded {
+            if *error == ChangeError::NotBootstrapped {
                 error!(
                     self.logger,
                     "this node does not know the members of its cluster, so it can never lead: a leader of raft-rs has \
-                     added it, and its storage was empty -> start it with the founding members in its storage"
+                     added it, and its storage was empty -> start it with the initial members in its storage"
                 );
             }
         })?;

@@ -96,7 +96,7 @@ impl NetworkConditions {
 /// The nodes that there are: members first, then those that may become some.
 pub(crate) struct Bootstrap {
     pub(crate) membership: Membership,
-    /// These know the founding membership, and are no part of it.
+    /// These know the initial membership, and are no part of it.
     pub(crate) spares: Vec<NodeId>,
     /// These do not even know that.
     pub(crate) unfounded: Vec<NodeId>,

@@ -15,7 +15,7 @@ use crate::{
     output::{Decisions, Journal},
 };
 
-/// Members and, with `spare="4 5"`, nodes that know the founding membership and are not part of it; of the nodes in
+/// Members and, with `spare="4 5"`, nodes that know the initial membership and are not part of it; of the nodes in
 /// `unfounded` they do not even know that.
 ///
 /// Per node or, without the number, for all: `log.1="1@1 2@1" term.1=2 vote.1=3 commit.1=1 snapshot.1=5@1 slow.1=on`,

@@ -133,7 +133,7 @@ const fn is_obsolete(reason: RefusalReason) -> bool {
     matches!(
         reason,
         RefusalReason::ConfChange(ConfChangeError::Change(
-            ChangeError::NoVoters | ChangeError::ZeroId | ChangeError::NotFounded
+            ChangeError::NoVoters | ChangeError::ZeroId | ChangeError::NotBootstrapped
         )) | RefusalReason::Membership(MembershipError::NotMember { .. })
             | RefusalReason::Transfer(TransferError::NotVoter { .. })
     )

@@ -136,7 +136,7 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    /// Creates a node that is not a member yet. It gets the founding members of the cluster that it will join, and
+    /// Creates a node that is not a member yet. It gets the initial members of the cluster that it will join, and
     /// learns the rest from the log.
     pub(super) fn set_up_new(&mut self, id: NodeId) {
         let at = self.set_up(id, self.group.founders.clone());

@@ -84,7 +84,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// Creates the checker of a new group with these founding members.
+    /// Creates the checker of a new group with these initial members.
     pub(super) fn new(plan: &Plan, founders: Membership) -> Self {
         Self {
             nodes: BTreeMap::new(),

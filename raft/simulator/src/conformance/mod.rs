@@ -44,7 +44,7 @@ use quorate::{Membership, StorageWriter};
 use subject::Subject;
 
 /// Checks a storage that keeps nothing when it is dropped. `new` creates an empty one, for a cluster with these
-/// founding members.
+/// initial members.
 ///
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.

@@ -45,7 +45,7 @@ impl<'a, W: StorageWriter> Subject<'a, W> {
     }
 }
 
-/// Returns the founding members of the cluster.
+/// Returns the initial members of the cluster.
 pub(super) fn founders() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
@@ -89,7 +89,7 @@ pub(super) fn hard_state(term: u64, vote: Option<u64>, commit: u64) -> HardState
     HardState { term: Term(term), vote: vote.map(NodeId), commit: LogIndex(commit), ..HardState::default() }
 }
 
-/// Returns a snapshot up to this entry. Its membership differs from that of the founding members.
+/// Returns a snapshot up to this entry. Its membership differs from that of the initial members.
 pub(super) fn snapshot(term: u64, index: u64) -> Snapshot {
     let last = EntryId::new(term, index);
     Snapshot { last, membership: joint(), data: format!("state as of {last}").repeat(400).into() }

@@ -78,7 +78,7 @@ impl Caller {
                 let (key, command) = (key.into(), command.clone());
                 Sent::Command(SessionCommand::Once { lifetime: KEY_LIFETIME, key, command }.encode())
             }
-            Step::Look(command, consistency) => Sent::Query(command.clone(), *consistency),
+            Step::Query(command, consistency) => Sent::Query(command.clone(), *consistency),
             Step::Pause => return None,
         })
     }
@@ -107,7 +107,7 @@ impl Caller {
     fn end(&mut self, outcome: Outcome<Option<Bytes>>, now: Duration) -> Option<Ended> {
         let mut saying = self.saying.take()?;
         saying.attempts -= 1;
-        let (Step::Call(command) | Step::Look(command, _)) = &saying.step else { return None };
+        let (Step::Call(command) | Step::Query(command, _)) = &saying.step else { return None };
         let (client, command) = (self.client, command.clone());
         let result = match outcome {
             Outcome::Applied(reply) => Ok(reply?),

@@ -110,7 +110,7 @@ impl<W: TypedWorkload> AnyUsers for Users<W> {
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes> {
         match self.0.next(client, now, random) {
             Step::Call(command) => Step::Call(encoded(&command)),
-            Step::Look(command, consistency) => Step::Look(encoded(&command), consistency),
+            Step::Query(command, consistency) => Step::Query(encoded(&command), consistency),
             Step::Pause => Step::Pause,
         }
     }

@@ -147,7 +147,7 @@ pub enum Step<C> {
     /// The client sends a command.
     Call(C),
     /// The client sends a [read-only command](Replicated::query).
-    Look(C, Consistency),
+    Query(C, Consistency),
     /// The client does nothing for now, and is asked again later.
     Pause,
 }

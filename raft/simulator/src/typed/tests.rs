@@ -62,7 +62,7 @@ impl TypedWorkload for Counting {
     fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
         match random.below(4) {
             0 => Step::Pause,
-            1 => Step::Look(Command::Show, Consistency::Linearizable),
+            1 => Step::Query(Command::Show, Consistency::Linearizable),
             _ => {
                 let more = 1 + random.below(9);
                 self.perhaps += more;

@@ -428,7 +428,7 @@ impl<W: Workload> World<W> {
         self.in_each_group(|world| {
             let node = &mut world.group.nodes[at];
             if node.is_wanted() {
-                // The operator who sets the node up again does not know the founding members of the group.
+                // The operator who sets the node up again does not know the initial members of the group.
                 node.founders = Membership::default();
                 node.is_lost = true;
                 world.group.checker.on_disk_lost(node.id);

@@ -87,8 +87,8 @@
 //! # let data = data.path();
 //! let (mut storages, mut transports) = (Vec::new(), Vec::new());
 //! for node in voters {
-//!     let (directory, founders) = (data.join(node.to_string()), Membership::of_voters(voters));
-//!     let storage = DiskStorage::open(directory.join("log"), founders, DiskOptions::default(), logger.clone())?;
+//!     let (directory, initial) = (data.join(node.to_string()), Membership::of_voters(voters));
+//!     let storage = DiskStorage::open(directory.join("log"), initial, DiskOptions::default(), logger.clone())?;
 //!     let identity = Identity { cluster: 7, node, incarnation: storage.incarnation() };
 //!     let options = TcpOptions { incarnations: Some(directory.join("incarnations")), ..TcpOptions::default() };
 //!     // Port 0 means any free port. A real node needs a port that its peers know.

@@ -158,8 +158,8 @@ proptest! {
 fn nothing_follows_from_no_membership() {
     let nobody = Membership::default();
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(1)));
-    assert_eq!(nobody.after(&change), Err(ChangeError::NotFounded));
-    assert_eq!(nobody.after(&ConfChange::leave_joint()), Err(ChangeError::NotFounded));
+    assert_eq!(nobody.after(&change), Err(ChangeError::NotBootstrapped));
+    assert_eq!(nobody.after(&ConfChange::leave_joint()), Err(ChangeError::NotBootstrapped));
 }
 
 #[test]

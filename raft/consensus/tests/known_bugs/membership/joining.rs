@@ -1,4 +1,4 @@
-//! Nodes that join a cluster without knowing its founding members, as they do in programs that use raft-rs.
+//! Nodes that join a cluster without knowing its initial members, as they do in programs that use raft-rs.
 
 use harness::{Cluster, IoMode, Node, add_learner, add_voter, remove};
 use quorate_consensus::{Config, MemStorage, NodeId};

@@ -327,7 +327,7 @@ fn e18_operations_on_a_node_without_a_cluster_are_refused() {
     assert_eq!((cluster.role(1), cluster.term(1), cluster.take_sent()), (RoleKind::Follower, 0, vec![]));
     let add = single(add_voter(1));
     assert_eq!(cluster.try_change(1, &add), Err(ConfChangeError::NotLeader { leader: None }));
-    assert_eq!(cluster.on(1, |raw| raw.apply_conf_change(&add)), Err(ChangeError::NotFounded));
+    assert_eq!(cluster.on(1, |raw| raw.apply_conf_change(&add)), Err(ChangeError::NotBootstrapped));
     assert!(matches!(cluster.on(1, RawNode::campaign), Err(CampaignError::NotVoter)));
     assert_eq!(cluster.on(1, |raw| raw.propose("a")), Err(ProposeError::NoLeader));
     assert_eq!(cluster.on(1, RawNode::read_index), Err(ReadError::NoLeader));

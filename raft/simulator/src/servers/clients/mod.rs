@@ -157,7 +157,7 @@ impl Client {
             let (command, consistency) =
                 match workload::with(group, |workload| workload.next(client, began, &mut self.random)) {
                     Some(typed::Step::Call(command)) => (command, None),
-                    Some(typed::Step::Look(command, consistency)) => (command, Some(consistency)),
+                    Some(typed::Step::Query(command, consistency)) => (command, Some(consistency)),
                     Some(typed::Step::Pause) | None => continue,
                 };
             if self.random.per_mille(100) {
