@@ -19,8 +19,8 @@ const QUIET: Duration = Duration::from_secs(60);
 /// It has no clock of its own. Each call takes `now`, the time since a fixed moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Alarm {
-    /// How long the problem must last before the first warning.
-    timeout: Duration,
+    /// How long the problem must last before the first warning. A `Duration` would be twice as large.
+    timeout_nanos: u64,
     /// `None` while there is nothing to remember. This saves memory, because a server may have thousands of nodes with
     /// several alarms each.
     memory: Option<Box<Memory>>,
@@ -42,7 +42,7 @@ impl Alarm {
     /// Creates an alarm for a problem that is normal if it is short, such as a peer that has not started yet. The first
     /// warning comes when the problem has lasted for `timeout`.
     pub(crate) fn after(timeout: Duration) -> Self {
-        Self { timeout, ..Self::default() }
+        Self { timeout_nanos: timeout.as_nanos().try_into().unwrap_or(u64::MAX), memory: None }
     }
 
     /// Records that the problem exists at `now`, and returns whether to warn. Call this regularly while the problem
@@ -51,7 +51,7 @@ impl Alarm {
         let memory = self.memory.get_or_insert_default();
         let (since, last) = memory.seen.get_or_insert((now, now));
         *last = now;
-        if now < memory.next.max(since.saturating_add(self.timeout)) {
+        if now < memory.next.max(since.saturating_add(Duration::from_nanos(self.timeout_nanos))) {
             return false;
         }
         // After a long time without warnings, begin again with the shortest interval.

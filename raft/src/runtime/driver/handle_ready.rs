@@ -49,7 +49,7 @@ impl Driver {
         for read in ready.reads.drain(..) {
             self.guards.on_read(read, self.applied);
             self.queries.on_read(read);
-            self.exports.on_read(read);
+            self.exports.iter_mut().for_each(|exports| exports.on_read(read));
         }
         self.schedule_queries();
         self.schedule_write(ready, outbox);

@@ -85,7 +85,8 @@ pub struct Driver {
     pub(super) leaderless: LeaderlessCommands,
     pub(super) pending_proposals: PendingProposals,
     pub(super) queries: Queries,
-    pub(super) exports: Queries<()>,
+    /// `None` until the first one, to save memory in thousands of idle nodes.
+    pub(super) exports: Option<Box<Queries<()>>>,
     pub(super) membership_changes: MembershipChanges,
     pub(super) compaction: Compaction,
     pub(super) write_jobs: Vec<WriteJob>,
@@ -208,7 +209,7 @@ impl Driver {
             leaderless: LeaderlessCommands::default(),
             pending_proposals: PendingProposals::new(applied),
             queries: Queries::new(),
-            exports: Queries::new(),
+            exports: None,
             membership_changes: MembershipChanges::new(PendingProposals::new(applied)),
             compaction,
             write_jobs: Vec::new(),
@@ -272,8 +273,10 @@ impl Driver {
         self.tick_membership_changes();
         self.queries.on_tick(now, self.raw.leader());
         self.queries.ask_again();
-        self.exports.on_tick(now, self.raw.leader());
-        self.exports.ask_again();
+        if let Some(exports) = &mut self.exports {
+            exports.on_tick(now, self.raw.leader());
+            exports.ask_again();
+        }
         self.tick_disk_full();
         self.tick_alarms();
         self.tick_log_time();
@@ -309,7 +312,7 @@ impl Driver {
     pub fn has_work(&self) -> bool {
         self.raw.has_ready()
             || self.queries.is_time_to_ask()
-            || self.exports.is_time_to_ask()
+            || self.exports.as_deref().is_some_and(Queries::is_time_to_ask)
             || self.unknown_commands.has_refusals()
             || self.has_leader_for_commands()
     }
@@ -325,7 +328,7 @@ impl Driver {
         self.unknown_commands.take_refusals(outbox);
         self.propose_leaderless();
         self.queries.ask_for_reads(&mut self.raw);
-        self.exports.ask_for_reads(&mut self.raw);
+        self.exports.iter_mut().for_each(|exports| exports.ask_for_reads(&mut self.raw));
         if !self.raw.has_ready() {
             return Ok(false);
         }
@@ -454,7 +457,7 @@ impl Driver {
         self.leaderless.end_all();
         self.pending_proposals.end_all();
         self.queries.end_all();
-        self.exports.end_all();
+        self.exports.iter_mut().for_each(|exports| exports.end_all());
         self.membership_changes.end_all();
     }
 }

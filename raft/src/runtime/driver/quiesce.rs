@@ -7,7 +7,8 @@ impl Driver {
     /// Returns whether the node is idle: it has no work, and no client or operator waits for it.
     pub(crate) fn can_quiesce(&self) -> bool {
         let is_awaited =
-            self.waiting_proposals() + self.queries.len() + self.unanswered.queries + self.exports.len() > 0;
+            self.waiting_proposals() + self.queries.len() + self.unanswered.queries + self.waiting_exports()
+                > 0;
         let is_working = self.has_work()
             || self.pending_writes.len() > 0
             || !self.write_jobs.is_empty()

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use super::queries::Queries;
 use crate::{
     consensus::{EntryId, Membership, SnapshotWriter},
     runtime::{
@@ -45,14 +46,19 @@ pub struct ExportPlan {
 }
 
 impl Driver {
+    pub(crate) fn waiting_exports(&self) -> usize {
+        self.exports.as_ref().map_or(0, |exports| exports.len())
+    }
+
     /// Has the state copied for a client, including every command that was acknowledged before this call.
     pub fn export(&mut self, completion: Completion<Export>) {
-        if self.exports.len() >= self.options.max_pending_requests {
+        if self.waiting_exports() >= self.options.max_pending_requests {
             self.counters.requests_refused += 1;
             return completion.complete(Outcome::refused(RefusalReason::Busy, self.raw.leader()));
         }
         let deadline = self.counters.ticks + u64::from(self.options.read_timeout_ticks);
-        self.exports.add((), Consistency::Linearizable, completion.into(), deadline);
+        let exports = self.exports.get_or_insert_with(|| Box::new(Queries::new()));
+        exports.add((), Consistency::Linearizable, completion.into(), deadline);
     }
 
     /// Has the state machine begin the copies whose read index it has reached.
@@ -60,10 +66,11 @@ impl Driver {
         let last = self.handed_out;
         // While a snapshot from the leader is being written, its membership is already active, but the state machine
         // does not have its state yet. Such a copy would be inconsistent.
-        if self.exports.len() == 0 || self.compaction.awaits_restore(last.index) {
+        if self.waiting_exports() == 0 || self.compaction.awaits_restore(last.index) {
             return;
         }
-        for ((), client) in self.exports.take_answerable(last.index) {
+        let Some(exports) = &mut self.exports else { return };
+        for ((), client) in exports.take_answerable(last.index) {
             let completion = client.expecting();
             let membership = self.raw.status().membership;
             self.apply_jobs.push(ApplyJob::Export(ExportPlan { last, membership, completion }));
