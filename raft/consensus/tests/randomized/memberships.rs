@@ -186,8 +186,8 @@ impl Memberships {
         );
     }
 
-    /// Whoever stands for election has put in effect every change that it knows to be committed: by applying it, or by a
-    /// snapshot, which is in effect before it is restored.
+    /// Checks that a candidate has applied every membership change that it knows to be committed. A snapshot counts
+    /// too, even before it is restored.
     pub(crate) fn check_candidate(&self, status: &Status) {
         let expected = self.at(status.hard_state.commit);
         assert_eq!(&status.membership, expected, "{} stands with a change to apply", status.id);

@@ -1,4 +1,4 @@
-//! What kind of run a seed brings: how large the cluster is, what it is told to do, and which faults it meets.
+//! The parameters that a seed chooses: the size of the cluster, its workload, and the faults.
 
 use quorate_consensus::{Config, Membership, NodeId};
 use rand::Rng;

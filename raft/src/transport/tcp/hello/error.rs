@@ -119,7 +119,7 @@ impl From<io::Error> for HandshakeError {
     }
 }
 
-/// A record could not be decrypted. Somebody on the way has changed it, or has replayed data of another connection.
+/// A record could not be decrypted. It was changed in transit, or replayed from another connection.
 #[derive(Debug, thiserror::Error)]
 #[error("the received data was changed on the network")]
 pub(crate) struct DecryptError;
