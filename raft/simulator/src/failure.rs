@@ -14,7 +14,7 @@ use super::{plan::Plan, shrink::shrink, simulation::Report, trace, violation::Vi
 
 /// How many smaller plans are tried at most, and how much processor time this may take.
 const RUNS: u64 = 2000;
-const PATIENCE: Duration = Duration::from_secs(30);
+const SHRINK_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the processor time that this thread has used. It limits the search instead of real time, so that the plan
 /// gets as small on a busy machine as on an idle one.
@@ -46,7 +46,7 @@ impl Failure {
     /// Searches for the smallest plan that still causes the violation. `run` executes a plan, and records a trace if
     /// its second argument is true. Nothing is written to the disk.
     pub fn explain(original: Plan, violation: Violation, run: &dyn Fn(&Plan, bool) -> Report) -> Self {
-        let until = processor_time() + PATIENCE;
+        let until = processor_time() + SHRINK_TIME_MAX;
         let shrunk = shrink(original.clone(), violation, RUNS, |plan| {
             if processor_time() < until { run(plan, false).violation } else { None }
         });

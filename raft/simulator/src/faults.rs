@@ -109,7 +109,7 @@ impl Faults {
             | MachineFault::DamageDirectory { .. }
             | MachineFault::CopyDirectory
             | MachineFault::RestoreDirectory => self.disks,
-            MachineFault::OmitFounder(_) | MachineFault::Install { .. } | MachineFault::Move { .. } => {
+            MachineFault::OmitInitialMember(_) | MachineFault::Install { .. } | MachineFault::Move { .. } => {
                 self.operators
             }
         }

@@ -75,13 +75,13 @@
 //! with the same seed cause the same faults. There is one exception: the time for making a failed plan smaller is
 //! limited by a clock.
 
-mod actions;
 mod checker;
 pub mod conformance;
 mod counts;
 pub mod disk;
 mod failure;
 mod faults;
+mod nodes;
 pub mod os;
 mod panics;
 pub mod plan;

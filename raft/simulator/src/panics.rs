@@ -22,7 +22,7 @@ pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<S
     HOOK.call_once(|| {
         let usual = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
-            if !hear(info) {
+            if !record(info) {
                 usual(info);
             }
         }));
@@ -39,7 +39,7 @@ pub(super) fn take() -> Option<String> {
 }
 
 /// Stores the message of a panic. Returns whether `listen` is running in this thread.
-fn hear(info: &PanicHookInfo<'_>) -> bool {
+fn record(info: &PanicHookInfo<'_>) -> bool {
     if !LISTENS.get() {
         return false;
     }

@@ -6,6 +6,7 @@ use super::{
     counts::Counts,
     failure::Failure,
     faults::Faults,
+    nodes::NodeCluster,
     panics,
     plan::{Plan, Profile},
     servers,
@@ -13,7 +14,6 @@ use super::{
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation},
     workload::Workload,
-    world::World,
 };
 
 /// The environment variable that makes [`Simulation::check`] run only one seed.
@@ -40,12 +40,12 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Creates the simulation for this seed, with the profile [`Stormy`](Profile::Stormy).
+    /// Creates the simulation for this seed, with the profile [`Mixed`](Profile::Mixed).
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
             nodes: None,
-            profile: Profile::Stormy,
+            profile: Profile::Mixed,
             faults: Faults::all(),
             fault_phase: None,
             clients: None,
@@ -54,7 +54,7 @@ impl Simulation {
         }
     }
 
-    /// Sets how many nodes found the cluster. By default, the profile and the seed decide.
+    /// Sets how many nodes create the cluster. By default, the profile and the seed decide.
     pub fn nodes(mut self, nodes: u64) -> Self {
         self.nodes = Some(nodes);
         self
@@ -85,7 +85,7 @@ impl Simulation {
         self
     }
 
-    /// Sets the number of further Raft groups besides the first one, on the machines of all founders. They exist from
+    /// Sets the number of further Raft groups besides the first one, on the machines of all initial members. They exist from
     /// the beginning to the end, with every profile. By default, the profile and the seed decide whether there are
     /// further groups, and these may be created and removed during the fault phase.
     ///
@@ -291,16 +291,16 @@ pub(super) fn execute<W: Workload>(plan: Plan, workload: W, keeps_records: bool)
     if plan.servers {
         return servers::run(plan, Vec::new(), keeps_records);
     }
-    let mut world = World::new(plan, workload, keeps_records);
-    let end = panics::listen(|| world.run());
-    let requests = world.requests();
-    report(world, requests, end)
+    let mut cluster = NodeCluster::new(plan, workload, keeps_records);
+    let end = panics::listen(|| cluster.run());
+    let requests = cluster.requests();
+    report(cluster, requests, end)
 }
 
 /// Creates the report of a world. `end` is the result of the simulation, or the message of its panic. `heard` is the
 /// message of the first panic.
 fn report<W: Workload>(
-    mut world: World<W>,
+    mut cluster: NodeCluster<W>,
     requests: u64,
     (end, heard): (Result<Result<(), Violation>, String>, Option<String>),
 ) -> Report {
@@ -308,15 +308,15 @@ fn report<W: Workload>(
         Ok(end) => end.err().map(|violation| with_descriptions(violation, heard)),
         Err(words) => {
             let violation = BrokenGuarantee::new(Violation::NO_PANIC, heard.unwrap_or(words)).seen(
-                world.now,
-                world.group.number,
+                cluster.now,
+                cluster.group.number,
                 None,
             );
-            world.record(None, What::Violation(violation.to_string()));
+            cluster.record(None, What::Violation(violation.to_string()));
             Some(violation)
         }
     };
-    Report { simulated: world.now, counts: world.counts, requests, trace: world.trace, violation }
+    Report { simulated: cluster.now, counts: cluster.counts, requests, trace: cluster.trace, violation }
 }
 
 /// Adds the location of a panic that the runtime has caught, because the runtime does not know it.

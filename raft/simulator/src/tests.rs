@@ -89,7 +89,8 @@ impl Workload for Adding {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     for seed in 1..=2 {
-        let [first, again] = [(); 2].map(|()| run(Profile::Calm.draw(seed, Some(3)), Adding::new(), false));
+        let [first, again] =
+            [(); 2].map(|()| run(Profile::Baseline.draw(seed, Some(3)), Adding::new(), false));
         assert_eq!(first.violation, None, "seed {seed}");
         assert_eq!(first.trace.hash(), again.trace.hash(), "seed {seed}");
         if seed == 1 {

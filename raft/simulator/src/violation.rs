@@ -26,7 +26,7 @@ impl Violation {
     /// The guarantee that is violated if a workload or its state machine is not deterministic.
     pub const DETERMINISM: &str = "determinism";
     /// After the last fault, the cluster must work again within a time limit.
-    pub(crate) const HEALING: &str = "recovery after all faults";
+    pub(crate) const RECOVERY: &str = "recovery after all faults";
     /// In the end, all members must have the same state.
     pub(crate) const EQUAL_STATES: &str = "equality of states";
 }

@@ -170,11 +170,12 @@ impl Cluster {
             let is_here = groups.group(group).is_some_and(|placement| placement.replica_on(server).is_some());
             groups.last_replica_on(group, server).filter(|_| !is_here)
         };
-        let (Some(last), Some(engine), None) = (departed, self.context.engine(), self.replica(group)) else {
+        let (Some(last), Some(resources), None) = (departed, self.context.resources(), self.replica(group))
+        else {
             return Ok(());
         };
         self.context.versions.forget(group, self.slot(group).map(|slot| slot.known_version()));
-        engine.log.remove_group(group, last)?;
+        resources.log.remove_group(group, last)?;
         Ok(self.context.states.remove(group, None)?)
     }
 }

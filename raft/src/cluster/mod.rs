@@ -220,7 +220,7 @@ impl Cluster {
     /// [`StopReason`] if the main group had already stopped by itself.
     pub(crate) fn stop_replicas(&self) -> Result<(), StopReason> {
         // Do this first, so that no replica is started meanwhile.
-        *self.context.engine.write() = None;
+        *self.context.resources.write() = None;
         let slots: Vec<_> = self.slots.read().values().cloned().collect();
         slots.iter().for_each(|slot| slot.begin_stop());
         let mut result = Ok(());

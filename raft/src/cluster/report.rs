@@ -36,7 +36,9 @@ impl Cluster {
 
     /// Checks the free space on the disk. A disk that hangs blocks this.
     pub(super) fn check_disk(&self) {
-        if let Some(Ok((log_bytes, free_bytes))) = self.context.engine().map(|engine| engine.log.room()) {
+        if let Some(Ok((log_bytes, free_bytes))) =
+            self.context.resources().map(|resources| resources.log.room())
+        {
             *self.disk.lock() = DiskReport { log_bytes, free_bytes, is_full: false };
         }
     }

@@ -40,14 +40,14 @@ enum End<T> {
 
 /// A handle with which a thread can be woken.
 #[derive(Clone, Debug)]
-pub struct Thread(Either<real::Thread>);
+pub struct Thread(RealOrSimulated<real::Thread>);
 
 /// Identifies a thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ThreadId(Either<real::ThreadId>);
+pub struct ThreadId(RealOrSimulated<real::ThreadId>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Either<T> {
+enum RealOrSimulated<T> {
     Real(T),
     Simulated(u64),
 }
@@ -84,14 +84,14 @@ impl Builder {
         let Some(env) = simulated() else {
             let handle = real::Builder::new().name(self.name).spawn(body)?;
             return Ok(JoinHandle {
-                thread: Thread(Either::Real(handle.thread().clone())),
+                thread: Thread(RealOrSimulated::Real(handle.thread().clone())),
                 end: End::Real(handle),
             });
         };
         let (sender, result) = bounded(1);
         let id =
             env.spawn(self.name, Box::new(move || drop(sender.send(catch_unwind(AssertUnwindSafe(body))))))?;
-        Ok(JoinHandle { thread: Thread(Either::Simulated(id)), end: End::Simulated(result) })
+        Ok(JoinHandle { thread: Thread(RealOrSimulated::Simulated(id)), end: End::Simulated(result) })
     }
 }
 
@@ -145,17 +145,17 @@ impl Thread {
     #[must_use]
     pub fn id(&self) -> ThreadId {
         ThreadId(match &self.0 {
-            Either::Real(thread) => Either::Real(thread.id()),
-            Either::Simulated(id) => Either::Simulated(*id),
+            RealOrSimulated::Real(thread) => RealOrSimulated::Real(thread.id()),
+            RealOrSimulated::Simulated(id) => RealOrSimulated::Simulated(*id),
         })
     }
 
     /// Ends the thread's current or next call of [`park_timeout`].
     pub fn unpark(&self) {
         match (&self.0, simulated()) {
-            (Either::Real(thread), _) => thread.unpark(),
-            (Either::Simulated(id), Some(env)) => env.unpark(*id),
-            (Either::Simulated(_), None) => {}
+            (RealOrSimulated::Real(thread), _) => thread.unpark(),
+            (RealOrSimulated::Simulated(id), Some(env)) => env.unpark(*id),
+            (RealOrSimulated::Simulated(_), None) => {}
         }
     }
 }
@@ -164,8 +164,8 @@ impl Thread {
 #[must_use]
 pub fn current() -> Thread {
     Thread(match simulated() {
-        Some(env) => Either::Simulated(env.current_thread()),
-        None => Either::Real(real::current()),
+        Some(env) => RealOrSimulated::Simulated(env.current_thread()),
+        None => RealOrSimulated::Real(real::current()),
     })
 }
 

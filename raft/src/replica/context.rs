@@ -49,7 +49,7 @@ pub(crate) struct ServerContext {
     pub(crate) metadata: Arc<MetadataCache>,
     pub(crate) versions: Arc<Versions>,
     /// `None` after the server has stopped. Other handles may still exist then, and must not keep the directory locked.
-    pub(crate) engine: RwLock<Option<Engine>>,
+    pub(crate) resources: RwLock<Option<NodeResources>>,
     /// `None` for a server that is alone and does not listen for others.
     pub(crate) transport: Option<TcpTransport>,
     /// The directory for states that store themselves on disk.
@@ -62,7 +62,7 @@ pub(crate) struct ServerContext {
 
 /// The log and the threads that are necessary to run nodes.
 #[derive(Clone)]
-pub(crate) struct Engine {
+pub(crate) struct NodeResources {
     pub(crate) log: DiskLog,
     pub(crate) host: Host,
 }
@@ -80,8 +80,8 @@ pub(super) struct ReplicaSpec {
 
 impl ServerContext {
     /// Returns the log and the threads for nodes, unless the server has stopped.
-    pub(crate) fn engine(&self) -> Option<Engine> {
-        self.engine.read().clone()
+    pub(crate) fn resources(&self) -> Option<NodeResources> {
+        self.resources.read().clone()
     }
 
     /// Returns the replica of the group that must run on this server, if there is one.

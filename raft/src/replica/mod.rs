@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 pub use self::context::GroupConfig;
 pub(crate) use self::{
-    context::{Engine, ServerContext},
+    context::{NodeResources, ServerContext},
     machine::{ErasedMachine, SkippedCommands},
     metadata_cache::MetadataCache,
     slot::{ReplicaSlot, StartReplicaError},

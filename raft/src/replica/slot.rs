@@ -9,7 +9,7 @@ use slog::{Logger, o};
 
 use super::{
     Replica,
-    context::{Engine, GroupConfig, ReplicaSpec, ServerContext},
+    context::{GroupConfig, NodeResources, ReplicaSpec, ServerContext},
     machine::{ErasedMachine, ReplicaMachine, System},
     state_type::StateType,
 };
@@ -56,8 +56,8 @@ struct Runner {
     stop: Option<Box<StopNode>>,
 }
 
-type StartNode =
-    dyn FnMut(&ServerContext, &Engine, &ReplicaSpec) -> Result<Option<StartedNode>, StartReplicaError> + Send;
+type StartNode = dyn FnMut(&ServerContext, &NodeResources, &ReplicaSpec) -> Result<Option<StartedNode>, StartReplicaError>
+    + Send;
 
 /// Stops a node, and waits until it has ended.
 type StopNode = dyn FnOnce() -> Result<(), StopReason> + Send;
@@ -78,9 +78,9 @@ impl ReplicaSlot {
             GroupId::MAIN => context.logger.clone(),
             _ => context.logger.new(o!("group" => name.to_owned())),
         };
-        let start = move |context: &ServerContext, engine: &Engine, spec: &ReplicaSpec| {
+        let start = move |context: &ServerContext, resources: &NodeResources, spec: &ReplicaSpec| {
             initial()
-                .map(|state| start_node(context, engine, group, spec, state, &config, &logger))
+                .map(|state| start_node(context, resources, group, spec, state, &config, &logger))
                 .transpose()
         };
         Self {
@@ -123,9 +123,9 @@ impl ReplicaSlot {
         }
         // The node has logged the reason if it had stopped by itself.
         let _reason = self.stop(&mut runner, context);
-        let (Some(spec), Some(engine)) = (spec, context.engine()) else { return Ok(()) };
+        let (Some(spec), Some(resources)) = (spec, context.resources()) else { return Ok(()) };
         context.versions.begin_replica(self.group, self.known_version())?;
-        let (node, stop) = match (runner.start)(context, &engine, &spec) {
+        let (node, stop) = match (runner.start)(context, &resources, &spec) {
             Ok(Some(started)) => started,
             // In the second case, the metadata on this server are outdated: this replica was already removed.
             Ok(None) | Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
@@ -177,7 +177,7 @@ impl ReplicaSlot {
 
 fn start_node<S: State>(
     context: &ServerContext,
-    engine: &Engine,
+    resources: &NodeResources,
     group: GroupId,
     spec: &ReplicaSpec,
     state: S,
@@ -194,9 +194,10 @@ fn start_node<S: State>(
         skipped: if is_main { context.skipped.clone() } else { [].into() },
     };
     let machine = Sessions::new(ReplicaMachine::<S>::new(user, system));
-    let storage = engine.log.group(group, spec.node, spec.initial_members.clone())?;
+    let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
     let GroupConfig { mut raft, node: options } = config.clone();
     (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
-    let node = engine.host.start(raft, options, machine, storage, context.network(group), logger.clone())?;
+    let node =
+        resources.host.start(raft, options, machine, storage, context.network(group), logger.clone())?;
     Ok((node.handle().cast(), Box::new(|| node.stop())))
 }

@@ -8,7 +8,7 @@ mod tests;
 use std::{collections::BTreeMap, io::Write, sync::Arc, time::Duration};
 
 use self::chunks::{CANCELLED, Chunk, Download};
-use super::requests::{Class, Serving};
+use super::requests::{RequestKind, Serving};
 use crate::{
     env::{self, sync::Mutex, thread},
     protocol::{Reason, Response},
@@ -76,7 +76,7 @@ impl Downloads {
             downloads.as_mut().and_then(|downloads| downloads.remove(&id));
             return Serving::Ready(Response::Done);
         }
-        Serving::later(Class::Bulk, async move {
+        Serving::later(RequestKind::Bulk, async move {
             if let Some(written) = download.ask(chunk) {
                 timeout(RESPONSE_INTERVAL, written).await;
             }

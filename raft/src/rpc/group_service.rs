@@ -4,7 +4,7 @@ use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use bytes::Bytes;
 
-use super::requests::{Class, Serving};
+use super::requests::{RequestKind, Serving};
 use crate::{
     cluster::Cluster,
     consensus::NodeId,
@@ -36,19 +36,22 @@ pub(super) fn serve(
         (GroupRequest::Routing, _) => Serving::Ready(Response::Routing(cluster.routing(group))),
         (_, None) => Serving::Ready(cluster.no_replica(group)),
         (GroupRequest::Propose(command), Some(replica)) => {
-            Serving::later(Class::Command, service(replica).propose(command))
+            Serving::later(RequestKind::Command, service(replica).propose(command))
         }
         (GroupRequest::Read { read, consistency }, Some(replica)) => {
-            let class = match read {
-                Read::Query(_) => Class::Read,
-                Read::Watch { .. } => Class::Watch,
-                Read::State => Class::Bulk,
+            let kind = match read {
+                Read::Query(_) => RequestKind::Read,
+                Read::Watch { .. } => RequestKind::Watch,
+                Read::State => RequestKind::Bulk,
             };
-            Serving::later(class, service(replica).read(read, consistency))
+            Serving::later(kind, service(replica).read(read, consistency))
         }
         (GroupRequest::TransferLeader { to }, Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::later(Class::Command, async move { cluster.transfer_from(replica, NodeId(to)).await })
+            Serving::later(
+                RequestKind::Command,
+                async move { cluster.transfer_from(replica, NodeId(to)).await },
+            )
         }
         (GroupRequest::Report, Some(replica)) => {
             Serving::Ready(Response::Report(to_json(&cluster.replica_report(&replica))))

@@ -1,7 +1,7 @@
 //! The requests of one connection that are in progress.
 //!
-//! Each response is sent as soon as it is ready, so a slow request delays no other one. Each [class](Class) of requests has
-//! its own limit. Further requests of that class wait in a queue, and are begun in the order in which they have arrived.
+//! Each response is sent as soon as it is ready, so a slow request delays no other one. Each [kind](RequestKind) of requests has
+//! its own limit. Further requests of that kind wait in a queue, and are begun in the order in which they have arrived.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -52,12 +52,12 @@ impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
 pub(crate) enum Serving {
     Ready(Response),
     /// The future must not begin its work until it is polled.
-    Later(Class, BoxFuture<Response>),
+    Later(RequestKind, BoxFuture<Response>),
 }
 
 /// The kinds of requests that take a while.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Class {
+pub(crate) enum RequestKind {
     Command,
     Read,
     /// A read whose response usually has the maximum size of a message.
@@ -67,15 +67,18 @@ pub(crate) enum Class {
 }
 
 impl Serving {
-    pub(super) fn later(class: Class, response: impl Future<Output = Response> + Send + 'static) -> Self {
-        Self::Later(class, Box::pin(response))
+    pub(super) fn later(
+        kind: RequestKind,
+        response: impl Future<Output = Response> + Send + 'static,
+    ) -> Self {
+        Self::Later(kind, Box::pin(response))
     }
 }
 
-impl Class {
+impl RequestKind {
     const ALL: [Self; 4] = [Self::Command, Self::Read, Self::Bulk, Self::Watch];
 
-    /// Returns the maximum number of requests of this class that a connection has in progress.
+    /// Returns the maximum number of requests of this kind that a connection has in progress.
     const fn limit(self) -> usize {
         match self {
             Self::Command => 1_024,
@@ -89,7 +92,7 @@ impl Class {
 struct Task {
     /// The id that the client has chosen.
     id: u64,
-    class: Class,
+    kind: RequestKind,
     /// The size of the request.
     bytes: usize,
     future: BoxFuture<Response>,
@@ -102,9 +105,9 @@ pub(super) struct Requests {
     /// By their numbers. A client may use an id twice, so that cannot identify them.
     active: BTreeMap<u64, (Task, Waker)>,
     next_number: u64,
-    /// For each class, the number of active requests, and the requests that were not begun yet.
-    classes: [(usize, VecDeque<Task>); 4],
-    /// The size of all requests in `active` and `classes`.
+    /// For each kind, the number of active requests, and the requests that were not begun yet.
+    kinds: [(usize, VecDeque<Task>); 4],
+    /// The size of all requests in `active` and `kinds`.
     bytes: usize,
     /// The numbers of the requests that must be polled.
     woken: VecDeque<u64>,
@@ -114,13 +117,13 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(connection: usize, wakeups: Arc<Wakeups>) -> Self {
-        let (active, classes, woken, output) = Default::default();
-        Self { connection, wakeups, active, next_number: 0, classes, bytes: 0, woken, output }
+        let (active, kinds, woken, output) = Default::default();
+        Self { connection, wakeups, active, next_number: 0, kinds, bytes: 0, woken, output }
     }
 
     /// Returns whether another request may be read. All of them together may be as large as one of `max_bytes`.
     pub(super) fn has_room(&self, max_bytes: usize) -> bool {
-        let queued: usize = self.classes.iter().map(|(_, queue)| queue.len()).sum();
+        let queued: usize = self.kinds.iter().map(|(_, queue)| queue.len()).sum();
         queued < QUEUED_MAX && self.bytes < max_bytes && self.output.len() < OUTPUT_BYTES
     }
 
@@ -131,17 +134,17 @@ impl Requests {
     /// Returns whether the client waits for nothing, or only for changes.
     pub(super) fn is_idle(&self) -> bool {
         let is_unused =
-            |class: &Class| matches!(&self.classes[*class as usize], (0, queue) if queue.is_empty());
-        Class::ALL.iter().filter(|class| **class != Class::Watch).all(is_unused)
+            |kind: &RequestKind| matches!(&self.kinds[*kind as usize], (0, queue) if queue.is_empty());
+        RequestKind::ALL.iter().filter(|kind| **kind != RequestKind::Watch).all(is_unused)
     }
 
     /// Adds the request with this id, which has a size of `bytes`.
     pub(super) fn add(&mut self, id: u64, bytes: usize, serving: Serving) {
         match serving {
             Serving::Ready(response) => self.put(id, &response),
-            Serving::Later(class, future) => {
+            Serving::Later(kind, future) => {
                 self.bytes += bytes;
-                self.classes[class as usize].1.push_back(Task { id, class, bytes, future });
+                self.kinds[kind as usize].1.push_back(Task { id, kind, bytes, future });
             }
         }
     }
@@ -153,7 +156,7 @@ impl Requests {
     /// Has all reads polled again, so that they can check their timeouts without a timer. Returns whether there are any.
     pub(super) fn wake_reads(&mut self) -> bool {
         if self.woken.is_empty() {
-            let reads = self.active.iter().filter(|(_, (task, _))| task.class != Class::Command);
+            let reads = self.active.iter().filter(|(_, (task, _))| task.kind != RequestKind::Command);
             self.woken.extend(reads.map(|(number, _)| *number));
         }
         !self.woken.is_empty()
@@ -167,9 +170,9 @@ impl Requests {
         {
             let Some((task, waker)) = self.active.get_mut(&number) else { continue };
             if let Poll::Ready(response) = task.future.as_mut().poll(&mut Context::from_waker(waker)) {
-                let Task { id, class, bytes, .. } = *task;
+                let Task { id, kind, bytes, .. } = *task;
                 self.active.remove(&number);
-                self.classes[class as usize].0 -= 1;
+                self.kinds[kind as usize].0 -= 1;
                 self.bytes -= bytes;
                 self.put(id, &response);
             }
@@ -180,20 +183,20 @@ impl Requests {
 
     /// In debug builds, checks the counters on which the limits of a connection depend.
     fn check(&self) {
-        debug_assert_eq!(self.classes.iter().map(|(active, _)| active).sum::<usize>(), self.active.len());
+        debug_assert_eq!(self.kinds.iter().map(|(active, _)| active).sum::<usize>(), self.active.len());
         debug_assert!(
-            Class::ALL.iter().zip(&self.classes).all(|(class, (active, _))| *active <= class.limit())
+            RequestKind::ALL.iter().zip(&self.kinds).all(|(kind, (active, _))| *active <= kind.limit())
         );
         debug_assert_eq!(
             self.is_empty(),
-            self.active.is_empty() && self.classes.iter().all(|(_, queue)| queue.is_empty())
+            self.active.is_empty() && self.kinds.iter().all(|(_, queue)| queue.is_empty())
         );
     }
 
     /// Makes a queued request active, and returns its number.
     fn begin_next(&mut self) -> Option<u64> {
-        let task = Class::ALL.iter().zip(&mut self.classes).find_map(|(class, (active, queue))| {
-            let task = if *active < class.limit() { queue.pop_front()? } else { return None };
+        let task = RequestKind::ALL.iter().zip(&mut self.kinds).find_map(|(kind, (active, queue))| {
+            let task = if *active < kind.limit() { queue.pop_front()? } else { return None };
             *active += 1;
             Some(task)
         })?;

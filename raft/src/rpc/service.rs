@@ -6,7 +6,7 @@ use super::{
     downloads::Downloads,
     group_service::{self, HEAD_BYTES},
     operations::RemoteOperations,
-    requests::{Class, Service, Serving},
+    requests::{RequestKind, Service, Serving},
 };
 use crate::{
     cluster::{Cluster, startup::check_clocks},
@@ -48,10 +48,10 @@ impl Service for RpcService {
                 return group_service::serve(cluster, group, request, self.max_bytes);
             }
             Request::FindGroup { name, must_exist } => {
-                return Serving::later(Class::Command, find_group(shared(), name, must_exist));
+                return Serving::later(RequestKind::Command, find_group(shared(), name, must_exist));
             }
             Request::FindServer(server) => {
-                return Serving::later(Class::Command, find_server(shared(), server));
+                return Serving::later(RequestKind::Command, find_server(shared(), server));
             }
             Request::Report => Response::Report(to_json(&cluster.report())),
             Request::ListGroups { after } => Response::Report(to_json(&cluster.overview(after, GROUPS_MAX))),
@@ -67,7 +67,7 @@ impl Service for RpcService {
                 Response::Failed("this server belongs to another cluster".to_owned())
             }
             Request::Join { new_member, clock_ms, .. } => {
-                return Serving::later(Class::Command, register(shared(), new_member, clock_ms));
+                return Serving::later(RequestKind::Command, register(shared(), new_member, clock_ms));
             }
             Request::Invite(_) => Response::Failed(
                 "the server belongs to a cluster already: empty its directory first".to_owned(),
@@ -77,7 +77,10 @@ impl Service for RpcService {
             Request::Skip(index) => Response::Skip(cluster.vote_to_skip(index)),
             Request::CanSpare(address) => {
                 let cluster = shared();
-                return Serving::later(Class::Command, async move { cluster.vote_to_spare(&address).await });
+                return Serving::later(
+                    RequestKind::Command,
+                    async move { cluster.vote_to_spare(&address).await },
+                );
             }
         })
     }

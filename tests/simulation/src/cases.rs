@@ -30,7 +30,7 @@ impl Cases {
     /// Returns the case for this seed. It does not depend on the first seed.
     #[must_use]
     pub fn of_seed(&self, seed: u64) -> Case {
-        let profile = in_turn(&self.profiles, seed).unwrap_or(Profile::Calm);
+        let profile = in_turn(&self.profiles, seed).unwrap_or(Profile::Baseline);
         // With the quotient, all combinations of profiles and numbers of voters occur.
         let round = seed / (self.profiles.len() as u64).max(1);
         Case { seed, profile, voters: in_turn(&self.voters, round) }

@@ -169,7 +169,7 @@ mod tests {
         };
         let mut summary = Summary::new();
         let news = [Some("healing"), None, Some("healing"), Some("no panic")].map(|guarantee| {
-            summary.add(case(Profile::Calm), &guarantee.map_or_else(|| report(None), broken))
+            summary.add(case(Profile::Baseline), &guarantee.map_or_else(|| report(None), broken))
         });
         assert_eq!(news, [true, false, false, true]);
         assert_eq!(summary.to_string(), "seeds=4 simulated=0.4h faults=0 ops=12 violations=3");

@@ -8,7 +8,7 @@ use super::{
         COMMITMENT, CONFIGURATIONS, DURABLE_ON_QUORUM, LEADER_COMPLETENESS, LOG_MATCHING,
         STATE_MACHINE_SAFETY,
     },
-    main_loop::{Before, Shown},
+    main_loop::{Before, NodeView},
     model::{log::Log, node::Observed},
 };
 use crate::{
@@ -108,7 +108,7 @@ impl Checker {
         &mut self,
         id: NodeId,
         before: &Before,
-        shown: &Shown<'_>,
+        shown: &NodeView<'_>,
         counts: &mut Counts,
     ) -> Result<bool, BrokenGuarantee> {
         let commit = shown.hard_state.commit;

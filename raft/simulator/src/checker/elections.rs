@@ -54,7 +54,7 @@ impl Elections {
     }
 
     /// Records that a node campaigns, and the last entry of its log.
-    pub(super) fn stand(&mut self, candidate: NodeId, term: Term, last: EntryId) {
+    pub(super) fn on_campaign(&mut self, candidate: NodeId, term: Term, last: EntryId) {
         self.claims.insert((term, candidate), last);
         if self.claims.len() > REMEMBERED_MAX {
             self.claims.pop_first();

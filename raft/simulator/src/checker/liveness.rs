@@ -84,7 +84,7 @@ struct Bounds {
 }
 
 /// The probability of a false alarm each time that a whole time limit passes. That does not happen often.
-const BAD_LUCK: f64 = 1e-7;
+const FALSE_ALARM_PROBABILITY: f64 = 1e-7;
 /// How many of a thousand elections fail although no message is lost, because several nodes campaign at once and split
 /// the votes.
 const SPLIT: u32 = 300;
@@ -100,7 +100,7 @@ fn attempts(failing: u32) -> u32 {
     let failing = f64::from(failing.min(900)) / 1000.0;
     let mut all_fail = failing;
     let mut count = 1;
-    while all_fail > BAD_LUCK {
+    while all_fail > FALSE_ALARM_PROBABILITY {
         all_fail *= failing;
         count += 1;
     }

@@ -11,7 +11,7 @@
 use super::{
     Checker,
     invariants::{FORGOTTEN, LOSS_REMEMBERED},
-    main_loop::Shown,
+    main_loop::NodeView,
 };
 use crate::violation::{BrokenGuarantee, ensure};
 use quorate::{EntryId, Envelope, Message, NodeId, Term};
@@ -133,7 +133,7 @@ impl Checker {
 
     /// Records after a turn of a node's loop whether it has learned of its missing entries. It has if it follows the
     /// leader that has told it.
-    pub(super) fn record_knowledge(&mut self, id: NodeId, shown: &Shown<'_>) {
+    pub(super) fn record_knowledge(&mut self, id: NodeId, shown: &NodeView<'_>) {
         let Some(forgotten) = self.forgotten.get_mut(&id) else { return };
         let is_idle = self.nodes.get(&id).is_some_and(|node| node.disk.is_idle());
         forgotten.knowledge = match forgotten.knowledge {

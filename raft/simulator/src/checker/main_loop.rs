@@ -6,7 +6,7 @@ use super::{
     Checker,
     invariants::{MONOTONIC, ONE_VOTE},
     model::node::Observed,
-    state_machines::HandedOut,
+    state_machines::ApplyInput,
 };
 use crate::{
     counts::{Count, Counts},
@@ -19,7 +19,7 @@ use quorate::{
 };
 
 /// After how many turns of a node its complete state is checked. This takes time, so it is not done after every turn.
-const LOOK_EVERY: u64 = 64;
+const FULL_CHECK_INTERVAL: u64 = 64;
 
 /// What a driver has done in one turn, before any of it is executed or sent.
 pub(crate) struct Turn<'a> {
@@ -29,7 +29,7 @@ pub(crate) struct Turn<'a> {
 }
 
 /// The visible state of a node.
-pub(super) struct Shown<'a> {
+pub(super) struct NodeView<'a> {
     pub(super) hard_state: HardState,
     pub(super) role: RoleKind,
     pub(super) leader: Option<NodeId>,
@@ -56,14 +56,14 @@ impl Checker {
     ) -> Result<(), BrokenGuarantee> {
         let raw = turn.driver.raw();
         let (hard_state, role, leader) = (raw.hard_state(), raw.role(), raw.leader());
-        let shown = Shown { hard_state, role, leader, membership: raw.membership() };
+        let shown = NodeView { hard_state, role, leader, membership: raw.membership() };
         let node = self.node(id);
         record_change(id, now, node, &shown, trace);
         node.turns += 1;
-        let is_time_to_look = node.turns.is_multiple_of(LOOK_EVERY);
+        let is_time_to_look = node.turns.is_multiple_of(FULL_CHECK_INTERVAL);
         let handed_out = turn.applies.iter().filter_map(|job| match job {
-            ApplyJob::Apply(batch) => Some(HandedOut::Entries(&batch.runs)),
-            ApplyJob::Restore { last, .. } => Some(HandedOut::Snapshot(*last)),
+            ApplyJob::Apply(batch) => Some(ApplyInput::Entries(&batch.runs)),
+            ApplyJob::Restore { last, .. } => Some(ApplyInput::Snapshot(*last)),
             ApplyJob::Answer(_) | ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => None,
         });
         self.see(id, &shown, turn.writes, handed_out, counts)?;
@@ -75,9 +75,9 @@ impl Checker {
     pub(super) fn see<'a>(
         &mut self,
         id: NodeId,
-        shown: &Shown<'_>,
+        shown: &NodeView<'_>,
         writes: &[WriteJob],
-        handed_out: impl Iterator<Item = HandedOut<'a>>,
+        handed_out: impl Iterator<Item = ApplyInput<'a>>,
         counts: &mut Counts,
     ) -> Result<(), BrokenGuarantee> {
         let before = self.look_at(id, shown, counts)?;
@@ -105,7 +105,7 @@ impl Checker {
     fn look_at(
         &mut self,
         id: NodeId,
-        shown: &Shown<'_>,
+        shown: &NodeView<'_>,
         counts: &mut Counts,
     ) -> Result<Before, BrokenGuarantee> {
         let node = self.node(id);
@@ -129,7 +129,7 @@ impl Checker {
     }
 }
 
-fn record_change(id: NodeId, now: Duration, node: &Observed, shown: &Shown<'_>, trace: &mut Trace) {
+fn record_change(id: NodeId, now: Duration, node: &Observed, shown: &NodeView<'_>, trace: &mut Trace) {
     let (was, is) = (node.hard_state, shown.hard_state);
     if was.term != is.term || (node.role, node.leader) != (Some(shown.role), shown.leader) {
         trace.record(now, Some(id), What::Role { term: is.term, role: shown.role, leader: shown.leader });

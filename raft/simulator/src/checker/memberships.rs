@@ -3,7 +3,7 @@
 use super::{
     Checker,
     invariants::{CONFIGURATIONS, ELECTED_BY_QUORUM},
-    main_loop::{Before, Shown},
+    main_loop::{Before, NodeView},
 };
 use crate::{
     counts::{Count, Counts},
@@ -20,7 +20,7 @@ const VOTERS_MAX: usize = 12;
 /// quorums of any two consecutive memberships overlap, each entry is committed by the leader's current membership or
 /// the one before, and a leader is elected by the latest membership or the one before.
 pub(super) struct Memberships {
-    /// Each membership with the entry that has changed it. The founding one comes first.
+    /// Each membership with the entry that has changed it. The initial one comes first.
     sequence: Vec<(LogIndex, Membership)>,
     /// The position of the membership that was last reported to an operator as done.
     reported: usize,
@@ -35,8 +35,8 @@ pub(super) fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool)
 }
 
 impl Memberships {
-    pub(super) fn of(founders: Membership) -> Self {
-        Self { sequence: vec![(LogIndex::ZERO, founders)], reported: 0 }
+    pub(super) fn of(initial_members: Membership) -> Self {
+        Self { sequence: vec![(LogIndex::ZERO, initial_members)], reported: 0 }
     }
 
     /// Returns the position in the sequence of the membership at an index of the log.
@@ -135,12 +135,12 @@ impl Checker {
         &self,
         id: NodeId,
         before: &Before,
-        shown: &Shown<'_>,
+        shown: &NodeView<'_>,
     ) -> Result<(), BrokenGuarantee> {
         let node = &self.nodes[&id];
         let expected = self.memberships.at(node.effective());
-        let is_unfounded = node.is_unfounded && *shown.membership == Membership::default();
-        ensure(shown.membership == expected || is_unfounded, CONFIGURATIONS, || {
+        let lacks_membership = node.lacks_membership && *shown.membership == Membership::default();
+        ensure(shown.membership == expected || lacks_membership, CONFIGURATIONS, || {
             format!(
                 "{id} uses the membership {}, but its log up to {} gives {expected}",
                 shown.membership,

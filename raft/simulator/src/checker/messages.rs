@@ -22,7 +22,7 @@ impl Checker {
         let (from, to, term) = (*from, *to, *term);
         match message {
             Message::VoteRequest { last, .. } => {
-                self.elections.stand(from, term, *last);
+                self.elections.on_campaign(from, term, *last);
                 self.on_vote_sent(from, term, from)
             }
             Message::VoteResponse { granted: true, .. } => self.on_vote_sent(from, term, to),
@@ -131,7 +131,7 @@ impl Checker {
             ensure(self.entries.may_know(entry.id), LOG_MATCHING, || {
                 format!("{} is sent, but is in no log", entry.id)
             })?;
-            self.entries.meet(follows, entry)?;
+            self.entries.check_matching(follows, entry)?;
             follows = entry.id;
         }
         let node = self.node(leader);

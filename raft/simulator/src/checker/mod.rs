@@ -85,13 +85,13 @@ pub(super) struct Checker {
 
 impl Checker {
     /// Creates the checker of a new group with these initial members.
-    pub(super) fn new(plan: &Plan, founders: Membership) -> Self {
+    pub(super) fn new(plan: &Plan, initial_members: Membership) -> Self {
         Self {
             nodes: BTreeMap::new(),
             entries: Entries::default(),
             elections: Elections::default(),
             commits: Commits::default(),
-            memberships: Memberships::of(founders),
+            memberships: Memberships::of(initial_members),
             limits: Limits::of(plan.nodes.config(NodeId(1), plan.seed)),
             guards: Guards::of(plan),
             forgotten: BTreeMap::new(),
@@ -115,12 +115,12 @@ impl Checker {
         let found =
             Found::on(writer.storage()).map_err(|error| BrokenGuarantee::new(RECOVERY, error.to_string()))?;
         let status = driver.raw().status();
-        let is_unfounded = found.membership.is_none() && status.membership == Membership::default();
+        let lacks_membership = found.membership.is_none() && status.membership == Membership::default();
         let taken = RecoveredState {
             hard_state: status.hard_state,
             applied: status.applied,
             is_durable,
-            is_unfounded,
+            lacks_membership,
         };
         self.recover_state(id, &found, &taken)
     }
@@ -207,8 +207,8 @@ impl Checker {
     ) -> Result<(), BrokenGuarantee> {
         self.commits.check(last)?;
         let expected = self.memberships.at(last.index);
-        let is_unfounded = self.nodes.get(&id).is_some_and(|node| node.is_unfounded);
-        ensure(membership == expected || is_unfounded, SNAPSHOTS, || {
+        let lacks_membership = self.nodes.get(&id).is_some_and(|node| node.lacks_membership);
+        ensure(membership == expected || lacks_membership, SNAPSHOTS, || {
             format!("snapshot {last} contains {membership}, but the log up to there gives {expected}")
         })
     }

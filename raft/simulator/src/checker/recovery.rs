@@ -28,7 +28,7 @@ pub(super) struct RecoveredState {
     /// Whether the state machine stores its state durably by itself.
     pub(super) is_durable: bool,
     /// Whether the node knows no membership.
-    pub(super) is_unfounded: bool,
+    pub(super) lacks_membership: bool,
 }
 
 impl Found {
@@ -71,7 +71,7 @@ impl Checker {
             ensure(self.entries.may_know(entry.id), RECOVERY, || {
                 format!("the disk contains {}, which was never written", entry.id)
             })?;
-            self.entries.meet(follows, entry)?;
+            self.entries.check_matching(follows, entry)?;
             follows = entry.id;
         }
         if let Some(membership) = &found.membership {
@@ -111,6 +111,6 @@ impl Checker {
         node.handed_out = found.contents.log.id_at(taken.applied).unwrap_or(found.contents.snapshot);
         node.applied = Some(taken.applied);
         node.applying.clear();
-        node.is_unfounded = taken.is_unfounded;
+        node.lacks_membership = taken.lacks_membership;
     }
 }

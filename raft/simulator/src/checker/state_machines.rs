@@ -11,7 +11,7 @@ use crate::{
 use quorate::{Entries, EntryId, LogIndex, NodeId};
 
 /// Something that is given out to a state machine.
-pub(super) enum HandedOut<'a> {
+pub(super) enum ApplyInput<'a> {
     Entries(&'a [Entries]),
     Snapshot(EntryId),
 }
@@ -23,15 +23,15 @@ impl Checker {
         &mut self,
         id: NodeId,
         commit: LogIndex,
-        given: &HandedOut<'_>,
+        given: &ApplyInput<'_>,
         counts: &mut Counts,
     ) -> Result<(), BrokenGuarantee> {
         let last = match given {
-            HandedOut::Snapshot(last) => {
+            ApplyInput::Snapshot(last) => {
                 counts.count(Count::SnapshotsInstalled);
                 self.on_snapshot_job(id, *last)?
             }
-            HandedOut::Entries(runs) => self.on_entries_job(id, runs)?,
+            ApplyInput::Entries(runs) => self.on_entries_job(id, runs)?,
         };
         ensure(last.index <= commit, STATE_MACHINE_SAFETY, || {
             format!("{last} is handed out to be applied, but the commit index is only {commit}")
@@ -67,7 +67,7 @@ impl Checker {
             ensure(entry.id.index == last.index.next(), STATE_MACHINE_SAFETY, || {
                 format!("{} is handed out to be applied directly after {last}", entry.id)
             })?;
-            self.entries.meet(last, entry)?;
+            self.entries.check_matching(last, entry)?;
             (last, bytes) = (entry.id, bytes + entry.size());
         }
         self.limits.check_batch(runs, bytes, node.applying_bytes())?;

@@ -3,7 +3,7 @@
 use super::{
     Checker,
     invariants::{LEADER_APPEND_ONLY, LOG_MATCHING, SNAPSHOTS, STATE_MACHINE_SAFETY},
-    main_loop::{Before, Shown},
+    main_loop::{Before, NodeView},
     model::{disk::Write, log::Log},
 };
 use crate::violation::{BrokenGuarantee, ensure};
@@ -15,7 +15,7 @@ impl Checker {
         &mut self,
         id: NodeId,
         before: &Before,
-        shown: &Shown<'_>,
+        shown: &NodeView<'_>,
         job: &WriteJob,
     ) -> Result<Option<Term>, BrokenGuarantee> {
         let mut elected = None;
@@ -53,7 +53,7 @@ impl Checker {
         let node = self.node(id);
         node.log = Log::after(snapshot.last);
         node.installed = snapshot.last.index;
-        node.is_unfounded = false;
+        node.lacks_membership = false;
         node.changes.clear();
         Ok(())
     }
@@ -86,7 +86,7 @@ impl Checker {
             )
         })?;
         node.changes.extend((entry.kind() == EntryKind::ConfChange).then_some(entry.id.index));
-        self.entries.meet(follows, entry)?;
+        self.entries.check_matching(follows, entry)?;
         Ok(elected)
     }
 }

@@ -14,10 +14,10 @@
 //! # use std::collections::HashMap;
 //! # use quorate::MemStorage;
 //! # let mut disks = HashMap::new();
-//! # let mut open = |place: &str, founders| {
-//! #     disks.entry(place.to_owned()).or_insert_with(|| MemStorage::with_membership(founders)).clone()
+//! # let mut open = |place: &str, initial_members| {
+//! #     disks.entry(place.to_owned()).or_insert_with(|| MemStorage::with_membership(initial_members)).clone()
 //! # };
-//! // For example: |place, founders| MyStorage::open(directory.join(place), founders).unwrap()
+//! // For example: |place, initial_members| MyStorage::open(directory.join(place), initial_members).unwrap()
 //! quorate_simulator::conformance::check_durable(&mut open).unwrap();
 //! ```
 //!
@@ -49,10 +49,10 @@ use subject::Subject;
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
 pub fn check<W: StorageWriter>(mut new: impl FnMut(Membership) -> W) -> Result<(), Broken> {
-    run(&of_every_storage(), &mut |_, founders| new(founders))
+    run(&of_every_storage(), &mut |_, initial_members| new(initial_members))
 }
 
-/// Checks a durable storage. `open` opens the storage with this name, or creates it for a cluster with these founding
+/// Checks a durable storage. `open` opens the storage with this name, or creates it for a cluster with these initial
 /// members. The name is short and can be used for a directory.
 ///
 /// A storage is opened again only after the earlier one and all its readers were dropped.
@@ -66,18 +66,18 @@ pub fn check_durable<W: StorageWriter>(mut open: impl FnMut(&str, Membership) ->
 }
 
 /// One rule of the contract, with the function that checks it.
-struct Sentence<W> {
+struct Rule<W> {
     words: &'static str,
     check: fn(&mut Subject<'_, W>) -> Finding,
 }
 
 /// Returns the rules for all storages, durable or not.
-fn of_every_storage<W: StorageWriter>() -> Vec<Sentence<W>> {
+fn of_every_storage<W: StorageWriter>() -> Vec<Rule<W>> {
     [reading::sentences(), writing::sentences(), snapshots::sentences()].into_iter().flatten().collect()
 }
 
 fn run<W: StorageWriter>(
-    sentences: &[Sentence<W>],
+    sentences: &[Rule<W>],
     open: &mut dyn FnMut(&str, Membership) -> W,
 ) -> Result<(), Broken> {
     let mut broken = Vec::new();
@@ -89,7 +89,7 @@ fn run<W: StorageWriter>(
             Ok(Err(difference)) => difference,
             Err(payload) => Difference::panicked(payload.as_ref()),
         };
-        broken.push(BrokenSentence { words: sentence.words, seen: difference.to_string() });
+        broken.push(BrokenRule { words: sentence.words, seen: difference.to_string() });
     }
     if broken.is_empty() { Ok(()) } else { Err(Broken { sentences: broken, checked: sentences.len() }) }
 }
@@ -97,7 +97,7 @@ fn run<W: StorageWriter>(
 /// The rules of the contract that a storage breaks.
 #[derive(thiserror::Error)]
 pub struct Broken {
-    sentences: Vec<BrokenSentence>,
+    sentences: Vec<BrokenRule>,
     checked: usize,
 }
 
@@ -105,7 +105,7 @@ quorate::internals::debug_as_display!(Broken);
 
 /// A rule of the contract, and what was seen instead.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BrokenSentence {
+pub struct BrokenRule {
     /// The rule.
     pub words: &'static str,
     /// What was seen.
@@ -115,7 +115,7 @@ pub struct BrokenSentence {
 impl Broken {
     /// Returns the broken rules, in the order in which they were checked. There is at least one.
     #[must_use]
-    pub fn sentences(&self) -> &[BrokenSentence] {
+    pub fn sentences(&self) -> &[BrokenRule] {
         &self.sentences
     }
 }

@@ -3,39 +3,36 @@
 use quorate::{Entries, Entry, HardState, LogIndex, Storage, StorageError, StorageWriter, Term};
 
 use super::{
-    Sentence,
+    Rule,
     comparison::{Finding, compacted, holds, ids, log, same, unavailable},
-    subject::{Subject, compact, founders, run, snapshot},
+    subject::{Subject, compact, initial_members, run, snapshot},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Sentence<W>> {
+pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Sentence {
-            words: "a new log is empty: it begins at 1, ends at 0, and remembers nothing but the founders",
+        Rule {
+            words: "a new log is empty: it begins at 1, ends at 0, and remembers nothing but the initial members",
             check: new_log,
         },
-        Sentence {
+        Rule {
             words: "a new log has no snapshot, and says `SnapshotTemporarilyUnavailable`",
             check: no_snapshot,
         },
-        Sentence { words: "`entries` gives those from `first` to `last`, both included", check: bounds },
-        Sentence { words: "`entries` gives as many as weigh no more than `max_bytes`", check: weight },
-        Sentence { words: "`entries` gives at least one, however heavy", check: at_least_one },
-        Sentence {
+        Rule { words: "`entries` gives those from `first` to `last`, both included", check: bounds },
+        Rule { words: "`entries` gives as many as weigh no more than `max_bytes`", check: weight },
+        Rule { words: "`entries` gives at least one, however heavy", check: at_least_one },
+        Rule {
             words: "`entries` is `Compacted` if `first` is before the log's first, never a shorter answer",
             check: entries_before_first,
         },
-        Sentence {
+        Rule {
             words: "`entries` is `Unavailable` if `first` is after the log's last, never a shorter answer",
             check: entries_after_last,
         },
-        Sentence { words: "`term` knows every entry, and the one before the first", check: terms },
-        Sentence { words: "`term` is `Compacted` before that", check: term_before_first },
-        Sentence { words: "`term` is `Unavailable` after the log's last", check: term_after_last },
-        Sentence {
-            words: "an entry comes back as it was written: id, kind, context and data",
-            check: contents,
-        },
+        Rule { words: "`term` knows every entry, and the one before the first", check: terms },
+        Rule { words: "`term` is `Compacted` before that", check: term_before_first },
+        Rule { words: "`term` is `Unavailable` after the log's last", check: term_after_last },
+        Rule { words: "an entry comes back as it was written: id, kind, context and data", check: contents },
     ]
 }
 
@@ -53,7 +50,7 @@ fn new_log<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the term before the first entry", &reader.term(LogIndex(0))?, &Term(0))?;
     let state = reader.initial_state()?;
     same("the hard state", &state.hard_state, &HardState::default())?;
-    same("the membership", &state.membership, &founders())
+    same("the membership", &state.membership, &initial_members())
 }
 
 fn no_snapshot<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {

@@ -3,32 +3,26 @@
 use quorate::{HardState, LogIndex, Storage, StorageWriter, Term};
 
 use super::{
-    Sentence,
+    Rule,
     comparison::{Finding, compacted, holds, log, same, same_snapshot},
-    subject::{Subject, compact, founders, hard_state, install, joint, ready, save, snapshot, write},
+    subject::{Subject, compact, hard_state, initial_members, install, joint, ready, save, snapshot, write},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Sentence<W>> {
+pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Sentence { words: "entries and hard state are there when it is opened again", check: written },
-        Sentence {
-            words: "term and vote are there when it is opened again, also without entries",
-            check: vote,
-        },
-        Sentence { words: "replaced entries do not come back when it is opened again", check: replaced },
-        Sentence {
+        Rule { words: "entries and hard state are there when it is opened again", check: written },
+        Rule { words: "term and vote are there when it is opened again, also without entries", check: vote },
+        Rule { words: "replaced entries do not come back when it is opened again", check: replaced },
+        Rule {
             words: "a snapshot from the leader, and what followed it, is there when it is opened again",
             check: installed,
         },
-        Sentence {
-            words: "what was dropped does not come back, and what was kept is there",
-            check: compaction,
-        },
-        Sentence { words: "a snapshot's membership is there when it is opened again", check: membership },
-        Sentence { words: "a saved snapshot that was not put in force leaves no trace", check: saved },
-        Sentence { words: "what was staged and not synced is there whole, or not at all", check: staged },
-        Sentence { words: "opening it changes nothing", check: opening },
-        Sentence { words: "it goes on where it was, however often it is opened", check: goes_on },
+        Rule { words: "what was dropped does not come back, and what was kept is there", check: compaction },
+        Rule { words: "a snapshot's membership is there when it is opened again", check: membership },
+        Rule { words: "a saved snapshot that was not put in force leaves no trace", check: saved },
+        Rule { words: "what was staged and not synced is there whole, or not at all", check: staged },
+        Rule { words: "opening it changes nothing", check: opening },
+        Rule { words: "it goes on where it was, however often it is opened", check: goes_on },
     ]
 }
 
@@ -39,7 +33,7 @@ fn written<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the log", &log(&reader)?.as_str(), &"1@1 2@1 3@2 4@2 5@2")?;
     let state = reader.initial_state()?;
     same("the hard state", &state.hard_state, &hard_state(2, Some(3), 2))?;
-    same("the membership", &state.membership, &founders())
+    same("the membership", &state.membership, &initial_members())
 }
 
 fn vote<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -91,10 +85,10 @@ fn membership<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     compact(&mut storage, &snapshot(1, 2), 0)?;
     storage = subject.reopen(storage);
     same("the membership after `compact`", &storage.reader().initial_state()?.membership, &joint())?;
-    let other = quorate::Snapshot { membership: founders(), ..snapshot(2, 7) };
+    let other = quorate::Snapshot { membership: initial_members(), ..snapshot(2, 7) };
     write(&mut storage, &install(&other, &[], hard_state(2, None, 7)))?;
     let reader = subject.reopen(storage).reader();
-    same("the membership after an install", &reader.initial_state()?.membership, &founders())
+    same("the membership after an install", &reader.initial_state()?.membership, &initial_members())
 }
 
 fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -102,7 +96,7 @@ fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     save(&storage, &snapshot(1, 2))?;
     let mut storage = subject.reopen(storage);
     same("the snapshot", &storage.snapshot()?, &None)?;
-    same("the membership", &storage.reader().initial_state()?.membership, &founders())?;
+    same("the membership", &storage.reader().initial_state()?.membership, &initial_members())?;
     same("the log", &log(&storage.reader())?.as_str(), &"1@1 2@1 3@1")?;
     compact(&mut storage, &snapshot(1, 2), 0)?;
     same("the log", &log(&storage.reader())?.as_str(), &"3@1")

@@ -5,42 +5,39 @@ use std::io::{self, Read as _};
 use quorate::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
 
 use super::{
-    Sentence,
+    Rule,
     comparison::{Finding, compacted, holds, log, same, same_snapshot},
-    subject::{Subject, compact, founders, hard_state, install, ready, save, snapshot, write},
+    subject::{Subject, compact, hard_state, initial_members, install, ready, save, snapshot, write},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Sentence<W>> {
+pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Sentence { words: "a snapshot from the leader stands in the log's place", check: installed },
-        Sentence { words: "a snapshot from the leader drops entries of another history", check: conflicting },
-        Sentence { words: "the entries and the hard state of a Ready follow its snapshot", check: followed },
-        Sentence { words: "a snapshot's membership is that of the log, in every part", check: membership },
-        Sentence {
+        Rule { words: "a snapshot from the leader stands in the log's place", check: installed },
+        Rule { words: "a snapshot from the leader drops entries of another history", check: conflicting },
+        Rule { words: "the entries and the hard state of a Ready follow its snapshot", check: followed },
+        Rule { words: "a snapshot's membership is that of the log, in every part", check: membership },
+        Rule {
             words: "a snapshot comes back as it was written, to the reader and to the writer",
             check: contents,
         },
-        Sentence { words: "a saved snapshot is not in force before `compact`", check: saved },
-        Sentence {
+        Rule { words: "a saved snapshot is not in force before `compact`", check: saved },
+        Rule {
             words: "a snapshot that could not be written fails to be saved, and changes nothing",
             check: not_saved,
         },
-        Sentence {
+        Rule {
             words: "a snapshot that is being read stays readable when newer ones come, and can be opened again",
             check: being_read,
         },
-        Sentence {
+        Rule {
             words: "`compact` drops the entries that its snapshot contains, and no others",
             check: compaction,
         },
-        Sentence { words: "`compact` keeps the last `keep` of them", check: kept },
-        Sentence { words: "`compact` with more to keep than there is drops nothing", check: all_kept },
-        Sentence {
-            words: "`compact` does not bring back what an earlier one dropped",
-            check: not_brought_back,
-        },
-        Sentence { words: "`compact` leaves the hard state as it is", check: hard_state_left },
-        Sentence { words: "a log of which a snapshot contains everything goes on behind it", check: goes_on },
+        Rule { words: "`compact` keeps the last `keep` of them", check: kept },
+        Rule { words: "`compact` with more to keep than there is drops nothing", check: all_kept },
+        Rule { words: "`compact` does not bring back what an earlier one dropped", check: not_brought_back },
+        Rule { words: "`compact` leaves the hard state as it is", check: hard_state_left },
+        Rule { words: "a log of which a snapshot contains everything goes on behind it", check: goes_on },
     ]
 }
 
@@ -89,9 +86,9 @@ fn membership<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut made = snapshot(1, 2);
     compact(&mut storage, &made, 0)?;
     same("the membership after `compact`", &reader.initial_state()?.membership, &made.membership)?;
-    made = Snapshot { membership: founders(), ..snapshot(2, 6) };
+    made = Snapshot { membership: initial_members(), ..snapshot(2, 6) };
     write(&mut storage, &install(&made, &[], hard_state(2, None, 6)))?;
-    same("the membership after an install", &reader.initial_state()?.membership, &founders())?;
+    same("the membership after an install", &reader.initial_state()?.membership, &initial_members())?;
     made = snapshot(3, 8);
     write(&mut storage, &install(&made, &[], hard_state(3, None, 8)))?;
     same("the membership after another install", &reader.initial_state()?.membership, &made.membership)
@@ -119,7 +116,7 @@ fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = storage.reader();
     same("the writer's snapshot", &storage.snapshot()?, &None)?;
     same("the first index", &reader.first_index()?, &LogIndex(1))?;
-    same("the membership", &reader.initial_state()?.membership, &founders())?;
+    same("the membership", &reader.initial_state()?.membership, &initial_members())?;
     write(&mut storage, &ready(4, &[1], None))?;
     same("the log", &log(&reader)?.as_str(), &"1@1 2@1 3@1 4@1 5@1")?;
     storage.compact(made, 0)?;

@@ -22,7 +22,7 @@ impl<'a, W: StorageWriter> Subject<'a, W> {
 
     /// Opens the storage. The first call creates it.
     pub(super) fn open(&mut self) -> W {
-        (self.open)(&self.place, founders())
+        (self.open)(&self.place, initial_members())
     }
 
     /// Closes the storage and opens it again.
@@ -46,7 +46,7 @@ impl<'a, W: StorageWriter> Subject<'a, W> {
 }
 
 /// Returns the initial members of the cluster.
-pub(super) fn founders() -> Membership {
+pub(super) fn initial_members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 

@@ -3,29 +3,29 @@
 use quorate::{HardState, LogIndex, Ready, Storage, StorageWriter};
 
 use super::{
-    Sentence,
+    Rule,
     comparison::{Finding, log, same, unavailable},
     subject::{Subject, hard_state, ready, run, write},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Sentence<W>> {
+pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Sentence { words: "what was synced can be read, also by readers made before", check: readers },
-        Sentence {
+        Rule { words: "what was synced can be read, also by readers made before", check: readers },
+        Rule {
             words: "entries replace whatever the log holds from the first of them on",
             check: replaced_tail,
         },
-        Sentence { words: "entries may replace the whole log", check: replaced_log },
-        Sentence { words: "the runs of a Ready are appended in their order", check: runs },
-        Sentence {
+        Rule { words: "entries may replace the whole log", check: replaced_log },
+        Rule { words: "the runs of a Ready are appended in their order", check: runs },
+        Rule {
             words: "several Readys may be staged before one `sync`, in their order",
             check: several_staged,
         },
-        Sentence { words: "term, vote and commit are those last written, each of them", check: hard_states },
-        Sentence { words: "what a Ready does not have is left as it is", check: parts },
-        Sentence { words: "what need not be synced is written with the next that must", check: unsynced },
-        Sentence { words: "syncing what is synced changes nothing", check: nothing_staged },
-        Sentence { words: "the writer's last index is the reader's", check: last_index },
+        Rule { words: "term, vote and commit are those last written, each of them", check: hard_states },
+        Rule { words: "what a Ready does not have is left as it is", check: parts },
+        Rule { words: "what need not be synced is written with the next that must", check: unsynced },
+        Rule { words: "syncing what is synced changes nothing", check: nothing_staged },
+        Rule { words: "the writer's last index is the reader's", check: last_index },
     ]
 }
 

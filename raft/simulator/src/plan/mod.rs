@@ -37,7 +37,7 @@ pub struct Plan {
     pub seed: u64,
     /// The profile that it was drawn for.
     pub profile: String,
-    /// How many nodes found the cluster and vote: `n1`, `n2` and so on.
+    /// How many nodes create the cluster and vote: `n1`, `n2` and so on.
     pub voters: u64,
     /// How many further members only receive the log.
     pub learners: u64,
@@ -63,8 +63,8 @@ pub struct Plan {
     /// The time after the fault phase in which the cluster must recover.
     #[serde(with = "serde_micros")]
     pub liveness_phase: Duration,
-    /// The nodes belong to whole [`Server`](quorate::Server)s, which found their cluster, join it and replace each
-    /// other by themselves. [`voters`](Self::voters) is the number of founders, and [`spares`](Self::spares) is the
+    /// The nodes belong to whole [`Server`](quorate::Server)s, which create their cluster, join it and replace each
+    /// other by themselves. [`voters`](Self::voters) is the number of initial members, and [`spares`](Self::spares) is the
     /// number of machines on which a server may be started later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub servers: bool,
@@ -83,10 +83,10 @@ impl Plan {
     /// Returns the membership that the cluster begins with. Nodes that join later need it too, because their log only
     /// contains the changes.
     #[must_use]
-    pub fn founders(&self) -> Membership {
-        let mut founders = Membership::of_voters((1..=self.voters).map(NodeId));
-        founders.learners = (self.voters + 1..=self.voters + self.learners).map(NodeId).collect();
-        founders
+    pub fn initial_members(&self) -> Membership {
+        let mut initial_members = Membership::of_voters((1..=self.voters).map(NodeId));
+        initial_members.learners = (self.voters + 1..=self.voters + self.learners).map(NodeId).collect();
+        initial_members
     }
 }
 
@@ -118,7 +118,7 @@ impl FromStr for Plan {
 impl GroupSettings {
     /// Returns the membership that it begins with.
     #[must_use]
-    pub fn founders(&self) -> Membership {
+    pub fn initial_members(&self) -> Membership {
         Membership::of_voters(self.voters.iter().copied())
     }
 }

@@ -10,10 +10,10 @@ use crate::counts::Count;
 #[non_exhaustive]
 pub enum Profile {
     /// Only a crash now and then. All other profiles are compared with this one.
-    Calm,
+    Baseline,
     /// The usual faults: of the network and of disks, crashes, pauses, and transfers of leadership. Three nodes, unless
     /// another number is given.
-    Stormy,
+    Mixed,
     /// All faults of networks.
     Network,
     /// All faults of disks.
@@ -35,7 +35,7 @@ pub enum Profile {
     /// All of these faults together.
     Everything,
     /// Whole servers create a cluster, while they crash, lose their directories, and are given different lists of
-    /// founders.
+    /// initial members.
     Bootstrap,
     /// Servers join and leave a cluster, replace each other, and get other addresses.
     Servers,
@@ -63,8 +63,8 @@ fn names() -> String {
 impl Profile {
     /// The profiles for clusters of nodes with your own state machine.
     pub const ALL: &[Self] = &[
-        Self::Calm,
-        Self::Stormy,
+        Self::Baseline,
+        Self::Mixed,
         Self::Network,
         Self::Disk,
         Self::Clocks,
@@ -86,8 +86,8 @@ impl Profile {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Calm => "calm",
-            Self::Stormy => "stormy",
+            Self::Baseline => "baseline",
+            Self::Mixed => "mixed",
             Self::Network => "network",
             Self::Disk => "disk",
             Self::Clocks => "clocks",
@@ -110,8 +110,8 @@ impl Profile {
     #[must_use]
     pub const fn description(self) -> &'static str {
         match self {
-            Self::Calm => "occasional crashes, and no other faults",
-            Self::Stormy => "the usual faults: networks, disks, crashes, pauses, leadership transfers",
+            Self::Baseline => "occasional crashes, and no other faults",
+            Self::Mixed => "the usual faults: networks, disks, crashes, pauses, leadership transfers",
             Self::Network => "partitions, links cut in one direction, lost, late and damaged messages",
             Self::Disk => "disks that are slow, stall, fill up, fail to sync, damage data, or are lost",
             Self::Clocks => "clocks at wrong rates, clocks that jump and stop",

@@ -1,6 +1,6 @@
 //! The parts of a plan for whole servers: what happens to their machines, what operators do, and how clients behave.
 //!
-//! Machines are counted from 1: first the founders, then the spare ones. [`Target::Node`] with the number 3 is the
+//! Machines are counted from 1: first the initial members, then the spare ones. [`Target::Node`] with the number 3 is the
 //! machine `m3`, or the next one that has a server.
 
 use std::{fmt, time::Duration};
@@ -117,8 +117,8 @@ pub enum MachineFault {
     CopyDirectory,
     /// The directory is replaced by its latest copy, even if the server has rejoined the cluster since then.
     RestoreDirectory,
-    /// This founder gets a list of founders without the machine with this number, unless it has run before.
-    OmitFounder(u64),
+    /// This initial member gets a list of initial members without the machine with this number, unless it has run before.
+    OmitInitialMember(u64),
     /// The server gets the program that supports the latest version of the state, or else the one for the first.
     Install {
         /// Whether it is the latest program.

@@ -46,5 +46,5 @@ fn profiles_are_known_by_their_names_and_others_are_told_them() {
         assert_eq!(profile.name().parse(), Ok(*profile));
     }
     let error = "sunny".parse::<Profile>().unwrap_err().to_string();
-    assert!(error.contains("calm, stormy, network"), "{error}");
+    assert!(error.contains("baseline, mixed, network"), "{error}");
 }

@@ -273,7 +273,7 @@ mod tests {
             }),
         ];
         for (words, spoil) in refusals {
-            let mut plan = Profile::Stormy.draw(1, None);
+            let mut plan = Profile::Mixed.draw(1, None);
             plan.fault_phase = SECOND * 10;
             plan.actions = vec![Planned::new(SECOND * 7, Action::Campaign { target: Target::Leader })];
             assert_eq!(plan.validate(), Ok(()));

@@ -7,13 +7,13 @@ use quorate::{
     server::{GroupError, JoinError, ServerError},
 };
 
-use super::{Director, api::Bootstrap, hosts::Directory, program::Exit};
+use super::{ServerCluster, api::Bootstrap, hosts::Directory, program::Exit};
 use crate::counts::Count;
 
 /// How long an operator takes to read an error and to do what it says.
 const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 
-impl Director {
+impl ServerCluster {
     pub(super) fn follow_advice(&mut self, at: usize, exit: &Exit) {
         let text = match exit {
             Exit::Stopped(StopReason::Requested) => return,
@@ -80,12 +80,12 @@ impl Director {
         is_possible
     }
 
-    /// Handles a server that cannot found or join its cluster. Returns whether that can have a reason.
+    /// Handles a server that cannot create or join its cluster. Returns whether that can have a reason.
     fn on_join_error(&mut self, at: usize, error: &JoinError) -> bool {
         let (members, host) = (self.members_except(at), &mut self.hosts[at]);
         match error {
             JoinError::OtherListBefore { before } if before.contains(&host.options.address) => {
-                host.options.bootstrap = Bootstrap::Found(before.iter().cloned().collect());
+                host.options.bootstrap = Bootstrap::Create(before.iter().cloned().collect());
             }
             JoinError::OtherListBefore { .. } => self.start_as_new_member(at),
             JoinError::ClusterExists { address } => {
@@ -96,7 +96,7 @@ impl Director {
                 (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
             }
             JoinError::EmptiedDuringBootstrap { .. } if self.was_settled => return false,
-            JoinError::EmptiedDuringBootstrap { .. } => self.found_again(),
+            JoinError::EmptiedDuringBootstrap { .. } => self.bootstrap_again(),
             // The address belongs to the server that was here before, or the program is too old.
             JoinError::Refused { reason, .. } if reason.contains("version") => host.options.is_latest = true,
             JoinError::Refused { .. } => host.options.takes_over = true,
@@ -107,11 +107,13 @@ impl Director {
 
     /// Gives a server the current addresses of the others.
     fn correct_addresses(&mut self, at: usize) {
-        let (members, founders) = (self.members_except(at), self.founders());
+        let (members, initial_members) = (self.members_except(at), self.initial_members());
         let host = &mut self.hosts[at];
         match host.options.bootstrap {
             Bootstrap::WaitToBeAdded if self.operators.is_adding(at) => {}
-            Bootstrap::Found(_) if !self.was_settled => host.options.bootstrap = Bootstrap::Found(founders),
+            Bootstrap::Create(_) if !self.was_settled => {
+                host.options.bootstrap = Bootstrap::Create(initial_members)
+            }
             _ if members.is_empty() => {}
             _ => {
                 host.options.bootstrap = Bootstrap::Join(members);
@@ -130,22 +132,23 @@ impl Director {
         }
     }
 
-    /// Does what the error says: "Empty the directories of all founders, and start them again."
-    fn found_again(&mut self) {
-        self.context.note("all founders begin again");
-        let founders = self.founders();
-        for at in 0..founders.len() {
+    /// Does what the error says: "Empty the directories of all initial members, and start them again."
+    fn bootstrap_again(&mut self) {
+        self.context.note("all initial members begin again");
+        let initial_members = self.initial_members();
+        for at in 0..initial_members.len() {
             let delay = self.reading_time();
             self.empty(at, delay);
             let host = &mut self.hosts[at];
-            (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Found(founders.clone()), false);
+            (host.options.bootstrap, host.options.takes_over) =
+                (Bootstrap::Create(initial_members.clone()), false);
             (host.was_member, host.copy) = (false, None);
         }
-        self.emptied_founders = 0;
+        self.emptied_initial_members = 0;
     }
 
-    /// Returns the correct list of founders.
-    pub(super) fn founders(&self) -> Vec<String> {
+    /// Returns the correct list of initial members.
+    pub(super) fn initial_members(&self) -> Vec<String> {
         let count = usize::try_from(self.context.plan.voters).unwrap_or(usize::MAX);
         self.hosts.iter().take(count).map(super::Host::address).collect()
     }

@@ -45,7 +45,7 @@ pub(super) struct ServerOptions {
 /// How a server with an empty directory finds its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Bootstrap {
-    Found(Vec<String>),
+    Create(Vec<String>),
     Join(Vec<String>),
     WaitToBeAdded,
 }
@@ -157,7 +157,7 @@ fn start<S: AnyLedger>(
 ) -> Result<Box<dyn AnyServer>, ServerError> {
     let builder = builder(context, directory, &options.address).logger(logger).timeout(START_TIMEOUT);
     let builder = match &options.bootstrap {
-        Bootstrap::Found(founders) => builder.cluster(founders),
+        Bootstrap::Create(initial_members) => builder.cluster(initial_members),
         Bootstrap::Join(members) => members.iter().fold(builder.wait_to_be_added(), ServerBuilder::join),
         Bootstrap::WaitToBeAdded => builder.wait_to_be_added(),
     };

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate::NodeId;
 
 use super::{
-    Abort, Director, Step,
+    Abort, ServerCluster, Step,
     api::{Bootstrap, ServerOptions},
     program::{self, Output, Status},
     shared::Context,
@@ -67,7 +67,7 @@ pub(super) enum Directory {
 pub(super) struct Running {
     pub(super) process: Process,
     pub(super) output: Arc<Mutex<Output>>,
-    /// Whether the director has checked the server's identity.
+    /// Whether the main thread has checked the server's identity.
     is_checked: bool,
 }
 
@@ -81,13 +81,14 @@ impl Host {
     pub(super) fn all(context: &Context) -> Vec<Self> {
         let plan = &context.plan;
         let mut random = Random::new(plan.seed, "hosts");
-        let [founders, spares] = [plan.voters, plan.spares].map(|count| usize::try_from(count).unwrap_or(0));
+        let [initial_members, spares] =
+            [plan.voters, plan.spares].map(|count| usize::try_from(count).unwrap_or(0));
         let address = |number| format!("{}:{FIRST_PORT}", ip(0, number));
         let is_latest = random.per_mille(300);
         let host = |number: usize| {
             let machine = context.os.add_machine(&format!("m{number}"), ip(0, number));
             machine.set_sync_time(plan.disks.sync_min, plan.disks.sync_max);
-            let bootstrap = Bootstrap::Found((1..=founders).map(address).collect());
+            let bootstrap = Bootstrap::Create((1..=initial_members).map(address).collect());
             Self {
                 machine,
                 port: FIRST_PORT,
@@ -98,7 +99,7 @@ impl Host {
                     rejoins: false,
                     is_latest,
                 },
-                is_wanted: number <= founders,
+                is_wanted: number <= initial_members,
                 was_member: false,
                 is_established: false,
                 directory: Directory::New,
@@ -108,7 +109,7 @@ impl Host {
                 downtime: None,
             }
         };
-        (1..=founders + spares).map(host).collect()
+        (1..=initial_members + spares).map(host).collect()
     }
 
     pub(super) fn address(&self) -> String {
@@ -121,7 +122,7 @@ impl Host {
     }
 }
 
-impl Director {
+impl ServerCluster {
     /// Returns the indexes of the hosts on which the operators want a server.
     pub(super) fn wanted(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|at| self.hosts[*at].is_wanted).collect()
@@ -164,9 +165,10 @@ impl Director {
     /// Tells the clients and the programs where the servers are.
     pub(super) fn publish_addresses(&self) {
         let is_listed = |host: &Host| {
-            let is_founder = !self.was_settled && matches!(host.options.bootstrap, Bootstrap::Found(_));
+            let is_initial_member =
+                !self.was_settled && matches!(host.options.bootstrap, Bootstrap::Create(_));
             host.is_wanted
-                && (host.was_member || is_founder)
+                && (host.was_member || is_initial_member)
                 && (host.running.is_some() || host.start_at.is_some())
         };
         let listed = self.hosts.iter().enumerate().filter(|(_, host)| is_listed(host));
@@ -298,7 +300,7 @@ impl Director {
         if self.context.lock().cluster != Some(status.cluster) {
             self.on_new_cluster(at, status);
         }
-        self.founding.1.insert(at);
+        self.bootstrap.1.insert(at);
         let (node, is_unused) = (status.node, self.nodes.insert(status.node));
         let host = &mut self.hosts[at];
         let (directory, is_correct) = match host.directory {
@@ -310,7 +312,7 @@ impl Director {
         match host.directory {
             Directory::Damaged(_) if is_unused => self.context.count(Count::ServersRejoined),
             Directory::New if host.was_member => self.context.count(Count::ServersReplaced),
-            Directory::New if !matches!(host.options.bootstrap, Bootstrap::Found(_)) => {
+            Directory::New if !matches!(host.options.bootstrap, Bootstrap::Create(_)) => {
                 self.context.count(Count::ServersJoined);
             }
             _ => {}
@@ -325,24 +327,24 @@ impl Director {
         }
     }
 
-    /// Checks a cluster that servers have founded. There may be an earlier one, if that never had a majority.
+    /// Checks a cluster that servers have created. There may be an earlier one, if that never had a majority.
     fn on_new_cluster(&mut self, at: usize, status: &Status) {
-        let (founders, started) = &self.founding;
-        if self.was_settled || started.len() > founders / 2 {
+        let (initial_members, started) = &self.bootstrap;
+        if self.was_settled || started.len() > initial_members / 2 {
             let message = format!("m{} belongs to another cluster than the servers {:?}", at + 1, self.nodes);
             self.violate(0, "one cluster", message);
         }
         if self.context.lock().cluster.is_some() {
             self.begin_cluster();
         }
-        self.founding.0 = status.addresses.len().max(1);
+        self.bootstrap.0 = status.addresses.len().max(1);
         self.context.lock().cluster = Some(status.cluster);
-        self.context.count(Count::ClustersFounded);
+        self.context.count(Count::ClustersCreated);
     }
 
     /// Forgets the current cluster. The next server that starts belongs to a new one.
     pub(super) fn begin_cluster(&mut self) {
-        self.founding = (0, [].into());
+        self.bootstrap = (0, [].into());
         self.nodes.clear();
         (self.was_settled, self.is_reconfiguring) = (false, true);
         let mut shared = self.context.lock();

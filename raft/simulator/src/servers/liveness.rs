@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    Director, Step, clients,
+    ServerCluster, Step, clients,
     hosts::{Directory, Host, RESTART_AFTER},
     ledger::{LATEST, View},
     program::{STATUS_INTERVAL, Status},
@@ -24,7 +24,7 @@ const PROBE_MAX: Duration = Duration::from_secs(60);
 /// How long an action waits for the cluster to settle before it is skipped.
 const SETTLE_WAIT: Duration = Duration::from_secs(8);
 
-impl Director {
+impl ServerCluster {
     /// Ends all faults, and checks the cluster for the last time.
     pub(super) fn liveness_phase(&mut self) -> Step {
         self.context.note("the liveness phase begins");
@@ -33,8 +33,8 @@ impl Director {
         self.probe(ProbeKind::Requests, self.wanted_groups())?;
         let group = self.random.pick(&self.wanted_groups()).copied();
         self.probe(ProbeKind::Notification, group.into_iter().collect())?;
-        self.expect(|director| {
-            (director.context.lock().workload_steps > 0)
+        self.expect(|cluster| {
+            (cluster.context.lock().workload_steps > 0)
                 .then(|| "a client of the workload is still waiting".to_owned())
         })?;
         self.converge()?;
@@ -60,16 +60,16 @@ impl Director {
     /// Waits until `trouble` returns `None`. It is a violation if that takes longer than the liveness phase.
     pub(super) fn expect(&mut self, trouble: impl Fn(&Self) -> Option<String>) -> Step {
         let limit = self.context.plan.liveness_phase;
-        self.run_until(limit, |director| trouble(director).is_none())?;
+        self.run_until(limit, |cluster| trouble(cluster).is_none())?;
         trouble(self).map_or(Ok(()), |trouble| {
-            Err(self.violate(0, Violation::HEALING, format!("{limit:?} after the last fault, {trouble}")))
+            Err(self.violate(0, Violation::RECOVERY, format!("{limit:?} after the last fault, {trouble}")))
         })
     }
 
     /// Waits a while until the cluster has settled. Skips the action if it has not.
     pub(super) fn await_settled(&mut self) -> Step {
         let is_settled =
-            self.run_until(SETTLE_WAIT, |director| director.context.lock().settled_since.is_some())?;
+            self.run_until(SETTLE_WAIT, |cluster| cluster.context.lock().settled_since.is_some())?;
         require(is_settled, "the cluster has not settled")
     }
 
@@ -157,7 +157,7 @@ impl Director {
             shared.probe = Some(Probe { number: self.probes, kind, groups });
             shared.probe_results.clear();
         }
-        self.run_until(PROBE_MAX, |director| director.unserved().is_none())?;
+        self.run_until(PROBE_MAX, |cluster| cluster.unserved().is_none())?;
         let unserved = self.unserved();
         self.context.lock().probe = None;
         unserved.map_or(Ok(()), |text| Err(self.violate(0, PROGRESS, format!("after {PROBE_MAX:?}, {text}"))))
@@ -185,12 +185,12 @@ impl Director {
     /// Waits until all replicas of each group have the same state, and compares that with what clients were told.
     pub(super) fn converge(&mut self) -> Step {
         let was_idle = std::mem::replace(&mut self.context.lock().is_idle, true);
-        self.expect(|director| {
-            let running = director.hosts.iter().filter_map(|host| host.running.as_ref());
+        self.expect(|cluster| {
+            let running = cluster.hosts.iter().filter_map(|host| host.running.as_ref());
             running.for_each(|running| running.output.lock().wants_positions = true);
-            director.why_unsettled().or_else(|| {
-                director.wanted_groups().into_iter().find_map(|group| director.why_diverged(group))
-            })
+            cluster
+                .why_unsettled()
+                .or_else(|| cluster.wanted_groups().into_iter().find_map(|group| cluster.why_diverged(group)))
         })?;
         for running in self.hosts.iter().filter_map(|host| host.running.as_ref()) {
             let mut output = running.output.lock();

@@ -1,7 +1,7 @@
 //! Simulates the real [`Server`](quorate::Server), `Client` and `Admin`, through their public API.
 //!
 //! They run as ordinary blocking code on the threads of a [simulated operating system](crate::os). One further thread,
-//! the [`Director`], executes the plan. It also plays the operators, who do what the guide and the error messages say.
+//! the [`ServerCluster`], executes the plan. It also plays the operators, who do what the guide and the error messages say.
 //! So the simulation tests this advice too.
 //!
 //! | file | |
@@ -58,7 +58,7 @@ use crate::{
     violation::{BrokenGuarantee, Violation},
 };
 
-/// The interval at which the director looks at the programs and the operations.
+/// The interval at which the main thread looks at the programs and the operations.
 const TICK: Duration = Duration::from_millis(20);
 
 /// Why an action has ended early.
@@ -72,14 +72,14 @@ enum Abort {
 type Step<T = ()> = Result<T, Abort>;
 
 /// Executes a plan, and plays the operators.
-struct Director {
+struct ServerCluster {
     context: Context,
     random: Random,
     hosts: Vec<Host>,
     network: Network,
     operators: Operators,
-    /// The number of founders of the current cluster, and the hosts whose servers have started in it.
-    founding: (usize, BTreeSet<usize>),
+    /// The number of initial members of the current cluster, and the hosts whose servers have started in it.
+    bootstrap: (usize, BTreeSet<usize>),
     /// The node ids that servers of the current cluster have had.
     nodes: BTreeSet<NodeId>,
     /// Whether the current cluster has been settled at any time.
@@ -88,8 +88,8 @@ struct Director {
     is_reconfiguring: bool,
     /// Whether a server has lost data since then.
     has_lost_data: bool,
-    /// How many founders have lost their data before the cluster was settled for the first time.
-    emptied_founders: usize,
+    /// How many initial members have lost their data before the cluster was settled for the first time.
+    emptied_initial_members: usize,
     /// The host that got another address last, unless the members may have changed since then.
     last_moved: Option<usize>,
     /// The time of the latest action. What a server has published before may be out of date.
@@ -107,10 +107,10 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Option<Box<dyn AnyUsers>>>, kee
     let shared = Shared { trace: Trace::new(keeps_records), groups: groups.collect(), ..Shared::default() };
     let shared = Arc::new(Mutex::new(shared));
     let config = os::Config { time_limit: Duration::MAX, ..os::Config::new(plan.seed) };
-    let of_director = Arc::clone(&shared);
+    let of_cluster = Arc::clone(&shared);
     let outcome = os::run(config, move |os| {
-        let context = Context { os, plan: Arc::new(plan), shared: of_director };
-        let _violated = Director::new(context).run();
+        let context = Context { os, plan: Arc::new(plan), shared: of_cluster };
+        let _violated = ServerCluster::new(context).run();
     });
     workload::install(Vec::new());
     let Shared { mut trace, counts, violation, requests, .. } = std::mem::take(&mut *shared.lock());
@@ -140,21 +140,21 @@ fn exists_at_first(plan: &Plan, group: usize) -> bool {
     first != Some(AdminOp::CreateGroup)
 }
 
-impl Director {
+impl ServerCluster {
     fn new(context: Context) -> Self {
         let hosts = Host::all(&context);
         Self {
-            random: Random::new(context.plan.seed, "director"),
+            random: Random::new(context.plan.seed, "servers"),
             network: Network::new(&context, &hosts),
             operators: Operators::new(&context),
             hosts,
             context,
-            founding: (0, BTreeSet::new()),
+            bootstrap: (0, BTreeSet::new()),
             nodes: BTreeSet::new(),
             was_settled: false,
             is_reconfiguring: true,
             has_lost_data: false,
-            emptied_founders: 0,
+            emptied_initial_members: 0,
             last_moved: None,
             last_action: Duration::ZERO,
             probes: 0,
@@ -218,7 +218,7 @@ impl Director {
         if self.context.lock().violation.is_some() { Err(Abort::Violated) } else { Ok(()) }
     }
 
-    /// Records a violation that the director has found.
+    /// Records a violation that the main thread has found.
     fn violate(&self, group: usize, guarantee: &'static str, message: String) -> Abort {
         self.context.report(group, Err(BrokenGuarantee::new(guarantee, message)));
         Abort::Violated

@@ -40,7 +40,7 @@ pub(super) struct Program {
     groups: Mutex<BTreeMap<usize, StartedGroup>>,
 }
 
-/// What a program tells the director.
+/// What a program tells the main thread.
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) program: Weak<Program>,
@@ -48,9 +48,9 @@ pub(super) struct Output {
     /// The latest states of the replicas on this server, the newest first.
     pub(super) samples: BTreeMap<usize, VecDeque<Sample>>,
     pub(super) exit: Option<Exit>,
-    /// The director sets this to make the program stop its server.
+    /// The main thread sets this to make the program stop its server.
     pub(super) should_stop: bool,
-    /// The director sets this to get the positions of all commands in the samples.
+    /// The main thread sets this to get the positions of all commands in the samples.
     pub(super) wants_positions: bool,
 }
 
@@ -195,7 +195,7 @@ impl Program {
                 groups: self.server.groups(),
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
-            // A new server is a learner only for a moment, which the director must not miss.
+            // A new server is a learner only for a moment, which the main thread must not miss.
             let is_joining =
                 status.leader == Some(status.node) && status.addresses.len() > status.voters.len();
             output.lock().status = Some(Arc::new(status));
@@ -208,7 +208,7 @@ impl Program {
     }
 }
 
-/// Runs the program on the machine with the index `host`. The director kills its process when it has an [`Exit`].
+/// Runs the program on the machine with the index `host`. The main thread kills its process when it has an [`Exit`].
 pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
     let server =
         match api::start_server(context, api::DIRECTORY, options, context.logger(format!("m{}", host + 1))) {
@@ -227,7 +227,7 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
         });
     };
     repeat("groups", STATUS_INTERVAL, |program, context, output| {
-        // The director has not accepted the server's cluster before this.
+        // The main thread has not accepted the server's cluster before this.
         let cluster = Some(program.server.cluster_id());
         if context.lock().cluster != cluster {
             return;

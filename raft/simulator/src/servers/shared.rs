@@ -1,4 +1,4 @@
-//! What the director, the programs of the servers and the clients know together.
+//! What the main thread, the programs of the servers and the clients know together.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -131,7 +131,7 @@ impl Context {
         self.record(None, What::Action(text.into()));
     }
 
-    /// Records a violation. The director ends the simulation at the first one.
+    /// Records a violation. The main thread ends the simulation at the first one.
     pub(super) fn report(&self, group: usize, result: Result<(), BrokenGuarantee>) {
         if let Err(broken) = result {
             let violation = broken.seen(self.now(), group, None);

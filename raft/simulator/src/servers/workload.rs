@@ -8,7 +8,7 @@ use std::{cell::RefCell, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Director, Step, shared::Context};
+use super::{ServerCluster, Step, shared::Context};
 use crate::{
     plan::{Action, AdminOp, Plan, ServerAction},
     simulation::fail,
@@ -117,7 +117,7 @@ pub(super) fn groups(context: &Context) -> Vec<usize> {
     (0..=context.plan.groups.len()).filter(|group| with(*group, |_| ()).is_some()).collect()
 }
 
-impl Director {
+impl ServerCluster {
     /// Lets each workload check its state in the end. The replicas must have converged.
     pub(super) fn check_workloads(&mut self) -> Step {
         for group in groups(&self.context) {

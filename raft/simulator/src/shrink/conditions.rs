@@ -32,7 +32,7 @@ impl Search<'_> {
             let NetworkConditions { delay_min, delay_max, .. } = NetworkConditions::fair();
             (plan.network.delay_min, plan.network.delay_max) = (delay_min, delay_max);
         };
-        let calmer: [fn(&mut Plan); 6] = [
+        let simpler: [fn(&mut Plan); 6] = [
             fair,
             |plan| plan.network.bandwidth = None,
             |plan| plan.network.lost = 0,
@@ -40,7 +40,7 @@ impl Search<'_> {
             |plan| plan.network.overtaken = 0,
             |plan| plan.network.corrupted = 0,
         ];
-        for change in calmer {
+        for change in simpler {
             self.keeps(change);
         }
     }

@@ -11,7 +11,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns a plan with crashes of nodes 1 to 5 in turn, one every 333 milliseconds. Every seventh action is a campaign
 /// instead.
 fn plan(actions: u64) -> Plan {
-    let mut plan = Profile::Stormy.draw(1, Some(5));
+    let mut plan = Profile::Mixed.draw(1, Some(5));
     (plan.learners, plan.spares) = (1, 2);
     (plan.clients.count, plan.clients.requests, plan.clients.lost) = (4, 1000, 10);
     (plan.nodes.max_message_bytes, plan.nodes.keep_entries) = (4096, 10);

@@ -8,8 +8,8 @@ use super::{membership::changed, *};
 fn server(id: u64, voters: u64, terms: &[u64]) -> Server {
     let terms: Vec<_> = terms.iter().map(|term| Term(*term)).collect();
     let hard_state = HardState { term: terms.last().copied().unwrap_or_default(), ..HardState::default() };
-    let founders = Membership::of_voters((1..=voters).map(NodeId));
-    Server::restart(NodeId(id), hard_state, Log::recovered(EntryId::ZERO, terms), founders)
+    let initial_members = Membership::of_voters((1..=voters).map(NodeId));
+    Server::restart(NodeId(id), hard_state, Log::recovered(EntryId::ZERO, terms), initial_members)
 }
 
 /// An append with entries of these terms, after `previous`.

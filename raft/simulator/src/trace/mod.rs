@@ -36,7 +36,7 @@ impl Trace {
     }
 
     /// Sets the group of the next records.
-    pub(crate) fn look_at(&mut self, group: usize) {
+    pub(crate) fn select_group(&mut self, group: usize) {
         self.group = group;
     }
 

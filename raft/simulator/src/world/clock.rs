@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The monotonic clock of a node. It may run too fast or too slowly, jump, and stop.
-pub(crate) struct NodeClock {
+pub(crate) struct Clock {
     /// The difference from the true rate, in millionths. With -1,000,000, the clock is stopped.
     rate: i32,
     /// The true time when the rate was last set, and the time that the clock showed then.
@@ -13,13 +13,13 @@ pub(crate) struct NodeClock {
 
 const MILLION: i128 = 1_000_000;
 
-impl NodeClock {
-    pub(super) fn new(rate: i32) -> Self {
+impl Clock {
+    pub(crate) fn new(rate: i32) -> Self {
         Self { rate, since: Duration::ZERO, shown: Duration::ZERO }
     }
 
     /// Returns the time that the clock shows at a true time. It never goes back.
-    pub(super) fn shows(&self, now: Duration) -> Duration {
+    pub(crate) fn shows(&self, now: Duration) -> Duration {
         let passed =
             i128::try_from((now.saturating_sub(self.since)).as_nanos()).unwrap_or(i128::MAX / MILLION);
         let counted = passed * (MILLION + i128::from(self.rate)).max(0) / MILLION;
@@ -28,7 +28,7 @@ impl NodeClock {
 
     /// Returns how much true time passes after `now` until the clock shows `duration` more. Returns `None` if the clock
     /// is stopped.
-    pub(super) fn until_counted(&self, duration: Duration) -> Option<Duration> {
+    pub(crate) fn until_counted(&self, duration: Duration) -> Option<Duration> {
         let rate = MILLION + i128::from(self.rate);
         if rate <= 0 {
             return None;
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_clock_shows_what_its_rates_and_jumps_make_it_show() {
-        let mut clock = NodeClock::new(100_000);
+        let mut clock = Clock::new(100_000);
         assert_eq!(clock.shows(SECOND * 10), SECOND * 11);
         clock.set_rate(SECOND * 10, -1_000_000);
         assert_eq!(clock.shows(SECOND * 50), SECOND * 11);
@@ -75,10 +75,10 @@ mod tests {
     #[test]
     fn when_the_time_has_come_the_clock_shows_it() {
         for rate in [-999_999, -300_000, 1, 0, 7, 250_000] {
-            let clock = NodeClock::new(rate);
+            let clock = Clock::new(rate);
             let until = clock.until_counted(Duration::from_millis(50)).unwrap();
             assert!(clock.shows(until) >= Duration::from_millis(50), "rate {rate}");
         }
-        assert_eq!(NodeClock::new(-1_000_000).until_counted(SECOND), None);
+        assert_eq!(Clock::new(-1_000_000).until_counted(SECOND), None);
     }
 }

@@ -104,7 +104,7 @@ pub(crate) const ALL: &[(Flaw, &str)] = &[
 pub(crate) struct Flawed {
     disk: MemStorage,
     flaw: Flaw,
-    founders: Membership,
+    initial_members: Membership,
     /// The `Ready`s that were staged, as far as a bug needs them.
     staged: Vec<(Vec<Entries>, Option<HardState>, Option<Snapshot>)>,
 }
@@ -117,19 +117,19 @@ pub(crate) struct FlawedReader {
 }
 
 impl Flawed {
-    pub(crate) fn open(disk: MemStorage, flaw: Flaw, founders: Membership, is_new: bool) -> Self {
+    pub(crate) fn open(disk: MemStorage, flaw: Flaw, initial_members: Membership, is_new: bool) -> Self {
         let state = disk.hard_state();
         match flaw {
             Flaw::VoteDoesNotSurvive => disk.set_hard_state(HardState { vote: None, ..state }),
-            Flaw::MembershipDoesNotSurvive if !is_new => disk.set_membership(founders.clone()),
+            Flaw::MembershipDoesNotSurvive if !is_new => disk.set_membership(initial_members.clone()),
             _ => {}
         }
         let disk = if flaw == Flaw::SnapshotDoesNotSurvive && !is_new {
-            without_snapshot(&disk, founders.clone())
+            without_snapshot(&disk, initial_members.clone())
         } else {
             disk
         };
-        Self { disk, flaw, founders, staged: Vec::new() }
+        Self { disk, flaw, initial_members, staged: Vec::new() }
     }
 
     fn write_staged(&mut self) -> Result<(), StorageError> {
@@ -206,7 +206,7 @@ impl Flawed {
 
     fn spoilt(&self, mut snapshot: Snapshot) -> Snapshot {
         match self.flaw {
-            Flaw::SnapshotMembershipIsLost => snapshot.membership = self.founders.clone(),
+            Flaw::SnapshotMembershipIsLost => snapshot.membership = self.initial_members.clone(),
             Flaw::SnapshotLearnersAreLost => snapshot.membership.learners.clear(),
             Flaw::SnapshotDataIsLost => snapshot.data = SnapshotData::default(),
             _ => {}
@@ -216,8 +216,8 @@ impl Flawed {
 }
 
 /// Returns the contents of a storage that has lost its snapshot.
-fn without_snapshot(disk: &MemStorage, founders: Membership) -> MemStorage {
-    let bare = MemStorage::with_membership(founders);
+fn without_snapshot(disk: &MemStorage, initial_members: Membership) -> MemStorage {
+    let bare = MemStorage::with_membership(initial_members);
     if disk.first_index().unwrap() == LogIndex(1) && Storage::last_index(disk).unwrap() > LogIndex(0) {
         bare.append(&disk.entries(LogIndex(1), Storage::last_index(disk).unwrap(), usize::MAX).unwrap())
             .unwrap();

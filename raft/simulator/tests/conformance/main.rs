@@ -24,9 +24,9 @@ fn log_on_disk_conforms() {
     let files = Arc::new(SimulatedFileSystem::new(1));
     let mut options = DiskOptions::default();
     (options.background, options.segment_bytes) = (false, DiskOptions::SEGMENT_BYTES_MIN);
-    check_durable(|place, founders| {
+    check_durable(|place, initial_members| {
         let logger = Logger::root(Discard, o!());
-        DiskStorage::open_in(files.clone(), format!("/{place}"), founders, options, logger).unwrap()
+        DiskStorage::open_in(files.clone(), format!("/{place}"), initial_members, options, logger).unwrap()
     })
     .unwrap();
 }
@@ -35,12 +35,13 @@ fn log_on_disk_conforms() {
 /// contents.
 fn with_flaw(flaw: Flaw) -> impl FnMut(&str, Membership) -> Flawed {
     let disks = RefCell::new(HashMap::<String, MemStorage>::new());
-    move |place, founders| {
+    move |place, initial_members| {
         let mut disks = disks.borrow_mut();
         let is_new = !disks.contains_key(place);
-        let disk =
-            disks.entry(place.to_owned()).or_insert_with(|| MemStorage::with_membership(founders.clone()));
-        Flawed::open(disk.clone(), flaw, founders, is_new)
+        let disk = disks
+            .entry(place.to_owned())
+            .or_insert_with(|| MemStorage::with_membership(initial_members.clone()));
+        Flawed::open(disk.clone(), flaw, initial_members, is_new)
     }
 }
 

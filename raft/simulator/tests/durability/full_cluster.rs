@@ -65,10 +65,10 @@ impl Cluster {
         let start = |(node, disk): (NodeId, &SimulatedFileSystem)| {
             let disk_options =
                 DiskOptions { segment_bytes: 4 * DiskOptions::SEGMENT_BYTES_MIN, ..DiskOptions::default() };
-            let founders = Membership::of_voters(voters);
+            let initial_members = Membership::of_voters(voters);
             let files = Arc::new(disk.clone());
             let storage =
-                DiskStorage::open_in(files, "/log", founders, disk_options, logger.clone()).unwrap();
+                DiskStorage::open_in(files, "/log", initial_members, disk_options, logger.clone()).unwrap();
             let options = Options { tick: Duration::from_millis(10), ..Options::default() };
             let (config, transport) = (Config::new(node, node.0), network.transport(node));
             let started = Node::start(config, options, Count(0), storage, transport, logger.clone()).unwrap();

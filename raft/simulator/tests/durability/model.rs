@@ -40,7 +40,7 @@ pub(crate) enum Action {
     Kill,
 }
 
-pub(crate) fn founders() -> Membership {
+pub(crate) fn initial_members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
@@ -48,7 +48,7 @@ impl State {
     pub(crate) fn new() -> Self {
         Self {
             hard_state: HardState::default(),
-            membership: founders(),
+            membership: initial_members(),
             snapshot: None,
             base: EntryId::ZERO,
             log: Vec::new(),

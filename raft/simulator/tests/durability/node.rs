@@ -10,7 +10,7 @@ use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
 
 use crate::{
-    model::{Action, Model, State, Write, founders},
+    model::{Action, Model, State, Write, initial_members},
     workload::Workload,
 };
 
@@ -48,7 +48,7 @@ pub(crate) const fn options() -> DiskOptions {
 /// Opens the log on this disk.
 pub(crate) fn open(files: &SimulatedFileSystem) -> Result<DiskStorage, OpenError> {
     let logger = Logger::root(Discard, o!());
-    DiskStorage::open_in(Arc::new(files.clone()), DIRECTORY, founders(), options(), logger)
+    DiskStorage::open_in(Arc::new(files.clone()), DIRECTORY, initial_members(), options(), logger)
 }
 
 /// Saves a snapshot, written in pieces.

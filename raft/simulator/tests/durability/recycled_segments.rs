@@ -11,7 +11,7 @@ use quorate::{
 use quorate_simulator::disk::{Fault, SimulatedFileSystem};
 
 use crate::{
-    model::{Action, Write, founders, unique_bytes},
+    model::{Action, Write, initial_members, unique_bytes},
     node::{DIRECTORY, Node},
     sweep::{after_power_failed, at_each, is_replay, node, seeds},
 };
@@ -36,7 +36,7 @@ fn write(index: u64) -> [Action; 2] {
 
 fn first_life() -> Vec<Action> {
     let last = EntryId::new(1, FIRST_LIFE - 1);
-    let snapshot = Snapshot { last, membership: founders(), data: unique_bytes(0, 100).into() };
+    let snapshot = Snapshot { last, membership: initial_members(), data: unique_bytes(0, 100).into() };
     (1..=FIRST_LIFE).flat_map(write).chain([Action::Compact(snapshot, 0)]).collect()
 }
 

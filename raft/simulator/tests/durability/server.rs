@@ -9,7 +9,7 @@ use rand_pcg::Pcg64Mcg;
 use slog::{Discard, Logger, o};
 
 use crate::{
-    model::{Action, Model, State, founders},
+    model::{Action, Model, State, initial_members},
     node::{DIRECTORY, options, save},
     workload::Workload,
 };
@@ -139,7 +139,7 @@ impl Server {
         let logger = Logger::root(Discard, o!());
         let log = DiskLog::open_in(Arc::new(self.files.clone()), DIRECTORY, options(), logger)?;
         for (number, group) in self.groups.iter_mut().enumerate() {
-            let open = |lives| log.group(id(number), replica(lives), founders());
+            let open = |lives| log.group(id(number), replica(lives), initial_members());
             let storage = match open(group.lives) {
                 Err(OpenError::GroupRemoved { .. }) if group.is_being_removed => {
                     (group.lives, group.model) = (group.lives + 1, Model::new());
@@ -210,13 +210,13 @@ impl Server {
         group.is_being_removed = true;
         // The log has one storage for each group, so this one has to be dropped first. Another storage takes its place
         // for a moment.
-        let other = log.group(GroupId(u32::MAX), NodeId(1), founders())?;
+        let other = log.group(GroupId(u32::MAX), NodeId(1), initial_members())?;
         drop(std::mem::replace(&mut self.storages[number], other));
         log.remove_group(id(number), replica(group.lives))?;
-        let refused = log.group(id(number), replica(group.lives), founders());
+        let refused = log.group(id(number), replica(group.lives), initial_members());
         assert!(matches!(refused, Err(OpenError::GroupRemoved { .. })), "a removed replica begins again");
         *group = Group { lives: group.lives + 1, model: Model::new(), is_being_removed: false };
-        self.storages[number] = log.group(id(number), replica(group.lives), founders())?;
+        self.storages[number] = log.group(id(number), replica(group.lives), initial_members())?;
         Ok(())
     }
 

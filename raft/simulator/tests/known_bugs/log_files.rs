@@ -21,8 +21,8 @@ fn directory() -> TempDir {
 fn open(directory: &Path) -> Result<DiskStorage, OpenError> {
     let mut options = DiskOptions::default();
     (options.segment_bytes, options.background) = (16 << 10, false);
-    let founders = Membership::of_voters((1..=3).map(NodeId));
-    DiskStorage::open(directory, founders, options, Logger::root(Discard, o!()))
+    let initial_members = Membership::of_voters((1..=3).map(NodeId));
+    DiskStorage::open(directory, initial_members, options, Logger::root(Discard, o!()))
 }
 
 fn entries(term: u64, first: u64, last: u64) -> Ready {

@@ -163,9 +163,9 @@ fn j22_members_are_not_those_of_the_first_start() {
     let previous = EntryId::ZERO;
     node.hear(2, 1, Message::AppendRequest { previous, entries, commit: LogIndex(4) });
     node.work().unwrap();
-    for founders in [&[1, 2, 3][..], &[1]] {
+    for initial_members in [&[1, 2, 3][..], &[1]] {
         node.cut_power(Unsynced::Lost);
-        node.start(founders, &Texts::default()).unwrap();
+        node.start(initial_members, &Texts::default()).unwrap();
         node.take_sent();
         for _ in 0..10 * ELECTION {
             node.driver().on_tick();

@@ -110,16 +110,16 @@ impl WholeNode {
         node
     }
 
-    /// Starts the process with these `founders` of the cluster and with `texts`.
-    pub(crate) fn start(&mut self, founders: &[u64], texts: &Texts) -> Result<(), StartError> {
+    /// Starts the process with these `initial members` of the cluster and with `texts`.
+    pub(crate) fn start(&mut self, initial_members: &[u64], texts: &Texts) -> Result<(), StartError> {
         // The earlier process has locked the directory.
         self.process = None;
         let logger = || Logger::root(Discard, o!());
-        let founders = Membership::of_voters(founders.iter().copied().map(NodeId));
+        let initial_members = Membership::of_voters(initial_members.iter().copied().map(NodeId));
         let mut disk = DiskOptions::default();
         (disk.segment_bytes, disk.background) = (DiskOptions::SEGMENT_BYTES_MIN, false);
         let files = Arc::new(self.files.clone());
-        let storage = DiskStorage::open_in(files, "/node/log", founders, disk, logger()).unwrap();
+        let storage = DiskStorage::open_in(files, "/node/log", initial_members, disk, logger()).unwrap();
         let mut config = Config::new(NodeId(1), 1);
         config.applied = texts.state().applied;
         let (driver, writer, applier) =

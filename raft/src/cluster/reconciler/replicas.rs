@@ -51,7 +51,9 @@ impl Replicas {
         }
         self.due.extend(context.metadata.take_changed());
         if !mem::replace(&mut self.has_searched, true) {
-            self.due.extend(context.engine().and_then(|engine| engine.log.groups().ok()).unwrap_or_default());
+            self.due.extend(
+                context.resources().and_then(|resources| resources.log.groups().ok()).unwrap_or_default(),
+            );
         }
         for group in mem::take(&mut self.due) {
             self.reconcile_group(group, now);

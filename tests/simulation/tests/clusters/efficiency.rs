@@ -35,7 +35,7 @@ fn plan() -> Plan {
         clients,
         fault_phase: 30 * SECOND,
         actions: Vec::new(),
-        ..Profile::Calm.draw(1, Some(3))
+        ..Profile::Baseline.draw(1, Some(3))
     }
 }
 

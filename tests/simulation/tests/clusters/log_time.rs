@@ -112,7 +112,7 @@ fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
         groups: Vec::new(),
         fault_phase: 75 * SECOND,
         actions: actions.into_iter().map(|(second, action)| Planned::new(second * SECOND, action)).collect(),
-        ..Profile::Calm.draw(1, Some(3))
+        ..Profile::Baseline.draw(1, Some(3))
     };
     (plan.clients.count, plan.clients.pause, plan.clients.requests) = (1, SECOND, 10_000);
     let timing = Timing { quiet: 5 * SECOND..70 * SECOND, loss: Some(loss), readings: Vec::new() };

@@ -36,9 +36,9 @@ fn stored(store: &Path) -> (std::path::PathBuf, Plan) {
 }
 
 #[test]
-fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_found_again() {
+fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_bootstrap_again() {
     let store = tempfile::tempdir().unwrap();
-    let (summary, told) = run(workload::another_after_restart, Profile::Stormy, store.path());
+    let (summary, told) = run(workload::another_after_restart, Profile::Mixed, store.path());
     assert!(summary.violations() > 0);
     let (folder, plan) = stored(store.path());
 
@@ -60,7 +60,7 @@ fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_found_ag
         assert!(fs::metadata(folder.join(file)).unwrap().len() > 0, "{file}");
     }
     assert!(told.contains(&format!("cargo simulate --plan {}", folder.join("plan.json").display())));
-    assert!(told.contains("--profile stormy --nodes 3"), "the command for the original");
+    assert!(told.contains("--profile mixed --nodes 3"), "the command for the original");
     repeat(&folder);
 }
 
@@ -83,7 +83,7 @@ fn repeat(folder: &Path) {
 #[test]
 fn a_panic_is_found_like_any_broken_promise() {
     let store = tempfile::tempdir().unwrap();
-    let (summary, told) = run(workload::panics, Profile::Calm, store.path());
+    let (summary, told) = run(workload::panics, Profile::Baseline, store.path());
     // In some of the six simulations, the sum stays too small.
     let found = summary.violations();
     assert!(found >= 4, "{told}");
@@ -99,7 +99,7 @@ fn a_panic_is_found_like_any_broken_promise() {
 #[test]
 fn a_workload_that_is_not_deterministic_is_found() {
     let store = tempfile::tempdir().unwrap();
-    let (summary, told) = run(workload::remembers, Profile::Calm, store.path());
+    let (summary, told) = run(workload::remembers, Profile::Baseline, store.path());
     assert_eq!(summary.violations(), 1, "the first seed of a batch is run twice");
     assert!(told.contains(Violation::DETERMINISM), "{told}");
 }
@@ -113,7 +113,7 @@ fn a_file_that_holds_no_plan_is_refused_with_what_to_do() {
         let refused = replay(simulations::simulate, &path, false, &mut Vec::new());
         refused.map_err(|error: ReplayError| error.to_string()).unwrap_err()
     };
-    let plan = Profile::Stormy.draw(1, Some(3));
+    let plan = Profile::Mixed.draw(1, Some(3));
     let mut voterless = plan;
     voterless.voters = 0;
     assert!(refusal("{").contains("is no plan"));

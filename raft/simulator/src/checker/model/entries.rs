@@ -33,7 +33,7 @@ impl Entries {
     }
 
     /// Checks Log Matching: if this entry was seen before, it had the same contents and the same predecessor.
-    pub(crate) fn meet(&mut self, follows: EntryId, entry: &Entry) -> Result<(), BrokenGuarantee> {
+    pub(crate) fn check_matching(&mut self, follows: EntryId, entry: &Entry) -> Result<(), BrokenGuarantee> {
         let fingerprint = fingerprint(entry);
         if let Some(known) = self.known.get(&entry.id) {
             return ensure(

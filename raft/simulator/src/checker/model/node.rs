@@ -29,7 +29,7 @@ pub(crate) struct Observed {
     /// The batches that are not applied yet, each with its last entry and its size in bytes.
     pub(crate) applying: VecDeque<(LogIndex, usize)>,
     /// The node was created without a membership, and no snapshot has brought one yet.
-    pub(crate) is_unfounded: bool,
+    pub(crate) lacks_membership: bool,
     /// Its disk was replaced by an older backup, and no process has opened it yet.
     pub(crate) is_restored: bool,
     /// Its disk was damaged, or lost.

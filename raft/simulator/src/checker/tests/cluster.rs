@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use crate::{
     checker::{
-        Checker, Found, RecoveredState, main_loop::Shown, model::disk::Contents, state_machines::HandedOut,
+        Checker, Found, RecoveredState, main_loop::NodeView, model::disk::Contents,
+        state_machines::ApplyInput,
     },
     counts::Counts,
     plan::{Plan, Profile},
@@ -54,8 +55,8 @@ pub(super) fn hard_state(term: u64, vote: Option<u64>, commit: u64) -> HardState
 
 impl Cluster {
     pub(super) fn new() -> Self {
-        let plan = Plan { learners: 1, ..Profile::Calm.draw(1, Some(3)) };
-        let (checker, membership) = (Checker::new(&plan, plan.founders()), plan.founders());
+        let plan = Plan { learners: 1, ..Profile::Baseline.draw(1, Some(3)) };
+        let (checker, membership) = (Checker::new(&plan, plan.initial_members()), plan.initial_members());
         Self { checker, counts: Counts::default(), membership, nodes: BTreeMap::new() }
     }
 
@@ -84,10 +85,10 @@ impl Cluster {
         id: u64,
         (hard_state, role): (HardState, RoleKind),
         writes: &[WriteJob],
-        handed_out: Vec<HandedOut<'_>>,
+        handed_out: Vec<ApplyInput<'_>>,
     ) -> Result<(), BrokenGuarantee> {
         self.nodes.insert(id, (hard_state, role));
-        let shown = Shown { hard_state, role, leader: None, membership: &self.membership };
+        let shown = NodeView { hard_state, role, leader: None, membership: &self.membership };
         self.checker.see(NodeId(id), &shown, writes, handed_out.into_iter(), &mut self.counts)
     }
 
@@ -107,7 +108,7 @@ impl Cluster {
         self.nodes.insert(id, (state, RoleKind::Follower));
         let leader = Some(NodeId(leader));
         let shown =
-            Shown { hard_state: state, role: RoleKind::Follower, leader, membership: &self.membership };
+            NodeView { hard_state: state, role: RoleKind::Follower, leader, membership: &self.membership };
         self.checker.see(NodeId(id), &shown, &[], std::iter::empty(), &mut self.counts)
     }
 
@@ -179,12 +180,12 @@ impl Cluster {
 
     /// Gives entries to the state machine of a node.
     pub(super) fn on_apply_job(&mut self, id: u64, runs: &[Entries]) -> Result<(), BrokenGuarantee> {
-        self.turn(id, (self.state_of(id), self.role_of(id)), &[], vec![HandedOut::Entries(runs)])
+        self.turn(id, (self.state_of(id), self.role_of(id)), &[], vec![ApplyInput::Entries(runs)])
     }
 
     /// Gives a snapshot to the state machine of a node.
     pub(super) fn restore(&mut self, id: u64, last: (u64, u64)) -> Result<(), BrokenGuarantee> {
-        let given = vec![HandedOut::Snapshot(EntryId::new(last.0, last.1))];
+        let given = vec![ApplyInput::Snapshot(EntryId::new(last.0, last.1))];
         self.turn(id, (self.state_of(id), self.role_of(id)), &[], given)
     }
 
@@ -195,7 +196,7 @@ impl Cluster {
             hard_state: found.contents.hard_state,
             applied,
             is_durable: false,
-            is_unfounded: false,
+            lacks_membership: false,
         };
         self.checker.on_stopped(NodeId(id));
         self.nodes.insert(id, (taken.hard_state, RoleKind::Follower));

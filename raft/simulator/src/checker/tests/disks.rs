@@ -121,7 +121,7 @@ fn snapshots_a_state_machine_begins_elsewhere() {
         is_durable: false,
         hard_state: found.contents.hard_state,
         applied: quorate::LogIndex(1),
-        is_unfounded: false,
+        lacks_membership: false,
     };
     cluster.checker.on_stopped(NodeId(2));
     let begun = cluster.checker.recover_state(NodeId(2), &found, &taken);
@@ -136,7 +136,7 @@ fn recovery_a_node_begins_with_something_else_than_it_has_found() {
         is_durable: false,
         hard_state: hard_state(1, None, 0),
         applied: quorate::LogIndex::ZERO,
-        is_unfounded: false,
+        lacks_membership: false,
     };
     cluster.checker.on_stopped(NodeId(2));
     let begun = cluster.checker.recover_state(NodeId(2), &found, &taken);

@@ -66,7 +66,7 @@ const NETWORK: &[(Kind, u64)] = &[
     (Kind::DegradeNetwork, 3),
 ];
 /// Messages that nobody expects.
-const STRANGERS: &[(Kind, u64)] = &[(Kind::StrayMessage, 4), (Kind::HoldBack, 1)];
+const NON_MEMBERS: &[(Kind, u64)] = &[(Kind::StrayMessage, 4), (Kind::HoldBack, 1)];
 const PROCESSES: &[(Kind, u64)] =
     &[(Kind::Crash, 4), (Kind::Kill, 3), (Kind::CrashAll, 1), (Kind::Pause, 3), (Kind::SlowMachine, 2)];
 const DISKS: &[(Kind, u64)] = &[
@@ -93,7 +93,7 @@ const MEMBERS: &[(Kind, u64)] = &[
 
 const EVERYTHING: &[Family] = &[
     (NETWORK, 4),
-    (STRANGERS, 2),
+    (NON_MEMBERS, 2),
     (PROCESSES, 4),
     (DISKS, 4),
     (LOST_DISKS, 2),
@@ -107,13 +107,15 @@ impl ActionMix {
     pub(super) fn of(profile: Profile) -> Self {
         let seconds = |from, to| (Duration::from_secs(from), Duration::from_secs(to));
         let (fault_phase, actions, families): (_, _, &[Family]) = match profile {
-            Profile::Calm => (seconds(10, 30), (0, 4), &[(&[(Kind::Crash, 1), (Kind::Kill, 1)], 1)]),
-            Profile::Stormy => {
+            Profile::Baseline => (seconds(10, 30), (0, 4), &[(&[(Kind::Crash, 1), (Kind::Kill, 1)], 1)]),
+            Profile::Mixed => {
                 (seconds(20, 60), (10, 50), &[(NETWORK, 3), (PROCESSES, 3), (DISKS, 2), (LEADERSHIP, 2)])
             }
-            Profile::Network => {
-                (seconds(20, 60), (10, 60), &[(NETWORK, 4), (STRANGERS, 1), (PROCESSES, 1), (LEADERSHIP, 1)])
-            }
+            Profile::Network => (
+                seconds(20, 60),
+                (10, 60),
+                &[(NETWORK, 4), (NON_MEMBERS, 1), (PROCESSES, 1), (LEADERSHIP, 1)],
+            ),
             Profile::Disk => (seconds(20, 60), (10, 40), &[(DISKS, 4), (LOST_DISKS, 3), (PROCESSES, 2)]),
             Profile::Clocks => {
                 (seconds(20, 60), (10, 40), &[(CLOCKS, 4), (NETWORK, 1), (PROCESSES, 1), (LEADERSHIP, 1)])
@@ -132,7 +134,7 @@ impl ActionMix {
             Profile::Membership => (
                 seconds(30, 60),
                 (10, 40),
-                &[(MEMBERS, 4), (STRANGERS, 1), (NETWORK, 1), (PROCESSES, 1), (LEADERSHIP, 1)],
+                &[(MEMBERS, 4), (NON_MEMBERS, 1), (NETWORK, 1), (PROCESSES, 1), (LEADERSHIP, 1)],
             ),
             Profile::Snapshots => (
                 seconds(20, 60),
@@ -198,12 +200,12 @@ const fn effects(profile: Profile) -> &'static [Count] {
         NodesReplaced, ReadsLease, SnapshotsInstalled, SnapshotsMade,
     };
     match profile {
-        Profile::Calm => &[Leaders, Guards],
+        Profile::Baseline => &[Leaders, Guards],
         Profile::Bootstrap | Profile::Servers | Profile::Clients | Profile::Disasters | Profile::Sharded => {
             &[]
         }
         Profile::Clocks => &[Leaders, GuardedWritesRefused],
-        Profile::Stormy => &[MessagesLost, MessagesCut, CommandsUnknown, CommandsRefused, SnapshotsMade],
+        Profile::Mixed => &[MessagesLost, MessagesCut, CommandsUnknown, CommandsRefused, SnapshotsMade],
         Profile::Network => {
             &[MessagesLost, MessagesDoubled, MessagesOvertaken, MessagesCorrupted, MessagesCut]
         }

@@ -19,13 +19,13 @@ const STEADY_READS: u32 = 250;
 pub(super) fn draw(profile: Profile, seed: u64, random: &mut Random, voters: u64) -> Plan {
     let mut nodes = nodes::draw(profile, random, voters);
     // The default settings are not made for nodes on different continents.
-    let is_untouched = nodes == NodeSettings::default();
-    let mut network = draw_network(random, if is_untouched { 5 } else { 8 });
-    let disks = draw_disks(random, if is_untouched { 3 } else { 4 });
+    let is_default = nodes == NodeSettings::default();
+    let mut network = draw_network(random, if is_default { 5 } else { 8 });
+    let disks = draw_disks(random, if is_default { 3 } else { 4 });
     let mut machines = draw_machines(&nodes, &mut network, random);
     machines.durable = draw_durable(seed);
     let mut clients = draw_clients(profile, random);
-    outlast(&mut nodes, &mut clients, network.delay_max * 2 + disks.sync_max * 2);
+    raise_timeouts(&mut nodes, &mut clients, network.delay_max * 2 + disks.sync_max * 2);
     // Adding a node includes sending it a snapshot, so there must be enough time for that.
     let snapshot = network.transit_time(machines.snapshot_bytes);
     nodes.catch_up_ticks = nodes.catch_up_ticks.max(whole_ticks(&nodes, snapshot * 4));
@@ -127,7 +127,7 @@ fn whole_ticks(nodes: &NodeSettings, time: Duration) -> u32 {
 }
 
 /// Makes the timeouts much longer than messages and disks take. This is a requirement of the library.
-fn outlast(nodes: &mut NodeSettings, clients: &mut ClientSettings, exchange: Duration) {
+fn raise_timeouts(nodes: &mut NodeSettings, clients: &mut ClientSettings, exchange: Duration) {
     let ticks = |time: Duration| whole_ticks(nodes, time);
     let heartbeat_ticks = nodes.heartbeat_ticks.max(ticks(exchange / 4));
     let election_ticks = nodes.election_ticks.max(ticks(exchange * 4) + heartbeat_ticks + 1);

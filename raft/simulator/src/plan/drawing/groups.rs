@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use crate::{
+    nodes::machine_of,
     plan::{Action, GroupSettings, Plan, Planned, PowerLoss, Profile, Target},
     random::Random,
-    world::machine_of,
 };
 use quorate::NodeId;
 
@@ -31,7 +31,7 @@ pub(super) fn draw(profile: Profile, plan: &mut Plan) {
     let mut random = Random::new(plan.seed, "groups");
     let chance = match profile {
         Profile::Groups => 1000,
-        Profile::Calm | Profile::Stormy | Profile::Network | Profile::Clocks | Profile::Leases
+        Profile::Baseline | Profile::Mixed | Profile::Network | Profile::Clocks | Profile::Leases
         | Profile::Sessions
         | Profile::Upgrades => SEVERAL,
         // In these profiles, members come and go, and disks are lost.
@@ -55,7 +55,7 @@ pub(super) fn draw(profile: Profile, plan: &mut Plan) {
             planned.group = random.index(count + 1);
         }
     }
-    draw_lives(plan, &mut random);
+    draw_lifetimes(plan, &mut random);
     if profile == Profile::Groups {
         draw_moves(plan, &mut random);
         draw_absence(plan, &mut random);
@@ -70,7 +70,7 @@ impl Plan {
         self.groups.iter_mut().filter(|group| group.is_needed).for_each(|group| group.clients = count);
     }
 
-    /// Gives the plan exactly `count` further groups, on the machines of all founders. They exist from the beginning to
+    /// Gives the plan exactly `count` further groups, on the machines of all initial members. They exist from the beginning to
     /// the end and their nodes do not move, because a workload needs them.
     pub(crate) fn set_groups(&mut self, count: usize) {
         let mut random = Random::new(self.seed, "needed groups");
@@ -142,7 +142,7 @@ fn draw_absence(plan: &mut Plan, random: &mut Random) {
 }
 
 /// Chooses when groups are created and removed, for those that do not exist during the whole fault phase.
-fn draw_lives(plan: &mut Plan, random: &mut Random) {
+fn draw_lifetimes(plan: &mut Plan, random: &mut Random) {
     for group in 1..=plan.groups.len() {
         let middle = random.duration(Duration::ZERO, plan.fault_phase);
         if random.per_mille(BEGUN_LATER) {

@@ -10,7 +10,7 @@ use quorate::NodeId;
 const VOTERS_MAX: usize = 7;
 const LEARNERS_MAX: usize = 3;
 /// Ids from here on are only used by non-members.
-const STRANGERS: u64 = 1000;
+const NON_MEMBERS: u64 = 1000;
 
 /// The voters, the learners, and the nodes that can be added.
 pub(super) struct Members {
@@ -44,7 +44,7 @@ impl Members {
     /// Returns a node that is not a member any more, or has never been one.
     pub(super) fn non_member(&self, random: &mut Random) -> NodeId {
         let gone = if random.per_mille(500) { random.pick(&self.gone) } else { None };
-        gone.copied().unwrap_or_else(|| NodeId(STRANGERS + random.below(3)))
+        gone.copied().unwrap_or_else(|| NodeId(NON_MEMBERS + random.below(3)))
     }
 
     /// Returns a spare node, or the id of one that has to be created.

@@ -40,7 +40,7 @@ pub(super) fn draw(profile: Profile, seed: u64, voters: Option<u64>) -> Plan {
     let mut random = Random::new(seed, "plan");
     let mix = ActionMix::of(profile);
     let drawn = VOTERS[random.index(VOTERS.len())];
-    let usual = if profile == Profile::Stormy { 3 } else { drawn };
+    let usual = if profile == Profile::Mixed { 3 } else { drawn };
     let mut plan = conditions::draw(profile, seed, &mut random, voters.unwrap_or(usual).max(1));
     plan.fault_phase = random.duration(mix.fault_phase.0, mix.fault_phase.1);
     let clocks = clock_drift::Clocks::of(&plan);

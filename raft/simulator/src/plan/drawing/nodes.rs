@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// How many of a thousand clusters use only default settings.
-const UNTOUCHED: u32 = 100;
+const DEFAULT_SETTINGS: u32 = 100;
 /// How many of a thousand clusters send heartbeats as rarely as possible.
 const RARE_HEARTBEATS: u32 = 250;
 
@@ -19,7 +19,7 @@ const RARE_HEARTBEATS: u32 = 250;
 /// Every field is named here, so that this does not compile if a new setting is not drawn.
 pub(super) fn draw(profile: Profile, random: &mut Random, voters: u64) -> NodeSettings {
     let usual = NodeSettings::default();
-    if random.per_mille(UNTOUCHED) {
+    if random.per_mille(DEFAULT_SETTINGS) {
         return usual;
     }
     let (election_ticks, heartbeat_ticks) = draw_ticks(random);
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn heartbeats_come_in_every_tick_and_hardly_more_often_than_they_must() {
         let spare = |nodes: NodeSettings| nodes.election_ticks - nodes.heartbeat_ticks;
-        assert!(drawn(Profile::Stormy).any(|nodes| nodes.heartbeat_ticks == 1));
-        assert!(drawn(Profile::Stormy).map(spare).any(|spare| spare == 1));
+        assert!(drawn(Profile::Mixed).any(|nodes| nodes.heartbeat_ticks == 1));
+        assert!(drawn(Profile::Mixed).map(spare).any(|spare| spare == 1));
     }
 }

@@ -1,4 +1,4 @@
-//! Draws plans for whole servers, which found their cluster and change it by themselves.
+//! Draws plans for whole servers, which create their cluster and change it by themselves.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only a few profiles and faults need special treatment")]
 
@@ -17,8 +17,8 @@ use crate::{
     random::Random,
 };
 
-/// The numbers of founders. Each is as likely as it is often in this list.
-const FOUNDERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
+/// The numbers of initial members. Each is as likely as it is often in this list.
+const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 
 /// The time in which the cluster must settle when nothing fails any more. Servers wait up to ten seconds for each
 /// other's answers, and operators may need several attempts.
@@ -32,7 +32,7 @@ enum Kind {
     Empty,
     Damage,
     RestoreDirectory,
-    OmitFounder,
+    OmitInitialMember,
     Install,
     Move,
     Join,
@@ -49,12 +49,12 @@ enum Kind {
 #[rustfmt::skip]
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
-        Clients, Damage, Disaster, Empty, FailJoin, GroupOp, Install, Join, Move, Network, OmitFounder, Outage,
+        Clients, Damage, Disaster, Empty, FailJoin, GroupOp, Install, Join, Move, Network, OmitInitialMember, Outage,
         Process, RestoreBackup, RestoreDirectory, ServerOp,
     };
     match profile {
         Profile::Bootstrap => {
-            &[(Process, 7), (Network, 2), (Empty, 3), (OmitFounder, 2), (RestoreDirectory, 1), (Join, 1)]
+            &[(Process, 7), (Network, 2), (Empty, 3), (OmitInitialMember, 2), (RestoreDirectory, 1), (Join, 1)]
         }
         Profile::Clients => &[
             (Process, 5), (Network, 5), (Damage, 1), (Install, 2), (Move, 1), (ServerOp, 3), (GroupOp, 1),
@@ -78,7 +78,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
 /// Returns the events that must have happened at least once over enough seeds.
 pub(super) fn expected(profile: Profile) -> Vec<Count> {
     let own: &[Count] = match profile {
-        Profile::Bootstrap => &[Count::FoundersMisled, Count::DirectoriesEmptied, Count::AdviceTaken],
+        Profile::Bootstrap => &[Count::MemberListsIncomplete, Count::DirectoriesEmptied, Count::AdviceTaken],
         Profile::Clients => {
             &[Count::CommandsUnknown, Count::ConnectionsBroken, Count::ChangesTold, Count::Outages]
         }
@@ -98,14 +98,14 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::ProgramsInstalled,
         ],
     };
-    [&[Count::ClustersFounded, Count::Commands, Count::CommandsWithKeys], own].concat()
+    [&[Count::ClustersCreated, Count::Commands, Count::CommandsWithKeys], own].concat()
 }
 
 /// Returns the plan of a profile for this seed.
-pub(super) fn draw(profile: Profile, seed: u64, founders: Option<u64>) -> Plan {
+pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
     let mut random = Random::new(seed, &format!("servers of {profile}"));
-    let drawn = FOUNDERS[random.index(FOUNDERS.len())];
-    let voters = founders.unwrap_or(drawn).max(1);
+    let drawn = INITIAL_MEMBERS[random.index(INITIAL_MEMBERS.len())];
+    let voters = initial_members.unwrap_or(drawn).max(1);
     let seconds = if profile == Profile::Bootstrap { (3, 10) } else { (8, 20) };
     let is_on_disk = profile != Profile::Bootstrap && random.per_mille(300);
     let clients = draw_clients(profile, &mut random);
@@ -137,7 +137,7 @@ pub(super) fn draw(profile: Profile, seed: u64, founders: Option<u64>) -> Plan {
     let kinds: Vec<_> = mix(profile).iter().flat_map(|(kind, weight)| vec![*kind; *weight]).collect();
     let mut actions = Vec::new();
     for _ in 0..3 + random.below(10) {
-        // Many of the faults must happen during the founding, which takes only the first seconds.
+        // Many of the faults must happen during the bootstrap, which takes only the first seconds.
         let latest = if random.per_mille(250) { Duration::from_secs(3) } else { plan.fault_phase };
         let (at, kind) = (random.duration(Duration::ZERO, latest), kinds[random.index(kinds.len())]);
         let group = if kind == Kind::GroupOp || kind == Kind::Outage {
@@ -192,12 +192,14 @@ fn draw_program(random: &mut Random) -> ClientProgram {
 }
 
 /// Draws the named groups. The servers choose where most of them run.
-fn draw_groups(profile: Profile, founders: u64, random: &mut Random) -> Vec<GroupSettings> {
+fn draw_groups(profile: Profile, initial_members: u64, random: &mut Random) -> Vec<GroupSettings> {
     let count = if profile == Profile::Sharded { 1 + random.below(4) } else { random.below(3) };
     let mut group = || {
         let is_placed = profile != Profile::Bootstrap && random.per_mille(400);
-        let (first, count) = (random.below(founders), [1, 2, 3, 3][random.index(4)].min(founders));
-        let voters = (first..first + count).filter(|_| is_placed).map(|number| NodeId(1 + number % founders));
+        let (first, count) =
+            (random.below(initial_members), [1, 2, 3, 3][random.index(4)].min(initial_members));
+        let voters =
+            (first..first + count).filter(|_| is_placed).map(|number| NodeId(1 + number % initial_members));
         GroupSettings { voters: voters.collect(), clients: 0, keeps_guard: false, is_needed: false }
     };
     (0..count).map(|_| group()).collect()
@@ -233,8 +235,8 @@ impl Drawing<'_> {
             Kind::Empty => self.fault(at, target, MachineFault::EmptyDirectory),
             Kind::Damage => self.damage(at, target),
             Kind::RestoreDirectory => self.restore_directory(),
-            Kind::OmitFounder => {
-                let fault = MachineFault::OmitFounder(1 + self.random.below(self.plan.voters));
+            Kind::OmitInitialMember => {
+                let fault = MachineFault::OmitInitialMember(1 + self.random.below(self.plan.voters));
                 self.fault(Duration::ZERO, target, fault);
             }
             Kind::Install => {
@@ -304,7 +306,7 @@ impl Drawing<'_> {
 
     fn fault(&mut self, at: Duration, target: Target, fault: MachineFault) {
         let lasts = match fault {
-            MachineFault::CopyDirectory | MachineFault::OmitFounder(_) => Duration::ZERO,
+            MachineFault::CopyDirectory | MachineFault::OmitInitialMember(_) => Duration::ZERO,
             _ => around(self.random, Duration::from_millis(600)),
         };
         self.add(at, ServerAction::Machine { target, fault, lasts });

@@ -9,7 +9,7 @@ use crate::{
     counts::Count,
     plan::{PowerLoss, Via},
     servers::{
-        Director,
+        ServerCluster,
         api::{self, AdminRequest},
         hosts::{Directory, RESTART_AFTER},
         shared::group_name,
@@ -22,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How often an operation is tried that the cluster can do without.
 const ATTEMPTS_MAX: u32 = 3;
 
-impl Director {
+impl ServerCluster {
     pub(in crate::servers) fn tick_operators(&mut self) {
         let mut number = 0;
         while number < self.operators.jobs.len() {

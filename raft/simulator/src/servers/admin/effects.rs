@@ -7,13 +7,13 @@ use crate::{
     counts::Count,
     disk::Unsynced,
     os::Machine,
-    servers::{Director, faults::disaster::Backup, history::History, program::STATUS_INTERVAL},
+    servers::{ServerCluster, faults::disaster::Backup, history::History, program::STATUS_INTERVAL},
 };
 
 /// The guarantee that an operation which was reported as done has had its effect.
 pub(super) const EFFECT: &str = "effect of an operation";
 
-impl Director {
+impl ServerCluster {
     pub(super) fn on_done(&mut self, job: &Job) {
         match job.goal {
             Goal::Remove(old) | Goal::Replace { old, .. } => self.retire(old),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate::{GroupId, client::OperationError};
 
 use super::{
-    Abort, Director, Step,
+    Abort, ServerCluster, Step,
     api::{AdminRequest, Bootstrap},
     faults::disaster::Backup,
     history::History,
@@ -121,7 +121,7 @@ impl Operators {
     }
 }
 
-impl Director {
+impl ServerCluster {
     /// Begins an operation of the plan.
     pub(super) fn begin_operation(
         &mut self,
@@ -147,8 +147,8 @@ impl Director {
             self.begin_job(group, goal, via, interrupt, is_undisturbed);
         }
         if is_checked {
-            self.expect(|director| director.operators.unfinished())?;
-            self.run_until(Duration::from_secs(2), |director| director.operators.expectation.is_none())?;
+            self.expect(|cluster| cluster.operators.unfinished())?;
+            self.run_until(Duration::from_secs(2), |cluster| cluster.operators.expectation.is_none())?;
         }
         Ok(())
     }
@@ -196,8 +196,8 @@ impl Director {
             },
             AdminOp::Transfer(target) => Goal::Transfer(self.resolve(group, target)?),
             AdminOp::CreateGroup => {
-                self.run_until(Duration::from_secs(5), |director| {
-                    !director.operators.is_removing_group(group)
+                self.run_until(Duration::from_secs(5), |cluster| {
+                    !cluster.operators.is_removing_group(group)
                 })?;
                 require(!self.context.lock().groups[group].is_wanted, "the group exists")?;
                 require(!self.operators.is_removing_group(group), "the group is being removed")?;
@@ -240,11 +240,11 @@ impl Director {
         }))
     }
 
-    /// Returns the addresses of the members, or those of the founders if there are none yet.
+    /// Returns the addresses of the members, or those of the initial members if there are none yet.
     pub(super) fn contact_addresses(&self) -> Vec<String> {
         let mut members = self.members_except(usize::MAX);
         members.retain(|address| !self.network.has_foreign_server(address));
-        if members.is_empty() { self.founders() } else { members }
+        if members.is_empty() { self.initial_members() } else { members }
     }
 
     /// Returns a server that the operators may ask to remove. The library must refuse if the others need it now.

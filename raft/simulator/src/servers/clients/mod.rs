@@ -220,7 +220,7 @@ impl Client {
         }
     }
 
-    /// Repeats each request of the probe until it succeeds, or until the director ends the probe.
+    /// Repeats each request of the probe until it succeeds, or until the main thread ends the probe.
     fn run_probe(&mut self, probe: &Probe) {
         type Check = Box<dyn Fn(&Caller) -> Result<View, CallError>>;
         let of_step = |step: Step| {
@@ -257,7 +257,7 @@ impl Client {
         self.publish(probe, None);
     }
 
-    /// Tells the director what the client is waiting for. Returns false if the probe is over.
+    /// Tells the main thread what the client is waiting for. Returns false if the probe is over.
     fn publish(&self, probe: &Probe, waits_for: Option<String>) -> bool {
         let mut shared = self.context.lock();
         let is_current = shared.probe.as_ref().is_some_and(|current| current.number == probe.number);

@@ -15,7 +15,7 @@ use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
     servers::{
-        Abort, Director, Step,
+        Abort, ServerCluster, Step,
         api::{Bootstrap, DIRECTORY},
         hosts::Directory,
         require,
@@ -92,7 +92,7 @@ pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(Simulate
     Ok((copy, damage))
 }
 
-impl Director {
+impl ServerCluster {
     pub(super) fn empty_directory(&mut self, at: usize, downtime: Duration) -> Step<Count> {
         self.check_can_lose_data(at)?;
         self.empty(at, downtime);
@@ -122,10 +122,10 @@ impl Director {
 
     pub(super) fn copy_directory(&mut self, at: usize) -> Step {
         let host = &self.hosts[at];
-        let is_founding = !self.was_settled
+        let is_bootstrapping = !self.was_settled
             && self.context.plan.groups.iter().all(|group| group.voters.is_empty())
-            && matches!(&host.options.bootstrap, Bootstrap::Found(list) if list.len() > 1);
-        if !is_founding {
+            && matches!(&host.options.bootstrap, Bootstrap::Create(list) if list.len() > 1);
+        if !is_bootstrapping {
             self.await_settled()?;
             // Such a copy would elect itself, and nothing can prevent that.
             require(self.replicas_min(at) > 1, "the server is a majority by itself")?;
@@ -172,18 +172,18 @@ impl Director {
             )?;
             return require(self.replicas_min(at) >= 3, "the others cannot do without its data");
         }
-        // If a founder was given a list that is too short, the founders in this list may have founded the cluster.
+        // If an initial member was given a list that is too short, the initial members in this list may have created the cluster.
         let lists = self.hosts.iter().filter_map(|host| match &host.options.bootstrap {
-            Bootstrap::Found(list) => Some(list.len()),
+            Bootstrap::Create(list) => Some(list.len()),
             Bootstrap::Join(_) | Bootstrap::WaitToBeAdded => None,
         });
-        let founders =
-            lists.chain((self.founding.0 > 0).then_some(self.founding.0)).min().unwrap_or_default();
+        let initial_members =
+            lists.chain((self.bootstrap.0 > 0).then_some(self.bootstrap.0)).min().unwrap_or_default();
         require(
-            (self.emptied_founders + 1) * 2 < founders,
-            "too few would remember which cluster they found",
+            (self.emptied_initial_members + 1) * 2 < initial_members,
+            "too few would remember which cluster they create",
         )?;
-        self.emptied_founders += 1;
+        self.emptied_initial_members += 1;
         Ok(())
     }
 
@@ -195,7 +195,7 @@ impl Director {
         let members = self.members_except(at);
         let options = &mut self.hosts[at].options;
         let needs_members = match &options.bootstrap {
-            Bootstrap::Found(list) => list.len() == 1,
+            Bootstrap::Create(list) => list.len() == 1,
             Bootstrap::Join(_) => false,
             Bootstrap::WaitToBeAdded => true,
         };

@@ -20,7 +20,7 @@ use crate::{
     os,
     plan::{PowerLoss, Target},
     servers::{
-        Abort, Director, Step,
+        Abort, ServerCluster, Step,
         api::{self, Bootstrap, DIRECTORY},
         history::History,
         hosts::{Directory, RESTART_AFTER},
@@ -49,7 +49,7 @@ pub(in crate::servers) struct Backup {
 /// The disk of a server that has stopped, by the index of its host.
 type OldDisk = (usize, SimulatedFileSystem);
 
-impl Director {
+impl ServerCluster {
     /// Stops all servers, loses the disks of some, and recovers a cluster from the others.
     pub(super) fn lose_disks(&mut self, target: Target, lost: &[u64], damage: Option<u64>) -> Step {
         if !self.was_settled {
@@ -97,7 +97,7 @@ impl Director {
 
     /// Stops all servers, and restores a backup.
     pub(super) fn restore_backup(&mut self, target: Target) -> Step {
-        self.run_until(Duration::from_secs(5), |director| !director.operators.backups.is_empty())?;
+        self.run_until(Duration::from_secs(5), |cluster| !cluster.operators.backups.is_empty())?;
         let backup =
             self.random.pick(&self.operators.backups).cloned().ok_or(Abort::Skipped("there is no backup"))?;
         let (first, mut members) = (self.resolve(0, target)?, self.wanted());
@@ -225,8 +225,8 @@ impl Director {
             (host.options.bootstrap, host.options.takes_over) =
                 (Bootstrap::Join(vec![address.clone()]), false);
         }
-        self.expect(|director| {
-            director.context.lock().cluster.is_none().then(|| "the new cluster has not started".to_owned())
+        self.expect(|cluster| {
+            cluster.context.lock().cluster.is_none().then(|| "the new cluster has not started".to_owned())
         })?;
         let is_known = {
             let shared = self.context.lock();

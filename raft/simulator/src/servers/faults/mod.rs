@@ -15,7 +15,7 @@ mod outage;
 use std::time::Duration;
 
 use self::network::LinkFault;
-use super::{Director, Step, api::Bootstrap, require};
+use super::{ServerCluster, Step, api::Bootstrap, require};
 use crate::{
     counts::Count,
     disk::Fault,
@@ -25,7 +25,7 @@ use crate::{
 /// The guide says: "Wait a few seconds until they have stored it before you move the next server."
 const BETWEEN_MOVES: Duration = Duration::from_secs(2);
 
-impl Director {
+impl ServerCluster {
     pub(super) fn execute(&mut self, group: usize, action: &ServerAction) -> Step {
         match action {
             ServerAction::Machine { target, fault, lasts } => self.inject(group, *target, *fault, *lasts),
@@ -87,7 +87,9 @@ impl Director {
             }
             MachineFault::CopyDirectory => return self.copy_directory(at),
             MachineFault::RestoreDirectory => self.restore_directory(at, lasts)?,
-            MachineFault::OmitFounder(founder) => self.omit_founder(at, founder)?,
+            MachineFault::OmitInitialMember(initial_member) => {
+                self.omit_initial_member(at, initial_member)?
+            }
             MachineFault::Install { latest } => {
                 require(self.hosts[at].options.is_latest != latest, "it is installed already")?;
                 self.install(at, latest, lasts);
@@ -149,16 +151,18 @@ impl Director {
         Ok(Count::ServersMoved)
     }
 
-    /// Gives a founder a list in which another founder is missing, as if an operator had made a mistake.
-    fn omit_founder(&mut self, at: usize, founder: u64) -> Step<Count> {
-        let founders = self.founders();
-        require(self.now().is_zero(), "the founders may have run before")?;
-        let is_right = |host: &super::Host| host.options.bootstrap == Bootstrap::Found(founders.clone());
-        let is_harmless = founders.len() >= 3 || (founders.len() == 2 && self.hosts.iter().all(is_right));
+    /// Gives an initial member a list in which another initial member is missing, as if an operator had made a mistake.
+    fn omit_initial_member(&mut self, at: usize, initial_member: u64) -> Step<Count> {
+        let initial_members = self.initial_members();
+        require(self.now().is_zero(), "the initial members may have run before")?;
+        let is_right =
+            |host: &super::Host| host.options.bootstrap == Bootstrap::Create(initial_members.clone());
+        let is_harmless =
+            initial_members.len() >= 3 || (initial_members.len() == 2 && self.hosts.iter().all(is_right));
         require(is_harmless, "two servers would each create a cluster, as they are told to")?;
-        let list = (1..).zip(&founders).filter(|(number, _)| *number != founder);
+        let list = (1..).zip(&initial_members).filter(|(number, _)| *number != initial_member);
         self.hosts[at].options.bootstrap =
-            Bootstrap::Found(list.map(|(_, address)| address.clone()).collect());
-        Ok(Count::FoundersMisled)
+            Bootstrap::Create(list.map(|(_, address)| address.clone()).collect());
+        Ok(Count::MemberListsIncomplete)
     }
 }

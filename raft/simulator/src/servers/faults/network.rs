@@ -17,7 +17,7 @@ use crate::{
     plan::ClientRoute,
     random::Random,
     servers::{
-        Director, api, clients,
+        ServerCluster, api, clients,
         hosts::{Host, ip},
         shared::Context,
     },
@@ -150,7 +150,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream) {
     let _closed = [from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both)];
 }
 
-impl Director {
+impl ServerCluster {
     /// Starts the remote clients. If they are running, their machines lose the power first.
     pub(in crate::servers) fn start_clients(&self) {
         let [inside, outside] = &self.network.clients;

@@ -6,7 +6,7 @@ use super::network::LinkFault;
 use crate::{
     counts::Count,
     plan::{AdminOp, PowerLoss, Via},
-    servers::{Abort, Director, Step, admin::Goal, api::Bootstrap, require, shared::ProbeKind},
+    servers::{Abort, ServerCluster, Step, admin::Goal, api::Bootstrap, require, shared::ProbeKind},
 };
 
 /// The time after which the servers must know that another one is down.
@@ -21,7 +21,7 @@ const REFUSAL_MAX: Duration = Duration::from_secs(30);
 /// The time in which a server must join. It must end before a failed join times out, which would hide a wait for that.
 const JOIN_MAX: Duration = Duration::from_secs(20);
 
-impl Director {
+impl ServerCluster {
     /// Lets the clients connect to the server that will stop, and completes some operations.
     pub(super) fn change_before_outage(
         &mut self,
@@ -36,7 +36,7 @@ impl Director {
                 Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
                 begun => begun?,
             }
-            self.expect(|director| director.operators.unfinished())?;
+            self.expect(|cluster| cluster.operators.unfinished())?;
             // Nothing tells an operator when these are done.
             if matches!(op, AdminOp::Join | AdminOp::CreateGroup) {
                 self.heal()?;
@@ -70,7 +70,7 @@ impl Director {
         }
         self.check_service(&groups)?;
         if is_complete && count == 1 && self.operators.is_removing(first) {
-            self.expect(|director| director.operators.unfinished())?;
+            self.expect(|cluster| cluster.operators.unfinished())?;
         }
         self.context.count(Count::Outages);
         for at in stopped {
@@ -90,14 +90,12 @@ impl Director {
         let takes_majority = matches!(op, AdminOp::Remove(_))
             && running.iter().any(|at| self.operators.is_removing(*at))
             && 2 * (running.len() - 1) < servers;
-        if takes_majority
-            && !self.run_until(REFUSAL_MAX, |director| director.operators.refusals > refusals)?
-        {
+        if takes_majority && !self.run_until(REFUSAL_MAX, |cluster| cluster.operators.refusals > refusals)? {
             let message =
                 format!("{op} is not refused, although only {} of {servers} servers run", running.len());
             return Err(self.violate(0, "refusal of an unsafe removal", message));
         }
-        self.run_until(OPERATION_WAIT, |director| director.operators.unfinished().is_none()).map(drop)
+        self.run_until(OPERATION_WAIT, |cluster| cluster.operators.unfinished().is_none()).map(drop)
     }
 
     /// Lets a new server vanish while it joins, and checks that nothing waits for it.
@@ -108,12 +106,12 @@ impl Director {
         // It needs some time to catch up over slow links.
         self.add_link_fault(joiner, LinkFault::Slow, Duration::from_secs(10));
         self.disturb();
-        self.expect(|director| {
-            director.hosts[joiner].status().is_none().then(|| "a new server has not started".to_owned())
+        self.expect(|cluster| {
+            cluster.hosts[joiner].status().is_none().then(|| "a new server has not started".to_owned())
         })?;
         let node = self.hosts[joiner].status().map(|status| status.node);
         if after.is_zero() {
-            self.run_until(DETECTION, |director| director.statuses().any(|status| status.is_changing))?;
+            self.run_until(DETECTION, |cluster| cluster.statuses().any(|status| status.is_changing))?;
         }
         self.run_for(after)?;
         self.keep_down(joiner, PowerLoss::Whole);
@@ -122,21 +120,21 @@ impl Director {
         self.run_for(Duration::from_secs(1))?;
         self.check_service(&self.wanted_groups())?;
         if let Ok(next) = self.set_up_joiner()
-            && !self.run_until(JOIN_MAX, |director| director.hosts[next].is_established)?
+            && !self.run_until(JOIN_MAX, |cluster| cluster.hosts[next].is_established)?
         {
             let message =
                 format!("m{} has not joined in {JOIN_MAX:?}, after m{} has vanished", next + 1, joiner + 1);
             return Err(self.violate(0, "independence of joins", message));
         }
-        let is_voter = |director: &Self| {
-            director.statuses().any(|status| node.is_some_and(|node| status.voters.contains(&node)))
+        let is_voter = |cluster: &Self| {
+            cluster.statuses().any(|status| node.is_some_and(|node| status.voters.contains(&node)))
         };
         if is_voter(self) || self.random.per_mille(700) {
             self.begin_job(0, Goal::Remove(joiner), via, Duration::ZERO, false);
-            self.expect(|director| director.operators.unfinished())?;
+            self.expect(|cluster| cluster.operators.unfinished())?;
         } else {
-            self.expect(|director| {
-                let is_listed = director
+            self.expect(|cluster| {
+                let is_listed = cluster
                     .statuses()
                     .any(|status| node.is_some_and(|node| status.addresses.contains_key(&node)));
                 is_listed.then(|| "the join of the server that vanished has not timed out".to_owned())

@@ -11,7 +11,7 @@ use super::super::{
 
 /// All data of the page.
 #[derive(Serialize)]
-pub(super) struct Story<'a> {
+pub(super) struct PageData<'a> {
     seed: u64,
     profile: &'a str,
     /// The nodes that exist from the beginning, and all others that appear in the trace.
@@ -64,12 +64,12 @@ struct Row<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<Place>,
     #[serde(flatten)]
-    what: Happening<'a>,
+    what: RowKind<'a>,
 }
 
 #[derive(Serialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
-enum Happening<'a> {
+enum RowKind<'a> {
     Sent { number: u64, to: Place, text: &'a str },
     Ended { number: u64, fate: &'a str },
     Role { term: u64, role: String, leader: Option<u64> },
@@ -85,7 +85,7 @@ enum Happening<'a> {
     Violation { text: &'a str },
 }
 
-pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> Story<'a> {
+pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
     let (left_out, records) = latest(report.trace.records());
     // Servers get their node ids when they join.
     let others = if plan.servers { 0 } else { plan.learners + plan.spares };
@@ -94,7 +94,7 @@ pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> Story<'a> {
     nodes.sort_unstable();
     nodes.dedup();
     let counts = Count::ALL.iter().map(|count| (count.name(), report.counts.of(*count)));
-    Story {
+    PageData {
         seed: plan.seed,
         profile: &plan.profile,
         nodes,
@@ -143,34 +143,34 @@ fn client_number(plan: &Plan, group: usize, client: usize) -> usize {
 
 fn row<'a>(plan: &Plan, record: &'a Record) -> Row<'a> {
     let Record { at, group, node, what } = record;
-    let mut what = happening(*group, what);
-    if let Happening::Client { client, .. } = &mut what {
+    let mut what = row_kind(*group, what);
+    if let RowKind::Client { client, .. } = &mut what {
         *client = client_number(plan, *group, *client);
     }
     Row { at: micros(*at), node: place(*group, *node), what }
 }
 
-fn happening(group: usize, what: &What) -> Happening<'_> {
+fn row_kind(group: usize, what: &What) -> RowKind<'_> {
     match what {
         What::Sent { number, to, text, .. } => {
-            Happening::Sent { number: *number, to: Place { group, node: to.0 }, text }
+            RowKind::Sent { number: *number, to: Place { group, node: to.0 }, text }
         }
-        What::Ended { number, fate } => Happening::Ended { number: *number, fate: fate.words() },
+        What::Ended { number, fate } => RowKind::Ended { number: *number, fate: fate.words() },
         What::Role { term, role, leader } => {
-            Happening::Role { term: term.0, role: role.to_string(), leader: leader.map(|leader| leader.0) }
+            RowKind::Role { term: term.0, role: role.to_string(), leader: leader.map(|leader| leader.0) }
         }
-        What::Committed(index) => Happening::Committed { index: index.0 },
-        What::Applied(index) => Happening::Applied { index: index.0 },
-        What::Durable(index) => Happening::Durable { index: index.0 },
-        What::Snapshot(index) => Happening::Snapshot { index: index.0 },
-        What::Started => Happening::Started,
-        What::Stopped(text) => Happening::Stopped { text },
-        What::Paused(on) => Happening::Paused { on: *on },
-        What::Quiesced(true) => Happening::Action { text: "quiesces" },
-        What::Quiesced(false) => Happening::Action { text: "wakes up" },
-        What::Client { client, text } => Happening::Client { client: *client, text },
-        What::Action(text) => Happening::Action { text },
-        What::Violation(text) => Happening::Violation { text },
+        What::Committed(index) => RowKind::Committed { index: index.0 },
+        What::Applied(index) => RowKind::Applied { index: index.0 },
+        What::Durable(index) => RowKind::Durable { index: index.0 },
+        What::Snapshot(index) => RowKind::Snapshot { index: index.0 },
+        What::Started => RowKind::Started,
+        What::Stopped(text) => RowKind::Stopped { text },
+        What::Paused(on) => RowKind::Paused { on: *on },
+        What::Quiesced(true) => RowKind::Action { text: "quiesces" },
+        What::Quiesced(false) => RowKind::Action { text: "wakes up" },
+        What::Client { client, text } => RowKind::Client { client: *client, text },
+        What::Action(text) => RowKind::Action { text },
+        What::Violation(text) => RowKind::Violation { text },
     }
 }
 

@@ -40,7 +40,7 @@ pub fn html(plan: &Plan, report: &Report) -> String {
 }
 
 /// Returns JSON that is safe inside a `<script>` element.
-fn embedded(data: &data::Story<'_>) -> String {
+fn embedded(data: &data::PageData<'_>) -> String {
     // This cannot fail, because the data has only numbers, strings, and maps with strings as keys.
     let json = serde_json::to_string(data).unwrap_or_default();
     // Inside a string, `</script>` would end the script, and `<!--` would hide its end.
@@ -60,7 +60,10 @@ mod tests {
             trace.record(Duration::from_millis(number as u64), Some(NodeId(1)), what);
         }
         let (simulated, counts) = (Duration::from_secs(1), Counts::default());
-        html(&Profile::Calm.draw(7, Some(3)), &Report { simulated, counts, requests: 0, trace, violation })
+        html(
+            &Profile::Baseline.draw(7, Some(3)),
+            &Report { simulated, counts, requests: 0, trace, violation },
+        )
     }
 
     /// Returns the data that the scripts of the page read.

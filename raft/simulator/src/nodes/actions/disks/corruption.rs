@@ -1,0 +1,105 @@
+//! Decides what a damaged log should be able to recover.
+//!
+//! If the last record of a log is damaged, it looks like a write that a crash has torn, and the log is opened without
+//! it. If that write was acknowledged, the node has forgotten what it promised, and no implementation of Raft survives
+//! that. So the simulator does not cause such damage. In every other place, the log must either detect the damage or
+//! not be affected by it.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use slog::{Discard, Logger, o};
+
+use crate::{disk::SimulatedFileSystem, nodes::DIRECTORY};
+use quorate::{
+    Entries, InitialState, Membership, Storage as _, StorageWriter as _,
+    storage::{DiskOptions, DiskStorage},
+};
+
+/// The position of one bit on a disk.
+pub(crate) struct BitPosition {
+    path: PathBuf,
+    offset: u64,
+    bit: u8,
+}
+
+/// The effect of damage on a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Effect {
+    /// The log still has the same contents.
+    Sound,
+    /// The log cannot be opened, a part of it cannot be read, or it is a new one.
+    Refused,
+    /// The log is opened, but with fewer contents than before.
+    Forgetful,
+}
+
+/// Chooses a bit of a log. Zeros at the end of a file are left out, because most of a log file is not written yet.
+pub(crate) fn choose(files: &SimulatedFileSystem, choice: u64) -> Option<BitPosition> {
+    let length = |path: &PathBuf| {
+        let contents = files.contents(path).ok()?;
+        contents.iter().rposition(|byte| *byte != 0).map(|last| last as u64 + 1)
+    };
+    let of_log = files.files().into_iter().filter(|path| path.starts_with(DIRECTORY));
+    let all: Vec<(PathBuf, u64)> =
+        of_log.filter_map(|path| length(&path).map(|length| (path, length))).collect();
+    let file = usize::try_from(choice % all.len().max(1) as u64).ok()?;
+    let (path, length) = all.into_iter().nth(file)?;
+    let choice = choice.rotate_right(16);
+    Some(BitPosition { path, offset: choice % length, bit: u8::try_from((choice >> 40) % 8).ok()? })
+}
+
+impl BitPosition {
+    /// Flips the bit. A second call flips it back.
+    pub(crate) fn flip(&self, files: &SimulatedFileSystem) {
+        // The file was there when the bit was chosen, and nobody else uses the disk.
+        let _found = files.flip_bit(&self.path, self.offset, self.bit);
+    }
+}
+
+/// Compares the damaged log in `directory` with the log before that. Opens copies of both.
+pub(crate) fn effect(
+    before: &SimulatedFileSystem,
+    after: &SimulatedFileSystem,
+    directory: &str,
+    options: DiskOptions,
+) -> Effect {
+    let contents = |files: &SimulatedFileSystem| {
+        let copy = files.fork(1);
+        // The faults that affect the process at the moment have nothing to do with the contents of the log.
+        copy.stop_failing();
+        contents(copy, directory, options)
+    };
+    match (contents(before), contents(after)) {
+        (Some(before), Some(after)) if before == after => Effect::Sound,
+        // If the only segment is lost, a new log is created. Its id shows that it is not the same one.
+        (Some((before, ..)), Some((after, ..))) if before != after => Effect::Refused,
+        (Some(_), Some(_)) => Effect::Forgetful,
+        (_, None) => Effect::Refused,
+        // The log could not be opened before the damage either, so nothing was lost.
+        (None, Some(_)) => Effect::Sound,
+    }
+}
+
+/// The id of a log, and all its contents.
+type Log = (u64, InitialState, Entries, Option<Bytes>);
+
+/// Returns all the contents of the log on a disk, or `None` if any part of it cannot be read.
+fn contents(files: SimulatedFileSystem, directory: &str, options: DiskOptions) -> Option<Log> {
+    let logger = Logger::root(Discard, o!());
+    let storage =
+        DiskStorage::open_in(Arc::new(files), Path::new(directory), Membership::default(), options, logger)
+            .ok()?;
+    let reader = storage.reader();
+    let (first, last) = (reader.first_index().ok()?, reader.last_index().ok()?);
+    let entries =
+        if first <= last { reader.entries(first, last, usize::MAX).ok()? } else { Entries::default() };
+    let snapshot = match storage.snapshot().ok()? {
+        Some(snapshot) => Some(snapshot.data.to_bytes().ok()?),
+        None => None,
+    };
+    Some((storage.incarnation(), reader.initial_state().ok()?, entries, snapshot))
+}
