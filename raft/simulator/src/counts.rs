@@ -120,6 +120,10 @@ counts! {
     OperationsRepeated = "operations repeated on another server",
     CommandsWithKeys = "commands with keys of their callers' own",
     ConnectionsBroken = "connections of clients broken",
+    Migrations = "clusters whose servers were all replaced while clients were idle",
+    SlowQueries = "faults: queries that blocked a state machine",
+    LargeCommands = "large commands on slow links",
+    QuietPeriods = "periods without requests in which the log's time was checked",
     ChangesTold = "changes told to clients that waited for them",
 }
 

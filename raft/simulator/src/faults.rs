@@ -87,12 +87,16 @@ impl Faults {
             | Action::CreateGroup
             | Action::RemoveGroup => self.operators,
             Action::Server(ServerAction::Machine { fault, .. }) => self.has_machine_fault(*fault),
-            Action::Server(ServerAction::Admin { .. } | ServerAction::Idle { .. }) => self.operators,
+            Action::Server(
+                ServerAction::Admin { .. } | ServerAction::Migrate { .. } | ServerAction::Idle { .. },
+            ) => self.operators,
             Action::Server(ServerAction::Outage { .. } | ServerAction::FailJoin { .. }) => {
                 self.operators && self.processes
             }
             Action::Server(ServerAction::Disaster { .. } | ServerAction::RestoreBackup { .. }) => self.disks,
-            Action::Server(ServerAction::RestartClients) => self.processes,
+            Action::Server(ServerAction::RestartClients | ServerAction::SlowQuery { .. }) => self.processes,
+            Action::Server(ServerAction::LargeCommand) => self.network && self.operators,
+            Action::Server(ServerAction::Quiet { .. }) => self.network && self.processes,
         }
     }
 

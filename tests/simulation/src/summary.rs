@@ -11,7 +11,7 @@ use quorate_simulator::{Count, Counts, Report, plan::Profile};
 use crate::cases::Case;
 
 /// After this number of seeds, a profile should have exercised everything that it tests.
-const SEEDS_ENOUGH: u64 = 30;
+pub const SEEDS_ENOUGH: u64 = 30;
 
 /// What the simulations have exercised and found.
 #[derive(Clone, Debug, Default)]

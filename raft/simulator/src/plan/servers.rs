@@ -44,8 +44,8 @@ pub enum ServerAction {
         two: bool,
         /// Operations before the outage. It begins as soon as the last one is reported as done.
         before: Vec<AdminOp>,
-        /// An operation during the outage.
-        during: Option<AdminOp>,
+        /// Operations during the outage. They begin at the same time.
+        during: Vec<AdminOp>,
         /// The interface that the operator uses.
         via: Via,
     },
@@ -57,6 +57,30 @@ pub enum ServerAction {
         after: Duration,
         /// The interface that the operator uses.
         via: Via,
+    },
+    /// All faults end, and then the operators add new servers and remove all old ones, while the clients are idle. The
+    /// clients must find the new servers.
+    Migrate {
+        /// The interface that the operators use.
+        via: Via,
+    },
+    /// All faults end, and then a query blocks the state machine of a server. It must run once and succeed, and the other
+    /// servers must serve the clients meanwhile.
+    SlowQuery {
+        /// The server.
+        target: Target,
+    },
+    /// All faults end, and then a large command makes the state large. The command and a backup must pass slow links, and
+    /// a new server must get the state.
+    LargeCommand,
+    /// All faults end, and then no client sends anything. A lease must end on time, and the log's time must keep up with
+    /// the true time.
+    Quiet {
+        /// For how long.
+        #[serde(with = "serde_micros")]
+        lasts: Duration,
+        /// How the main group loses its leader after that.
+        then: LeaderLoss,
     },
     /// All servers stop, and the disks of several are lost. The operators recover a new cluster from the others.
     Disaster {
@@ -80,6 +104,18 @@ pub enum ServerAction {
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
+}
+
+/// How a group loses its leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LeaderLoss {
+    /// The leader crashes, and another server takes over.
+    Crash,
+    /// All machines lose their power for a while.
+    PowerFailure,
+    /// All servers are cut off from each other for a while.
+    NetworkFailure,
 }
 
 /// What happens to the machine of one server.
@@ -191,6 +227,8 @@ pub enum ClientBehavior {
     Steady,
     /// Several threads use it at the same time.
     Shared,
+    /// A second thread reads five times a second, like a health check. It does not wait for late replies.
+    Polling,
     /// It connects again for each request.
     Brief,
     /// It sends nothing for many seconds between its requests.
@@ -223,8 +261,12 @@ impl ServerAction {
             Self::Machine { lasts: time, .. }
             | Self::Admin { interrupt: time, .. }
             | Self::FailJoin { after: time, .. }
+            | Self::Quiet { lasts: time, .. }
             | Self::Idle { lasts: time } => vec![time],
             Self::Outage { .. }
+            | Self::Migrate { .. }
+            | Self::SlowQuery { .. }
+            | Self::LargeCommand
             | Self::Disaster { .. }
             | Self::RestoreBackup { .. }
             | Self::RestartClients => Vec::new(),
@@ -251,12 +293,16 @@ impl fmt::Display for ServerAction {
             Self::Outage { target, two, before, during, via } => {
                 before.iter().try_for_each(|op| write!(f, "{op} via {via:?}, then "))?;
                 write!(f, "an outage of {}{}", machine(*target), if *two { " and another" } else { "" })?;
-                during.map_or(Ok(()), |op| write!(f, ", and meanwhile {op} via {via:?}"))
+                during.iter().try_for_each(|op| write!(f, ", and meanwhile {op} via {via:?}"))
             }
             Self::FailJoin { after, .. } if after.is_zero() => {
                 f.write_str("a new server vanishes as a learner")
             }
             Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
+            Self::Migrate { via } => write!(f, "all servers are replaced via {via:?} while clients are idle"),
+            Self::SlowQuery { target } => write!(f, "a slow query blocks {}", machine(*target)),
+            Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
+            Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),
             Self::Disaster { target, lost, damage } => {
                 let damage = if damage.is_some() { ", and another one is damaged" } else { "" };
                 write!(f, "the disks {lost:?} are lost{damage}; recovery on {}", machine(*target))

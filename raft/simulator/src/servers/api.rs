@@ -16,6 +16,7 @@ use super::{
     ledger::{Command, Contents, LATEST, Ledger, View},
     shared::Context,
 };
+use crate::random::Random;
 
 /// The data directory of every server.
 pub(super) const DIRECTORY: &str = "/data";
@@ -180,11 +181,15 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 
 fn builder<S: State>(context: &Context, directory: &str, address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
+    let has_no_limits = Random::new(context.plan.seed, "limits").per_mille(500);
     Server::open(directory).listen(address).insecure().configure(|config| {
         config.node.compact_after_bytes = nodes.compact_after_bytes;
         config.node.keep_entries = nodes.keep_entries;
         config.join_timeout = JOIN_TIMEOUT;
         config.disk.segment_bytes = nodes.segment_bytes;
+        if has_no_limits {
+            (config.tcp.snapshot_resume_timeout, config.node.stop_timeout) = (Duration::MAX, Duration::MAX);
+        }
     })
 }
 

@@ -1,14 +1,29 @@
 //! Checks the replies of one group against each other, and against the state in the end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::ledger::{Contents, View};
 use crate::violation::{BrokenGuarantee, Violation, ensure};
 
 pub(super) const LINEARIZABILITY: &str = "linearizability";
 pub(super) const MONOTONIC_READS: &str = "monotonic reads";
+pub(super) const LOG_TIME: &str = "accuracy of the log's time";
 const EXACTLY_ONCE: &str = "exactly-once execution";
 const DURABILITY: &str = "durability of acknowledged commands";
+
+/// The log's time is rounded down to this.
+const RESOLUTION: Duration = Duration::from_millis(1);
+
+/// The log's time of a command, with the true times of its request and its reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) time: Duration,
+    pub(super) sent: Duration,
+    pub(super) answered: Duration,
+}
 
 /// What clients have seen of one group.
 #[derive(Clone, Default)]
@@ -21,7 +36,8 @@ pub(super) struct History {
     digests: BTreeMap<u64, u64>,
     /// The position of each command that was acknowledged, by its number.
     acknowledged: BTreeMap<u64, u64>,
-    /// The commands whose clients were told that they have no effect.
+    readings: Vec<Reading>,
+    /// The commands whose clients were told that they have no effect, and those that were sent to an earlier cluster.
     pub(super) refused: BTreeSet<u64>,
     /// The number of the latest command with a key. Any client may send it again.
     pub(super) last_keyed: Option<u64>,
@@ -70,6 +86,18 @@ impl History {
         })
     }
 
+    /// Checks that the log's time has not run ahead between this command and any other. A lease would end early.
+    pub(super) fn on_reading(&mut self, new: Reading) -> Result<(), BrokenGuarantee> {
+        for known in &self.readings {
+            let (earlier, later) = if known.time < new.time { (known, &new) } else { (&new, known) };
+            let is_ahead = later.time > earlier.time
+                && later.time - earlier.time + earlier.sent > later.answered + RESOLUTION;
+            ensure(!is_ahead, LOG_TIME, || format!("it has run ahead between {earlier:?} and {later:?}"))?;
+        }
+        self.readings.push(new);
+        Ok(())
+    }
+
     /// Returns the history of a new cluster that must contain the first `position` commands, and may lack the others.
     pub(super) fn truncated(&self, position: u64) -> Self {
         let mut kept = self.clone();
@@ -79,6 +107,7 @@ impl History {
         kept.acknowledged.retain(|_, at| *at <= position);
         // A survivor's log may contain a command that a later leader had replaced.
         kept.refused.clear();
+        kept.readings.clear();
         kept
     }
 
@@ -92,7 +121,7 @@ impl History {
         }
         self.refused.iter().try_for_each(|number| {
             ensure(!contents.positions.contains_key(number), EXACTLY_ONCE, || {
-                format!("command {number} was applied, although its client was told that it had no effect")
+                format!("command {number} was applied, although it was refused, or sent to another cluster")
             })
         })
     }

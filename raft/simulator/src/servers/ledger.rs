@@ -18,7 +18,10 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::workload::UserState;
+use super::{
+    load::{self, Blob},
+    workload::UserState,
+};
 use crate::os;
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
@@ -41,6 +44,7 @@ pub(super) struct Contents {
     pub(super) positions: BTreeMap<u64, u64>,
     /// The state of the user's workload, from its first command on.
     pub(super) user: Option<UserState>,
+    blob: Blob,
     clock: Duration,
     lease_end: Duration,
 }
@@ -54,6 +58,8 @@ pub(super) struct View {
     pub(super) position: u64,
     /// A digest of the commands, and of the version and the time at which each was applied.
     pub(super) digest: u64,
+    /// The log's time at which the last command was applied.
+    pub(super) time: Duration,
     /// How many versions have begun after the first.
     pub(super) upgrades: u32,
     pub(super) has_lease: bool,
@@ -73,11 +79,15 @@ pub(super) enum Command {
     Append(u64),
     /// Does the same as `Append`, but exists only from version 2 on.
     AppendV2(u64),
-    /// Does the same as `Append`, and begins a lease that lasts for [`LEASE`].
-    Lease(u64),
+    /// Does the same as `Append`, and begins a lease that lasts for this time.
+    Lease(u64, Duration),
+    /// Does the same as `Append`, and replaces the blob in the state.
+    Store(u64, Blob),
     /// Does the same as `Append`, and applies a command to the user's state of this group.
     User(u64, usize, Bytes),
     Get,
+    /// Does the same as `Get`, but [blocks](load::block_query) the state machine first.
+    SlowGet,
     /// Does the same as `Get`, and queries the user's state of this group.
     GetUser(usize, Bytes),
 }
@@ -86,10 +96,12 @@ impl Command {
     /// Returns the number of a command that changes the state.
     pub(super) const fn number(&self) -> Option<u64> {
         match self {
-            Self::Append(number) | Self::AppendV2(number) | Self::Lease(number) | Self::User(number, ..) => {
-                Some(*number)
-            }
-            Self::Get | Self::GetUser(..) => None,
+            Self::Append(number)
+            | Self::AppendV2(number)
+            | Self::Lease(number, _)
+            | Self::Store(number, _)
+            | Self::User(number, ..) => Some(*number),
+            Self::Get | Self::SlowGet | Self::GetUser(..) => None,
         }
     }
 }
@@ -113,8 +125,6 @@ impl<const VERSION: u32> From<Known<VERSION>> for Command {
     }
 }
 
-pub(super) const LEASE: Duration = Duration::from_millis(400);
-
 impl Contents {
     /// Returns contents of which only the summary is known.
     pub(super) fn of_view(view: View) -> Self {
@@ -130,15 +140,17 @@ impl Contents {
             view.broken_rule = Some(format!("{command:?} was applied before its version began"));
         }
         view.origin.get_or_insert(number);
-        view.position += 1;
+        (view.position, view.time) = (view.position + 1, self.clock);
         for word in [number, view.upgrades.into(), self.clock.subsec_millis().into()] {
             view.digest = (view.digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
         }
         if self.positions.insert(number, view.position).is_some() {
             view.broken_rule = Some(format!("{command:?} was applied twice"));
         }
-        if let Command::Lease(_) = command {
-            (view.has_lease, self.lease_end) = (true, self.clock + LEASE);
+        match command {
+            Command::Lease(_, lasts) => (view.has_lease, self.lease_end) = (true, self.clock + *lasts),
+            Command::Store(_, blob) => self.blob = blob.clone(),
+            _ => {}
         }
         let Command::User(_, group, command) = command else { return view.clone() };
         let (reply, broken) = self.user.get_or_insert_with(|| UserState::new(*group)).apply(command);
@@ -149,6 +161,10 @@ impl Contents {
     fn query(&self, command: &Command) -> Option<View> {
         let user_reply = match (command, &self.user) {
             (Command::Get, _) => None,
+            (Command::SlowGet, _) => {
+                load::block_query();
+                None
+            }
             (Command::GetUser(_, query), Some(user)) => Some(user.query(query)?),
             (Command::GetUser(group, query), None) => Some(UserState::new(*group).query(query)?),
             _ => return None,
@@ -294,14 +310,14 @@ impl<const VERSION: u32> OnDiskStateMachine for Ledger<VERSION> {
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
-        let bytes = typed::encode(&self.contents)?;
-        Ok(Box::new(move |output| output.write_all(&bytes)))
+        let bytes = typed::encode(&(self.contents.clone(), self.contents.blob.padding()))?;
+        Ok(Box::new(move |output| load::write_slowly(&bytes, output)))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        self.contents = typed::decode(&bytes)?;
+        (self.contents, _) = typed::decode::<(Contents, Blob)>(&bytes)?;
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use super::{
 use crate::{plan::ClientRoute, violation::Violation};
 
 /// The guarantee that clients are served while a majority of their group is reachable.
-const PROGRESS: &str = "progress of clients";
+pub(super) const PROGRESS: &str = "progress of clients";
 
 /// The time in which all clients must complete a probe.
 const PROBE_MAX: Duration = Duration::from_secs(60);
@@ -167,7 +167,10 @@ impl ServerCluster {
     fn unserved(&self) -> Option<String> {
         let serves = |at: &usize| {
             let host = &self.hosts[*at];
-            host.running.is_some() && host.is_established && !self.operators.is_removing(*at)
+            host.running.is_some()
+                && host.is_established
+                && self.blocked != Some(*at)
+                && !self.operators.is_removing(*at)
         };
         let hosts: Vec<_> = self.wanted().into_iter().filter(serves).map(Some).collect();
         let shared = self.context.lock();

@@ -7,7 +7,7 @@
 //! | file | |
 //! |---|---|
 //! | `api` | all calls of the library's servers and clients |
-//! | `ledger`, `history` | the replicated state, and the checks of its replies |
+//! | `ledger`, `load`, `history` | the replicated state, what makes it slow or large, and the checks of its replies |
 //! | `program`, `clients` | the programs of servers and of clients |
 //! | `workload` | a user's own state and clients |
 //! | `shared` | what all threads know together |
@@ -31,6 +31,7 @@ mod history;
 mod hosts;
 mod ledger;
 mod liveness;
+mod load;
 mod program;
 mod shared;
 #[cfg(test)]
@@ -92,6 +93,8 @@ struct ServerCluster {
     emptied_initial_members: usize,
     /// The host that got another address last, unless the members may have changed since then.
     last_moved: Option<usize>,
+    /// The host whose state machine is blocked by a slow query.
+    blocked: Option<usize>,
     /// The time of the latest action. What a server has published before may be out of date.
     last_action: Duration,
     /// The number of the latest probe.
@@ -156,6 +159,7 @@ impl ServerCluster {
             has_lost_data: false,
             emptied_initial_members: 0,
             last_moved: None,
+            blocked: None,
             last_action: Duration::ZERO,
             probes: 0,
         }
@@ -216,6 +220,14 @@ impl ServerCluster {
         self.tick_settled();
         self.publish_addresses();
         if self.context.lock().violation.is_some() { Err(Abort::Violated) } else { Ok(()) }
+    }
+
+    /// Runs `steps` while the clients send nothing except for probes.
+    fn while_idle(&mut self, steps: impl FnOnce(&mut Self) -> Step) -> Step {
+        let was_idle = std::mem::replace(&mut self.context.lock().is_idle, true);
+        let result = steps(self);
+        self.context.lock().is_idle = was_idle;
+        result
     }
 
     /// Records a violation that the main thread has found.

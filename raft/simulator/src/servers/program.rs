@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate::{
-    NodeId,
+    GroupId, NodeId,
     client::OperationError,
     runtime::StopReason,
     server::{GroupError, GroupOverview, ServerError},
@@ -33,11 +33,15 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The [incarnation](super::shared::GroupState::incarnation) of a group, and its handle.
 type StartedGroup = (u64, Arc<dyn Handle>);
 
+/// The node id of a group's replica on this server, and those of its earlier replicas.
+type ReplicaIds = (Option<NodeId>, BTreeSet<NodeId>);
+
 /// A server and its groups. Only threads of the server's process may own it.
 pub(super) struct Program {
     server: Box<dyn AnyServer>,
     /// The groups that were started.
     groups: Mutex<BTreeMap<usize, StartedGroup>>,
+    replicas: Mutex<BTreeMap<GroupId, ReplicaIds>>,
 }
 
 /// What a program tells the main thread.
@@ -145,8 +149,12 @@ impl Program {
 
     /// Reads the state of each replica on this server, and compares it with what clients have seen.
     fn sample(&self, context: &Context, output: &Mutex<Output>) {
+        let with_positions = output.lock().wants_positions;
+        if context.lock().is_idle && !with_positions {
+            // A group that is read does not quiesce.
+            return;
+        }
         for (group, (incarnation, handle)) in self.all_groups() {
-            let with_positions = output.lock().wants_positions;
             let Some(contents) = handle.status().and_then(|_| handle.local_state(with_positions).ok()) else {
                 output.lock().samples.remove(&group);
                 continue;
@@ -164,6 +172,21 @@ impl Program {
         }
     }
 
+    /// Checks that a replica which was deleted does not come back under its node id. It would not know its votes.
+    fn check_replica_ids(&self, context: &Context) {
+        for (group, (_, handle)) in self.all_groups() {
+            let (Some(id), node) = (handle.id(), handle.status().map(|status| status.core.id)) else {
+                continue;
+            };
+            let mut replicas = self.replicas.lock();
+            let (current, deleted) = replicas.entry(id).or_default();
+            deleted.extend(std::mem::replace(current, node).filter(|before| Some(*before) != node));
+            let is_new = node.is_none_or(|node| !deleted.contains(&node));
+            let message = || format!("the replica {node:?} was deleted, and has come back under the same id");
+            context.report(group, ensure(is_new, "one node id for each replica", message));
+        }
+    }
+
     /// Publishes the server's status until it stops, and returns the reason.
     fn watch(&self, context: &Context, output: &Mutex<Output>) -> StopReason {
         let (main, mut role) = (self.server.main_group(), None);
@@ -171,6 +194,7 @@ impl Program {
             if let Some(reason) = status.stopped {
                 return reason;
             }
+            self.check_replica_ids(context);
             let groups = self.all_groups();
             let mut stopped = groups.values().filter_map(|(_, handle)| handle.status()?.stopped);
             if let Some(reason) =
@@ -215,7 +239,7 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
             Ok(server) => server,
             Err(error) => return output.lock().exit = Some(Exit::NotStarted(error)),
         };
-    let program = Arc::new(Program { server, groups: Mutex::default() });
+    let program = Arc::new(Program { server, groups: Mutex::default(), replicas: Mutex::default() });
     output.lock().program = Arc::downgrade(&program);
     let repeat = |name: &str, interval, step: fn(&Program, &Context, &Mutex<Output>)| {
         let (program, context, output) = (Arc::clone(&program), context.clone(), Arc::clone(output));

@@ -90,6 +90,8 @@ pub(super) struct Probe {
 pub(super) enum ProbeKind {
     /// One command. Clients that are given one address connect again first, to the machine with this index.
     Connect(usize),
+    /// No request. The servers have told the connected clients their addresses.
+    AddressesAnnounced,
     /// One command.
     Call,
     /// A request of each kind.

@@ -43,7 +43,7 @@ pub(super) fn restrict(plan: &mut Plan) {
             !has_workload(planned.group)
         }
         Action::Server(ServerAction::Outage { during, .. }) => {
-            during.take_if(|op| *op == AdminOp::RemoveGroup && has_workload(planned.group));
+            during.retain(|op| *op != AdminOp::RemoveGroup || !has_workload(planned.group));
             true
         }
         _ => true,

@@ -14,7 +14,7 @@ use simulations::{
     attempt::{Times, attempt},
     cases::Case,
     simulate,
-    summary::Summary,
+    summary::{SEEDS_ENOUGH, Summary},
 };
 
 use super::{number_of_seeds, replay};
@@ -22,9 +22,17 @@ use super::{number_of_seeds, replay};
 /// The number of seeds of each profile. A seed takes about a second, because the library is not optimized in tests.
 const SEEDS: u64 = 2;
 
-/// Runs the seeds of a profile, until a seed of any profile has failed.
+/// With at least this number of seeds, the test also checks that each profile exercises what it is for.
+const THOROUGH_SEEDS: u64 = 10;
+
+/// Runs the seeds of a profile, until a seed of any profile has failed. A thorough run takes further seeds while the
+/// profile has not exercised everything, until the summary reports that.
 fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
-    for seed in (1..=number_of_seeds(SEEDS)).take_while(|_| !has_failed.load(Ordering::Relaxed)) {
+    let (seeds, mut missing) = (number_of_seeds(SEEDS), profile.expected());
+    for seed in (1..).take_while(|_| !has_failed.load(Ordering::Relaxed)) {
+        if seed > seeds && (seeds < THOROUGH_SEEDS || missing.is_empty() || seed > SEEDS_ENOUGH) {
+            break;
+        }
         let case = Case { seed, profile, voters: None };
         let plan = case.plan();
         // The first seed is run twice, and both runs must be identical.
@@ -34,6 +42,7 @@ fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBo
             has_failed.store(true, Ordering::Relaxed);
             panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
         }
+        missing.retain(|count| report.counts.of(*count) == 0);
         summary.lock().expect("it is only locked to add a report").add(case, &report);
     }
 }

@@ -11,8 +11,8 @@ use crate::{
     os,
     servers::{
         api::{Handle, RemoteClient, Request},
-        history::{MONOTONIC_READS, check_rules},
-        ledger::{Command, LEASE, View},
+        history::{MONOTONIC_READS, Reading, check_rules},
+        ledger::{Command, View},
         shared::{ClientId, Context},
     },
     trace::What,
@@ -25,6 +25,11 @@ const TIMERS: &str = "punctuality of timers";
 /// If nothing fails, a waiting client must be notified of a change within this time. A client that only polled would be
 /// slower.
 const NOTIFICATION_MAX: Duration = Duration::from_secs(1);
+
+const LEASE: Duration = Duration::from_millis(400);
+
+/// A group quiesces during a lease of this length.
+const LONG_LEASE: Duration = Duration::from_secs(3);
 
 /// The time after which a lease must have ended, if its group has a leader.
 const LEASE_MAX: Duration = Duration::from_secs(15);
@@ -46,7 +51,7 @@ pub(super) enum Step {
 
 /// The handle of one client for one group. Clones are used by several threads.
 #[derive(Clone)]
-pub(super) struct Caller {
+pub(in crate::servers) struct Caller {
     pub(super) context: Context,
     pub(super) id: ClientId,
     pub(super) group: usize,
@@ -55,14 +60,17 @@ pub(super) struct Caller {
     pub(super) handle: Arc<dyn Handle>,
     /// The client to which a remote handle belongs.
     pub(super) client: Option<RemoteClient>,
+    /// The number of addresses that this client was given.
+    pub(super) given: usize,
     /// The greatest position that a reply has shown to this handle, except for local reads.
     pub(super) seen: Arc<Mutex<u64>>,
     pub(super) timeout: Duration,
 }
 
 /// What was known when a request began.
-struct Before {
-    cluster: Option<u64>,
+pub(super) struct Before {
+    pub(super) time: Duration,
+    pub(super) cluster: Option<u64>,
     latest: u64,
     seen: u64,
 }
@@ -127,7 +135,7 @@ impl Caller {
     /// Takes a lease, and checks that it ends without another command, but not early.
     pub(super) fn check_lease(&self) -> Result<View, CallError> {
         let sent = self.context.now();
-        self.send(Request::Call(Command::Lease(self.next_number())))?;
+        self.send(Request::Call(Command::Lease(self.next_number(), LEASE)))?;
         let granted = self.context.now();
         loop {
             let view = self.send(Request::Query(Consistency::Linearizable, Command::Get))?;
@@ -144,6 +152,17 @@ impl Caller {
         }
     }
 
+    /// Takes a lease, and checks that it ends on time without any request. The group must keep its leader meanwhile.
+    pub(in crate::servers) fn check_long_lease(&self) -> Result<View, CallError> {
+        self.send(Request::Call(Command::Lease(self.next_number(), LONG_LEASE)))?;
+        os::sleep(LONG_LEASE + Duration::from_secs(1));
+        let view = self.send(Request::Query(Consistency::Linearizable, Command::Get))?;
+        self.report(ensure(!view.has_lease, TIMERS, || {
+            format!("a lease of {LONG_LEASE:?} has not ended a second later")
+        }));
+        Ok(view)
+    }
+
     /// Changes the state while another thread waits for that. Returns what the thread has seen, and how much later than
     /// the reply to the command.
     fn watch(&self) -> Result<(View, Duration), CallError> {
@@ -156,7 +175,7 @@ impl Caller {
         Ok((view, self.context.now().saturating_sub(changed)))
     }
 
-    fn next_number(&self) -> u64 {
+    pub(in crate::servers) fn next_number(&self) -> u64 {
         let mut shared = self.context.lock();
         shared.requests += 1;
         shared.requests
@@ -167,9 +186,14 @@ impl Caller {
     }
 
     #[expect(clippy::needless_pass_by_value, reason = "each caller creates the request for this call")]
-    fn send(&self, request: Request) -> Result<View, CallError> {
+    pub(in crate::servers) fn send(&self, request: Request) -> Result<View, CallError> {
         let (cluster, seen) = (self.cluster_id(), *self.seen.lock());
-        let before = Before { cluster, seen, latest: self.context.lock().groups[self.group].history.latest };
+        let before = Before {
+            time: self.context.now(),
+            cluster,
+            seen,
+            latest: self.context.lock().groups[self.group].history.latest,
+        };
         self.trace(|| format!("{request:?}"));
         let result = self.handle.send(request.clone(), self.timeout);
         self.trace(|| match &result {
@@ -180,7 +204,7 @@ impl Caller {
             Ok(view) => self.on_reply(&request, &before, view),
             Err(error) => {
                 self.on_error(&request, error);
-                Ok(())
+                self.check_error(&request, &before, error)
             }
         };
         self.report(checked.map_err(|broken| BrokenGuarantee {
@@ -209,7 +233,7 @@ impl Caller {
     }
 
     fn on_reply(&self, request: &Request, before: &Before, view: &View) -> Result<(), BrokenGuarantee> {
-        let cluster = self.cluster_id();
+        let (cluster, now) = (self.cluster_id(), self.context.now());
         let mut shared = self.context.lock();
         if view.is_foreign {
             // A client that knows no cluster yet stays with the first one that answers.
@@ -259,6 +283,7 @@ impl Caller {
             Request::Call(command) => {
                 history.on_linearizable(view, before.latest + 1)?;
                 history.on_acknowledged(command.number().unwrap_or_default(), view)?;
+                history.on_reading(Reading { time: view.time, sent: before.time, answered: now })?;
             }
             Request::CallOnce(number) => {
                 // The reply may be that of an earlier call with the same key.

@@ -1,6 +1,8 @@
 //! The programs of clients, in their own processes or in those of servers.
 
 mod caller;
+mod errors;
+mod one_shot;
 
 use std::{
     any::Any,
@@ -9,13 +11,14 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use quorate::{Consistency, typed::CallError};
 
 use self::caller::{Caller, Step};
 use super::{
-    api::{self, RemoteClient},
+    api::{self, RemoteClient, Request},
     faults::network::proxy_address,
-    ledger::View,
+    ledger::{Command, View},
     program::Program,
     shared::{ClientId, Context, Probe, ProbeKind, group_name},
     workload,
@@ -42,6 +45,9 @@ const STEPS: [Step; 9] = [
 
 /// The interval at which a client that has nothing to do looks for a probe.
 const POLL: Duration = Duration::from_millis(100);
+
+/// The timeout of the reads of a [polling](ClientBehavior::Polling) client, and the pause between them.
+const HEALTH_CHECK: Duration = Duration::from_millis(100);
 
 /// More commands than a client keeps in flight.
 const BURST: usize = 1_100;
@@ -86,6 +92,24 @@ pub(super) fn spawn_for_workloads(context: &Context, machine: &Machine) {
     }
 }
 
+/// Reads with the handle that a client has used last.
+fn check_health(context: &Context, latest: &Mutex<Option<Caller>>) {
+    loop {
+        os::sleep(HEALTH_CHECK);
+        let is_idle = {
+            let shared = context.lock();
+            shared.is_idle && shared.probe.as_ref().is_none_or(|probe| probe.kind != ProbeKind::Requests)
+        };
+        let caller = latest.lock().clone();
+        if let Some(caller) = caller.filter(|_| !is_idle) {
+            let caller = Caller { timeout: HEALTH_CHECK, ..caller };
+            if caller.send(Request::Query(Consistency::Local, Command::Get)).is_ok() {
+                os::sleep(HEALTH_CHECK);
+            }
+        }
+    }
+}
+
 struct Client {
     context: Context,
     id: ClientId,
@@ -95,6 +119,8 @@ struct Client {
     server: Option<Arc<Program>>,
     connection: Option<Connection>,
     callers: BTreeMap<usize, Caller>,
+    /// The one of them that was used last.
+    latest: Arc<Mutex<Option<Caller>>>,
     /// The calls whose replies it never collects.
     uncollected: Vec<Box<dyn Any + Send>>,
 }
@@ -111,11 +137,25 @@ struct Connection {
 impl Client {
     fn new(context: &Context, id: ClientId, program: ClientProgram, server: Option<Arc<Program>>) -> Self {
         let random = Random::new(context.plan.seed, &format!("{id:?} at {:?}", context.now()));
-        let (callers, uncollected) = (BTreeMap::new(), Vec::new());
-        Self { context: context.clone(), id, program, random, server, connection: None, callers, uncollected }
+        let (callers, latest, uncollected) = Default::default();
+        Self {
+            context: context.clone(),
+            id,
+            program,
+            random,
+            server,
+            connection: None,
+            callers,
+            latest,
+            uncollected,
+        }
     }
 
     fn run(mut self) {
+        if self.program.behavior == ClientBehavior::Polling && self.server.is_none() {
+            let (context, latest) = (self.context.clone(), Arc::clone(&self.latest));
+            os::spawn("health check", move || check_health(&context, &latest));
+        }
         let (mut next_step, mut last_probe) = (Duration::ZERO, 0);
         loop {
             let (probe, is_idle) = {
@@ -233,6 +273,7 @@ impl Client {
                 }
                 vec![of_step(Step::Call)]
             }
+            ProbeKind::AddressesAnnounced => Vec::new(),
             ProbeKind::Call => vec![of_step(Step::Call)],
             ProbeKind::Requests => STEPS.map(of_step).into(),
             ProbeKind::Lease | ProbeKind::Notification if self.id.number > 0 => Vec::new(),
@@ -253,7 +294,7 @@ impl Client {
                 }
             }
         }
-        self.learn_addresses();
+        self.learn_addresses(probe.kind == ProbeKind::AddressesAnnounced);
         self.publish(probe, None);
     }
 
@@ -267,12 +308,13 @@ impl Client {
         is_current
     }
 
-    /// A client that was answered must know all servers, if they have not changed since it connected.
-    fn learn_addresses(&mut self) {
+    /// A client that was answered must know all servers, if they have not changed since it connected, or have announced
+    /// the change.
+    fn learn_addresses(&mut self, were_announced: bool) {
         let shared = self.context.lock();
         if let Some(connection) = &mut self.connection
             && self.program.route != ClientRoute::Proxy
-            && shared.settled_since.is_some_and(|since| since <= connection.since)
+            && (were_announced || shared.settled_since.is_some_and(|since| since <= connection.since))
         {
             connection.learned.extend(shared.addresses.values().cloned());
         }
@@ -294,11 +336,23 @@ impl Client {
                 None => api::remote_group(client.as_ref()?, group_name(group)),
             };
             let (context, id, timeout) = (self.context.clone(), self.id, self.context.plan.clients.timeout);
-            let caller =
-                Caller { context, id, group, incarnation, handle, client, seen: Arc::default(), timeout };
+            let given = self.connection.as_ref().map_or(0, |connection| connection.given.len());
+            let caller = Caller {
+                context,
+                id,
+                group,
+                incarnation,
+                handle,
+                client,
+                given,
+                seen: Arc::default(),
+                timeout,
+            };
             self.callers.insert(group, caller);
         }
-        self.callers.get(&group).cloned()
+        let caller = self.callers.get(&group).cloned();
+        let _earlier = std::mem::replace(&mut *self.latest.lock(), caller.clone());
+        caller
     }
 
     /// Returns whether the guide promises that the remote client finds the cluster without being started again.
@@ -325,6 +379,7 @@ impl Client {
     fn disconnect(&mut self) {
         self.uncollected.clear();
         self.callers.clear();
+        let _earlier = self.latest.lock().take();
         self.connection = None;
     }
 

@@ -24,7 +24,9 @@ use crate::{
         api::{self, Bootstrap, DIRECTORY},
         history::History,
         hosts::{Directory, RESTART_AFTER},
+        ledger::Command,
         require,
+        shared::{Context, group_name},
     },
 };
 
@@ -35,6 +37,9 @@ const BACKUP: &str = "/backup";
 
 /// The directory of a server of an earlier cluster that comes back.
 const OLD: &str = "/earlier";
+
+/// How long servers of an earlier cluster run before the new one starts, if they come back first.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 /// A backup that was reported as done.
 #[derive(Clone)]
@@ -198,14 +203,14 @@ impl ServerCluster {
         result.unwrap_or_else(|| Err("the program was killed".to_owned()))
     }
 
-    /// Starts the first server of a new cluster, and lets the others join it. Some of them first come back with their
-    /// `old` disks, until their operators notice.
+    /// Starts the first server of a new cluster, and lets the others join it. Some or all of them first come back
+    /// with their `old` disks, until their operators notice.
     fn continue_on(
         &mut self,
         first: usize,
         histories: Vec<History>,
         predecessors: BTreeSet<u64>,
-        old: Vec<OldDisk>,
+        mut old: Vec<OldDisk>,
     ) -> Step {
         let (earlier, address) = (self.context.lock().cluster, self.hosts[first].address());
         self.begin_cluster();
@@ -225,6 +230,12 @@ impl ServerCluster {
             (host.options.bootstrap, host.options.takes_over) =
                 (Bootstrap::Join(vec![address.clone()]), false);
         }
+        old.retain(|(at, _)| *at != first);
+        if self.random.per_mille(400) {
+            // They come back before the new cluster starts, so their clients return to them.
+            old.drain(..).for_each(|(at, disk)| self.bring_back(at, &disk, 2 * HEAD_START));
+            self.hosts[first].start_at = Some(self.now() + HEAD_START);
+        }
         self.expect(|cluster| {
             cluster.context.lock().cluster.is_none().then(|| "the new cluster has not started".to_owned())
         })?;
@@ -236,15 +247,15 @@ impl ServerCluster {
             return Err(self.violate(0, RECOVERY, "the new cluster has the id of an earlier one".to_owned()));
         }
         for (at, disk) in old {
-            if at != first && self.hosts[at].running.is_none() && self.random.per_mille(400) {
-                self.bring_back(at, &disk);
+            if self.hosts[at].running.is_none() && self.random.per_mille(400) {
+                self.bring_back(at, &disk, Duration::from_secs(1));
             }
         }
         Ok(())
     }
 
-    /// Runs a server of the earlier cluster for a few seconds. Its data are in a directory beside the new one.
-    fn bring_back(&mut self, at: usize, disk: &SimulatedFileSystem) {
+    /// Runs a server of the earlier cluster for `least` or a few seconds more. Its data are in a directory beside the new one.
+    fn bring_back(&mut self, at: usize, disk: &SimulatedFileSystem, least: Duration) {
         self.context.note(format!("m{} comes back with its old data", at + 1));
         self.context.count(Count::OldServersReturned);
         let (context, host) = (self.context.clone(), &self.hosts[at]);
@@ -256,13 +267,31 @@ impl ServerCluster {
             let _copied =
                 disk.contents(&path).and_then(|contents| write(&new, &Path::new(OLD).join(name), &contents));
         }
-        process.spawn("main", move || {
-            let _server =
-                api::start_server(&context, OLD, &options, context.logger(format!("the old m{}", at + 1)));
-            os::sleep(Duration::from_secs(3600));
-        });
-        let end = self.now() + self.random.duration(Duration::from_secs(1), Duration::from_secs(8));
+        process.spawn("main", move || run_old_program(&context, at, &options));
+        let end = self.now() + self.random.duration(least, Duration::from_secs(8));
         self.network.add_foreign_server(process, self.hosts[at].address(), end);
+    }
+}
+
+/// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not apply them.
+fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
+    let logger = context.logger(format!("the old m{}", at + 1));
+    let Ok(server) = api::start_server(context, OLD, options, logger) else { return };
+    let groups = (1..=context.plan.groups.len()).filter_map(|group| Some((group, group_name(group)?)));
+    let handles: Vec<_> =
+        groups.filter_map(|(group, name)| Some((group, server.start_group(&name, &[]).ok()?))).collect();
+    loop {
+        for (group, handle) in &handles {
+            let number = {
+                let mut shared = context.lock();
+                shared.requests += 1;
+                let number = shared.requests;
+                shared.groups[*group].history.refused.insert(number);
+                number
+            };
+            let _any = handle.send(api::Request::Call(Command::Append(number)), Duration::from_secs(1));
+        }
+        os::sleep(Duration::from_millis(500));
     }
 }
 

@@ -5,12 +5,16 @@
 //! | `network` | cut and slow links, the proxy, and servers of other clusters |
 //! | `directories` | directories that are emptied, damaged, or replaced by an old copy |
 //! | `outage` | a minority or a new server stops, and the others must continue |
+//! | `slowness` | a slow query, and large messages on slow links |
+//! | `idleness` | time passes and servers change while no client sends anything |
 //! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
 
 mod directories;
 pub(super) mod disaster;
+mod idleness;
 pub(super) mod network;
 mod outage;
+mod slowness;
 
 use std::time::Duration;
 
@@ -34,21 +38,22 @@ impl ServerCluster {
                 self.heal()?;
                 let first = self.resolve(group, *target)?;
                 self.change_before_outage(group, first, before, *via)?;
-                self.outage(group, first, *two, during.map(|op| (op, *via)))
+                self.outage(group, first, *two, during, *via)
             }
             ServerAction::FailJoin { after, via } => self.fail_join(*after, *via),
+            ServerAction::Migrate { via } => self.while_idle(|cluster| cluster.migrate(*via)),
+            ServerAction::SlowQuery { target } => self.slow_query(group, *target),
+            ServerAction::LargeCommand => self.while_idle(Self::large_command),
+            ServerAction::Quiet { lasts, then } => {
+                self.while_idle(|cluster| cluster.quiet(group, *lasts, *then))
+            }
             ServerAction::Disaster { target, lost, damage } => self.lose_disks(*target, lost, *damage),
             ServerAction::RestoreBackup { target } => self.restore_backup(*target),
             ServerAction::RestartClients => {
                 self.start_clients();
                 Ok(())
             }
-            ServerAction::Idle { lasts } => {
-                self.context.lock().is_idle = true;
-                self.run_for(*lasts)?;
-                self.context.lock().is_idle = false;
-                Ok(())
-            }
+            ServerAction::Idle { lasts } => self.while_idle(|cluster| cluster.run_for(*lasts)),
         }
     }
 

@@ -61,6 +61,8 @@ pub(super) enum LinkFault {
     /// The packets to the machine with this number are lost.
     Cut(u64),
     Slow,
+    /// Only the links to clients and operators are slow.
+    SlowClients,
     /// The process is suspended. For the others, this is much like a link that holds all packets back.
     Pause,
 }
@@ -185,7 +187,7 @@ impl ServerCluster {
             LinkFault::Isolate => Count::FaultIsolation,
             LinkFault::Partition => Count::FaultPartition,
             LinkFault::Cut(_) => Count::FaultOneWay,
-            LinkFault::Slow => Count::FaultDegradedNetwork,
+            LinkFault::Slow | LinkFault::SlowClients => Count::FaultDegradedNetwork,
             LinkFault::Pause => Count::FaultPause,
         }
     }
@@ -238,8 +240,8 @@ impl ServerCluster {
                 blocked.extend(
                     other.filter(|other| has(at, LinkFault::Cut(*other as u64 + 1))).map(|_| (own, peer)),
                 );
-                let is_slow =
-                    has(at, LinkFault::Slow) || other.is_some_and(|other| has(other, LinkFault::Slow));
+                let is_slow = has(at, LinkFault::Slow)
+                    || other.map_or(has(at, LinkFault::SlowClients), |other| has(other, LinkFault::Slow));
                 let link = if is_slow { SLOW } else { usual_link(&self.context) };
                 os.set_link(own, peer, link);
                 os.set_link(peer, own, link);

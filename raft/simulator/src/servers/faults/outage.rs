@@ -31,6 +31,11 @@ impl ServerCluster {
         via: Via,
     ) -> Step {
         self.probe(ProbeKind::Connect(first), vec![0])?;
+        self.complete_operations(group, ops, via)
+    }
+
+    /// Executes operations one after another.
+    pub(super) fn complete_operations(&mut self, group: usize, ops: &[AdminOp], via: Via) -> Step {
         for op in ops {
             match self.begin_operation(group, *op, via, Duration::ZERO) {
                 Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
@@ -51,7 +56,8 @@ impl ServerCluster {
         group: usize,
         first: usize,
         two: bool,
-        during: Option<(AdminOp, Via)>,
+        during: &[AdminOp],
+        via: Via,
     ) -> Step {
         let mut servers = self.wanted();
         require(servers.len() >= 3, "the cluster has too few servers")?;
@@ -62,11 +68,11 @@ impl ServerCluster {
             let power = if self.random.per_mille(500) { PowerLoss::Whole } else { PowerLoss::None };
             self.keep_down(*at, power);
         }
-        self.run_for(if during.is_some() { DETECTION } else { Duration::from_secs(1) })?;
+        self.run_for(if during.is_empty() { Duration::from_secs(1) } else { DETECTION })?;
         let groups = self.groups_with_majority(stopped);
         let is_complete = groups == self.wanted_groups();
-        if let Some((op, via)) = during {
-            self.operate_during_outage(group, op, via, &servers[count..])?;
+        if !during.is_empty() {
+            self.operate_during_outage(group, during, via, &servers[count..])?;
         }
         self.check_service(&groups)?;
         if is_complete && count == 1 && self.operators.is_removing(first) {
@@ -80,19 +86,24 @@ impl ServerCluster {
         Ok(())
     }
 
-    /// Begins an operation while only these servers are running. It must be refused if it would stop the cluster.
-    fn operate_during_outage(&mut self, group: usize, op: AdminOp, via: Via, running: &[usize]) -> Step {
+    /// Begins operations while only these servers are running. One must be refused if together they would stop the cluster.
+    fn operate_during_outage(&mut self, group: usize, ops: &[AdminOp], via: Via, running: &[usize]) -> Step {
         let (servers, refusals) = (self.wanted().len(), self.operators.refusals);
-        match self.begin_operation(group, op, via, Duration::ZERO) {
-            Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
-            begun => begun?,
+        for op in ops {
+            match self.begin_operation(group, *op, via, Duration::ZERO) {
+                Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
+                begun => begun?,
+            }
         }
-        let takes_majority = matches!(op, AdminOp::Remove(_))
-            && running.iter().any(|at| self.operators.is_removing(*at))
-            && 2 * (running.len() - 1) < servers;
+        let removed = running.iter().filter(|at| self.operators.is_removing(**at)).count();
+        let takes_majority = ops.iter().all(|op| matches!(op, AdminOp::Remove(_)))
+            && removed > 0
+            && 2 * (running.len() - removed) <= servers - removed;
         if takes_majority && !self.run_until(REFUSAL_MAX, |cluster| cluster.operators.refusals > refusals)? {
-            let message =
-                format!("{op} is not refused, although only {} of {servers} servers run", running.len());
+            let message = format!(
+                "none of {ops:?} is refused, although only {} of {servers} servers run",
+                running.len()
+            );
             return Err(self.violate(0, "refusal of an unsafe removal", message));
         }
         self.run_until(OPERATION_WAIT, |cluster| cluster.operators.unfinished().is_none()).map(drop)
@@ -162,7 +173,7 @@ impl ServerCluster {
     }
 
     /// Returns the groups that must work without these servers. That is true of all for which the library has chosen.
-    fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
+    pub(super) fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
         let mut groups = self.wanted_groups();
         groups.retain(|group| {
             let is_placed = *group > 0 && !self.context.plan.groups[group - 1].voters.is_empty();
@@ -180,13 +191,12 @@ impl ServerCluster {
     }
 
     /// Checks that these groups answer all kinds of requests, and that their timers run.
-    fn check_service(&mut self, groups: &[usize]) -> Step {
+    pub(super) fn check_service(&mut self, groups: &[usize]) -> Step {
         let mut groups = groups.to_vec();
         groups.retain(|group| self.wanted_groups().contains(group));
-        self.context.lock().is_idle = true;
-        self.probe(ProbeKind::Requests, groups.clone())?;
-        self.probe(ProbeKind::Lease, groups)?;
-        self.context.lock().is_idle = false;
-        Ok(())
+        self.while_idle(|cluster| {
+            cluster.probe(ProbeKind::Requests, groups.clone())?;
+            cluster.probe(ProbeKind::Lease, groups)
+        })
     }
 }

@@ -1,0 +1,309 @@
+//! Draws the actions of a plan for whole servers.
+
+use std::time::Duration;
+
+use quorate::NodeId;
+
+use crate::{
+    plan::{
+        Action, AdminOp, LeaderLoss, MachineFault, Plan, Planned, PowerLoss, ServerAction, Target, Via,
+        drawing::around,
+    },
+    random::Random,
+};
+
+/// A kind of action, with the actions that prepare it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    Process,
+    RestartAll,
+    Network,
+    Empty,
+    Damage,
+    RestoreDirectory,
+    OmitInitialMember,
+    Install,
+    Move,
+    Join,
+    ServerOp,
+    GroupOp,
+    MoveReplicas,
+    Outage,
+    FailJoin,
+    Migrate,
+    SlowQuery,
+    LargeCommand,
+    Quiet,
+    Disaster,
+    RestoreBackup,
+    Clients,
+}
+
+/// Draws one action at one time.
+pub(super) struct Drawing<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) random: &'a mut Random,
+    pub(super) actions: &'a mut Vec<Planned>,
+    pub(super) at: Duration,
+    pub(super) group: usize,
+}
+
+impl Drawing<'_> {
+    pub(super) fn draw(&mut self, kind: Kind) {
+        let (at, target, via) = (self.at, self.target(), self.via());
+        match kind {
+            Kind::Process => self.process_fault(target),
+            Kind::RestartAll => self.restart_all(),
+            Kind::Network => {
+                use MachineFault::{Cut, ForeignServer, Isolate, Partition, SlowLinks};
+                let cut = Cut(1 + self.random.below(self.plan.voters));
+                let fault =
+                    self.pick(&[Isolate, Isolate, Partition, Partition, cut, SlowLinks, ForeignServer]);
+                self.fault(at, target, fault);
+            }
+            Kind::Empty => self.fault(at, target, MachineFault::EmptyDirectory),
+            Kind::Damage => self.damage(at, target),
+            Kind::RestoreDirectory => self.restore_directory(),
+            Kind::OmitInitialMember => {
+                let fault = MachineFault::OmitInitialMember(1 + self.random.below(self.plan.voters));
+                self.fault(Duration::ZERO, target, fault);
+            }
+            Kind::Install => {
+                let latest = self.random.per_mille(750);
+                self.fault(at, target, MachineFault::Install { latest });
+            }
+            Kind::Move => {
+                let reused = self.random.per_mille(500);
+                self.fault(at, target, MachineFault::Move { reused });
+            }
+            Kind::Join => self.admin(at, AdminOp::Join),
+            Kind::ServerOp => {
+                let op = self.server_op();
+                self.admin(at, op);
+            }
+            Kind::GroupOp => self.operate_on_group(target),
+            Kind::MoveReplicas => self.move_replicas(),
+            Kind::Outage => self.outage(target, via),
+            Kind::FailJoin => {
+                let after = around(self.random, Duration::from_millis(200));
+                let after = if after < Duration::from_millis(320) { Duration::ZERO } else { after / 3 };
+                self.add(at, ServerAction::FailJoin { after, via });
+            }
+            Kind::Migrate => self.add(at, ServerAction::Migrate { via }),
+            Kind::SlowQuery => {
+                let target = self.pick(&[Target::Leader, target]);
+                self.add(at, ServerAction::SlowQuery { target });
+            }
+            Kind::LargeCommand => self.add(at, ServerAction::LargeCommand),
+            Kind::Quiet => self.quiet(),
+            Kind::Disaster => self.disaster(target),
+            Kind::RestoreBackup => {
+                let earlier = self.random.duration(Duration::ZERO, at);
+                self.admin(earlier, AdminOp::Backup);
+                self.add(at, ServerAction::RestoreBackup { target });
+            }
+            Kind::Clients => {
+                let idle = ServerAction::Idle { lasts: around(self.random, Duration::from_secs(6)) };
+                let action = if self.random.per_mille(500) { idle } else { ServerAction::RestartClients };
+                self.add(at, action);
+            }
+        }
+    }
+
+    fn add(&mut self, at: Duration, action: ServerAction) {
+        self.actions.push(Planned { at, group: self.group, action: Action::Server(action) });
+    }
+
+    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+        from[self.random.index(from.len())]
+    }
+
+    fn machine(&mut self) -> Target {
+        let spares = if self.random.per_mille(300) { self.plan.spares } else { 0 };
+        Target::Node(NodeId(1 + self.random.below(self.plan.voters + spares)))
+    }
+
+    fn target(&mut self) -> Target {
+        if self.random.per_mille(300) { Target::Leader } else { self.machine() }
+    }
+
+    fn via(&mut self) -> Via {
+        self.pick(&[Via::Server, Via::Admin])
+    }
+
+    fn fault(&mut self, at: Duration, target: Target, fault: MachineFault) {
+        let lasts = match fault {
+            MachineFault::CopyDirectory | MachineFault::OmitInitialMember(_) => Duration::ZERO,
+            _ => around(self.random, Duration::from_millis(600)),
+        };
+        self.add(at, ServerAction::Machine { target, fault, lasts });
+    }
+
+    fn admin(&mut self, at: Duration, op: AdminOp) {
+        let (via, interrupt) = (self.via(), around(self.random, Duration::from_millis(50)));
+        let interrupt = if self.random.per_mille(300) { interrupt } else { Duration::ZERO };
+        self.add(at, ServerAction::Admin { op, via, interrupt });
+    }
+
+    fn process_fault(&mut self, target: Target) {
+        let in_write = MachineFault::CrashInWrite(1 + self.random.below(40));
+        let [kill, vanish] = [PowerLoss::None, PowerLoss::Whole].map(MachineFault::Crash);
+        let fault = self.pick(&[kill, vanish, in_write, in_write, MachineFault::Stop, MachineFault::Pause]);
+        self.fault(self.at, target, fault);
+    }
+
+    /// Kills all servers. Often a server of another cluster has one of their addresses when they start again.
+    fn restart_all(&mut self) {
+        let lasts = self.random.duration(Duration::from_secs(1), Duration::from_secs(5));
+        let mut fault = MachineFault::Crash(self.pick(&[PowerLoss::None, PowerLoss::Whole]));
+        if self.random.per_mille(600) {
+            let target = self.target();
+            self.add(self.at, ServerAction::Machine { target, fault: MachineFault::ForeignServer, lasts });
+            fault = MachineFault::Crash(PowerLoss::None);
+        }
+        for machine in 1..=self.plan.voters + self.plan.spares {
+            self.add(self.at, ServerAction::Machine { target: Target::Node(NodeId(machine)), fault, lasts });
+        }
+    }
+
+    fn quiet(&mut self) {
+        let lasts = self.random.duration(Duration::from_secs(6), Duration::from_secs(15));
+        let then = self.pick(&[LeaderLoss::Crash, LeaderLoss::PowerFailure, LeaderLoss::NetworkFailure]);
+        self.add(self.at, ServerAction::Quiet { lasts, then });
+    }
+
+    fn operate_on_group(&mut self, target: Target) {
+        let op = self.group_op();
+        if op == AdminOp::BalanceLeaders {
+            // The others take over the leadership of this server's groups.
+            self.fault(self.at, target, MachineFault::Stop);
+        }
+        self.admin(self.at, op);
+        if op == AdminOp::RemoveGroup && self.random.per_mille(700) {
+            self.create_again();
+        }
+    }
+
+    /// Moves replicas of the group several times, without waiting for the move before. Some return to their old servers.
+    fn move_replicas(&mut self) {
+        let mut at = self.at;
+        for _ in 0..2 + self.random.below(7) {
+            let (op, via) = (AdminOp::MoveReplica(self.target()), self.via());
+            self.add(at, ServerAction::Admin { op, via, interrupt: Duration::ZERO });
+            let pause = self.random.duration(Duration::from_millis(100), Duration::from_millis(800));
+            at = self.plan.fault_phase.min(at + pause);
+        }
+    }
+
+    fn server_op(&mut self) -> AdminOp {
+        use AdminOp::{Add, Backup, Inspect, Join, Misdirected, Remove, Replace, Transfer};
+        let (target, wrong) = (self.target(), Misdirected(self.pick(&[0, 1, 2, 3])));
+        let (remove, replace) = (Remove(target), Replace(target));
+        self.pick(&[
+            Join,
+            Join,
+            Add,
+            Add,
+            remove,
+            remove,
+            replace,
+            replace,
+            Transfer(target),
+            Backup,
+            Inspect,
+            wrong,
+        ])
+    }
+
+    fn group_op(&mut self) -> AdminOp {
+        use AdminOp::{BalanceLeaders, CreateGroup, MoveReplica, RemoveGroup, SetKeyBudget, Transfer};
+        let target = self.target();
+        let (moved, transfer) = (MoveReplica(target), Transfer(self.machine()));
+        self.pick(&[
+            CreateGroup,
+            RemoveGroup,
+            RemoveGroup,
+            moved,
+            moved,
+            moved,
+            transfer,
+            BalanceLeaders,
+            SetKeyBudget,
+        ])
+    }
+
+    /// Creates a group again that is removed now. Often a server misses the removal.
+    fn create_again(&mut self) {
+        let latest = if self.random.per_mille(500) { self.at } else { self.plan.fault_phase };
+        let (later, target) = (self.random.duration(self.at, latest), self.machine());
+        self.admin(later, AdminOp::CreateGroup);
+        if self.random.per_mille(600) {
+            let lasts = later.saturating_sub(self.at) + Duration::from_secs(1);
+            let partition = ServerAction::Machine { target, fault: MachineFault::Partition, lasts };
+            self.add(self.at.saturating_sub(Duration::from_millis(1)), partition);
+        }
+    }
+
+    fn damage(&mut self, at: Duration, target: Target) {
+        let (choice, rejoins) = (self.random.number(), self.random.per_mille(500));
+        self.fault(at, target, MachineFault::DamageDirectory { choice, rejoins });
+        if self.random.per_mille(500) {
+            // The power fails again while the server moves the damaged files away.
+            let operation = 1 + self.random.below(200);
+            self.fault(at, target, MachineFault::CrashInWrite(operation));
+        }
+    }
+
+    fn restore_directory(&mut self) {
+        let (target, copied) = (self.machine(), self.random.duration(Duration::ZERO, self.at));
+        self.fault(copied, target, MachineFault::CopyDirectory);
+        if self.random.per_mille(400) {
+            // The server rejoins meanwhile, so the copy belongs to a member that was removed.
+            let between = self.random.duration(copied, self.at);
+            self.damage(between, target);
+        }
+        self.fault(self.at, target, MachineFault::RestoreDirectory);
+    }
+
+    fn outage(&mut self, target: Target, via: Via) {
+        // A cluster needs three servers to survive an outage. With four, it can also do without one of two that are removed.
+        let removes_two = self.random.per_mille(250);
+        let lacking = (3 + u64::from(removes_two)).saturating_sub(self.plan.voters);
+        let mut before = vec![AdminOp::Add; usize::try_from(lacking).unwrap_or(0)];
+        let (other, any) = (self.target(), self.server_op());
+        let changes =
+            [AdminOp::Add, AdminOp::Replace(other), AdminOp::Remove(other), AdminOp::MoveReplica(target)];
+        if self.random.per_mille(400) {
+            before.push(self.pick(&changes));
+        }
+        let of_group = self.group_op();
+        let during = self.pick(&[AdminOp::Remove(other), AdminOp::Remove(other), any, of_group]);
+        let mut during = Vec::from_iter(self.random.per_mille(600).then_some(during));
+        if removes_two {
+            let first = self.random.below(4);
+            during =
+                [first, first + 1].map(|number| AdminOp::Remove(Target::Node(NodeId(1 + number % 4)))).into();
+        }
+        let two = self.random.per_mille(500);
+        self.add(self.at, ServerAction::Outage { target, two, before, during, via });
+    }
+
+    fn disaster(&mut self, target: Target) {
+        let (chance, machines) = (self.pick(&[200, 400, 600, 800]), 1..=self.plan.voters + self.plan.spares);
+        let lost: Vec<_> = machines.clone().filter(|_| self.random.per_mille(chance)).collect();
+        // Most survivors are cut off before. So they lack committed entries, or have some that the others have replaced.
+        for machine in machines.filter(|machine| *machine <= self.plan.voters && !lost.contains(machine)) {
+            if self.random.per_mille(600) {
+                let before =
+                    self.random.duration(Duration::from_millis(300), Duration::from_secs(5)).min(self.at);
+                let (target, fault) = (Target::Node(NodeId(machine)), MachineFault::Partition);
+                self.add(
+                    self.at.saturating_sub(before),
+                    ServerAction::Machine { target, fault, lasts: 2 * before },
+                );
+            }
+        }
+        let damage = self.random.per_mille(300).then(|| self.random.number());
+        self.add(self.at, ServerAction::Disaster { target, lost, damage });
+    }
+}

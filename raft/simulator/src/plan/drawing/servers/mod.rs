@@ -1,0 +1,198 @@
+//! Draws plans for whole servers, which create their cluster and change it by themselves.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "only a few profiles and faults need special treatment")]
+
+mod actions;
+
+use std::time::Duration;
+
+use quorate::NodeId;
+
+use self::actions::{Drawing, Kind};
+use crate::{
+    counts::Count,
+    plan::{
+        ClientBehavior, ClientProgram, ClientRoute, ClientSettings, DiskSettings, GroupSettings,
+        MachineSettings, NetworkConditions, NodeSettings, Plan, Profile,
+    },
+    random::Random,
+};
+
+/// The numbers of initial members. Each is as likely as it is often in this list.
+const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
+
+/// The time in which the cluster must settle when nothing fails any more. Servers wait up to ten seconds for each
+/// other's answers, and operators may need several attempts.
+const LIVENESS_PHASE: Duration = Duration::from_secs(120);
+
+/// Returns the kinds of actions of a profile, each with its weight.
+#[rustfmt::skip]
+const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
+    use Kind::{
+        Clients, Damage, Disaster, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
+        Network, OmitInitialMember, Outage, Process, Quiet, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
+    };
+    match profile {
+        Profile::Bootstrap => {
+            &[(Process, 7), (Network, 2), (Empty, 3), (OmitInitialMember, 2), (RestoreDirectory, 1), (Join, 1)]
+        }
+        Profile::Clients => &[
+            (Process, 5), (Network, 5), (Damage, 1), (Install, 2), (Move, 1), (ServerOp, 3), (GroupOp, 1),
+            (Outage, 2), (Clients, 2), (RestartAll, 2), (SlowQuery, 2), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
+        ],
+        Profile::Disasters => &[
+            (Disaster, 3), (RestoreBackup, 3), (Process, 4), (Network, 3), (Empty, 1), (ServerOp, 3),
+            (GroupOp, 1), (Move, 1),
+        ],
+        Profile::Sharded => &[
+            (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
+            (MoveReplicas, 3), (Outage, 3), (FailJoin, 1), (SlowQuery, 1), (Quiet, 1),
+        ],
+        _ => &[
+            (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
+            (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
+        ],
+    }
+}
+
+/// Returns the events that must have happened at least once over enough seeds.
+pub(super) fn expected(profile: Profile) -> Vec<Count> {
+    let own: &[Count] = match profile {
+        Profile::Bootstrap => &[Count::MemberListsIncomplete, Count::DirectoriesEmptied, Count::AdviceTaken],
+        Profile::Clients => &[
+            Count::CommandsUnknown,
+            Count::ConnectionsBroken,
+            Count::ChangesTold,
+            Count::Outages,
+            Count::ForeignServers,
+            Count::SlowQueries,
+            Count::LargeCommands,
+        ],
+        Profile::Disasters => &[Count::Disasters, Count::BackupsRestored, Count::OldServersReturned],
+        Profile::Sharded => &[
+            Count::GroupsCreated,
+            Count::GroupsRemoved,
+            Count::ReplicasMoved,
+            Count::Outages,
+            Count::QuietPeriods,
+        ],
+        _ => &[
+            Count::ServersJoined,
+            Count::ServersRemoved,
+            Count::ServersReplaced,
+            Count::ServersMoved,
+            Count::JoinsFailed,
+            Count::Migrations,
+            Count::DirectoriesEmptied,
+            Count::DirectoriesDamaged,
+            Count::DirectoriesRestored,
+            Count::OperationsRepeated,
+            Count::ProgramsInstalled,
+        ],
+    };
+    [&[Count::ClustersCreated, Count::Commands, Count::CommandsWithKeys], own].concat()
+}
+
+/// Returns the plan of a profile for this seed.
+pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
+    let mut random = Random::new(seed, &format!("servers of {profile}"));
+    let drawn = INITIAL_MEMBERS[random.index(INITIAL_MEMBERS.len())];
+    let voters = initial_members.unwrap_or(drawn).max(1);
+    let seconds = if profile == Profile::Bootstrap { (3, 10) } else { (8, 20) };
+    let is_on_disk = profile != Profile::Bootstrap && random.per_mille(300);
+    let clients = draw_clients(profile, &mut random);
+    let mut plan = Plan {
+        seed,
+        profile: profile.name().to_owned(),
+        voters,
+        learners: 0,
+        spares: if profile == Profile::Bootstrap { 1 } else { 3 },
+        nodes: draw_nodes(&mut random),
+        network: draw_network(&mut random),
+        disks: DiskSettings {
+            sync_min: Duration::from_micros(100),
+            sync_max: Duration::from_millis(1 + random.below(5)),
+        },
+        machines: MachineSettings {
+            durable: if is_on_disk { u64::MAX } else { 0 },
+            ..MachineSettings::default()
+        },
+        clock_rates: Vec::new(),
+        client_programs: (0..clients.count).map(|_| draw_program(&mut random)).collect(),
+        clients,
+        fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
+        liveness_phase: LIVENESS_PHASE,
+        servers: true,
+        groups: draw_groups(profile, voters, &mut random),
+        actions: Vec::new(),
+    };
+    let kinds: Vec<_> = mix(profile).iter().flat_map(|(kind, weight)| vec![*kind; *weight]).collect();
+    let mut actions = Vec::new();
+    for _ in 0..3 + random.below(10) {
+        // Many of the faults must happen during the bootstrap, which takes only the first seconds.
+        let latest = if random.per_mille(250) { Duration::from_secs(3) } else { plan.fault_phase };
+        let (at, kind) = (random.duration(Duration::ZERO, latest), kinds[random.index(kinds.len())]);
+        let group = if matches!(kind, Kind::GroupOp | Kind::MoveReplicas | Kind::Outage | Kind::Quiet) {
+            (1 + random.index(plan.groups.len())).min(plan.groups.len())
+        } else {
+            random.index(plan.groups.len() + 1)
+        };
+        Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group }.draw(kind);
+    }
+    actions.sort_by_key(|planned| planned.at);
+    plan.actions = actions;
+    plan
+}
+
+/// Draws the settings of servers. They are the defaults, except that logs are compacted early, so that some replicas
+/// need a snapshot.
+fn draw_nodes(random: &mut Random) -> NodeSettings {
+    let usual = NodeSettings::default();
+    NodeSettings {
+        compact_after_bytes: [2_000, 10_000, usual.compact_after_bytes][random.index(3)],
+        keep_entries: [0, 10, usual.keep_entries][random.index(3)],
+        ..usual
+    }
+}
+
+fn draw_network(random: &mut Random) -> NetworkConditions {
+    let delay_max = Duration::from_millis(1 << random.below(6));
+    let lost = if random.per_mille(300) { 1 << random.below(6) } else { 0 };
+    NetworkConditions { delay_max, lost, ..NetworkConditions::fair() }
+}
+
+fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
+    let is_busy = matches!(profile, Profile::Clients | Profile::Disasters);
+    ClientSettings {
+        count: 1 + random.index(if is_busy { 4 } else { 2 }),
+        pause: random
+            .duration(Duration::from_millis(50), Duration::from_millis(if is_busy { 300 } else { 1_000 })),
+        timeout: random.duration(Duration::from_secs(1), Duration::from_secs(10)),
+        lost: [0, 10, 50, 100][random.index(4)],
+        requests: 400,
+        steady_reads: false,
+    }
+}
+
+fn draw_program(random: &mut Random) -> ClientProgram {
+    use ClientBehavior::{Brief, Forgetful, Idle, Impatient, Polling, Shared, Steady};
+    use ClientRoute::{AllAddresses, Local, OneAddress, Proxy};
+    ClientProgram {
+        behavior: [Steady, Polling, Polling, Shared, Brief, Idle, Impatient, Forgetful][random.index(8)],
+        route: [AllAddresses, AllAddresses, OneAddress, OneAddress, Proxy, Local, Local][random.index(7)],
+    }
+}
+
+/// Draws the named groups. The servers choose where most of them run.
+fn draw_groups(profile: Profile, initial_members: u64, random: &mut Random) -> Vec<GroupSettings> {
+    let count = if profile == Profile::Sharded { 1 + random.below(4) } else { random.below(3) };
+    let mut group = || {
+        let is_placed = profile != Profile::Bootstrap && random.per_mille(500);
+        let (first, count) =
+            (random.below(initial_members), [1, 1, 2, 3, 3][random.index(5)].min(initial_members));
+        let voters =
+            (first..first + count).filter(|_| is_placed).map(|number| NodeId(1 + number % initial_members));
+        GroupSettings { voters: voters.collect(), clients: 0, keeps_guard: false, is_needed: false }
+    };
+    (0..count).map(|_| group()).collect()
+}

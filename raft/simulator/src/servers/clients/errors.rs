@@ -1,0 +1,57 @@
+//! Checks that a request fails only when the guide says that it may.
+
+use std::time::Duration;
+
+use quorate::{
+    runtime::{RefusalReason, UnknownReason},
+    typed::CallError,
+};
+
+use super::caller::{Before, Caller};
+use crate::{
+    counts::Count,
+    servers::api::Request,
+    violation::{BrokenGuarantee, ensure},
+};
+
+const WHOLE_TIMEOUT: &str = "use of the whole timeout";
+
+/// A request may end this much before its timeout, because the rest is too short for a pause and another attempt.
+const TIMEOUT_SLACK: Duration = Duration::from_millis(20);
+
+impl Caller {
+    pub(super) fn check_error(
+        &self,
+        request: &Request,
+        before: &Before,
+        error: &CallError,
+    ) -> Result<(), BrokenGuarantee> {
+        // A command that has certainly had no effect is not sent again if the timeout may pass during that attempt.
+        let is_read = !matches!(request, Request::Call(_) | Request::CallOnce(_));
+        let is_premature = match error {
+            CallError::TimedOut | CallError::WaitTimedOut => true,
+            CallError::Unreachable(_) => is_read,
+            CallError::Unknown(UnknownReason::OtherCluster { .. }) => self.has_own_server(before),
+            CallError::NotAccepted(refusal) => match refusal.reason {
+                RefusalReason::OtherCluster { .. } => self.has_own_server(before),
+                RefusalReason::NoLeader | RefusalReason::Unreachable | RefusalReason::ReadTimeout => is_read,
+                _ => false,
+            },
+            _ => false,
+        };
+        let took = self.context.now().saturating_sub(before.time);
+        ensure(!is_premature || took + TIMEOUT_SLACK >= self.timeout, WHOLE_TIMEOUT, || {
+            format!("it has failed after {took:?} of {:?}: {error}", self.timeout)
+        })
+    }
+
+    /// Returns whether the client certainly has an address at which no server of another cluster has ever run.
+    fn has_own_server(&self, before: &Before) -> bool {
+        let shared = self.context.lock();
+        // These start only after the cluster has settled. Before that, founders may belong to different clusters.
+        let foreign = shared.counts.of(Count::ForeignServers);
+        before.cluster == shared.cluster
+            && shared.predecessors.is_empty()
+            && (1..self.given as u64).contains(&foreign)
+    }
+}

@@ -1,0 +1,90 @@
+//! A slow state machine or a slow link must not be taken for a dead server. Nothing else fails meanwhile.
+
+use std::time::Duration;
+
+use quorate::Consistency;
+
+use super::network::LinkFault;
+use crate::{
+    counts::Count,
+    plan::{AdminOp, Target, Via},
+    servers::{
+        ServerCluster, Step,
+        admin::Goal,
+        api::Request,
+        ledger::Command,
+        load::{self, Blob, SLOW},
+        shared::ProbeKind,
+    },
+};
+
+/// A command of this size needs more than [`SLOW`] on a slow link.
+const LARGE_BYTES: usize = 250_000;
+
+/// Longer than any action takes.
+const UNTIL_ENDED: Duration = Duration::from_secs(3600);
+
+impl ServerCluster {
+    /// Blocks a state machine with a query, and checks that the other servers continue.
+    pub(super) fn slow_query(&mut self, group: usize, target: Target) -> Step {
+        self.heal()?;
+        let at = self.resolve(group, target)?;
+        let address = self.hosts[at].address();
+        let has_replica = self
+            .statuses()
+            .all(|status| status.group(group).is_some_and(|overview| overview.servers.contains(&address)));
+        let group = if has_replica { group } else { 0 };
+        self.probe(ProbeKind::Connect(at), vec![group])?;
+        load::hold_queries();
+        let query = Request::Query(Consistency::Local, Command::SlowGet);
+        let program = self.start_one_shot(group, vec![address], |caller| caller.send(query));
+        self.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+        self.context.count(Count::SlowQueries);
+        self.run_for(SLOW)?;
+        if self.wanted().len() >= 3 {
+            // Other groups may share the thread that is blocked.
+            self.blocked = Some(at);
+            self.check_service(&self.groups_with_majority(&[at]))?;
+            self.blocked = None;
+        }
+        let runs = load::query_runs();
+        load::release_queries();
+        if runs > 1 {
+            return Err(self.violate(group, "one run of a slow query", format!("it has begun {runs} times")));
+        }
+        self.await_one_shot(program, "a slow query")?;
+        self.network.is_unreliable = true;
+        self.disturb();
+        Ok(())
+    }
+
+    /// Sends a large command and takes a backup over slow links. Then lets a server join, and makes the state small again.
+    pub(super) fn large_command(&mut self) -> Step {
+        self.heal()?;
+        for at in self.wanted() {
+            self.add_link_fault(at, LinkFault::SlowClients, UNTIL_ENDED);
+        }
+        if self.wanted().len() >= 3 {
+            let follower = self.resolve(0, Target::Follower)?;
+            self.add_link_fault(follower, LinkFault::Slow, UNTIL_ENDED);
+        }
+        self.store(LARGE_BYTES)?;
+        self.context.count(Count::LargeCommands);
+        self.converge()?;
+        self.begin_job(0, Goal::Backup, Via::Admin, Duration::ZERO, true);
+        self.expect(|cluster| cluster.operators.unfinished())?;
+        self.end_network_faults();
+        self.complete_operations(0, &[AdminOp::Join], Via::Admin)?;
+        self.store(0)?;
+        self.network.is_unreliable = true;
+        Ok(())
+    }
+
+    fn store(&mut self, bytes: usize) -> Step {
+        let what = format!("a command of {bytes} bytes");
+        self.run_one_shot(0, &what, move |caller| {
+            caller.send(Request::Call(Command::Store(caller.next_number(), Blob::new(bytes))))
+        })?;
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! Makes the [ledger](super::ledger) slow or large.
+
+use std::{
+    cell::Cell,
+    fmt,
+    io::{self, Write},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::os;
+
+/// Longer than clients and servers wait for a peer that is silent.
+pub(super) const SLOW: Duration = Duration::from_secs(4);
+
+/// A state on disk exports this many bytes at once. It is more than the library reads ahead.
+const EXPORT_BYTES: usize = 3 << 19;
+
+thread_local! {
+    /// How often the slow query has begun, or `None` if it may end. All simulated threads run on this real thread.
+    static SLOW_QUERY_RUNS: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+/// Makes slow queries block until [`release_queries`] is called.
+pub(super) fn hold_queries() {
+    SLOW_QUERY_RUNS.set(Some(0));
+}
+
+/// Returns how often a slow query has begun since [`hold_queries`].
+pub(super) fn query_runs() -> u32 {
+    SLOW_QUERY_RUNS.get().unwrap_or_default()
+}
+
+pub(super) fn release_queries() {
+    SLOW_QUERY_RUNS.set(None);
+}
+
+/// Blocks the current thread while slow queries are held.
+pub(super) fn block_query() {
+    SLOW_QUERY_RUNS.set(SLOW_QUERY_RUNS.get().map(|runs| runs + 1));
+    while SLOW_QUERY_RUNS.get().is_some() {
+        os::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Writes a snapshot like a database that has to read most of a large one from a slow disk.
+pub(super) fn write_slowly(bytes: &[u8], output: &mut dyn Write) -> io::Result<()> {
+    for (number, piece) in bytes.chunks(EXPORT_BYTES).enumerate() {
+        if number > 0 {
+            os::sleep(SLOW);
+        }
+        output.write_all(piece)?;
+    }
+    Ok(())
+}
+
+/// Bytes that only take room.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Blob(Bytes);
+
+impl Blob {
+    pub(super) fn new(size: usize) -> Self {
+        Self(vec![1; size].into())
+    }
+
+    /// Returns what a state on disk adds to its snapshot while it contains this blob. So the snapshot is large, and the
+    /// simulation need not write as much with each commit.
+    pub(super) fn padding(&self) -> Self {
+        Self::new(if self.0.is_empty() { 0 } else { EXPORT_BYTES })
+    }
+}
+
+impl fmt::Debug for Blob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
