@@ -128,7 +128,7 @@ pub(crate) enum Response {
     Skip(SkipVote),
     Spare(SpareVote),
     /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
-    /// connection on which it has been asked for [routing](GroupRequest::Routing).
+    /// connection on which it has received a [request to a group](Request::Group).
     Members(Vec<String>),
 }
 

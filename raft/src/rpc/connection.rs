@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use super::requests::{Requests, Service, Serving};
 use crate::{
     env::{Instant, net::Event},
-    protocol::{self, GroupRequest, NOTICE_ID, Request, Response},
+    protocol::{self, NOTICE_ID, Request, Response},
     transport::tcp::{
         ClientConnection, Codec, Socket,
         frame::{self, FrameError, Kind},
@@ -68,7 +68,7 @@ pub(super) struct Connection {
     waited_ticks: u32,
     /// Whether a pong must be sent.
     is_pong_due: bool,
-    /// Whether the client has asked for the addresses of the servers.
+    /// Whether the client has sent a request to a group. It need not ask for the routing again on a new connection.
     follows_members: bool,
 }
 
@@ -137,7 +137,7 @@ impl Connection {
         self.requests.wake_reads() || self.is_pong_due || !self.output.is_empty()
     }
 
-    /// Tells the client that the addresses of the servers have changed, if it has asked for them before. Otherwise an idle
+    /// Tells the client that the addresses of the servers have changed, if it uses a group. Otherwise an idle
     /// client would lose the cluster with the last server that it knows. Returns whether the connection must
     /// [run](Self::run).
     pub(super) fn announce(&mut self, members: &[String]) -> bool {
@@ -201,8 +201,7 @@ impl Connection {
         {
             let request = protocol::decode(body).filter(|_| kind == Kind::Request);
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
-            self.follows_members |=
-                matches!(request, Some(Request::Group { request: GroupRequest::Routing, .. }));
+            self.follows_members |= matches!(request, Some(Request::Group { .. }));
             let serving =
                 request.map_or(Serving::Ready(Response::NotUnderstood), |request| service.serve(request));
             self.requests.add(id, length, serving);
