@@ -90,6 +90,9 @@ pub enum ServerAction {
         lost: Vec<u64>,
         /// A random number that chooses one of the other disks, and damage to a file there.
         damage: Option<u64>,
+        /// Whether the leader is cut off first, with commands that it cannot commit, until there is a new one. Its disk
+        /// is not lost.
+        after_election: bool,
     },
     /// All servers stop, and the operators restore one of the [backups](AdminOp::Backup) as a new cluster.
     RestoreBackup {
@@ -303,7 +306,8 @@ impl fmt::Display for ServerAction {
             Self::SlowQuery { target } => write!(f, "a slow query blocks {}", machine(*target)),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),
-            Self::Disaster { target, lost, damage } => {
+            Self::Disaster { target, lost, damage, after_election } => {
+                f.write_str(if *after_election { "right after an election, " } else { "" })?;
                 let damage = if damage.is_some() { ", and another one is damaged" } else { "" };
                 write!(f, "the disks {lost:?} are lost{damage}; recovery on {}", machine(*target))
             }

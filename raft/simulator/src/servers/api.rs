@@ -16,7 +16,6 @@ use super::{
     ledger::{Command, Contents, LATEST, Ledger, View},
     shared::Context,
 };
-use crate::random::Random;
 
 /// The data directory of every server.
 pub(super) const DIRECTORY: &str = "/data";
@@ -168,9 +167,13 @@ fn start<S: AnyLedger>(
     Ok(Box::new(TypedServer { server, state: Mutex::new(state), context: context.clone() }))
 }
 
-/// Runs the only server of another cluster, until its process is killed.
+/// Runs the only server of another cluster, until its process is killed. Its operators have switched off its timeouts.
 pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
     let builder = builder(context, directory, address).logger(quorate::logging::discard());
+    let builder = builder.timeout(Duration::MAX).configure(|config| {
+        let tcp = &mut config.tcp;
+        [tcp.connect_timeout, tcp.handshake_timeout, tcp.idle_timeout] = [Duration::MAX; 3];
+    });
     if let Ok(server) = builder.start(Ledger::<LATEST>::foreign()) {
         let names = (1..=context.plan.groups.len()).filter_map(super::shared::group_name);
         let _groups: Vec<_> =
@@ -181,15 +184,11 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 
 fn builder<S: State>(context: &Context, directory: &str, address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
-    let has_no_limits = Random::new(context.plan.seed, "limits").per_mille(500);
     Server::open(directory).listen(address).insecure().configure(|config| {
         config.node.compact_after_bytes = nodes.compact_after_bytes;
         config.node.keep_entries = nodes.keep_entries;
         config.join_timeout = JOIN_TIMEOUT;
         config.disk.segment_bytes = nodes.segment_bytes;
-        if has_no_limits {
-            (config.tcp.snapshot_resume_timeout, config.node.stop_timeout) = (Duration::MAX, Duration::MAX);
-        }
     })
 }
 

@@ -212,7 +212,16 @@ impl ServerCluster {
                 Goal::RemoveGroup(id)
             }
             AdminOp::MoveReplica(target) => {
-                let servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
+                let mut servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
+                // The overview may not show the operator's own latest moves yet.
+                for job in self.operators.jobs.iter().filter(|job| job.group == group) {
+                    if let Goal::MoveReplica { old, new } = job.goal
+                        && let Some(server) =
+                            servers.iter_mut().find(|server| **server == self.hosts[old].address())
+                    {
+                        *server = self.hosts[new].address();
+                    }
+                }
                 let (with, without): (Vec<_>, Vec<_>) =
                     self.wanted().into_iter().partition(|at| servers.contains(&self.hosts[*at].address()));
                 let old = self.resolve(group, target)?;

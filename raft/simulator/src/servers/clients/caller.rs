@@ -118,6 +118,10 @@ impl Caller {
         view.user_reply.ok_or(CallError::TimedOut)
     }
 
+    pub(in crate::servers) fn append(&self) -> Result<View, CallError> {
+        self.execute(Step::Call)
+    }
+
     /// Sends a command without waiting for its reply.
     pub(super) fn call_async(&self) -> Box<dyn Any + Send> {
         self.handle.call_async(Command::Append(self.next_number()))

@@ -14,7 +14,8 @@ use std::{
 use parking_lot::Mutex;
 use quorate::{Consistency, typed::CallError};
 
-use self::caller::{Caller, Step};
+use self::caller::Step;
+pub(super) use self::{caller::Caller, one_shot::OneShot};
 use super::{
     api::{self, RemoteClient, Request},
     faults::network::proxy_address,

@@ -23,6 +23,12 @@ pub(in crate::servers) struct OneShot {
     group: usize,
 }
 
+impl OneShot {
+    pub(in crate::servers) fn kill(self) {
+        self.process.kill();
+    }
+}
+
 impl ServerCluster {
     /// Starts a program on the operators' machine, with a client that has these addresses.
     pub(in crate::servers) fn start_one_shot(

@@ -9,11 +9,15 @@ use std::{
 };
 
 use quorate::{
+    GroupId,
     recovery::{self, DataDirReport, Plan, RecoveryError},
     storage::{FileSystem as _, OpenMode},
 };
 
-use super::directories::{after_power_failure, damaged};
+use super::{
+    directories::{after_power_failure, damaged},
+    network::LinkFault,
+};
 use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
@@ -22,8 +26,9 @@ use crate::{
     servers::{
         Abort, ServerCluster, Step,
         api::{self, Bootstrap, DIRECTORY},
+        clients::{Caller, OneShot},
         history::History,
-        hosts::{Directory, RESTART_AFTER},
+        hosts::{Directory, Host, RESTART_AFTER},
         ledger::Command,
         require,
         shared::{Context, group_name},
@@ -40,6 +45,9 @@ const OLD: &str = "/earlier";
 
 /// How long servers of an earlier cluster run before the new one starts, if they come back first.
 const HEAD_START: Duration = Duration::from_secs(2);
+
+/// How long a leader is cut off before a disaster, unless another one is elected earlier.
+const ELECTION_MAX: Duration = Duration::from_secs(5);
 
 /// A backup that was reported as done.
 #[derive(Clone)]
@@ -98,6 +106,30 @@ impl ServerCluster {
             shared.predecessors.iter().copied().chain(shared.cluster).collect()
         };
         self.continue_on(first, histories, clusters, old)
+    }
+
+    /// Cuts the leader off while new clients connect to it, and waits for the next one. So the longest log is not the
+    /// most recent one. Returns the number of the old leader's machine.
+    pub(super) fn depose_leader(&mut self) -> Step<Option<u64>> {
+        self.heal()?;
+        let Some(old) = self.leader_of(0).filter(|_| self.wanted().len() >= 3) else { return Ok(None) };
+        self.add_link_fault(old, LinkFault::Partition, ELECTION_MAX);
+        self.disturb();
+        self.while_idle(|cluster| {
+            let programs = [(); 3]
+                .map(|()| cluster.start_one_shot(0, vec![cluster.hosts[old].address()], Caller::append));
+            cluster.run_for(Duration::from_millis(300))?;
+            programs.into_iter().for_each(OneShot::kill);
+            let leads = |at: usize, host: &Host| {
+                at != old && host.status().is_some_and(|status| status.leader == Some(status.node))
+            };
+            cluster
+                .run_until(ELECTION_MAX, |cluster| {
+                    cluster.hosts.iter().enumerate().any(|(at, host)| leads(at, host))
+                })
+                .map(drop)
+        })?;
+        Ok(Some(old as u64 + 1))
     }
 
     /// Stops all servers, and restores a backup.
@@ -186,6 +218,14 @@ impl ServerCluster {
             let plan =
                 Plan::of(copied.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
             context.note(plan.to_string());
+            let logs = reports.iter().flat_map(DataDirReport::groups);
+            let intact = logs.filter(|(group, log)| *group == GroupId::MAIN && log.damage.is_none());
+            let (latest, chosen) = (intact.filter_map(|(_, log)| log.last()).max(), plan.choices()[0].last);
+            if latest != Some(chosen) {
+                return Err(format!(
+                    "the chosen log ends with {chosen:?}, but the most recent one with {latest:?}"
+                ));
+            }
             plan.execute(DIRECTORY, |_, _| ()).map_err(|error| error.to_string())
         })
     }
@@ -231,9 +271,15 @@ impl ServerCluster {
                 (Bootstrap::Join(vec![address.clone()]), false);
         }
         old.retain(|(at, _)| *at != first);
-        if self.random.per_mille(400) {
+        let is_early = self.random.per_mille(500);
+        if is_early {
             // They come back before the new cluster starts, so their clients return to them.
-            old.drain(..).for_each(|(at, disk)| self.bring_back(at, &disk, 2 * HEAD_START));
+            let chance = if self.random.per_mille(500) { 1_000 } else { 500 };
+            for (at, disk) in old.drain(..) {
+                if self.random.per_mille(chance) {
+                    self.bring_back(at, &disk, 2 * HEAD_START);
+                }
+            }
             self.hosts[first].start_at = Some(self.now() + HEAD_START);
         }
         self.expect(|cluster| {
@@ -251,7 +297,7 @@ impl ServerCluster {
                 self.bring_back(at, &disk, Duration::from_secs(1));
             }
         }
-        Ok(())
+        self.run_for(if is_early { HEAD_START } else { Duration::ZERO })
     }
 
     /// Runs a server of the earlier cluster for `least` or a few seconds more. Its data are in a directory beside the new one.

@@ -8,14 +8,7 @@ use super::network::LinkFault;
 use crate::{
     counts::Count,
     plan::{AdminOp, LeaderLoss, PowerLoss, Target, Via},
-    servers::{
-        ServerCluster, Step,
-        api::Request,
-        history::{LOG_TIME, Reading},
-        ledger::Command,
-        require,
-        shared::ProbeKind,
-    },
+    servers::{ServerCluster, Step, clients::Caller, history::LOG_TIME, require, shared::ProbeKind},
 };
 
 /// The guide says: "The servers tell connected clients the new addresses within a quarter of a second."
@@ -55,9 +48,9 @@ impl ServerCluster {
     /// Checks a lease in `group`. Then checks how much time the main group loses with its leader.
     pub(super) fn quiet(&mut self, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
         self.heal()?;
-        let first = self.read_log_time()?;
+        let first = self.run_one_shot(0, "a command", Caller::append)?;
         if self.wanted_groups().contains(&group) {
-            self.run_one_shot(group, "a lease", |caller| caller.check_long_lease())?;
+            self.run_one_shot(group, "a lease", Caller::check_long_lease)?;
         }
         self.run_for((first.answered + lasts).saturating_sub(self.now()))?;
         let (failed, servers) = (self.now(), self.wanted());
@@ -82,7 +75,7 @@ impl ServerCluster {
         if !standstill.is_zero() {
             self.run_for(FAILURE)?;
         }
-        let last = self.read_log_time()?;
+        let last = self.run_one_shot(0, "a command", Caller::append)?;
         // The commands were stamped between their requests and their replies, so only bounds of the loss are known.
         let counted = last.time.saturating_sub(first.time);
         let [least, most] = [last.sent - first.answered, last.answered - first.sent]
@@ -95,11 +88,5 @@ impl ServerCluster {
         self.context.count(Count::QuietPeriods);
         self.network.is_unreliable = true;
         Ok(())
-    }
-
-    fn read_log_time(&mut self) -> Step<Reading> {
-        self.run_one_shot(0, "a command", |caller| {
-            caller.send(Request::Call(Command::Append(caller.next_number())))
-        })
     }
 }

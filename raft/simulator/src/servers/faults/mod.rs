@@ -42,12 +42,18 @@ impl ServerCluster {
             }
             ServerAction::FailJoin { after, via } => self.fail_join(*after, *via),
             ServerAction::Migrate { via } => self.while_idle(|cluster| cluster.migrate(*via)),
-            ServerAction::SlowQuery { target } => self.slow_query(group, *target),
+            ServerAction::SlowQuery { target } => {
+                self.while_idle(|cluster| cluster.slow_query(group, *target))
+            }
             ServerAction::LargeCommand => self.while_idle(Self::large_command),
             ServerAction::Quiet { lasts, then } => {
                 self.while_idle(|cluster| cluster.quiet(group, *lasts, *then))
             }
-            ServerAction::Disaster { target, lost, damage } => self.lose_disks(*target, lost, *damage),
+            ServerAction::Disaster { target, lost, damage, after_election } => {
+                let leader = if *after_election { self.depose_leader()? } else { None };
+                let lost: Vec<_> = lost.iter().copied().filter(|machine| Some(*machine) != leader).collect();
+                self.lose_disks(*target, &lost, *damage)
+            }
             ServerAction::RestoreBackup { target } => self.restore_backup(*target),
             ServerAction::RestartClients => {
                 self.start_clients();

@@ -95,10 +95,12 @@ impl ServerCluster {
                 begun => begun?,
             }
         }
-        let removed = running.iter().filter(|at| self.operators.is_removing(**at)).count();
+        let stays = |at: &&usize| !self.operators.is_removing(**at);
+        let (staying, running_after) =
+            (self.wanted().iter().filter(stays).count(), running.iter().filter(stays).count());
         let takes_majority = ops.iter().all(|op| matches!(op, AdminOp::Remove(_)))
-            && removed > 0
-            && 2 * (running.len() - removed) <= servers - removed;
+            && running_after < running.len()
+            && 2 * running_after <= staying;
         if takes_majority && !self.run_until(REFUSAL_MAX, |cluster| cluster.operators.refusals > refusals)? {
             let message = format!(
                 "none of {ops:?} is refused, although only {} of {servers} servers run",

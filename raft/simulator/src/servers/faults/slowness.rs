@@ -43,8 +43,14 @@ impl ServerCluster {
         self.run_for(SLOW)?;
         if self.wanted().len() >= 3 {
             // Other groups may share the thread that is blocked.
+            let mut groups = self.groups_with_majority(&[at]);
+            if self.context.is_on_disk() && self.leader_of(group) == Some(at) {
+                // A state on disk has a thread of its own. So its server goes on leading, and only that can reply.
+                groups.retain(|other| *other != group);
+            }
             self.blocked = Some(at);
-            self.check_service(&self.groups_with_majority(&[at]))?;
+            self.probe(ProbeKind::Call, groups.clone())?;
+            self.check_service(&groups)?;
             self.blocked = None;
         }
         let runs = load::query_runs();

@@ -97,11 +97,7 @@ impl Drawing<'_> {
             Kind::LargeCommand => self.add(at, ServerAction::LargeCommand),
             Kind::Quiet => self.quiet(),
             Kind::Disaster => self.disaster(target),
-            Kind::RestoreBackup => {
-                let earlier = self.random.duration(Duration::ZERO, at);
-                self.admin(earlier, AdminOp::Backup);
-                self.add(at, ServerAction::RestoreBackup { target });
-            }
+            Kind::RestoreBackup => self.restore_backup(target),
             Kind::Clients => {
                 let idle = ServerAction::Idle { lasts: around(self.random, Duration::from_secs(6)) };
                 let action = if self.random.per_mille(500) { idle } else { ServerAction::RestartClients };
@@ -190,7 +186,10 @@ impl Drawing<'_> {
         for _ in 0..2 + self.random.below(7) {
             let (op, via) = (AdminOp::MoveReplica(self.target()), self.via());
             self.add(at, ServerAction::Admin { op, via, interrupt: Duration::ZERO });
-            let pause = self.random.duration(Duration::from_millis(100), Duration::from_millis(800));
+            // A move takes some round trips, and the next one often begins near its end.
+            let round_trips = 30 * self.plan.network.delay_max;
+            let pause =
+                self.random.duration(Duration::from_millis(40), Duration::from_millis(300) + round_trips);
             at = self.plan.fault_phase.min(at + pause);
         }
     }
@@ -288,6 +287,20 @@ impl Drawing<'_> {
         self.add(self.at, ServerAction::Outage { target, two, before, during, via });
     }
 
+    fn restore_backup(&mut self, target: Target) {
+        let earlier = self.random.duration(Duration::ZERO, self.at);
+        self.admin(earlier, AdminOp::Backup);
+        if self.random.per_mille(400) {
+            // The backup lacks the sessions of these clients.
+            self.add(self.at.min(earlier + Duration::from_millis(200)), ServerAction::RestartClients);
+        }
+        // Often the new cluster begins where a small group was. Old servers that come back look for that group there.
+        let mut small = self.plan.groups.iter().filter(|group| matches!(group.voters.len(), 1 | 2));
+        let place =
+            small.next().filter(|_| self.random.per_mille(700)).map(|group| Target::Node(group.voters[0]));
+        self.add(self.at, ServerAction::RestoreBackup { target: place.unwrap_or(target) });
+    }
+
     fn disaster(&mut self, target: Target) {
         let (chance, machines) = (self.pick(&[200, 400, 600, 800]), 1..=self.plan.voters + self.plan.spares);
         let lost: Vec<_> = machines.clone().filter(|_| self.random.per_mille(chance)).collect();
@@ -304,6 +317,7 @@ impl Drawing<'_> {
             }
         }
         let damage = self.random.per_mille(300).then(|| self.random.number());
-        self.add(self.at, ServerAction::Disaster { target, lost, damage });
+        let after_election = self.random.per_mille(300);
+        self.add(self.at, ServerAction::Disaster { target, lost, damage, after_election });
     }
 }

@@ -185,7 +185,11 @@ fn draw_program(random: &mut Random) -> ClientProgram {
 
 /// Draws the named groups. The servers choose where most of them run.
 fn draw_groups(profile: Profile, initial_members: u64, random: &mut Random) -> Vec<GroupSettings> {
-    let count = if profile == Profile::Sharded { 1 + random.below(4) } else { random.below(3) };
+    let count = match profile {
+        Profile::Sharded => 1 + random.below(4),
+        Profile::Disasters => random.below(4),
+        _ => random.below(3),
+    };
     let mut group = || {
         let is_placed = profile != Profile::Bootstrap && random.per_mille(500);
         let (first, count) =
