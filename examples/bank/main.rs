@@ -49,7 +49,7 @@ fn main() -> ExitCode {
     match check(seeds, bug) {
         Ok(checked) => {
             println!("{checked}, with these events:");
-            for count in [Count::Leaders, Count::Restarts, Count::SnapshotsInstalled, Count::MessagesLost] {
+            for count in [Count::Leaders, Count::FaultCrash, Count::FaultIsolation, Count::CommandsUnknown] {
                 println!("{:>9} {}", checked.counts.of(count), count.name());
             }
             println!("The total amount of money never changed.");
@@ -70,9 +70,9 @@ fn workload(bug: Option<Bug>) -> Typed {
     }
 }
 
-/// Three servers, with faults during the first ten seconds.
+/// Three servers and three clients, with faults for five seconds.
 fn small(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).fault_phase(Duration::from_secs(10))
+    simulation.nodes(3).clients(3).fault_phase(Duration::from_secs(5))
 }
 
 /// Simulates a cluster for each seed.

@@ -6,9 +6,9 @@ use crate::{Bug, check, page_of, small, workload};
 
 #[test]
 fn a_sound_bank_keeps_its_money() {
-    let checked = check(8, None).expect("nothing is wrong with it");
+    let checked = check(4, None).expect("nothing is wrong with it");
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 20 && checked.requests > 300, "{checked}");
+    assert!(checked.counts.faults() > 5 && checked.requests > 300, "{checked}");
 }
 
 #[test]

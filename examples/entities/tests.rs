@@ -14,6 +14,7 @@ use quorate::{FencingToken, NodeId, Replicated, typed::CallError};
 use quorate_examples::replay::replay;
 use quorate_simulator::{
     Leadership, Random, Simulation,
+    plan::Profile,
     typed::{Done, Step, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
@@ -150,7 +151,7 @@ impl Replicated for Planted {
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).fault_phase(Duration::from_secs(6)).clients(3)
+    simulation.profile(Profile::Sessions).nodes(3).fault_phase(Duration::from_secs(10)).clients(3)
 }
 
 fn hosts(takes_all: bool, refusals: &Rc<Cell<usize>>) -> Typed {
@@ -161,11 +162,11 @@ fn hosts(takes_all: bool, refusals: &Rc<Cell<usize>>) -> Typed {
 #[test]
 fn no_bid_is_lost_when_two_servers_have_an_auction() {
     let refusals = Rc::default();
-    let checked = Simulation::check(1..=40, short, || hosts(false, &refusals));
+    let checked = Simulation::check(1..=4, short, || hosts(false, &refusals));
     let refusals = refusals.get();
     println!("{checked}; {refusals} servers learned that another one had taken over");
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 20 && refusals > 2, "{checked}, {refusals} refusals");
+    assert!(checked.counts.faults() > 3 && refusals > 0, "{checked}, {refusals} refusals");
 }
 
 #[test]

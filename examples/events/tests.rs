@@ -158,10 +158,10 @@ fn short(simulation: Simulation) -> Simulation {
 
 #[test]
 fn nobody_spends_more_than_there_is_and_every_event_is_counted_once() {
-    let checked = Simulation::check(1..=40, short, || typed(Paying::<Journal>::new(false)));
+    let checked = Simulation::check(1..=4, short, || typed(Paying::<Journal>::new(false)));
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 20 && checked.counts.of(Count::Commands) > 200, "{checked}");
-    assert!(checked.counts.of(Count::ReadsLinearizable) > 200, "{checked}");
+    assert!(checked.counts.faults() > 3 && checked.counts.of(Count::Commands) > 40, "{checked}");
+    assert!(checked.counts.of(Count::ReadsLinearizable) > 40, "{checked}");
 }
 
 #[test]

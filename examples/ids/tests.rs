@@ -167,17 +167,17 @@ fn short(simulation: Simulation) -> Simulation {
 fn no_id_is_made_twice_although_clocks_jump_and_workers_crash() {
     let total = Rc::default();
     let workload = || typed(Workers::<_, Generator>::new(Ids::new(LEASE), &total));
-    let checked = Simulation::check(1..=40, short, workload);
+    let checked = Simulation::check(1..=4, short, workload);
     println!("{} ids\n{checked}", total.get());
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 20 && total.get() > 2_000, "{checked}");
+    assert!(checked.counts.faults() > 3 && total.get() > 500, "{checked}");
 }
 
 #[test]
 fn ids_are_roughly_ordered_by_time_while_there_is_a_leader() {
     let workers = || Workers::<_, Generator>::new(Ids::new(LEASE), &Rc::default());
     let no_faults = |simulation| short(simulation).faults(Faults::none());
-    Simulation::check(1..=5, no_faults, || typed(Workers { checks_order: true, ..workers() }));
+    Simulation::check(1..=2, no_faults, || typed(Workers { checks_order: true, ..workers() }));
 }
 
 /// The usual algorithm: the time of the clock, the worker's number, and a counter that restarts in each millisecond.

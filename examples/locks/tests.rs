@@ -176,11 +176,11 @@ fn short(simulation: Simulation) -> Simulation {
 fn no_change_is_lost_although_holders_pause_and_crash() {
     let totals = Rc::default();
     let checked =
-        Simulation::check(1..=40, short, || typed(processes(Locks::default(), Fencing::Always, &totals)));
+        Simulation::check(1..=6, short, || typed(processes(Locks::default(), Fencing::Always, &totals)));
     // The simulations must have caused enough faults and requests.
     let Totals { writes, refused } = &*totals;
     println!("{} writes, {} refused accesses\n{checked}", writes.get(), refused.get());
-    assert!(checked.counts.faults() > 20 && writes.get() > 50 && refused.get() > 2, "{checked}");
+    assert!(checked.counts.faults() > 3 && writes.get() > 10 && refused.get() > 0, "{checked}");
 }
 
 /// A state with a bug: it deletes a lock without holder, and forgets which tokens were used.

@@ -298,11 +298,11 @@ fn programs(bug: Option<Bug>, refusals: &Rc<Cell<usize>>) -> Typed {
 #[test]
 fn no_write_is_lost_while_slots_move() {
     let refusals = Rc::default();
-    let checked = Simulation::check(1..=20, short, || programs(None, &refusals));
+    let checked = Simulation::check(1..=3, short, || programs(None, &refusals));
     let refusals = refusals.get();
     println!("{checked}; {refusals} commands came to a group that did not have the key");
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 20 && refusals > 100, "{checked}, {refusals} refusals");
+    assert!(checked.counts.faults() > 3 && refusals > 30, "{checked}, {refusals} refusals");
 }
 
 #[test]

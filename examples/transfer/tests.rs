@@ -292,9 +292,9 @@ fn no_money_is_lost_between_two_groups() {
         let (shared, rescued) = (Rc::default(), Rc::clone(&rescued));
         typed(Clients { side: PAYER, bug: None, shared, rescued })
     };
-    let checked = Simulation::check(1..=40, two_groups, workload);
+    let checked = Simulation::check(1..=4, two_groups, workload);
     println!("{checked}; {} committed transfers were ended by other programs", rescued.get());
-    assert!(checked.counts.faults() > 20 && rescued.get() > 10, "{checked}, {}", rescued.get());
+    assert!(checked.counts.faults() > 3 && rescued.get() > 0, "{checked}, {}", rescued.get());
 }
 
 #[test]

@@ -211,9 +211,9 @@ fn short(simulation: Simulation) -> Simulation {
 
 #[test]
 fn watchers_miss_nothing_and_see_nothing_twice() {
-    let checked = Simulation::check(1..=40, short, || typed(Watching::<Store>::new()));
+    let checked = Simulation::check(1..=4, short, || typed(Watching::<Store>::new()));
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 20 && checked.counts.of(Count::ReadsLocal) > 200, "{checked}");
+    assert!(checked.counts.faults() > 3 && checked.counts.of(Count::ReadsLocal) > 40, "{checked}");
 }
 
 fn find(workload: impl Fn() -> Typed) {

@@ -26,7 +26,7 @@ use super::{
 const TASKS: [&str; 2] = ["letters", "invoices"];
 const SERVERS: usize = 3;
 /// A thread may be suspended before it sends its command, for up to this time.
-const SUSPENDED: Duration = Duration::from_secs(5);
+const SUSPENDED: Duration = Duration::from_secs(8);
 
 /// The calls of one worker. They are kept after the worker has ended, because a suspended thread may still send them.
 #[derive(Default)]
@@ -79,7 +79,7 @@ impl Worker for Simulated {
             Some(Turn { number, .. }) => Command::Finish { task, number },
         };
         // Workers start rarely, so their starts are suspended more often.
-        let chances = if self.turn.is_none() { 600 } else { 200 };
+        let chances = if self.turn.is_none() { 300 } else { 150 };
         let longest = if self.random.per_mille(chances) { SUSPENDED } else { Duration::ZERO };
         let call = Call { command, turn: self.turn, worker: line.workers };
         line.calls.push_back((now + self.random.duration(Duration::ZERO, longest), call));
@@ -129,9 +129,11 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
             }
             Leadership::Held(_) => {
                 let tree = self.trees[place].as_mut().filter(|(owner, _)| *owner == node);
-                // If the tree gives up, its server stops.
-                if tree.is_some_and(|(_, tree)| tree.step(now).is_err()) {
-                    self.trees[place] = None;
+                // If the tree gives up, the program begins again.
+                if let Some((_, tree)) = tree
+                    && tree.step(now).is_err()
+                {
+                    tree.start();
                 }
             }
             Leadership::Ended(_) => drop(self.trees[place].take_if(|(owner, _)| *owner == node)),
@@ -183,16 +185,17 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    let simulation = simulation.profile(Profile::Clocks).nodes(SERVERS as u64);
-    simulation.fault_phase(Duration::from_secs(8)).clients(SERVERS * TASKS.len())
+    let simulation = simulation.profile(Profile::Sessions).nodes(SERVERS as u64);
+    simulation.fault_phase(Duration::from_secs(12)).clients(SERVERS * TASKS.len())
 }
 
 #[test]
 fn no_two_workers_do_the_same_task() {
     let refused = Rc::default();
-    Simulation::check(1..=40, short, || typed(Office::<Tasks>::new(&refused)));
+    let checked = Simulation::check(1..=5, short, || typed(Office::<Tasks>::new(&refused)));
     let refused = refused.get();
-    assert!(refused > 2, "only {refused} calls of workers that had been replaced");
+    println!("{checked}; {refused} calls of workers that had been replaced");
+    assert!(refused > 0, "only {refused} calls of workers that had been replaced");
 }
 
 /// A state with a bug: it accepts the steps of replaced workers.

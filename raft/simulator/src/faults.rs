@@ -102,17 +102,11 @@ impl Faults {
 
     const fn has_machine_fault(self, fault: MachineFault) -> bool {
         match fault {
-            MachineFault::Isolate
-            | MachineFault::Partition
-            | MachineFault::Cut(_)
-            | MachineFault::SlowLinks
-            | MachineFault::ForeignServer => self.network,
-            MachineFault::Crash(_) | MachineFault::Stop | MachineFault::Pause => self.processes,
+            MachineFault::Unreachable | MachineFault::SlowLinks | MachineFault::ForeignServer => self.network,
+            MachineFault::Stop => self.processes,
             MachineFault::CrashInWrite(_)
-            | MachineFault::EmptyDirectory
             | MachineFault::DamageDirectory { .. }
-            | MachineFault::CopyDirectory
-            | MachineFault::RestoreDirectory => self.disks,
+            | MachineFault::CopyDirectory => self.disks,
             MachineFault::OmitInitialMember(_) | MachineFault::Install { .. } | MachineFault::Move { .. } => {
                 self.operators
             }

@@ -108,4 +108,4 @@ pub use shrink::{Shrunk, shrink};
 pub use simulation::{Report, Simulation, run};
 pub use summary::CheckSummary;
 pub use violation::Violation;
-pub use workload::{Call, Leadership, Payload, Request, Workload};
+pub use workload::{AnyWorkload, Call, Leadership, Payload, Request, Workload};

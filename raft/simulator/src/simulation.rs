@@ -13,7 +13,7 @@ use super::{
     summary::CheckSummary,
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation},
-    workload::Workload,
+    workload::{AnyWorkload, Workload},
 };
 
 /// The environment variable that makes [`Simulation::check`] run only one seed.
@@ -137,7 +137,7 @@ impl Simulation {
         clippy::needless_pass_by_value,
         reason = "a caller that runs it once does not have to borrow it"
     )]
-    pub fn try_run<W: Workload + Clone>(&self, workload: W) -> Result<Report, Box<Failure>> {
+    pub fn try_run<W: AnyWorkload + Clone>(&self, workload: W) -> Result<Report, Box<Failure>> {
         self.try_run_with(&|| workload.clone())
     }
 
@@ -147,7 +147,7 @@ impl Simulation {
     /// Panics if a guarantee is violated. The message says which one, shows the smallest plan that causes it, and how
     /// to run it again. Also panics if the plan cannot be executed.
     #[track_caller]
-    pub fn run<W: Workload + Clone>(&self, workload: W) -> Report {
+    pub fn run<W: AnyWorkload + Clone>(&self, workload: W) -> Report {
         self.try_run(workload).unwrap_or_else(|failure| fail(&failure.to_string()))
     }
 
@@ -160,7 +160,7 @@ impl Simulation {
     /// # Panics
     /// Panics like [`run`](Self::run), and also if one of these variables is not a number.
     #[track_caller]
-    pub fn check<W: Workload>(
+    pub fn check<W: AnyWorkload>(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
         workload: impl Fn() -> W,
@@ -176,7 +176,7 @@ impl Simulation {
     /// # Panics
     /// Panics if a plan cannot be executed, or if `QUORATE_SEED` or `QUORATE_SEEDS` is not a number.
     #[track_caller]
-    pub fn try_check<W: Workload>(
+    pub fn try_check<W: AnyWorkload>(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
         workload: impl Fn() -> W,
@@ -195,7 +195,7 @@ impl Simulation {
     /// # Panics
     /// Panics if a plan cannot be executed, or if `QUORATE_SEED` is not a number.
     #[track_caller]
-    pub fn first_violation<W: Workload>(
+    pub fn first_violation<W: AnyWorkload>(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
         workload: impl Fn() -> W,
@@ -216,7 +216,7 @@ impl Simulation {
     }
 
     #[track_caller]
-    fn try_run_with<W: Workload>(&self, workload: &dyn Fn() -> W) -> Result<Report, Box<Failure>> {
+    fn try_run_with<W: AnyWorkload>(&self, workload: &dyn Fn() -> W) -> Result<Report, Box<Failure>> {
         let plan = self.to_valid_plan();
         let report = run(plan.clone(), workload(), false);
         match report.violation {
@@ -280,13 +280,14 @@ pub struct Report {
 
 /// Executes a plan. A panic in the workload or its state machine violates the guarantee [`Violation::NO_PANIC`].
 ///
-/// A plan for [whole servers](Plan::servers) only uses a [typed](crate::typed) workload. It ignores any other.
+/// A [typed](crate::typed) workload runs on whole servers with any plan. A plan for [whole servers](Plan::servers) ignores
+/// any other workload.
 #[must_use]
-pub fn run<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
+pub fn run<W: AnyWorkload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
     workload.execute(plan, keeps_records)
 }
 
-/// Implements [`Workload::execute`].
+/// Implements [`Workload::execute_on_nodes`].
 pub(super) fn execute<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
     if plan.servers {
         return servers::run(plan, Vec::new(), keeps_records);

@@ -15,7 +15,8 @@ use quorate::{
     typed::Place,
 };
 
-/// What clients do with a state machine, and what must always be true.
+/// What clients do with a state machine, and what must always be true. It runs on bare nodes, without servers. For a
+/// [`Replicated`](quorate::Replicated) type, use a [`TypedWorkload`](crate::typed::TypedWorkload).
 ///
 /// A workload must be as deterministic as the state machine itself. It may use no other random numbers than those of
 /// the [`Random`] that it is given.
@@ -98,11 +99,24 @@ pub trait Workload {
     /// calls this method. If many programs use the same type, it can override this method, so that the simulator is
     /// compiled only once, in the crate of the type.
     #[doc(hidden)]
-    fn execute(self, plan: Plan, keeps_records: bool) -> Report
+    fn execute_on_nodes(self, plan: Plan, keeps_records: bool) -> Report
     where
         Self: Sized,
     {
         simulation::execute(plan, self, keeps_records)
+    }
+}
+
+/// What a simulation can run: a [`Workload`] on bare nodes, or a [typed](crate::typed) one on whole servers.
+pub trait AnyWorkload {
+    /// Executes a plan with this workload.
+    #[doc(hidden)]
+    fn execute(self, plan: Plan, keeps_records: bool) -> Report;
+}
+
+impl<W: Workload> AnyWorkload for W {
+    fn execute(self, plan: Plan, keeps_records: bool) -> Report {
+        self.execute_on_nodes(plan, keeps_records)
     }
 }
 
@@ -139,8 +153,8 @@ pub enum Request<S: StateMachine> {
 pub enum Leadership {
     /// The node holds a guard with this token from now on.
     Started(FencingToken),
-    /// The guard is still held, so the thread may do its next step. This is reported whenever the node has done
-    /// something, which is several times in each tick.
+    /// The guard is still held, so the thread may do its next step. This is reported about every 20 ms, or more
+    /// often.
     Held(FencingToken),
     /// The guard has ended, or the node's process has ended together with the thread.
     Ended(FencingToken),

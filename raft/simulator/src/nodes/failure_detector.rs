@@ -56,7 +56,7 @@ impl<W: Workload> NodeCluster<W> {
         else {
             return Ok(());
         };
-        if machine.pauses > 0 {
+        if machine.is_paused {
             self.plan_event(now + STALL, Event::ServerHeartbeats { at, boot });
             return Ok(());
         }
@@ -79,7 +79,7 @@ impl<W: Workload> NodeCluster<W> {
         let [from, to]: [NodeId; 2] = [signal.from, signal.to].map(|at| self.machines[at].id);
         let now = self.now;
         let machine = &mut self.machines[signal.to];
-        if machine.pauses > 0 {
+        if machine.is_paused {
             self.plan_event(now + STALL, Event::Signal(signal));
             return Ok(());
         }

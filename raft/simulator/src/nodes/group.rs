@@ -155,6 +155,6 @@ impl<W: Workload> NodeCluster<W> {
 
     /// Returns whether the current group's node is running there, and is not paused.
     pub(crate) fn runs(&self, at: usize) -> bool {
-        self.group.nodes[at].process.is_some() && self.machines[at].pauses == 0
+        self.group.nodes[at].process.is_some() && !self.machines[at].is_paused
     }
 }

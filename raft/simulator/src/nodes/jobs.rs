@@ -8,6 +8,7 @@ use crate::{
     counts::Count,
     violation::{BrokenGuarantee, Violation},
     workload::Workload,
+    world::Fault,
 };
 use quorate::{
     internals::{ApplyJob, Control, Driver, SnapshotTask},
@@ -41,7 +42,7 @@ impl<W: Workload> NodeCluster<W> {
         let Some(process) = &mut node.process else { return Ok(()) };
         if process.disk.begin() {
             self.group.checker.on_begun(node.id);
-            let slowest = self.machines[at].slowness.iter().map(|(_, sync)| *sync).max().unwrap_or_default();
+            let slowest = self.faults.sync_time(at).unwrap_or_default();
             let disks = &self.plan.disks;
             let after = node.random.duration(disks.sync_min, disks.sync_max).max(slowest);
             self.plan_for(at, after, |at, boot| Event::Written { at, boot });
@@ -56,8 +57,7 @@ impl<W: Workload> NodeCluster<W> {
             return Ok(());
         }
         let machines = &self.plan.machines;
-        let slowest =
-            self.machines[at].machine_slowness.iter().map(|(_, batch)| *batch).max().unwrap_or_default();
+        let slowest = self.faults.apply_time(at).unwrap_or_default();
         let mut after = node.random.duration(Duration::ZERO, machines.applying).max(slowest);
         let is_snapshot = |job: &ApplyJob| matches!(job, ApplyJob::BeginSnapshot(_));
         let copies = process.machine.in_progress.iter().any(is_snapshot) && !machines.copying.is_zero();
@@ -105,11 +105,11 @@ impl<W: Workload> NodeCluster<W> {
             return false;
         }
         let machine = &self.machines[at];
-        let stands_still = machine.pauses > 0 || (uses_disk && machine.stalls > 0);
-        if stands_still {
+        let is_stalled = machine.is_paused || (uses_disk && self.faults.contains(&Fault::StallDisk(at)));
+        if is_stalled {
             self.plan_for(at, STALL, again);
         }
-        !stands_still
+        !is_stalled
     }
 
     /// Finishes a write. One thread writes for all nodes of a machine: it first stages the writes of each node, and

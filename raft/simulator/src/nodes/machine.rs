@@ -21,14 +21,7 @@ pub(crate) struct Machine {
     pub(super) boot: u32,
     /// How often its disk had failed when its process was started.
     pub(super) disk_failures: u64,
-    /// How many faults pause its process at the moment.
-    pub(crate) pauses: u32,
-    /// How many faults stall its disk.
-    pub(crate) stalls: u32,
-    /// The minimum duration of a sync, by the number of the fault that causes it.
-    pub(crate) slowness: Vec<(usize, Duration)>,
-    /// The minimum duration of a batch in its state machines, by the number of the fault that causes it.
-    pub(crate) machine_slowness: Vec<(usize, Duration)>,
+    pub(crate) is_paused: bool,
     pub(crate) is_later_version: bool,
     /// The power has failed, and is not back yet.
     pub(super) is_without_power: bool,
@@ -47,10 +40,7 @@ impl Machine {
             clock: Clock::new(clock_rate),
             boot: 0,
             disk_failures: 0,
-            pauses: 0,
-            stalls: 0,
-            slowness: Vec::new(),
-            machine_slowness: Vec::new(),
+            is_paused: false,
             is_later_version: false,
             is_without_power: false,
             down: None,

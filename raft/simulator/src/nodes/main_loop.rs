@@ -115,7 +115,7 @@ impl<W: Workload> NodeCluster<W> {
             return Ok(());
         }
         process.next_turn = None;
-        if self.machines[at].pauses > 0 {
+        if self.machines[at].is_paused {
             // The loop runs when the process continues.
             return Ok(());
         }
@@ -211,7 +211,7 @@ impl<W: Workload> NodeCluster<W> {
         self.group.checker.on_sent(envelope, &mut self.counts)?;
         let mut recorders = Recorders { now: self.now, trace: &mut self.trace, counts: &mut self.counts };
         let event_queue = &mut self.event_queue;
-        let add = |then, packet| event_queue.add(then, (sender.group, Event::Arrival(packet)));
+        let add = |then, packet| _ = event_queue.add(then, (sender.group, Event::Arrival(packet)));
         let sent = self.network.send(envelope, sender, &mut recorders, add);
         // If a snapshot cannot be read, it counts as lost.
         Ok(sent.unwrap_or(false))
@@ -224,7 +224,7 @@ impl<W: Workload> NodeCluster<W> {
         let sender = Sender { group, incarnation, is_later_version: false };
         let mut recorders = Recorders { now: self.now, trace: &mut self.trace, counts: &mut self.counts };
         let event_queue = &mut self.event_queue;
-        let add = |then, packet| event_queue.add(then, (sender.group, Event::Arrival(packet)));
+        let add = |then, packet| _ = event_queue.add(then, (sender.group, Event::Arrival(packet)));
         // Non-members send no snapshots, so nothing is read from a disk and this cannot fail.
         let _arrives = self.network.send(envelope, sender, &mut recorders, add);
     }

@@ -1,18 +1,18 @@
-//! Simulates a whole cluster in one thread.
+//! Simulates a cluster of bare nodes, step by step, so that the [checker](crate::checker) sees each step.
 //!
 //! | file | |
 //! |---|---|
-//! | `event_queue` | the planned events |
-//! | `machine`, `clock` | what the nodes of all groups on a machine share |
+//! | `actions` | the faults and operations of the plan |
+//! | `machine` | what the nodes of all groups on a machine share |
 //! | `group` | a Raft group on the machines |
 //! | `node`, `process` | a node: what survives the end of its process, and what does not |
-//! | `lives` | starts and ends processes |
-//! | `turns` | what a process does when an event has happened: one turn of the runtime's loop |
-//! | `guards` | work that only the leader may do |
+//! | `lifecycle` | starts and ends processes |
+//! | `main_loop` | what a process does when an event has happened: one turn of the runtime's loop |
+//! | `leadership_guards` | work that only the leader may do |
 //! | `jobs` | the work of disks and state machines |
-//! | `network`, `link` | messages between nodes; one direction between two nodes |
+//! | `network` | messages between nodes |
 //! | `clients` | the clients of the cluster |
-//! | `watching` | machines monitor each other, so that groups can quiesce |
+//! | `failure_detector` | machines monitor each other, so that groups can quiesce |
 //! | `liveness_phase` | the end, when the cluster must recover |
 
 mod actions;
@@ -55,7 +55,7 @@ use super::{
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation, ensure},
     workload::Workload,
-    world::EventQueue,
+    world::{ActiveFaults, EventQueue},
 };
 use quorate::{NodeId, RoleKind};
 
@@ -77,7 +77,8 @@ pub(crate) struct NodeCluster<W: Workload> {
     pub(crate) network: Network,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
-    pub(crate) actions: Actions,
+    faults: ActiveFaults,
+    actions: Actions,
     /// The planned events, each with its group.
     event_queue: EventQueue<(usize, Event<W>)>,
     logger: Logger,
@@ -168,6 +169,7 @@ impl<W: Workload> NodeCluster<W> {
             network: Network::new(plan.seed, plan.network.clone(), plan.machines.snapshot_bytes),
             trace: Trace::new(keeps_records),
             counts: Counts::default(),
+            faults: ActiveFaults::default(),
             actions: Actions::default(),
             event_queue: EventQueue::new(),
             logger: Logger::root(Discard, o!()),
@@ -182,7 +184,7 @@ impl<W: Workload> NodeCluster<W> {
         self.begin();
         let mut at_once = 0;
         while !self.is_done
-            && let Some((now, (group, event))) = self.event_queue.take()
+            && let Some((now, (group, event))) = self.event_queue.take(Duration::MAX)
         {
             at_once = if now == self.now { at_once + 1 } else { 0 };
             self.now = now;

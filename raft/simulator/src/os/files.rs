@@ -4,6 +4,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -14,6 +15,9 @@ use super::{
     scheduler::block,
 };
 use crate::disk::{SimulatedFileSystem, Unsynced};
+
+/// The interval at which a sync looks whether its disk is still stalled.
+const STALL_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone)]
 pub(super) struct ProcessFiles {
@@ -65,12 +69,19 @@ impl ProcessFiles {
 
     /// Waits first, so that a power failure during the sync still loses the data.
     fn sync(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let end = kernel::try_with(|kernel| {
+        let is_stalled = |kernel: &mut Kernel| {
+            kernel.machines[self.machine].is_disk_stalled && !kernel.processes[self.process].is_killed
+        };
+        let draw_end = |kernel: &mut Kernel| {
             let (min, max) = kernel.machines[self.machine].sync_time;
-            kernel.own_time() + nanos(kernel.random.duration(min, max))
-        });
-        if end.is_some() {
-            block(None, end);
+            let time = if is_stalled(kernel) { STALL_POLL } else { kernel.random.duration(min, max) };
+            kernel.own_time() + nanos(time)
+        };
+        while let Some(end) = kernel::try_with(draw_end) {
+            block(None, Some(end));
+            if !kernel::with(is_stalled) {
+                break;
+            }
         }
         self.call(operation)
     }

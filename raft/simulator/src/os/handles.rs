@@ -154,7 +154,21 @@ impl Machine {
 
     /// Makes both clocks run faster, or slower if the number is negative.
     pub fn set_clock_rate(&self, parts_per_million: i32) {
-        kernel::with(|kernel| kernel.machines[self.0].set_clock_rate(kernel.now, parts_per_million));
+        // A clock that has stopped completely could not say when its timers are due.
+        let rate = parts_per_million.max(-999_999);
+        if self.with(|machine| machine.clock.rate() != rate) {
+            kernel::with(|kernel| kernel.change_clock(self.0, |clock, now| clock.set_rate(now, rate)));
+        }
+    }
+
+    /// Makes both clocks jump forward.
+    pub fn jump_clock(&self, by: Duration) {
+        kernel::with(|kernel| kernel.change_clock(self.0, |clock, _| clock.jump(by)));
+    }
+
+    /// Sets whether the disk is stalled. No sync ends meanwhile.
+    pub fn stall_disk(&self, is_stalled: bool) {
+        self.with(|machine| machine.is_disk_stalled = is_stalled);
     }
 
     /// Sets how far the wall clock is ahead, or behind if the number is negative.

@@ -5,7 +5,6 @@
 use std::{
     any::Any,
     cell::RefCell,
-    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     sync::{Arc, Weak},
     time::Duration,
@@ -23,13 +22,13 @@ use super::{
 use crate::{
     Random,
     disk::{SimulatedFileSystem, Unsynced},
+    world::{Clock, EventQueue},
 };
 
 /// Nanoseconds since the start of the simulation.
 pub(super) type Nanos = u64;
 
 const MAIN_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 255, 255, 254));
-const MILLION: i128 = 1_000_000;
 
 thread_local! {
     static KERNEL: RefCell<Option<Kernel>> = const { RefCell::new(None) };
@@ -45,8 +44,7 @@ pub(super) struct Kernel {
     pub(super) processes: Vec<ProcessState>,
     pub(super) threads: Threads,
     pub(super) tcp: Tcp,
-    /// The second part of the key keeps timers with the same time in the order in which they were set.
-    pub(super) timers: BTreeMap<(Nanos, u64), Timer>,
+    pub(super) timers: EventQueue<Timer>,
     sequence: u64,
     pub(super) failure: Option<Failure>,
     pub(super) digest: u64,
@@ -71,10 +69,8 @@ pub(super) struct MachineState {
     pub(super) sync_time: (Duration, Duration),
     pub(super) processors: usize,
     pub(super) wall_clock_offset_ms: i64,
-    /// How much faster than the true time the clock runs, in parts per million.
-    clock_rate: i32,
-    /// The true time and the machine's time when the rate was last changed.
-    clock_base: (Nanos, Nanos),
+    pub(super) clock: Clock,
+    pub(super) is_disk_stalled: bool,
 }
 
 #[derive(Default)]
@@ -126,34 +122,6 @@ pub(super) fn nanos(duration: Duration) -> Nanos {
     duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos().into())
 }
 
-fn saturate(nanos: i128) -> Nanos {
-    Nanos::try_from(nanos).unwrap_or(Nanos::MAX)
-}
-
-impl MachineState {
-    /// Returns what the monotonic clock shows at the true time `now`.
-    fn clock(&self, now: Nanos) -> Nanos {
-        let passed = now - self.clock_base.0;
-        self.clock_base.1.saturating_add(match self.clock_rate {
-            0 => passed,
-            rate => saturate(i128::from(passed) * (MILLION + i128::from(rate)) / MILLION),
-        })
-    }
-
-    pub(super) fn set_clock_rate(&mut self, now: Nanos, parts_per_million: i32) {
-        self.clock_base = (now, self.clock(now));
-        self.clock_rate = parts_per_million.max(-999_999);
-    }
-
-    /// Returns the true time in which the clock advances by at least `duration`.
-    fn true_duration(&self, duration: Nanos) -> Nanos {
-        match self.clock_rate {
-            0 => duration,
-            rate => saturate((i128::from(duration) + 1) * MILLION / (MILLION + i128::from(rate)) + 1),
-        }
-    }
-}
-
 impl Kernel {
     fn new(config: Config) -> Self {
         Self {
@@ -165,7 +133,7 @@ impl Kernel {
             processes: Vec::new(),
             threads: Threads::default(),
             tcp: Tcp::default(),
-            timers: BTreeMap::new(),
+            timers: EventQueue::new(),
             sequence: 0,
             failure: None,
             digest: 0,
@@ -210,12 +178,12 @@ impl Kernel {
 
     /// Returns what the monotonic clock of the running thread shows.
     pub(super) fn clock(&self) -> Nanos {
-        self.current_machine().clock(self.own_time())
+        nanos(self.current_machine().clock.shows(Duration::from_nanos(self.own_time())))
     }
 
     /// Returns the true time at which a timeout of the running thread ends, or `None` if it never does.
     pub(super) fn deadline(&self, timeout: Option<Duration>) -> Option<Nanos> {
-        let duration = self.current_machine().true_duration(nanos(timeout?));
+        let duration = nanos(self.current_machine().clock.until_counted(timeout?)?);
         // Programs wait for decades when they mean "for ever". Such a timer would hide a deadlock.
         (duration < 1 << 60).then(|| self.own_time().saturating_add(duration))
     }
@@ -230,8 +198,8 @@ impl Kernel {
             sync_time: (Duration::from_micros(200), Duration::from_millis(2)),
             processors: 2,
             wall_clock_offset_ms: 0,
-            clock_rate: 0,
-            clock_base: (0, 0),
+            clock: Clock::new(0),
+            is_disk_stalled: false,
         });
         self.power_on(self.machines.len() - 1);
         self.machines.len() - 1

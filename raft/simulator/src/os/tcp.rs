@@ -157,8 +157,7 @@ impl Kernel {
     }
 
     fn deliver_at(&mut self, sender: Descriptor, at: Nanos) {
-        let sequence = self.next_sequence();
-        self.timers.insert((at, sequence), Timer::Deliver(sender));
+        self.timers.add(Duration::from_nanos(at), Timer::Deliver(sender));
     }
 
     pub(super) fn send(&mut self, sender: Descriptor, segment: Segment) {

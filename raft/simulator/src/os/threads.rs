@@ -1,6 +1,9 @@
 //! The table of threads: what each one waits for, and which one runs next.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use quorate::internals::env::{Descriptor, Local};
 
@@ -8,6 +11,7 @@ use super::{
     Failure,
     kernel::{Kernel, Nanos, Timer, nanos},
 };
+use crate::world::{Clock, EventId};
 
 /// The position of a thread in the table. It is used again after the thread has ended.
 pub(super) type Slot = usize;
@@ -63,6 +67,8 @@ pub(super) struct Thread {
 struct Blocked {
     key: Option<Key>,
     deadline: Option<Nanos>,
+    /// The timer for the deadline, unless the process is killed.
+    timer: Option<EventId>,
     sequence: u64,
 }
 
@@ -151,24 +157,45 @@ impl Kernel {
             self.threads.waiting.insert((key, sequence), slot);
             self.threads.lock_waiters += usize::from(key == Key::Lock);
         }
+        let mut timer = None;
         match deadline {
             Some(at) if self.is_killed(slot) => _ = self.threads.killed_timers.insert((at, sequence, slot)),
-            Some(at) => _ = self.timers.insert((at, sequence), Timer::Wake(slot)),
+            Some(at) => timer = Some(self.timers.add(Duration::from_nanos(at), Timer::Wake(slot))),
             None => {}
         }
-        self.threads.running().blocked = Some(Blocked { key, deadline, sequence });
+        self.threads.running().blocked = Some(Blocked { key, deadline, timer, sequence });
+    }
+
+    /// Changes the clock of a machine, and moves the timeouts of its threads accordingly.
+    pub(super) fn change_clock(&mut self, machine: usize, change: impl FnOnce(&mut Clock, Duration)) {
+        let (now, clock) = (Duration::from_nanos(self.now), &mut self.machines[machine].clock);
+        let before = clock.clone();
+        change(clock, now);
+        for (slot, thread) in self.threads.all.iter_mut().enumerate() {
+            if self.processes[thread.process].machine == machine
+                && let Some(Blocked { deadline: Some(deadline), timer: Some(timer), .. }) =
+                    &mut thread.blocked
+            {
+                let rest = before.shows(Duration::from_nanos(*deadline)).saturating_sub(clock.shows(now));
+                *deadline = nanos(clock.until_counted(rest).map_or(Duration::MAX, |rest| now + rest));
+                self.timers.cancel(*timer);
+                *timer = self.timers.add(Duration::from_nanos(*deadline), Timer::Wake(slot));
+            }
+        }
     }
 
     pub(super) fn unblock(&mut self, slot: Slot, has_timed_out: bool) {
-        let Some(Blocked { key, deadline, sequence }) = self.threads.all[slot].blocked.take() else { return };
+        let Some(Blocked { key, deadline, timer, sequence }) = self.threads.all[slot].blocked.take() else {
+            return;
+        };
         if let Some(key) = key {
             self.threads.waiting.remove(&(key, sequence));
             self.threads.lock_waiters -= usize::from(key == Key::Lock);
         }
-        if let Some(at) = deadline.filter(|_| !has_timed_out)
-            && self.timers.remove(&(at, sequence)).is_none()
-        {
-            self.threads.killed_timers.remove(&(at, sequence, slot));
+        match (timer, deadline.filter(|_| !has_timed_out)) {
+            (Some(timer), Some(_)) => self.timers.cancel(timer),
+            (None, Some(at)) => _ = self.threads.killed_timers.remove(&(at, sequence, slot)),
+            (_, None) => {}
         }
         self.threads.all[slot].has_timed_out = has_timed_out;
         self.make_ready(slot);
@@ -201,8 +228,8 @@ impl Kernel {
                 return None;
             }
             self.threads.busy_turns = 0;
-            match self.timers.first_key_value() {
-                Some((&(at, _), _)) => self.advance_to(at),
+            match self.timers.next_time() {
+                Some(at) => self.advance_to(nanos(at)),
                 None => {
                     self.fail(Failure::Deadlock { threads: self.thread_names(|slot| !self.is_killed(slot)) });
                 }
@@ -241,8 +268,8 @@ impl Kernel {
             return self.fail(Failure::TimeLimit { threads: self.thread_names(has_no_timeout) });
         }
         self.now = self.now.max(time);
-        while let Some(timer) = self.timers.first_entry().filter(|timer| timer.key().0 <= self.now) {
-            match timer.remove() {
+        while let Some((_, timer)) = self.timers.take(Duration::from_nanos(self.now)) {
+            match timer {
                 Timer::Wake(slot) => self.unblock(slot, true),
                 Timer::Deliver(sender) => self.deliver(sender),
             }

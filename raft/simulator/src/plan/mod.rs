@@ -82,6 +82,18 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The time in which whole servers must settle when nothing fails any more. Servers wait up to ten seconds for each
+    /// other's answers, and operators may need several attempts.
+    pub(crate) const SERVERS_LIVENESS_PHASE: Duration = Duration::from_secs(120);
+
+    /// Returns whether all clocks show the true time during the whole simulation.
+    pub(crate) fn has_true_clocks(&self) -> bool {
+        let is_of_clock = |action: &Action| {
+            matches!(action, Action::ClockRate { .. } | Action::ClockJump { .. } | Action::ClockStop { .. })
+        };
+        self.clock_rates.is_empty() && !self.actions.iter().any(|planned| is_of_clock(&planned.action))
+    }
+
     /// Returns the membership that the cluster begins with. Nodes that join later need it too, because their log only
     /// contains the changes.
     #[must_use]

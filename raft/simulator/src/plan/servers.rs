@@ -7,7 +7,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{PowerLoss, Target, serde_micros};
+use super::{Target, serde_micros};
 
 /// What happens to a cluster of [`Server`](quorate::Server)s.
 ///
@@ -121,30 +121,20 @@ pub enum LeaderLoss {
     NetworkFailure,
 }
 
-/// What happens to the machine of one server.
+/// What can happen to the machine of a server, besides the [actions](super::Action) that bare nodes have too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MachineFault {
-    /// The process is killed, or the machine loses its power and vanishes without closing its connections.
-    Crash(PowerLoss),
     /// The power fails during the disk operation with this number, counted from now on.
     CrashInWrite(u64),
     /// The program stops its server.
     Stop,
-    /// The process is suspended.
-    Pause,
     /// The machine is cut off from all others, including those of clients.
-    Isolate,
-    /// The machine is cut off from the other servers. Clients can still reach it.
-    Partition,
-    /// The packets to the machine with this number are lost.
-    Cut(u64),
+    Unreachable,
     /// The links to and from the machine are slow.
     SlowLinks,
     /// The server is killed, and a server of another cluster runs at its address.
     ForeignServer,
-    /// The directory is emptied, and the server is started again with the same options.
-    EmptyDirectory,
     /// A file of the directory is damaged or lost.
     DamageDirectory {
         /// A random number that chooses the file and the damage.
@@ -154,8 +144,6 @@ pub enum MachineFault {
     },
     /// The directory is copied, as a power failure would leave it.
     CopyDirectory,
-    /// The directory is replaced by its latest copy, even if the server has rejoined the cluster since then.
-    RestoreDirectory,
     /// This initial member gets a list of initial members without the machine with this number, unless it has run before.
     OmitInitialMember(u64),
     /// The server gets the program that supports the latest version of the state, or else the one for the first.

@@ -45,6 +45,7 @@ impl ServerCluster {
                 self.start_as_new_member(at);
                 true
             }
+            _ if host.has_disk_fault && !matches!(host.directory, Directory::Damaged(_)) => true,
             // The error says: "Start it with `rejoin_if_damaged`."
             _ if matches!(host.directory, Directory::Damaged(_)) && !host.options.rejoins => {
                 host.options.rejoins = true;
@@ -57,7 +58,7 @@ impl ServerCluster {
             }
             // A running server has found the damage. It will rejoin when it starts.
             Exit::Stopped(_) | Exit::GroupNotStarted(_) => matches!(host.directory, Directory::Damaged(_)),
-            Exit::NotStarted(_) => false,
+            Exit::NotStarted(_) => host.has_disk_fault,
         };
         if !is_explained {
             self.violate(0, "servers stop only for a reason", format!("m{}: {text}", at + 1));

@@ -2,10 +2,9 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use quorate::{
-    Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
-    client::{Admin, OperationError},
+    Client, Config, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
+    client::{Admin, GroupLeadership, OperationError},
     runtime::{NodeStatus, StopReason},
     server::{GroupError, GroupOverview, ServerError},
     typed::{CallError, OnDisk, State},
@@ -14,7 +13,7 @@ use slog::Logger;
 
 use super::{
     ledger::{Command, Contents, LATEST, Ledger, View},
-    shared::Context,
+    shared::{Context, group_name},
 };
 
 /// The data directory of every server.
@@ -102,6 +101,8 @@ pub(super) trait Handle: Send + Sync {
 
     fn id(&self) -> Option<GroupId>;
 
+    fn leadership(&self) -> GroupLeadership;
+
     /// Returns the status of the replica on this server, if there is one.
     fn status(&self) -> Option<NodeStatus>;
 
@@ -115,7 +116,7 @@ pub(super) trait Handle: Send + Sync {
 /// A running server.
 pub(super) trait AnyServer: Send + Sync {
     fn main_group(&self) -> Arc<dyn Handle>;
-    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn Handle>, GroupError>;
+    fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, GroupError>;
     fn cluster_id(&self) -> u64;
     fn addresses(&self) -> Vec<(NodeId, String)>;
     fn groups(&self) -> Vec<GroupOverview>;
@@ -141,10 +142,10 @@ pub(super) fn start_server(
     logger: Logger,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
     match (context.is_on_disk(), options.is_latest) {
-        (false, false) => start(context, directory, options, logger, Ledger::<1>::default()),
-        (false, true) => start(context, directory, options, logger, Ledger::<LATEST>::default()),
-        (true, false) => start(context, directory, options, logger, OnDisk::new(Ledger::<1>::open)),
-        (true, true) => start(context, directory, options, logger, OnDisk::new(Ledger::<LATEST>::open)),
+        (false, false) => start(context, directory, options, logger, Ledger::<1>::new),
+        (false, true) => start(context, directory, options, logger, Ledger::<LATEST>::new),
+        (true, false) => start(context, directory, options, logger, |_| OnDisk::new(Ledger::<1>::open)),
+        (true, true) => start(context, directory, options, logger, |_| OnDisk::new(Ledger::<LATEST>::open)),
     }
 }
 
@@ -153,7 +154,7 @@ fn start<S: AnyLedger>(
     directory: &str,
     options: &ServerOptions,
     logger: Logger,
-    state: S,
+    state: fn(usize) -> S,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
     let builder = builder(context, directory, &options.address).logger(logger).timeout(START_TIMEOUT);
     let builder = match &options.bootstrap {
@@ -163,8 +164,8 @@ fn start<S: AnyLedger>(
     };
     let builder = if options.takes_over { builder.take_over() } else { builder };
     let builder = if options.rejoins { builder.rejoin_if_damaged() } else { builder };
-    let server = builder.start(state.clone())?.with_timeout(context.plan.clients.timeout);
-    Ok(Box::new(TypedServer { server, state: Mutex::new(state), context: context.clone() }))
+    let server = builder.start(state(0))?.with_timeout(context.plan.clients.timeout);
+    Ok(Box::new(TypedServer { server, state, context: context.clone() }))
 }
 
 /// Runs the only server of another cluster, until its process is killed. Its operators have switched off its timeouts.
@@ -175,7 +176,7 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
         [tcp.connect_timeout, tcp.handshake_timeout, tcp.idle_timeout] = [Duration::MAX; 3];
     });
     if let Ok(server) = builder.start(Ledger::<LATEST>::foreign()) {
-        let names = (1..=context.plan.groups.len()).filter_map(super::shared::group_name);
+        let names = (1..=context.plan.groups.len()).filter_map(group_name);
         let _groups: Vec<_> =
             names.map(|name| server.group(name).start(Ledger::<LATEST>::foreign())).collect();
         server.wait();
@@ -185,8 +186,7 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 fn builder<S: State>(context: &Context, directory: &str, address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
     Server::open(directory).listen(address).insecure().configure(|config| {
-        config.node.compact_after_bytes = nodes.compact_after_bytes;
-        config.node.keep_entries = nodes.keep_entries;
+        (config.raft, config.node) = (Config { priority: 0, ..nodes.config(NodeId(1), 0) }, nodes.options());
         config.join_timeout = JOIN_TIMEOUT;
         config.disk.segment_bytes = nodes.segment_bytes;
     })
@@ -241,8 +241,8 @@ fn have_answered(answered: usize, servers: usize) -> Result<(), OperationError> 
 
 struct TypedServer<S: State> {
     server: Server<S>,
-    /// The initial state of each group.
-    state: Mutex<S>,
+    /// Returns the initial state of a group.
+    state: fn(usize) -> S,
     context: Context,
 }
 
@@ -251,8 +251,9 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         Arc::new(Group::clone(&self.server))
     }
 
-    fn start_group(&self, name: &str, on: &[String]) -> Result<Arc<dyn Handle>, GroupError> {
-        let (plan, state) = (&self.context.plan, self.state.lock().clone());
+    fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, GroupError> {
+        let (plan, state) = (&self.context.plan, (self.state)(group));
+        let name = group_name(group).unwrap_or_default();
         let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {
             config.node.compact_after_bytes =
                 config.node.compact_after_bytes.min(plan.nodes.compact_after_bytes);
@@ -332,6 +333,10 @@ impl<S: AnyLedger> Handle for Group<S> {
 
     fn id(&self) -> Option<GroupId> {
         self.id()
+    }
+
+    fn leadership(&self) -> GroupLeadership {
+        self.leadership()
     }
 
     fn status(&self) -> Option<NodeStatus> {

@@ -45,11 +45,7 @@ pub(super) struct History {
 
 /// Checks what the state itself has noticed.
 pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
-    match (&view.broken_rule, &view.broken_invariant) {
-        (Some(rule), _) => Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)),
-        (None, Some(invariant)) => Err(BrokenGuarantee::new("the workload's invariant", invariant)),
-        (None, None) => Ok(()),
-    }
+    view.broken_rule.as_ref().map_or(Ok(()), |rule| Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)))
 }
 
 impl History {
@@ -74,7 +70,7 @@ impl History {
         self.latest = self.latest.max(view.position);
         let known = *self.digests.entry(view.position).or_insert(view.digest);
         ensure(known == view.digest, Violation::EQUAL_STATES, || {
-            format!("two replicas have applied different commands up to position {}", view.position)
+            format!("two replicas have different states after {} commands", view.position)
         })
     }
 

@@ -14,6 +14,7 @@ use super::{
     api::{Bootstrap, ServerOptions},
     program::{self, Output, Status},
     shared::Context,
+    workload::{self, leadership},
 };
 use crate::{
     counts::Count,
@@ -49,6 +50,8 @@ pub(super) struct Host {
     pub(super) start_at: Option<Duration>,
     /// How long it is down after its program has ended by itself.
     pub(super) downtime: Option<Duration>,
+    /// Whether its disk may have been full or broken, which is a reason for its program to end.
+    pub(super) has_disk_fault: bool,
 }
 
 /// What has happened to the directory of a server.
@@ -84,10 +87,10 @@ impl Host {
         let [initial_members, spares] =
             [plan.voters, plan.spares].map(|count| usize::try_from(count).unwrap_or(0));
         let address = |number| format!("{}:{FIRST_PORT}", ip(0, number));
-        let is_latest = random.per_mille(300);
+        let is_latest = workload::starts_with_latest(plan).unwrap_or_else(|| random.per_mille(300));
+        let start_max = Duration::from_millis(if workload::exists() { 10 } else { 1_000 });
         let host = |number: usize| {
             let machine = context.os.add_machine(&format!("m{number}"), ip(0, number));
-            machine.set_sync_time(plan.disks.sync_min, plan.disks.sync_max);
             let bootstrap = Bootstrap::Create((1..=initial_members).map(address).collect());
             Self {
                 machine,
@@ -105,8 +108,9 @@ impl Host {
                 directory: Directory::New,
                 copy: None,
                 running: None,
-                start_at: Some(random.duration(Duration::from_millis(1), Duration::from_secs(1))),
+                start_at: Some(random.duration(Duration::from_millis(1), start_max)),
                 downtime: None,
+                has_disk_fault: false,
             }
         };
         (1..=initial_members + spares).map(host).collect()
@@ -157,7 +161,10 @@ impl ServerCluster {
                 wanted.iter().find(|at| **at as u64 + 1 >= number).or(wanted.first()).copied()
             }
             Target::Leader => leader.or_else(|| self.random.pick(&wanted).copied()),
-            Target::Follower => wanted.iter().copied().find(|at| Some(*at) != leader),
+            Target::Follower => {
+                let followers = wanted.iter().copied().filter(|at| Some(*at) != leader);
+                followers.min_by_key(|at| self.hosts[*at].running.is_none())
+            }
         };
         found.ok_or(Abort::Skipped("there is no such server"))
     }
@@ -227,6 +234,7 @@ impl ServerCluster {
         let (context, host) = (self.context.clone(), &mut self.hosts[at]);
         let (options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
         context.note(format!("m{} starts: {options:?}", at + 1));
+        host.has_disk_fault &= self.network.is_unreliable;
         let process = host.machine.start_process(&format!("server on m{}", at + 1));
         let of_program = Arc::clone(&output);
         process.spawn("main", move || program::run(&context, at, &options, &of_program));
@@ -240,8 +248,11 @@ impl ServerCluster {
             self.context
                 .record(Some(status.node), What::Stopped(format!("the process on m{} has ended", at + 1)));
         }
-        if let Some(running) = host.running.take().filter(|_| power == PowerLoss::None) {
-            running.process.kill();
+        if let Some(running) = host.running.take() {
+            leadership::on_exit(&self.context, &running.output, &mut self.random);
+            if power == PowerLoss::None {
+                running.process.kill();
+            }
         }
         if power == PowerLoss::Whole && host.machine.is_on() {
             host.machine.power_off(Unsynced::Random);
@@ -259,6 +270,7 @@ impl ServerCluster {
     ) {
         self.crash(at, PowerLoss::Whole, downtime);
         let host = &mut self.hosts[at];
+        disk.set_capacity(None);
         host.machine.replace_disk(disk);
         (host.directory, host.is_established) = (directory, false);
         self.is_reconfiguring = true;
@@ -279,7 +291,7 @@ impl ServerCluster {
         let delay = self.random.duration(Duration::ZERO, Duration::from_millis(300));
         self.empty(at, delay);
         let is_latest = self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest)
-            && self.random.per_mille(800);
+            && (workload::exists() || self.random.per_mille(800));
         let host = &mut self.hosts[at];
         (host.is_wanted, host.was_member) = (true, false);
         host.options = ServerOptions {

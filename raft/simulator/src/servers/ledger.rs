@@ -42,7 +42,7 @@ pub(super) struct Contents {
     pub(super) view: View,
     /// The position of each command, by its number.
     pub(super) positions: BTreeMap<u64, u64>,
-    /// The state of the user's workload, from its first command on.
+    /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
     blob: Blob,
     clock: Duration,
@@ -67,8 +67,6 @@ pub(super) struct View {
     pub(super) is_foreign: bool,
     /// A rule that the library has broken when it called the state.
     pub(super) broken_rule: Option<String>,
-    /// What the user's workload has found wrong with its state.
-    pub(super) broken_invariant: Option<String>,
     /// The reply of the user's state.
     pub(super) user_reply: Option<Bytes>,
 }
@@ -83,13 +81,13 @@ pub(super) enum Command {
     Lease(u64, Duration),
     /// Does the same as `Append`, and replaces the blob in the state.
     Store(u64, Blob),
-    /// Does the same as `Append`, and applies a command to the user's state of this group.
-    User(u64, usize, Bytes),
+    /// Does the same as `Append`, and applies a command that needs this version to the user's state.
+    User(u64, u32, Bytes),
     Get,
     /// Does the same as `Get`, but [blocks](load::block_query) the state machine first.
     SlowGet,
-    /// Does the same as `Get`, and queries the user's state of this group.
-    GetUser(usize, Bytes),
+    /// Does the same as `Get`, and queries the user's state.
+    GetUser(u32, Bytes),
 }
 
 impl Command {
@@ -152,10 +150,13 @@ impl Contents {
             Command::Store(_, blob) => self.blob = blob.clone(),
             _ => {}
         }
-        let Command::User(_, group, command) = command else { return view.clone() };
-        let (reply, broken) = self.user.get_or_insert_with(|| UserState::new(*group)).apply(command);
-        view.broken_invariant = view.broken_invariant.take().or(broken);
-        View { user_reply: Some(reply), ..view.clone() }
+        let Some(user) = &mut self.user else { return view.clone() };
+        if let Command::User(.., command) = command {
+            return View { user_reply: Some(user.apply(command)), ..view.clone() };
+        }
+        // So the history also compares the user's states of all replicas.
+        view.digest ^= u64::from(user.checksum());
+        view.clone()
     }
 
     fn query(&self, command: &Command) -> Option<View> {
@@ -166,7 +167,6 @@ impl Contents {
                 None
             }
             (Command::GetUser(_, query), Some(user)) => Some(user.query(query)?),
-            (Command::GetUser(group, query), None) => Some(UserState::new(*group).query(query)?),
             _ => return None,
         };
         Some(View { user_reply, ..self.view.clone() })
@@ -174,6 +174,7 @@ impl Contents {
 
     fn begin_version(&mut self, version: u32, supported: u32) {
         self.view.upgrades += 1;
+        self.user.iter_mut().for_each(|user| user.begin_version(version));
         if version != self.view.upgrades + 1 || version > supported {
             self.view.broken_rule = Some(format!(
                 "version {version} follows {}, in a program for {supported}",
@@ -195,10 +196,22 @@ impl Contents {
 }
 
 const fn introduced_in(command: &Command) -> u32 {
-    if let Command::AppendV2(_) = command { 2 } else { 1 }
+    match command {
+        Command::AppendV2(_) => 2,
+        Command::User(_, version, _) | Command::GetUser(version, _) => *version,
+        _ => 1,
+    }
 }
 
 impl<const VERSION: u32> Ledger<VERSION> {
+    /// Returns the initial state of a group.
+    pub(super) fn new(group: usize) -> Self {
+        Self {
+            contents: Contents { user: UserState::new(group), ..Contents::default() },
+            path: PathBuf::new(),
+        }
+    }
+
     /// Returns the initial state of another cluster.
     pub(super) fn foreign() -> Self {
         let mut ledger = Self::default();

@@ -12,6 +12,7 @@ use super::{
     program::{STATUS_INTERVAL, Status},
     require,
     shared::{ClientId, Probe, ProbeKind},
+    workload,
 };
 use crate::{plan::ClientRoute, violation::Violation};
 
@@ -30,13 +31,13 @@ impl ServerCluster {
         self.context.note("the liveness phase begins");
         self.heal()?;
         self.context.lock().is_idle = true;
-        self.probe(ProbeKind::Requests, self.wanted_groups())?;
-        let group = self.random.pick(&self.wanted_groups()).copied();
-        self.probe(ProbeKind::Notification, group.into_iter().collect())?;
-        self.expect(|cluster| {
-            (cluster.context.lock().workload_steps > 0)
-                .then(|| "a client of the workload is still waiting".to_owned())
-        })?;
+        if workload::exists() {
+            self.probe(ProbeKind::Call, self.wanted_groups())?;
+        } else {
+            self.probe(ProbeKind::Requests, self.wanted_groups())?;
+            let group = self.random.pick(&self.wanted_groups()).copied();
+            self.probe(ProbeKind::Notification, group.into_iter().collect())?;
+        }
         self.converge()?;
         self.check_workloads()
     }
@@ -99,7 +100,7 @@ impl ServerCluster {
     }
 
     /// Describes the first difference between the cluster and what its operators want, if there is one.
-    fn why_unsettled(&self) -> Option<String> {
+    pub(super) fn why_unsettled(&self) -> Option<String> {
         if let Some(unfinished) = self.operators.unfinished() {
             return Some(unfinished);
         }

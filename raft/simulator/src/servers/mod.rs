@@ -9,7 +9,7 @@
 //! | `api` | all calls of the library's servers and clients |
 //! | `ledger`, `load`, `history` | the replicated state, what makes it slow or large, and the checks of its replies |
 //! | `program`, `clients` | the programs of servers and of clients |
-//! | `workload` | a user's own state and clients |
+//! | `workload` | a user's own state, and the work that it does on the leader |
 //! | `shared` | what all threads know together |
 //! | `hosts` | starts and stops the programs of servers, and checks their identities |
 //! | `advice` | what an operator does when a program has ended |
@@ -51,12 +51,13 @@ use self::{
 };
 use crate::{
     os,
-    plan::{Action, AdminOp, Plan, ServerAction},
+    plan::{Action, AdminOp, Plan, Profile, ServerAction},
     random::Random,
     simulation::Report,
     trace::{Trace, What},
-    typed::AnyUsers,
+    typed::AnyTypedWorkload,
     violation::{BrokenGuarantee, Violation},
+    world::{ActiveFaults, EventQueue},
 };
 
 /// The interval at which the main thread looks at the programs and the operations.
@@ -79,6 +80,11 @@ struct ServerCluster {
     hosts: Vec<Host>,
     network: Network,
     operators: Operators,
+    faults: ActiveFaults,
+    /// The next steps of the faults, each with the number of its fault.
+    fault_steps: EventQueue<(usize, usize)>,
+    /// The number of the latest fault that is not an action of the plan.
+    next_fault: usize,
     /// The number of initial members of the current cluster, and the hosts whose servers have started in it.
     bootstrap: (usize, BTreeSet<usize>),
     /// The node ids that servers of the current cluster have had.
@@ -101,10 +107,11 @@ struct ServerCluster {
     probes: u64,
 }
 
-/// Executes a plan for whole servers, with the user's workload for each group that has one.
-pub(crate) fn run(mut plan: Plan, workloads: Vec<Option<Box<dyn AnyUsers>>>, keeps_records: bool) -> Report {
-    workload::install(workloads);
-    workload::restrict(&mut plan);
+/// Executes a plan on whole servers, with the user's workloads for the first groups, or without any.
+pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, keeps_records: bool) -> Report {
+    if let Some(named) = workloads.len().checked_sub(1) {
+        workload::adapt(&mut plan, named);
+    }
     let groups = (0..=plan.groups.len())
         .map(|group| GroupState { is_wanted: exists_at_first(&plan, group), ..GroupState::default() });
     let shared = Shared { trace: Trace::new(keeps_records), groups: groups.collect(), ..Shared::default() };
@@ -113,9 +120,10 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Option<Box<dyn AnyUsers>>>, kee
     let of_cluster = Arc::clone(&shared);
     let outcome = os::run(config, move |os| {
         let context = Context { os, plan: Arc::new(plan), shared: of_cluster };
+        workload::install(Some(context.clone()), workloads);
         let _violated = ServerCluster::new(context).run();
     });
-    workload::install(Vec::new());
+    workload::install(None, Vec::new());
     let Shared { mut trace, counts, violation, requests, .. } = std::mem::take(&mut *shared.lock());
     let violation = violation.or_else(|| {
         let failure = outcome.result.err()?;
@@ -150,6 +158,9 @@ impl ServerCluster {
             random: Random::new(context.plan.seed, "servers"),
             network: Network::new(&context, &hosts),
             operators: Operators::new(&context),
+            faults: ActiveFaults::default(),
+            fault_steps: EventQueue::new(),
+            next_fault: context.plan.actions.len(),
             hosts,
             context,
             bootstrap: (0, BTreeSet::new()),
@@ -169,17 +180,17 @@ impl ServerCluster {
         let plan = Arc::clone(&self.context.plan);
         self.publish_addresses();
         self.start_clients();
-        clients::spawn_for_workloads(&self.context, &self.operators.machine);
+        (0..self.hosts.len()).for_each(|at| self.update_machine(at));
+        if workload::exists() && plan.profile != Profile::Bootstrap.name() {
+            // Faults that only delay the bootstrap would show nothing about the user's state.
+            self.expect(Self::why_unsettled)?;
+        }
         let mut previous = Duration::ZERO;
         for (number, planned) in plan.actions.iter().enumerate() {
             self.run_for(planned.at.saturating_sub(previous))?;
             previous = planned.at;
             self.context.note(format!("#{number} in group {}: {}", planned.group, planned.action));
-            let done = match &planned.action {
-                Action::Server(action) => self.execute(planned.group, action),
-                _ => Err(Abort::Skipped("it is not an action for whole servers")),
-            };
-            match done {
+            match self.execute(number, planned.group, &planned.action) {
                 Err(Abort::Skipped(reason)) => self.context.note(format!("#{number} is skipped: {reason}")),
                 done => done?,
             }
@@ -214,6 +225,7 @@ impl ServerCluster {
     }
 
     fn tick(&mut self) -> Step {
+        self.tick_faults();
         self.tick_network();
         self.tick_hosts();
         self.tick_operators();

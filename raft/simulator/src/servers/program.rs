@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate::{
-    GroupId, NodeId,
+    FencingToken, GroupId, NodeId,
     client::OperationError,
     runtime::StopReason,
     server::{GroupError, GroupOverview, ServerError},
@@ -21,8 +21,9 @@ use super::{
     history::check_rules,
     ledger::Contents,
     shared::{Context, group_name},
+    workload::{self, leadership},
 };
-use crate::{os, trace::What, violation::ensure};
+use crate::{counts::Count, os, trace::What, violation::ensure};
 
 /// The interval at which the program publishes its status, and looks for groups to start.
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
@@ -51,6 +52,8 @@ pub(super) struct Output {
     pub(super) status: Option<Arc<Status>>,
     /// The latest states of the replicas on this server, the newest first.
     pub(super) samples: BTreeMap<usize, VecDeque<Sample>>,
+    /// The leadership guards that are held, by their groups.
+    pub(super) guards: BTreeMap<usize, (NodeId, FencingToken)>,
     pub(super) exit: Option<Exit>,
     /// The main thread sets this to make the program stop its server.
     pub(super) should_stop: bool,
@@ -117,15 +120,29 @@ impl Program {
         self.groups.lock().clone()
     }
 
+    /// Keeps the handle of a group, and lets the user's workload wait for its leadership.
+    fn add_group(&self, context: &Context, group: usize, started: StartedGroup, output: &Arc<Mutex<Output>>) {
+        let (context, handle, output) = (context.clone(), Arc::clone(&started.1), Arc::clone(output));
+        let earlier = self.groups.lock().insert(group, started);
+        let keeps_guard = group == 0 || context.plan.groups[group - 1].keeps_guard;
+        if earlier.is_none()
+            && keeps_guard
+            && workload::exists()
+            && let Some(node) = self.server.main_group().status().map(|status| status.core.id)
+        {
+            os::spawn("leader", move || leadership::run(&context, group, node, &*handle, &output));
+        }
+    }
+
     /// Starts each group that the operators want, and starts it again if it was created again.
-    fn start_groups(&self, context: &Context) -> Result<(), GroupError> {
+    fn start_groups(&self, context: &Context, output: &Arc<Mutex<Output>>) -> Result<(), GroupError> {
         for group in 1..=context.plan.groups.len() {
             let started = self.group(group).map(|(incarnation, _)| incarnation);
             let (incarnation, placement, removed) = match &context.lock().groups[group] {
                 state if !state.is_wanted || started == Some(state.incarnation) => continue,
                 state => (state.incarnation, state.placement.clone(), state.removed.clone()),
             };
-            match self.server.start_group(&group_name(group).unwrap_or_default(), &placement) {
+            match self.server.start_group(group, &placement) {
                 Ok(handle) => {
                     let is_new = ensure(
                         handle.id().is_none_or(|id| !removed.contains(&id)),
@@ -138,7 +155,7 @@ impl Program {
                         },
                     );
                     context.report(group, is_new);
-                    let _earlier = self.groups.lock().insert(group, (incarnation, handle));
+                    self.add_group(context, group, (incarnation, handle), output);
                 }
                 Err(GroupError::Undecided(_) | GroupError::Placement { .. } | GroupError::Removed(_)) => {}
                 Err(error) => return Err(error),
@@ -189,7 +206,7 @@ impl Program {
 
     /// Publishes the server's status until it stops, and returns the reason.
     fn watch(&self, context: &Context, output: &Mutex<Output>) -> StopReason {
-        let (main, mut role) = (self.server.main_group(), None);
+        let (main, mut role, mut committed) = (self.server.main_group(), None, None);
         while let Some(status) = main.status() {
             if let Some(reason) = status.stopped {
                 return reason;
@@ -206,6 +223,10 @@ impl Program {
             let now = (core.hard_state.term, core.role, core.leader);
             if role.replace(now) != Some(now) {
                 context.record(Some(core.id), What::Role { term: now.0, role: now.1, leader: now.2 });
+                context.lock().counts.add(Count::Leaders, u64::from(core.leader == Some(core.id)));
+            }
+            if committed.replace(core.hard_state.commit) != Some(core.hard_state.commit) {
+                context.record(Some(core.id), What::Committed(core.hard_state.commit));
             }
             let is_changing = members.voters.is_joint() || !members.learners.is_empty();
             let status = Status {
@@ -241,7 +262,7 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
         };
     let program = Arc::new(Program { server, groups: Mutex::default(), replicas: Mutex::default() });
     output.lock().program = Arc::downgrade(&program);
-    let repeat = |name: &str, interval, step: fn(&Program, &Context, &Mutex<Output>)| {
+    let repeat = |name: &str, interval, step: fn(&Program, &Context, &Arc<Mutex<Output>>)| {
         let (program, context, output) = (Arc::clone(&program), context.clone(), Arc::clone(output));
         os::spawn(name, move || {
             loop {
@@ -258,12 +279,12 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
         }
         let incarnation = context.lock().groups[0].incarnation;
         let main = (incarnation, program.server.main_group());
-        let _earlier = program.groups.lock().insert(0, main);
-        if let Err(error) = program.start_groups(context) {
+        program.add_group(context, 0, main, output);
+        if let Err(error) = program.start_groups(context, output) {
             output.lock().exit.get_or_insert(Exit::GroupNotStarted(error));
         }
     });
-    repeat("samples", SAMPLE_INTERVAL, Program::sample);
+    repeat("samples", SAMPLE_INTERVAL, |program, context, output| program.sample(context, output));
     clients::spawn_local(context, host, &program);
     let reason = program.watch(context, output);
     output.lock().exit = Some(Exit::Stopped(reason));

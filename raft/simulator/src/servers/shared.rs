@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     panic::AssertUnwindSafe,
     sync::Arc,
     time::Duration,
@@ -49,8 +50,8 @@ pub(super) struct Shared {
     pub(super) settled_since: Option<Duration>,
     /// Whether clients send nothing except for probes.
     pub(super) is_idle: bool,
-    /// The number of steps of the user's workloads that are in progress.
-    pub(super) workload_steps: usize,
+    /// How long the user's state takes for each command, by the address of its machine.
+    pub(super) apply_times: BTreeMap<IpAddr, Duration>,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,

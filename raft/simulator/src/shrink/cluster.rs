@@ -10,6 +10,10 @@ impl Search<'_> {
     pub(super) fn end_with_the_violation(&mut self) {
         let end = self.violation.at + Duration::from_millis(1);
         self.keeps(|plan| end_fault_phase(plan, end.min(plan.fault_phase)));
+        // On whole servers, the fault phase begins only after the bootstrap, so it may still be much too long.
+        let half =
+            |plan: &mut Plan| end_fault_phase(plan, Duration::from_secs(plan.fault_phase.as_secs() / 2));
+        while self.keeps(half) {}
     }
 
     /// Tries a shorter fault phase, fewer clients, fewer requests, and fewer nodes.

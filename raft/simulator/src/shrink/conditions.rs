@@ -19,6 +19,7 @@ impl Search<'_> {
                 self.keeps(|plan| plan.clock_rates[node] = 0);
             }
         }
+        self.keeps(|plan| defaults().into_iter().for_each(|(name, value)| set(&mut plan.nodes, name, value)));
         for (name, value) in defaults() {
             self.keeps(|plan| set(&mut plan.nodes, name, value));
         }

@@ -1,54 +1,63 @@
 //! Wraps workloads of all types in a single type, so that the simulator is not compiled again for each of them.
 
-use std::{any::Any, cell::Cell, io::Read, time::Duration};
+use std::{any::Any, time::Duration};
 
 use bytes::Bytes;
 use quorate::{
-    LogIndex, NodeId, Replicated, RestoreError, SnapshotWriter, StateError, StateMachine,
-    sessions::{SessionCommand, SessionResponse, Sessions},
-    typed,
+    NodeId, Replicated,
+    typed::{self, CallError},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    Done, Step, TypedWorkload,
-    calls::{Caller, Ended, Sent},
-};
-use crate::{
-    Call, Leadership, Payload, Random, Report, Request, Workload,
-    plan::Plan,
-    servers,
-    simulation::{self, fail},
-};
+use super::{Done, Step, TypedWorkload};
+use crate::{AnyWorkload, Leadership, Random, Report, plan::Plan, servers, simulation::fail};
 
-/// Converts a [`TypedWorkload`] into a [`Workload`].
+/// The maximum number of characters of a command or a reply in a trace.
+const TEXT_MAX: usize = 200;
+
+/// Prepares a [`TypedWorkload`] for a simulation.
 pub fn typed<W: TypedWorkload>(workload: W) -> Typed {
-    Typed { users: Box::new(Users(workload)), callers: Vec::new(), further_groups: Cell::new(0) }
+    Typed(Box::new(Erased(workload)))
 }
 
 /// A [`TypedWorkload`] that can be simulated. [`typed()`] creates it.
-pub struct Typed {
-    users: Box<dyn AnyUsers>,
-    callers: Vec<Caller>,
-    /// The number of further groups for which it has created a workload.
-    further_groups: Cell<usize>,
+pub struct Typed(Box<dyn AnyTypedWorkload>);
+
+impl AnyWorkload for Typed {
+    fn execute(self, plan: Plan, keeps_records: bool) -> Report {
+        let named = (1..=plan.groups.len()).map_while(|group| Some(self.0.for_another_group(group)?.0));
+        let mut workloads: Vec<_> = named.collect();
+        workloads.insert(0, self.0);
+        servers::run(plan, workloads, keeps_records)
+    }
 }
 
-/// A state of any type, with encoded commands and replies.
-pub struct AnyMachine(Box<dyn AnyState>);
+/// A step that has ended, with the encoded command and reply.
+pub(crate) struct Ended {
+    pub(crate) client: usize,
+    pub(crate) began: Duration,
+    pub(crate) ended: Duration,
+    pub(crate) command: Bytes,
+    pub(crate) result: Result<Bytes, CallError>,
+}
 
+/// A [`Replicated`] state of any type, with encoded commands and replies.
 pub(crate) trait AnyState: Send {
     fn boxed_clone(&self) -> Box<dyn AnyState>;
     fn apply(&mut self, command: &Bytes) -> Bytes;
     fn query(&self, command: &Bytes) -> Option<Bytes>;
     fn advance_time(&mut self, passed: Duration);
     fn next_deadline(&self) -> Option<Duration>;
-    fn snapshot(&self) -> SnapshotWriter;
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
+    fn begin_version(&mut self, version: u32);
+    fn encode(&self) -> Bytes;
+    fn restore(&mut self, snapshot: &Bytes);
     fn as_any(&self) -> &dyn Any;
 }
 
-pub(crate) trait AnyUsers {
+/// A [`TypedWorkload`] of any type.
+pub(crate) trait AnyTypedWorkload {
+    fn version(&self) -> u32;
+    fn introduced_in(&self, command: &Bytes) -> u32;
     fn state(&self) -> Box<dyn AnyState>;
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes>;
     fn on_done(&mut self, ended: Ended);
@@ -56,11 +65,9 @@ pub(crate) trait AnyUsers {
     fn check(&self, state: &dyn Any) -> Result<(), String>;
     fn check_end(&mut self, state: &dyn Any) -> Result<(), String>;
     fn for_another_group(&self, number: usize) -> Option<Typed>;
-    fn command_text(&self, command: &Bytes) -> Option<String>;
-    fn reply_text(&self, reply: &Bytes) -> Option<String>;
+    fn command_text(&self, command: &Bytes) -> String;
+    fn reply_text(&self, reply: &Bytes) -> String;
 }
-
-struct Users<W>(W);
 
 struct State<R>(R);
 
@@ -85,16 +92,16 @@ impl<R: Replicated> AnyState for State<R> {
         self.0.next_deadline()
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
-        let state = encoded(&self.0);
-        Box::new(move |output| output.write_all(&state))
+    fn begin_version(&mut self, version: u32) {
+        self.0.begin_version(version);
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        let mut bytes = Vec::new();
-        snapshot.read_to_end(&mut bytes)?;
-        self.0 = typed::decode(&bytes).map_err(RestoreError::new)?;
-        Ok(())
+    fn encode(&self) -> Bytes {
+        encoded(&self.0)
+    }
+
+    fn restore(&mut self, snapshot: &Bytes) {
+        self.0 = decoded(snapshot);
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -102,7 +109,17 @@ impl<R: Replicated> AnyState for State<R> {
     }
 }
 
-impl<W: TypedWorkload> AnyUsers for Users<W> {
+struct Erased<W>(W);
+
+impl<W: TypedWorkload> AnyTypedWorkload for Erased<W> {
+    fn version(&self) -> u32 {
+        W::State::VERSION
+    }
+
+    fn introduced_in(&self, command: &Bytes) -> u32 {
+        W::State::introduced_in(&decoded(command))
+    }
+
     fn state(&self) -> Box<dyn AnyState> {
         Box::new(State(self.0.state()))
     }
@@ -137,19 +154,20 @@ impl<W: TypedWorkload> AnyUsers for Users<W> {
         self.0.for_another_group(number)
     }
 
-    fn command_text(&self, command: &Bytes) -> Option<String> {
+    fn command_text(&self, command: &Bytes) -> String {
         text::<<W::State as Replicated>::Command>(command)
     }
 
-    fn reply_text(&self, reply: &Bytes) -> Option<String> {
+    fn reply_text(&self, reply: &Bytes) -> String {
         text::<<W::State as Replicated>::Reply>(reply)
     }
 }
 
-/// Returns the value as JSON, because replicated types do not have to implement `Debug`. `None` if JSON cannot express
-/// it.
-fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Option<String> {
-    serde_json::to_string(&typed::decode::<T>(bytes).ok()?).ok()
+/// Returns the value as JSON, because replicated types do not have to implement `Debug`. If JSON cannot express it,
+/// returns its length.
+fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
+    let json = typed::decode::<T>(bytes).ok().and_then(|value| serde_json::to_string(&value).ok());
+    json.map_or_else(|| format!("{} bytes", bytes.len()), |json| json.chars().take(TEXT_MAX).collect())
 }
 
 fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
@@ -163,123 +181,4 @@ fn decoded<T: DeserializeOwned>(bytes: &Bytes) -> T {
     decoded.unwrap_or_else(|error| {
         fail(&format!("a command, a reply or the state does not come back from its bytes: {error}"))
     })
-}
-
-impl StateMachine for AnyMachine {
-    type Response = Bytes;
-    /// An encoded read-only command.
-    type Query = Bytes;
-    /// `None` if the command would change the state.
-    type Answer = Option<Bytes>;
-
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Bytes {
-        self.0.apply(command)
-    }
-
-    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.0.advance_time(passed);
-        Ok(())
-    }
-
-    fn next_deadline(&self) -> Option<Duration> {
-        self.0.next_deadline()
-    }
-
-    fn query(&self, command: Bytes) -> Option<Bytes> {
-        self.0.query(&command)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        self.0.snapshot()
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        self.0.restore(snapshot)
-    }
-}
-
-impl Typed {
-    fn caller(&mut self, client: usize) -> &mut Caller {
-        while self.callers.len() <= client {
-            self.callers.push(Caller::new(self.callers.len()));
-        }
-        &mut self.callers[client]
-    }
-}
-
-impl Workload for Typed {
-    type Machine = Sessions<AnyMachine>;
-
-    fn machine(&self) -> Sessions<AnyMachine> {
-        Sessions::new(AnyMachine(self.users.state()))
-    }
-
-    fn for_another_group(&self) -> Option<Self> {
-        self.further_groups.update(|number| number + 1);
-        self.users.for_another_group(self.further_groups.get())
-    }
-
-    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Request<Self::Machine> {
-        if self.caller(client).is_free() {
-            let step = self.users.next(client, now, random);
-            self.caller(client).begin(step, now, random);
-        }
-        match self.caller(client).say() {
-            Some(Sent::Command(command)) => Request::Command(command),
-            Some(Sent::Query(command, consistency)) => Request::Query(command, consistency),
-            None => Request::Pause,
-        }
-    }
-
-    fn on_command(&mut self, call: Call<SessionResponse<Bytes>>) {
-        if let Some(ended) = self.caller(call.client).hear(call) {
-            self.users.on_done(ended);
-        }
-    }
-
-    fn on_query(&mut self, call: Call<Option<Bytes>>) {
-        if let Some(ended) = self.caller(call.client).hear_answer(call) {
-            self.users.on_done(ended);
-        }
-    }
-
-    fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
-        self.users.on_leadership(node, now, leadership, random);
-    }
-
-    fn check(&self, machine: &Self::Machine) -> Result<(), String> {
-        self.users.check(machine.state_machine().0.as_any())
-    }
-
-    fn check_end(&mut self, machine: &Self::Machine) -> Result<(), String> {
-        self.users.check_end(machine.state_machine().0.as_any())
-    }
-
-    fn describe(&self, said: Payload<'_, Self::Machine>) -> Option<String> {
-        match said {
-            Payload::Command(command) => {
-                if let SessionCommand::Once { command, .. } = SessionCommand::decode(command).ok()? {
-                    self.users.command_text(&command)
-                } else {
-                    Some("nothing, so that time passes".to_owned())
-                }
-            }
-            Payload::Response(SessionResponse::Applied(reply)) => self.users.reply_text(reply),
-            Payload::Query(command) => self.users.command_text(command),
-            Payload::Answer(Some(reply)) => self.users.reply_text(reply),
-            Payload::Response(_) | Payload::Answer(None) => None,
-        }
-    }
-
-    /// Passes the workload to whole servers, and otherwise repeats the default implementation. Without that, each crate that simulates a replicated type would compile the
-    /// simulator again, and without the optimizations of this crate.
-    fn execute(self, plan: Plan, keeps_records: bool) -> Report {
-        if !plan.servers {
-            return simulation::execute(plan, self, keeps_records);
-        }
-        let others = (1..=plan.groups.len()).map(|group| Some(self.users.for_another_group(group)?.users));
-        let mut workloads: Vec<_> = others.collect();
-        workloads.insert(0, Some(self.users));
-        servers::run(plan, workloads, keeps_records)
-    }
 }

@@ -41,23 +41,20 @@
 //!     }
 //! }
 //!
-//! let checked = Simulation::check(1..=5, |simulation| simulation.nodes(3), || typed(Counting));
+//! let checked = Simulation::check(1..=2, |simulation| simulation.nodes(3), || typed(Counting));
 //! println!("{checked}");
 //! ```
 //!
-//! Clients behave like [`Group::call`](quorate::Group::call): they repeat a command until it is answered, and it
-//! takes effect only once. Some clients give up earlier. Their commands may still take effect later, as in production.
-//!
-//! With one of the profiles in [`Profile::SERVERS`](crate::plan::Profile::SERVERS), the state runs on real
-//! [`Server`](quorate::Server)s instead, and each client is a real `Client`. That takes about ten times as long, and
-//! [`on_leadership`](TypedWorkload::on_leadership) is not called.
+//! The state runs on real [`Server`](quorate::Server)s, with every profile, and each client is a real
+//! [`Client`](quorate::Client). It repeats a command until it is answered or its timeout has passed, and the command
+//! takes effect only once. Some timeouts are very short. Such commands may still take effect later, as in production.
 //!
 //! Traces show commands and replies as JSON, because replicated types do not have to implement `Debug`.
 //!
-//! The simulation does not cover states in a database ([`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine)), or
-//! programs with different [versions](Replicated::VERSION) of the state. It never calls `begin_version`.
+//! If the state has a [version](Replicated::VERSION) above 1, the cluster begins that version soon after its start, or
+//! when the plan has upgraded all servers. All servers run the same code of yours, so the simulation does not cover
+//! earlier programs. Neither does it cover states in a database ([`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine)).
 
-mod calls;
 mod erased;
 #[cfg(test)]
 mod tests;
@@ -67,8 +64,7 @@ use std::time::Duration;
 use quorate::{NodeId, Replicated, runtime::Consistency, typed::CallError};
 
 use super::{random::Random, workload::Leadership};
-pub(crate) use calls::Ended;
-pub(crate) use erased::{AnyState, AnyUsers};
+pub(crate) use erased::{AnyState, AnyTypedWorkload, Ended};
 pub use erased::{Typed, typed};
 
 /// Describes what clients do with a [`Replicated`] type, and what must always be true: see [the module](self).

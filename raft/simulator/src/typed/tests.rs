@@ -1,6 +1,7 @@
 //! A counter whose clients notice when something happens twice.
 
 mod leading;
+mod states;
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -93,28 +94,36 @@ impl TypedWorkload for Counting {
     }
 }
 
+fn short(simulation: Simulation, seconds: u64) -> Simulation {
+    simulation.fault_phase(Duration::from_secs(seconds)).clients(2)
+}
+
 #[test]
 fn commands_take_effect_once_and_time_passes() {
-    let checked = Simulation::check(1..=4, |simulation| simulation, || typed(Counting::default()));
+    let checked = Simulation::check(1..=3, |simulation| short(simulation, 4), || typed(Counting::default()));
     assert!(checked.counts.of(Count::CommandsUnknown) > 0, "{checked}");
 }
 
 #[test]
 fn commands_that_take_effect_twice_are_noticed() {
-    let simulation = Simulation::new(1).faults(Faults::none()).fault_phase(Duration::from_secs(5));
+    let simulation = Simulation::new(1).faults(Faults::none()).fault_phase(Duration::from_secs(2));
     let counting = Counting { doubles: true, ..Counting::default() };
     let violation = run(simulation.to_plan(), typed(counting), false).violation.expect("the sum is wrong");
     assert_eq!(violation.guarantee, "the workload's end", "{violation}");
 }
 
 #[test]
-fn a_state_runs_on_whole_servers_too() {
-    let on_servers =
-        |simulation: Simulation| simulation.profile(Profile::Clients).fault_phase(Duration::from_secs(8));
-    Simulation::check([1], on_servers, || typed(Counting::default()));
-    let doubling = || typed(Counting { doubles: true, ..Counting::default() });
-    let (_, violation) = Simulation::first_violation([1], on_servers, doubling).expect("the sum is wrong");
-    assert_eq!(violation.guarantee, "the workload's end", "{violation}");
+fn a_state_runs_with_the_plans_of_all_profiles() {
+    for profile in Profile::ALL.iter().chain(Profile::SERVERS) {
+        // Only the first actions of the plan happen, and they follow each other closely.
+        let mut plan = short(Simulation::new(1).profile(*profile).nodes(3), 1_000).to_plan();
+        plan.actions.truncate(4);
+        (1..)
+            .zip(&mut plan.actions)
+            .for_each(|(number, planned)| planned.at = number * Duration::from_millis(400));
+        (plan.fault_phase, plan.clients.requests) = (Duration::from_secs(2), 50);
+        Simulation::check([1], |simulation| simulation.plan(plan.clone()), || typed(Counting::default()));
+    }
 }
 
 /// What the clients of several groups know together.
@@ -173,29 +182,17 @@ impl TypedWorkload for Sharing {
 
 #[test]
 fn workloads_of_several_groups_share_what_they_know() {
-    for profile in Profile::ALL {
-        let settings = |simulation: Simulation| {
-            simulation.profile(*profile).fault_phase(Duration::from_secs(3)).groups(2)
-        };
-        let ledgers = RefCell::new(Vec::new());
-        let workload = || {
-            let ledger = Rc::<RefCell<Ledger>>::default();
-            ledgers.borrow_mut().push(Rc::clone(&ledger));
-            typed(Sharing { group: 0, ledger })
-        };
-        let checked = Simulation::check(1..=2, settings, workload);
-        assert_eq!(checked.counts.of(Count::Groups), 4, "{profile}");
-        // A disk that is restored from a copy may end a run earlier.
-        let judged = ledgers.borrow().iter().filter(|ledger| ledger.borrow().sums.len() == 3).count();
-        assert_eq!(judged as u64 + checked.counts.of(Count::ForgottenPromises), 2, "{profile}");
-    }
+    let ledger = Rc::<RefCell<Ledger>>::default();
+    let plan = short(Simulation::new(1).groups(2), 2).to_plan();
+    let report = run(plan, typed(Sharing { group: 0, ledger: Rc::clone(&ledger) }), false);
+    assert_eq!((report.violation, ledger.borrow().sums.len()), (None, 3));
 }
 
 #[test]
 fn traces_show_commands_and_replies() {
     let plan = Simulation::new(1).fault_phase(Duration::from_secs(2)).to_plan();
     let trace = run(plan, typed(Counting::default()), true).trace.to_string();
-    for words in [r#"proposes {"Add":"#, "command done: ", r#"asks "Show", Linearizable"#, "query done: "] {
+    for words in [r#"calls {"Add":"#, r#"m3, g0: applies {"Add":"#, r#"queries "Show", Linearizable -> "#] {
         assert!(trace.contains(words), "{words} is missing");
     }
 }

@@ -1,8 +1,9 @@
-//! A node's clock, which has its own rate.
+//! A machine's clock, which has its own rate.
 
 use std::time::Duration;
 
-/// The monotonic clock of a node. It may run too fast or too slowly, jump, and stop.
+/// The monotonic clock of a machine. It may run too fast or too slowly, jump, and stop.
+#[derive(Clone)]
 pub(crate) struct Clock {
     /// The difference from the true rate, in millionths. With -1,000,000, the clock is stopped.
     rate: i32,
@@ -20,6 +21,9 @@ impl Clock {
 
     /// Returns the time that the clock shows at a true time. It never goes back.
     pub(crate) fn shows(&self, now: Duration) -> Duration {
+        if self.rate == 0 {
+            return self.shown.saturating_add(now.saturating_sub(self.since));
+        }
         let passed =
             i128::try_from((now.saturating_sub(self.since)).as_nanos()).unwrap_or(i128::MAX / MILLION);
         let counted = passed * (MILLION + i128::from(self.rate)).max(0) / MILLION;

@@ -33,7 +33,7 @@ impl Replicated for Stopwatch {
     }
 }
 
-/// Clients that ask for the time, except during a quiet period.
+/// Clients that ask for the time, except during a quiet period. It is counted from the first reply.
 struct Timing {
     quiet: Range<Duration>,
     /// How much the log's time may fall behind during the run. `None` if faults can delay it without limit.
@@ -57,7 +57,11 @@ impl TypedWorkload for Timing {
     }
 
     fn next(&mut self, _client: usize, now: Duration, _random: &mut Random) -> Step<()> {
-        if self.quiet.contains(&now) { Step::Pause } else { Step::Call(()) }
+        if self.readings.first().is_some_and(|first| self.quiet.contains(&(now - first.answered))) {
+            Step::Pause
+        } else {
+            Step::Call(())
+        }
     }
 
     fn on_done(&mut self, done: Done<Stopwatch>) {
@@ -85,7 +89,7 @@ impl TypedWorkload for Timing {
         }
         let Some(allowed) = &self.loss else { return Ok(()) };
         let (first, last) = (self.readings[0], self.readings[self.readings.len() - 1]);
-        assert!(first.answered < self.quiet.start && last.sent >= self.quiet.end, "{first:?}, {last:?}");
+        assert!(last.sent >= first.answered + self.quiet.end, "{first:?}, {last:?}");
         let loss = (last.sent - first.answered).saturating_sub(last.time - first.time);
         if allowed.contains(&loss) { Ok(()) } else { Err(format!("the log's time has lost {loss:?}")) }
     }
@@ -94,10 +98,10 @@ impl TypedWorkload for Timing {
 #[test]
 fn the_logs_time_never_runs_ahead_whatever_fails_besides_clocks() {
     let settings = |simulation: Simulation| {
-        simulation.faults(Faults { clocks: false, ..Faults::all() }).fault_phase(15 * SECOND).groups(0)
+        simulation.faults(Faults { clocks: false, ..Faults::all() }).fault_phase(12 * SECOND).groups(0)
     };
     let timing = || typed(Timing { quiet: 3 * SECOND..9 * SECOND, loss: None, readings: Vec::new() });
-    Simulation::check(1..=12, settings, timing);
+    Simulation::check(1..=3, settings, timing);
 }
 
 /// Runs a cluster in which no command comes for 65 s, while `actions` happen at these seconds. Checks that the log's

@@ -19,10 +19,11 @@ use super::{
 use crate::{
     counts::Count,
     nodes::{NodeCluster, Order, Process},
-    plan::{Direction, PowerLoss, Target},
+    plan::{Action, Direction, PowerLoss, Target},
     random::Random,
     trace::What,
     workload::Workload,
+    world::Injector,
 };
 use quorate::{
     ChangeError, ConfChange, ConfChangeError, Membership, NodeId, Term, TransferError,
@@ -284,7 +285,10 @@ impl<W: Workload> NodeCluster<W> {
         {
             self.disturb();
             // The leader is running, so it can be isolated.
-            let _done = self.isolate(number, Target::Node(leader), Direction::Inbound, lasts);
+            let _done = Injector(self).begin(
+                number,
+                &Action::Isolate { target: Target::Node(leader), direction: Direction::Inbound, lasts },
+            );
         }
     }
 

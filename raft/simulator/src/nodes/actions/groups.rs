@@ -11,6 +11,7 @@ use crate::{
     trace::What,
     violation::BrokenGuarantee,
     workload::Workload,
+    world::Cluster as _,
 };
 use quorate::{StorageError, storage::OpenError};
 
@@ -59,7 +60,7 @@ impl<W: Workload> NodeCluster<W> {
         if node.is_absent || node.is_deleted || !is_over {
             return Ok(());
         }
-        if self.machines[at].pauses > 0 || !self.is_up(at) {
+        if self.machines[at].is_paused || !self.is_up(at) {
             self.plan_deletion(at, RETRY_INTERVAL);
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Finds the nodes that are expected to make progress.
 
-use super::Fault;
+use crate::world::Fault;
 use crate::{
     checker::Reachability,
     nodes::{NodeCluster, Process},
@@ -80,14 +80,11 @@ impl<W: Workload> NodeCluster<W> {
     /// Returns whether no fault affects this node, and it does not disturb the others.
     fn is_healthy(&self, at: usize) -> bool {
         let node = &self.group.nodes[at];
-        let lacks = |fault: &Fault| matches!(fault, Fault::FullDisk(other) | Fault::NoDescriptors(other) if *other == at);
-        let lacks_something = self.actions.faults.values().any(lacks);
         let is_upgrading = self.actions.upgrades.values().any(|upgrade| upgrade.at == at);
         let was_removed = self.is_voter(at) && !self.group.checker.is_member(node.id);
-        let machine = &self.machines[at];
-        let is_slow =
-            machine.stalls > 0 || !machine.slowness.is_empty() || !machine.machine_slowness.is_empty();
-        !is_slow && !lacks_something && !is_upgrading && !was_removed
+        let is_slow = self.faults.contains(&Fault::StallDisk(at))
+            || self.faults.sync_time(at).or(self.faults.apply_time(at)).is_some();
+        !is_slow && !self.faults.lacks_resources(at) && !is_upgrading && !was_removed
     }
 
     /// Returns whether a leader with the slowest clock sends heartbeats often enough for a follower with the fastest

@@ -1,8 +1,6 @@
 //! Messages from nodes that are not members, and messages that arrive much too late.
 
-use std::time::Duration;
-
-use super::{Done, Fault};
+use super::Done;
 use crate::{
     counts::Count,
     nodes::{NodeCluster, Process},
@@ -37,20 +35,6 @@ impl<W: Workload> NodeCluster<W> {
         let envelope = Envelope { from, to: node.id, term, message: message(claim, term) };
         self.counts.count(Count::FaultStrayMessage);
         self.send_stray_message(&envelope);
-        Ok(())
-    }
-
-    pub(super) fn hold_back(
-        &mut self,
-        number: usize,
-        target: Target,
-        lasts: Duration,
-        late: Duration,
-    ) -> Done {
-        let id = self.group.nodes[self.find(number, target)?].id;
-        self.network.hold_back(number, id, late);
-        self.counts.count(Count::FaultHoldBack);
-        self.begin_fault(number, Fault::HoldBack, lasts);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Chooses the node that an action affects, at the moment when the action begins.
 
-use crate::{nodes::NodeCluster, plan::Target, workload::Workload};
+use crate::{nodes::NodeCluster, plan::Target, workload::Workload, world::Cluster as _};
 use quorate::Membership;
 
 const NO_SUCH_NODE: &str = "there is no such node";

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::{Done, END};
 use crate::{
     counts::Count,
     nodes::NodeCluster,
     plan::{PowerLoss, Target},
     workload::Workload,
+    world::{Cluster as _, Done, END},
 };
 
 use quorate::internals::Control;

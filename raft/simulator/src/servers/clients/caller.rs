@@ -2,10 +2,10 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::{Consistency, typed::CallError};
 
+use super::workload::describe;
 use crate::{
     counts::Count,
     os,
@@ -104,20 +104,6 @@ impl Caller {
         }
     }
 
-    /// Sends a command of the user's workload, or a query with this consistency. Returns the encoded reply.
-    pub(super) fn send_for_user(
-        &self,
-        command: Bytes,
-        consistency: Option<Consistency>,
-    ) -> Result<Bytes, CallError> {
-        let number = self.next_number();
-        let view = self.send(match consistency {
-            Some(consistency) => Request::Query(consistency, Command::GetUser(self.group, command)),
-            None => Request::Call(Command::User(number, self.group, command)),
-        })?;
-        view.user_reply.ok_or(CallError::TimedOut)
-    }
-
     pub(in crate::servers) fn append(&self) -> Result<View, CallError> {
         self.execute(Step::Call)
     }
@@ -198,11 +184,11 @@ impl Caller {
             seen,
             latest: self.context.lock().groups[self.group].history.latest,
         };
-        self.trace(|| format!("{request:?}"));
+        self.trace(|| describe(self.group, &request, None));
         let result = self.handle.send(request.clone(), self.timeout);
         self.trace(|| match &result {
-            Ok(view) => format!("{request:?} -> position {}", view.position),
-            Err(error) => format!("{request:?} -> {error}"),
+            Ok(view) => describe(self.group, &request, Some(view)),
+            Err(error) => format!("{} -> {error}", describe(self.group, &request, None)),
         });
         let checked = match &result {
             Ok(view) => self.on_reply(&request, &before, view),
@@ -276,7 +262,7 @@ impl Caller {
             })
         };
         match request {
-            Request::Query(Consistency::Local, _) => return history.on_view(view),
+            Request::Query(Consistency::Local | Consistency::AtLeast(_), _) => return history.on_view(view),
             Request::Query(Consistency::Sequential, _) => {
                 at_least(before.seen).and_then(|()| history.on_view(view))?;
             }
@@ -287,7 +273,9 @@ impl Caller {
             Request::Call(command) => {
                 history.on_linearizable(view, before.latest + 1)?;
                 history.on_acknowledged(command.number().unwrap_or_default(), view)?;
-                history.on_reading(Reading { time: view.time, sent: before.time, answered: now })?;
+                if self.context.plan.has_true_clocks() {
+                    history.on_reading(Reading { time: view.time, sent: before.time, answered: now })?;
+                }
             }
             Request::CallOnce(number) => {
                 // The reply may be that of an earlier call with the same key.

@@ -3,6 +3,7 @@
 mod caller;
 mod errors;
 mod one_shot;
+mod workload;
 
 use std::{
     any::Any,
@@ -22,13 +23,11 @@ use super::{
     ledger::{Command, View},
     program::Program,
     shared::{ClientId, Context, Probe, ProbeKind, group_name},
-    workload,
 };
 use crate::{
     os::{self, Machine},
     plan::{ClientBehavior, ClientProgram, ClientRoute, Plan},
     random::Random,
-    typed,
 };
 
 /// The steps of a probe. All other steps are drawn from these too.
@@ -55,7 +54,7 @@ const BURST: usize = 1_100;
 
 /// Returns the programs of all clients of a plan, with their numbers.
 pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgram)> {
-    (0..plan.clients.count)
+    (0..plan.clients.count + plan.groups.iter().map(|group| group.clients).sum::<usize>())
         .map(|number| (number, plan.client_programs.get(number).copied().unwrap_or_default()))
 }
 
@@ -81,18 +80,6 @@ pub(super) fn spawn_local(context: &Context, host: usize, server: &Arc<Program>)
     }
 }
 
-/// Starts the clients of the user's workloads, on a machine that never fails.
-pub(super) fn spawn_for_workloads(context: &Context, machine: &Machine) {
-    let count = context.plan.clients.count;
-    for group in workload::groups(context) {
-        for client in 0..count {
-            let id = ClientId { number: (group + 1) * count + client, host: None };
-            let program = Client::new(context, id, ClientProgram::default(), None);
-            machine.start_process("workload").spawn("client", move || program.run_workload(group, client));
-        }
-    }
-}
-
 /// Reads with the handle that a client has used last.
 fn check_health(context: &Context, latest: &Mutex<Option<Caller>>) {
     loop {
@@ -115,6 +102,8 @@ struct Client {
     context: Context,
     id: ClientId,
     program: ClientProgram,
+    /// For a client of the user's workload: its group, and its number there.
+    place: Option<(usize, usize)>,
     random: Random,
     /// The server in whose process a local client runs.
     server: Option<Arc<Program>>,
@@ -143,6 +132,7 @@ impl Client {
             context: context.clone(),
             id,
             program,
+            place: workload::place(&context.plan, id.number),
             random,
             server,
             connection: None,
@@ -173,7 +163,7 @@ impl Client {
                 }
                 None if !is_idle && self.context.now() >= next_step => {
                     self.take_step();
-                    next_step = self.context.now() + self.draw_pause();
+                    next_step = self.context.now() + self.draw_pause().max(Duration::from_micros(1));
                 }
                 _ => {
                     let rest = next_step.saturating_sub(self.context.now());
@@ -183,39 +173,13 @@ impl Client {
         }
     }
 
-    /// Does what the user's workload says for the client with this number.
-    fn run_workload(mut self, group: usize, client: usize) {
-        loop {
-            os::sleep(self.draw_pause());
-            let is_idle = {
-                let shared = self.context.lock();
-                shared.is_idle
-                    || shared.cluster.is_none()
-                    || shared.requests >= self.context.plan.clients.requests
-            };
-            let Some(mut caller) = self.caller(group).filter(|_| !is_idle) else { continue };
-            let began = self.context.now();
-            let (command, consistency) =
-                match workload::with(group, |workload| workload.next(client, began, &mut self.random)) {
-                    Some(typed::Step::Call(command)) => (command, None),
-                    Some(typed::Step::Query(command, consistency)) => (command, Some(consistency)),
-                    Some(typed::Step::Pause) | None => continue,
-                };
-            if self.random.per_mille(100) {
-                caller.timeout = Duration::from_millis(1 << self.random.below(9));
-            }
-            self.context.lock().workload_steps += 1;
-            let result = caller.send_for_user(command.clone(), consistency);
-            self.context.lock().workload_steps -= 1;
-            let ended = typed::Ended { client, began, ended: self.context.now(), command, result };
-            workload::with(group, |workload| workload.on_done(ended));
-        }
-    }
-
     fn draw_pause(&mut self) -> Duration {
         let pause = self.context.plan.clients.pause;
         match self.program.behavior {
             ClientBehavior::Idle => self.random.duration(Duration::from_secs(3), Duration::from_secs(40)),
+            _ if self.place.is_some() && self.random.per_mille(800) => {
+                self.random.duration(Duration::ZERO, pause / 10)
+            }
             _ if self.server.is_some() => self.random.duration(Duration::ZERO, 3 * pause),
             _ => self.random.duration(Duration::ZERO, pause),
         }
@@ -230,6 +194,9 @@ impl Client {
     }
 
     fn take_step(&mut self) {
+        if let Some((group, client)) = self.place {
+            return self.take_workload_step(group, client);
+        }
         if self.program.behavior == ClientBehavior::Brief {
             self.disconnect();
         }
@@ -281,7 +248,8 @@ impl Client {
             ProbeKind::Lease => vec![("a lease".to_owned(), Box::new(Caller::check_lease))],
             ProbeKind::Notification => vec![("a watch".to_owned(), Box::new(Caller::check_notification))],
         };
-        for group in &probe.groups {
+        let own = self.place.map(|(group, _)| group);
+        for group in probe.groups.iter().filter(|group| own.is_none_or(|own| own == **group)) {
             for (name, check) in &checks {
                 let mut waits_for = format!("{name} in group {group}");
                 while self.publish(probe, Some(waits_for)) {
@@ -406,7 +374,7 @@ impl Client {
             let later = (0..hosts).filter(|host| servers.iter().all(|(known, _)| known != host));
             addresses.extend(later.map(proxy_address));
         }
-        let cluster = cluster.filter(|_| self.random.per_mille(500));
+        let cluster = cluster.filter(|_| self.place.is_some() || self.random.per_mille(500));
         let client = api::connect(&addresses, cluster, self.context.plan.clients.timeout);
         self.connection = Some(Connection {
             client,

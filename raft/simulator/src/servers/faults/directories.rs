@@ -93,11 +93,12 @@ pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(Simulate
 }
 
 impl ServerCluster {
-    pub(super) fn empty_directory(&mut self, at: usize, downtime: Duration) -> Step<Count> {
+    pub(super) fn empty_directory(&mut self, at: usize, downtime: Duration) -> Step {
         self.check_can_lose_data(at)?;
         self.empty(at, downtime);
         self.on_data_lost(at);
-        Ok(Count::DirectoriesEmptied)
+        self.context.count(Count::DirectoriesEmptied);
+        Ok(())
     }
 
     pub(super) fn damage_directory(
@@ -137,7 +138,7 @@ impl ServerCluster {
 
     /// Starts a server with an old copy of its directory. It may break promises that it no longer remembers, until a
     /// leader has told it what it has lost. So nothing else fails until it has caught up.
-    pub(super) fn restore_directory(&mut self, at: usize, downtime: Duration) -> Step<Count> {
+    pub(super) fn restore_directory(&mut self, at: usize, downtime: Duration) -> Step {
         require(self.hosts[at].copy.is_some(), "there is no copy of its directory")?;
         self.heal()?;
         self.check_can_lose_data(at)?;
@@ -149,7 +150,8 @@ impl ServerCluster {
         self.heal()?;
         self.probe(ProbeKind::Call, self.wanted_groups())?;
         self.converge()?;
-        Ok(Count::DirectoriesRestored)
+        self.context.count(Count::DirectoriesRestored);
+        Ok(())
     }
 
     /// Returns the least number of replicas among the groups that have one on this host, including the main group.

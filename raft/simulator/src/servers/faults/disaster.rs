@@ -14,10 +14,7 @@ use quorate::{
     storage::{FileSystem as _, OpenMode},
 };
 
-use super::{
-    directories::{after_power_failure, damaged},
-    network::LinkFault,
-};
+use super::directories::{after_power_failure, damaged};
 use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
@@ -31,7 +28,7 @@ use crate::{
         hosts::{Directory, Host, RESTART_AFTER},
         ledger::Command,
         require,
-        shared::{Context, group_name},
+        shared::Context,
     },
 };
 
@@ -113,7 +110,7 @@ impl ServerCluster {
     pub(super) fn depose_leader(&mut self) -> Step<Option<u64>> {
         self.heal()?;
         let Some(old) = self.leader_of(0).filter(|_| self.wanted().len() >= 3) else { return Ok(None) };
-        self.add_link_fault(old, LinkFault::Partition, ELECTION_MAX);
+        self.isolate(old, ELECTION_MAX);
         self.disturb();
         self.while_idle(|cluster| {
             let programs = [(); 3]
@@ -323,9 +320,9 @@ impl ServerCluster {
 fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
     let logger = context.logger(format!("the old m{}", at + 1));
     let Ok(server) = api::start_server(context, OLD, options, logger) else { return };
-    let groups = (1..=context.plan.groups.len()).filter_map(|group| Some((group, group_name(group)?)));
+    let groups = 1..=context.plan.groups.len();
     let handles: Vec<_> =
-        groups.filter_map(|(group, name)| Some((group, server.start_group(&name, &[]).ok()?))).collect();
+        groups.filter_map(|group| Some((group, server.start_group(group, &[]).ok()?))).collect();
     loop {
         for (group, handle) in &handles {
             let number = {

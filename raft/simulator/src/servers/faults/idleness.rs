@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate::NodeId;
 
-use super::network::LinkFault;
 use crate::{
     counts::Count,
     plan::{AdminOp, LeaderLoss, PowerLoss, Target, Via},
@@ -61,9 +60,7 @@ impl ServerCluster {
                 (Duration::ZERO, REPLICATION)
             }
             LeaderLoss::NetworkFailure if servers.len() >= 2 => {
-                for at in servers {
-                    self.add_link_fault(at, LinkFault::Partition, FAILURE);
-                }
+                servers.into_iter().for_each(|at| self.isolate(at, FAILURE));
                 (FAILURE - DETECTION, TIMESTAMP_INTERVAL + REPLICATION)
             }
             _ => {

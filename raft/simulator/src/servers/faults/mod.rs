@@ -2,6 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | `common` | the actions that bare nodes have too |
 //! | `network` | cut and slow links, the proxy, and servers of other clusters |
 //! | `directories` | directories that are emptied, damaged, or replaced by an old copy |
 //! | `outage` | a minority or a new server stops, and the others must continue |
@@ -9,6 +10,7 @@
 //! | `idleness` | time passes and servers change while no client sends anything |
 //! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
 
+mod common;
 mod directories;
 pub(super) mod disaster;
 mod idleness;
@@ -18,19 +20,19 @@ mod slowness;
 
 use std::time::Duration;
 
-use self::network::LinkFault;
 use super::{ServerCluster, Step, api::Bootstrap, require};
 use crate::{
     counts::Count,
-    disk::Fault,
+    disk,
     plan::{MachineFault, PowerLoss, ServerAction, Target},
+    world::Fault,
 };
 
 /// The guide says: "Wait a few seconds until they have stored it before you move the next server."
 const BETWEEN_MOVES: Duration = Duration::from_secs(2);
 
 impl ServerCluster {
-    pub(super) fn execute(&mut self, group: usize, action: &ServerAction) -> Step {
+    fn execute_server_action(&mut self, group: usize, action: &ServerAction) -> Step {
         match action {
             ServerAction::Machine { target, fault, lasts } => self.inject(group, *target, *fault, *lasts),
             ServerAction::Admin { op, via, interrupt } => self.begin_operation(group, *op, *via, *interrupt),
@@ -67,13 +69,9 @@ impl ServerCluster {
         let at = self.resolve(group, target)?;
         self.network.is_unreliable = true;
         let count = match fault {
-            MachineFault::Crash(power) => {
-                self.crash(at, power, lasts);
-                if power == PowerLoss::Whole { Count::FaultCrash } else { Count::FaultKill }
-            }
             MachineFault::CrashInWrite(operation) => {
                 let disk = self.hosts[at].machine.disk();
-                disk.fail_at(disk.statistics().operations() + operation, Fault::Crash);
+                disk.fail_at(disk.statistics().operations() + operation, disk::Fault::Crash);
                 self.hosts[at].downtime = Some(lasts);
                 Count::FaultTornWrite
             }
@@ -81,23 +79,24 @@ impl ServerCluster {
                 self.stop(at, lasts);
                 Count::Restarts
             }
-            MachineFault::Pause => self.add_link_fault(at, LinkFault::Pause, lasts),
-            MachineFault::Isolate => self.add_link_fault(at, LinkFault::Isolate, lasts),
-            MachineFault::Partition => self.add_link_fault(at, LinkFault::Partition, lasts),
-            MachineFault::Cut(to) => self.add_link_fault(at, LinkFault::Cut(to), lasts),
-            MachineFault::SlowLinks => self.add_link_fault(at, LinkFault::Slow, lasts),
+            MachineFault::Unreachable => {
+                self.add_fault(&Fault::Unreachable(at), lasts);
+                Count::FaultIsolation
+            }
+            MachineFault::SlowLinks => {
+                self.add_fault(&Fault::SlowLinks(at), lasts);
+                Count::FaultDegradedNetwork
+            }
             MachineFault::ForeignServer => {
                 self.await_settled()?;
                 self.crash(at, PowerLoss::None, Duration::ZERO);
                 self.start_foreign_server(at, lasts);
                 Count::ForeignServers
             }
-            MachineFault::EmptyDirectory => self.empty_directory(at, lasts)?,
             MachineFault::DamageDirectory { choice, rejoins } => {
                 self.damage_directory(at, choice, rejoins, lasts)?
             }
             MachineFault::CopyDirectory => return self.copy_directory(at),
-            MachineFault::RestoreDirectory => self.restore_directory(at, lasts)?,
             MachineFault::OmitInitialMember(initial_member) => {
                 self.omit_initial_member(at, initial_member)?
             }

@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use quorate::NodeId;
+
 use crate::{
     counts::Count,
     disk::Unsynced,
@@ -14,13 +16,14 @@ use crate::{
         self, Link, Machine, Process,
         net::{TcpListener, TcpStream},
     },
-    plan::ClientRoute,
+    plan::{ClientRoute, NetworkConditions},
     random::Random,
     servers::{
         ServerCluster, api, clients,
         hosts::{Host, ip},
         shared::Context,
     },
+    world::{Fault, Injector},
 };
 
 /// The machines without servers, by their numbers in their own network. Number 1 is that of the operators.
@@ -29,7 +32,7 @@ const CLIENTS_BEHIND_PROXY: usize = 3;
 const PROXY: usize = 4;
 const FOREIGN: usize = 5;
 
-/// The properties of a [slow](LinkFault::Slow) link.
+/// The properties of a [slow](Fault::SlowLinks) link.
 const SLOW: Link = Link {
     min_latency: Duration::from_millis(40),
     max_latency: Duration::from_millis(150),
@@ -40,8 +43,6 @@ const SLOW: Link = Link {
 pub(in crate::servers) struct Network {
     /// The machine of the remote clients, and that of those behind the proxy.
     clients: [Machine; 2],
-    /// The current faults, each with its host and its end.
-    faults: Vec<(usize, LinkFault, Duration)>,
     /// The pairs of machines between which packets are lost, in one direction.
     blocked: BTreeSet<(IpAddr, IpAddr)>,
     /// The servers that do not belong to the cluster, each with its address and its end.
@@ -53,34 +54,21 @@ pub(in crate::servers) struct Network {
     random: Random,
 }
 
-/// A fault that ends after some time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum LinkFault {
-    Isolate,
-    Partition,
-    /// The packets to the machine with this number are lost.
-    Cut(u64),
-    Slow,
-    /// Only the links to clients and operators are slow.
-    SlowClients,
-    /// The process is suspended. For the others, this is much like a link that holds all packets back.
-    Pause,
-}
-
 /// Returns the address at which the proxy forwards to the server on a host.
 pub(in crate::servers) fn proxy_address(host: usize) -> String {
     format!("{}:{}", ip(1, PROXY), 8000 + host)
 }
 
-fn usual_link(context: &Context) -> Link {
-    let network = &context.plan.network;
-    Link { min_latency: network.delay_min, max_latency: network.delay_max, ..Link::default() }
+fn link(network: &NetworkConditions) -> Link {
+    let usual = Link::default();
+    let bytes_per_second = network.bandwidth.unwrap_or(usual.bytes_per_second);
+    Link { min_latency: network.delay_min, max_latency: network.delay_max, bytes_per_second, ..usual }
 }
 
 impl Network {
     pub(in crate::servers) fn new(context: &Context, hosts: &[Host]) -> Self {
         let (os, mut random) = (&context.os, Random::new(context.plan.seed, "network"));
-        os.set_default_link(usual_link(context));
+        os.set_default_link(link(&context.plan.network));
         let clients = [("clients", CLIENTS), ("outside", CLIENTS_BEHIND_PROXY)]
             .map(|(name, number)| os.add_machine(name, ip(1, number)));
         if clients::programs(&context.plan).any(|(_, program)| program.route == ClientRoute::Proxy) {
@@ -96,8 +84,8 @@ impl Network {
                 proxy.spawn("listener", move || run_proxy(&context, at));
             }
         }
-        let (faults, blocked, foreign) = (Vec::new(), BTreeSet::new(), Vec::new());
-        Self { clients, faults, blocked, foreign, has_wrong_server: false, is_unreliable: true, random }
+        let (blocked, foreign) = (BTreeSet::new(), Vec::new());
+        Self { clients, blocked, foreign, has_wrong_server: false, is_unreliable: true, random }
     }
 
     /// Returns the address of a running server of another cluster, which was never an address of this one.
@@ -168,7 +156,7 @@ impl ServerCluster {
 
     pub(in crate::servers) fn is_without_faults(&self) -> bool {
         let is_reliable = !self.network.is_unreliable || self.context.plan.network.lost == 0;
-        is_reliable && self.network.faults.is_empty() && self.hosts.iter().all(|host| host.downtime.is_none())
+        is_reliable && self.faults.is_empty() && self.hosts.iter().all(|host| host.downtime.is_none())
     }
 
     /// Starts the only server of another cluster at the address of a server that is down.
@@ -180,37 +168,25 @@ impl ServerCluster {
         process.spawn("main", move || api::run_foreign_server(&context, &directory, &address));
     }
 
-    pub(super) fn add_link_fault(&mut self, at: usize, fault: LinkFault, lasts: Duration) -> Count {
-        self.network.faults.push((at, fault, self.now() + lasts));
-        self.apply_link_faults();
-        match fault {
-            LinkFault::Isolate => Count::FaultIsolation,
-            LinkFault::Partition => Count::FaultPartition,
-            LinkFault::Cut(_) => Count::FaultOneWay,
-            LinkFault::Slow | LinkFault::SlowClients => Count::FaultDegradedNetwork,
-            LinkFault::Pause => Count::FaultPause,
-        }
-    }
-
     pub(in crate::servers) fn end_network_faults(&mut self) {
         self.network.is_unreliable = false;
         self.network.stop_foreign_servers();
-        if !std::mem::take(&mut self.network.faults).is_empty() {
-            self.apply_link_faults();
+        if !self.faults.is_empty() {
+            Injector(self).end_all();
             self.disturb();
         }
+        (0..self.hosts.len()).for_each(|at| self.update_machine(at));
     }
 
     pub(in crate::servers) fn tick_network(&mut self) {
         let (now, network) = (self.now(), &mut self.network);
         let ended = network.foreign.extract_if(.., |(process, _, end)| *end <= now || !process.is_alive());
         ended.for_each(|(process, ..)| process.kill());
-        if network.faults.extract_if(.., |(.., end)| *end <= now).count() > 0 {
-            self.apply_link_faults();
-        }
         let (plan, network) = (&self.context.plan, &mut self.network);
         let any_server = |random: &mut Random| ip(0, 1 + random.index(self.hosts.len()));
-        if network.is_unreliable && network.random.per_mille(plan.network.lost) {
+        // TCP hides lost and corrupted packets, unless the connection breaks.
+        let conditions = self.faults.conditions().unwrap_or(&plan.network);
+        if network.is_unreliable && network.random.per_mille(conditions.lost + conditions.corrupted) {
             let (one, other) = (any_server(&mut network.random), any_server(&mut network.random));
             self.context.os.reset_connections(one, other);
         }
@@ -221,12 +197,11 @@ impl ServerCluster {
         }
     }
 
-    /// Makes the links and the processes match the current faults.
-    fn apply_link_faults(&mut self) {
-        let (os, faults) = (&self.context.os, &self.network.faults);
-        let has = |at: usize, wanted: LinkFault| {
-            faults.iter().any(|(host, fault, _)| (*host, *fault) == (at, wanted))
-        };
+    /// Makes the links match the active faults.
+    pub(super) fn update_links(&mut self) {
+        let (os, faults) = (&self.context.os, &self.faults);
+        let usual = link(faults.conditions().unwrap_or(&self.context.plan.network));
+        let id = |at: usize| NodeId(at as u64 + 1);
         let mut blocked = BTreeSet::new();
         for (at, host) in self.hosts.iter().enumerate() {
             let own = host.machine.host();
@@ -234,22 +209,18 @@ impl ServerCluster {
                 .filter(|other| *other != at)
                 .map(|other| (Some(other), ip(0, other + 1)));
             for (other, peer) in servers.chain([1, CLIENTS, PROXY].map(|number| (None, ip(1, number)))) {
-                if has(at, LinkFault::Isolate) || (other.is_some() && has(at, LinkFault::Partition)) {
+                if faults.contains(&Fault::Unreachable(at)) {
                     blocked.extend([(own, peer), (peer, own)]);
                 }
-                blocked.extend(
-                    other.filter(|other| has(at, LinkFault::Cut(*other as u64 + 1))).map(|_| (own, peer)),
-                );
-                let is_slow = has(at, LinkFault::Slow)
-                    || other.map_or(has(at, LinkFault::SlowClients), |other| has(other, LinkFault::Slow));
-                let link = if is_slow { SLOW } else { usual_link(&self.context) };
+                // The bytes on a blocked link arrive when the fault has ended, like messages that are held back.
+                if other.is_some_and(|other| faults.is_held_back(at) || faults.is_cut((id(at), id(other)))) {
+                    blocked.insert((own, peer));
+                }
+                let is_slow = faults.contains(&Fault::SlowLinks(at))
+                    || faults.contains(&other.map_or(Fault::SlowClientLinks(at), Fault::SlowLinks));
+                let link = if is_slow { SLOW } else { usual };
                 os.set_link(own, peer, link);
                 os.set_link(peer, own, link);
-            }
-            match &host.running {
-                Some(running) if has(at, LinkFault::Pause) => running.process.pause(),
-                Some(running) => running.process.resume(),
-                None => {}
             }
         }
         self.network.blocked.difference(&blocked).for_each(|(from, to)| os.unblock(*from, *to));

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::network::LinkFault;
 use crate::{
     counts::Count,
     plan::{AdminOp, PowerLoss, Via},
     servers::{Abort, ServerCluster, Step, admin::Goal, api::Bootstrap, require, shared::ProbeKind},
+    world::Fault,
 };
 
 /// The time after which the servers must know that another one is down.
@@ -117,7 +117,7 @@ impl ServerCluster {
         require(self.wanted().len() >= 2, "one server is no majority of two")?;
         let joiner = self.set_up_joiner()?;
         // It needs some time to catch up over slow links.
-        self.add_link_fault(joiner, LinkFault::Slow, Duration::from_secs(10));
+        self.add_fault(&Fault::SlowLinks(joiner), Duration::from_secs(10));
         self.disturb();
         self.expect(|cluster| {
             cluster.hosts[joiner].status().is_none().then(|| "a new server has not started".to_owned())

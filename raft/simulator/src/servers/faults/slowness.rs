@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate::Consistency;
 
-use super::network::LinkFault;
 use crate::{
     counts::Count,
     plan::{AdminOp, Target, Via},
@@ -16,6 +15,7 @@ use crate::{
         load::{self, Blob, SLOW},
         shared::ProbeKind,
     },
+    world::Fault,
 };
 
 /// A command of this size needs more than [`SLOW`] on a slow link.
@@ -68,11 +68,11 @@ impl ServerCluster {
     pub(super) fn large_command(&mut self) -> Step {
         self.heal()?;
         for at in self.wanted() {
-            self.add_link_fault(at, LinkFault::SlowClients, UNTIL_ENDED);
+            self.add_fault(&Fault::SlowClientLinks(at), UNTIL_ENDED);
         }
         if self.wanted().len() >= 3 {
             let follower = self.resolve(0, Target::Follower)?;
-            self.add_link_fault(follower, LinkFault::Slow, UNTIL_ENDED);
+            self.add_fault(&Fault::SlowLinks(follower), UNTIL_ENDED);
         }
         self.store(LARGE_BYTES)?;
         self.context.count(Count::LargeCommands);

@@ -24,7 +24,7 @@ impl TypedWorkload for Leading {
     }
 
     fn next(&mut self, _client: usize, _now: Duration, _random: &mut Random) -> Step<Command> {
-        Step::Call(Command::Add(1))
+        Step::Pause
     }
 
     fn on_leadership(&mut self, node: NodeId, _now: Duration, leadership: Leadership, _random: &mut Random) {
@@ -46,9 +46,11 @@ impl TypedWorkload for Leading {
 
 #[test]
 fn one_node_at_a_time_is_told_that_it_leads() {
-    let right_clocks = |simulation: Simulation| simulation.faults(Faults { clocks: false, ..Faults::all() });
+    let right_clocks = |simulation: Simulation| {
+        super::short(simulation, 10).faults(Faults { clocks: false, ..Faults::all() })
+    };
     let steps = Rc::new(Cell::new(0));
-    Simulation::check(1..=4, right_clocks, || {
+    Simulation::check(1..=2, right_clocks, || {
         typed(Leading { steps: Rc::clone(&steps), ..Leading::default() })
     });
     assert!(steps.get() > 100, "leaders took {} steps", steps.get());

@@ -9,6 +9,7 @@ use crate::{
     nodes::actions::Done,
     plan::{PowerLoss, Target},
     workload::Workload,
+    world::Cluster as _,
 };
 use quorate::NodeId;
 

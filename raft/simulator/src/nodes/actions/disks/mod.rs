@@ -1,86 +1,20 @@
-//! Faults of disks: slow, full, broken and lost ones.
+//! Faults of disks: lost and corrupted ones.
 
 pub(crate) mod copies;
 pub(crate) mod corruption;
 
 use std::time::Duration;
 
-use super::{Done, Fault};
+use super::Done;
 use crate::{
     counts::Count,
-    disk::{Fault as DiskFault, Operation, SimulatedFileSystem},
+    disk::SimulatedFileSystem,
     nodes::{DIRECTORY, NodeCluster},
     plan::{PowerLoss, Target},
     workload::Workload,
 };
 
 impl<W: Workload> NodeCluster<W> {
-    pub(super) fn slow_disk(
-        &mut self,
-        number: usize,
-        target: Target,
-        sync: Duration,
-        lasts: Duration,
-    ) -> Done {
-        let at = self.find(number, target)?;
-        self.counts.count(Count::FaultSlowDisk);
-        self.machines[at].slowness.push((number, sync));
-        self.begin_fault(number, Fault::SlowDisk(at), lasts);
-        Ok(())
-    }
-
-    pub(super) fn stall_disk(&mut self, number: usize, target: Target, lasts: Duration) -> Done {
-        let at = self.find(number, target)?;
-        self.counts.count(Count::FaultStallDisk);
-        self.machines[at].stalls += 1;
-        self.begin_fault(number, Fault::StallDisk(at), lasts);
-        Ok(())
-    }
-
-    pub(super) fn fill_disk(&mut self, number: usize, target: Target, lasts: Duration) -> Done {
-        let at = self.find(number, target)?;
-        self.counts.count(Count::FaultFullDisk);
-        let files = &self.machines[at].files;
-        files.set_capacity(Some(files.used_bytes()));
-        self.begin_fault(number, Fault::FullDisk(at), lasts);
-        Ok(())
-    }
-
-    /// Removes one of the reasons why a disk is full. There is room again when none is left.
-    pub(super) fn free_disk(&mut self, at: usize) {
-        let fills = |fault: &Fault| matches!(fault, Fault::FullDisk(other) if *other == at);
-        if !self.actions.faults.values().any(fills) {
-            self.machines[at].files.set_capacity(None);
-        }
-    }
-
-    pub(super) fn withhold_descriptors(&mut self, number: usize, target: Target, lasts: Duration) -> Done {
-        let at = self.find(number, target)?;
-        self.counts.count(Count::FaultNoDescriptors);
-        self.machines[at].files.withhold_descriptors(true);
-        self.network.take_descriptors(self.group.nodes[at].id);
-        self.begin_fault(number, Fault::NoDescriptors(at), lasts);
-        Ok(())
-    }
-
-    /// Removes one of the reasons why a process gets no file descriptors.
-    pub(super) fn give_descriptors(&mut self, at: usize) {
-        self.network.give_descriptors(self.group.nodes[at].id);
-        let withholds = |fault: &Fault| matches!(fault, Fault::NoDescriptors(other) if *other == at);
-        if !self.actions.faults.values().any(withholds) {
-            self.machines[at].files.withhold_descriptors(false);
-        }
-    }
-
-    pub(super) fn fail_sync(&mut self, number: usize, target: Target, down: Duration) -> Done {
-        let at = self.find(number, target)?;
-        self.counts.count(Count::FaultSync);
-        let machine = &mut self.machines[at];
-        machine.files.fail_next(Operation::SyncData, DiskFault::Broken);
-        machine.down = Some(down);
-        Ok(())
-    }
-
     /// Ends all faults of disks. What they have lost stays lost.
     pub(super) fn heal_disks(&mut self) {
         for machine in &mut self.machines {

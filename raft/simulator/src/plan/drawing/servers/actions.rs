@@ -6,8 +6,8 @@ use quorate::NodeId;
 
 use crate::{
     plan::{
-        Action, AdminOp, LeaderLoss, MachineFault, Plan, Planned, PowerLoss, ServerAction, Target, Via,
-        drawing::around,
+        Action, AdminOp, Direction, LeaderLoss, MachineFault, Plan, Planned, PowerLoss, ServerAction, Target,
+        Via, drawing::around,
     },
     random::Random,
 };
@@ -55,13 +55,19 @@ impl Drawing<'_> {
             Kind::Process => self.process_fault(target),
             Kind::RestartAll => self.restart_all(),
             Kind::Network => {
-                use MachineFault::{Cut, ForeignServer, Isolate, Partition, SlowLinks};
-                let cut = Cut(1 + self.random.below(self.plan.voters));
-                let fault =
-                    self.pick(&[Isolate, Isolate, Partition, Partition, cut, SlowLinks, ForeignServer]);
-                self.fault(at, target, fault);
+                use MachineFault::{ForeignServer, SlowLinks, Unreachable};
+                let [from, to] = [(); 2].map(|()| NodeId(1 + self.random.below(self.plan.voters)));
+                match self.random.index(7) {
+                    0 | 1 => self.lasting(at, |lasts| isolate(target, lasts)),
+                    2 => self.lasting(at, |lasts| Action::Cut { from, to, lasts }),
+                    other => self.fault(
+                        at,
+                        target,
+                        [Unreachable, Unreachable, SlowLinks, ForeignServer][other - 3],
+                    ),
+                }
             }
-            Kind::Empty => self.fault(at, target, MachineFault::EmptyDirectory),
+            Kind::Empty => self.lasting(at, |down| Action::Wipe { target, down }),
             Kind::Damage => self.damage(at, target),
             Kind::RestoreDirectory => self.restore_directory(),
             Kind::OmitInitialMember => {
@@ -135,6 +141,12 @@ impl Drawing<'_> {
         self.add(at, ServerAction::Machine { target, fault, lasts });
     }
 
+    /// Adds an action that bare nodes have too. `action` is given a random duration.
+    fn lasting(&mut self, at: Duration, action: impl FnOnce(Duration) -> Action) {
+        let action = action(around(self.random, Duration::from_millis(600)));
+        self.actions.push(Planned { at, group: self.group, action });
+    }
+
     fn admin(&mut self, at: Duration, op: AdminOp) {
         let (via, interrupt) = (self.via(), around(self.random, Duration::from_millis(50)));
         let interrupt = if self.random.per_mille(300) { interrupt } else { Duration::ZERO };
@@ -143,22 +155,30 @@ impl Drawing<'_> {
 
     fn process_fault(&mut self, target: Target) {
         let in_write = MachineFault::CrashInWrite(1 + self.random.below(40));
-        let [kill, vanish] = [PowerLoss::None, PowerLoss::Whole].map(MachineFault::Crash);
-        let fault = self.pick(&[kill, vanish, in_write, in_write, MachineFault::Stop, MachineFault::Pause]);
-        self.fault(self.at, target, fault);
+        let power = self.pick(&[PowerLoss::None, PowerLoss::Whole]);
+        match self.random.below(6) {
+            0 | 1 => self.lasting(self.at, |down| Action::Crash { target, power, down }),
+            2 | 3 => self.fault(self.at, target, in_write),
+            4 => self.fault(self.at, target, MachineFault::Stop),
+            _ => self.lasting(self.at, |lasts| Action::Pause { target, lasts }),
+        }
     }
 
     /// Kills all servers. Often a server of another cluster has one of their addresses when they start again.
     fn restart_all(&mut self) {
         let lasts = self.random.duration(Duration::from_secs(1), Duration::from_secs(5));
-        let mut fault = MachineFault::Crash(self.pick(&[PowerLoss::None, PowerLoss::Whole]));
+        let mut power = self.pick(&[PowerLoss::None, PowerLoss::Whole]);
         if self.random.per_mille(600) {
             let target = self.target();
             self.add(self.at, ServerAction::Machine { target, fault: MachineFault::ForeignServer, lasts });
-            fault = MachineFault::Crash(PowerLoss::None);
+            power = PowerLoss::None;
         }
         for machine in 1..=self.plan.voters + self.plan.spares {
-            self.add(self.at, ServerAction::Machine { target: Target::Node(NodeId(machine)), fault, lasts });
+            self.lasting(self.at, |_| Action::Crash {
+                target: Target::Node(NodeId(machine)),
+                power,
+                down: lasts,
+            });
         }
     }
 
@@ -238,8 +258,7 @@ impl Drawing<'_> {
         self.admin(later, AdminOp::CreateGroup);
         if self.random.per_mille(600) {
             let lasts = later.saturating_sub(self.at) + Duration::from_secs(1);
-            let partition = ServerAction::Machine { target, fault: MachineFault::Partition, lasts };
-            self.add(self.at.saturating_sub(Duration::from_millis(1)), partition);
+            self.lasting(self.at.saturating_sub(Duration::from_millis(1)), |_| isolate(target, lasts));
         }
     }
 
@@ -261,7 +280,7 @@ impl Drawing<'_> {
             let between = self.random.duration(copied, self.at);
             self.damage(between, target);
         }
-        self.fault(self.at, target, MachineFault::RestoreDirectory);
+        self.lasting(self.at, |down| Action::Restore { target, down });
     }
 
     fn outage(&mut self, target: Target, via: Via) {
@@ -309,15 +328,18 @@ impl Drawing<'_> {
             if self.random.per_mille(600) {
                 let before =
                     self.random.duration(Duration::from_millis(300), Duration::from_secs(5)).min(self.at);
-                let (target, fault) = (Target::Node(NodeId(machine)), MachineFault::Partition);
-                self.add(
-                    self.at.saturating_sub(before),
-                    ServerAction::Machine { target, fault, lasts: 2 * before },
-                );
+                self.lasting(self.at.saturating_sub(before), |_| {
+                    isolate(Target::Node(NodeId(machine)), 2 * before)
+                });
             }
         }
         let damage = self.random.per_mille(300).then(|| self.random.number());
         let after_election = self.random.per_mille(300);
         self.add(self.at, ServerAction::Disaster { target, lost, damage, after_election });
     }
+}
+
+/// Cuts a server off from the other servers. Clients can still reach it.
+const fn isolate(target: Target, lasts: Duration) -> Action {
+    Action::Isolate { target, direction: Direction::Both, lasts }
 }

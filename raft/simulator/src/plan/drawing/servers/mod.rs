@@ -21,10 +21,6 @@ use crate::{
 /// The numbers of initial members. Each is as likely as it is often in this list.
 const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 
-/// The time in which the cluster must settle when nothing fails any more. Servers wait up to ten seconds for each
-/// other's answers, and operators may need several attempts.
-const LIVENESS_PHASE: Duration = Duration::from_secs(120);
-
 /// Returns the kinds of actions of a profile, each with its weight.
 #[rustfmt::skip]
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
@@ -121,7 +117,7 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
         client_programs: (0..clients.count).map(|_| draw_program(&mut random)).collect(),
         clients,
         fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
-        liveness_phase: LIVENESS_PHASE,
+        liveness_phase: Plan::SERVERS_LIVENESS_PHASE,
         servers: true,
         groups: draw_groups(profile, voters, &mut random),
         actions: Vec::new(),

@@ -1,0 +1,49 @@
+//! Tells a user's workload what a thread on a server sees that waits for leadership.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate::{LeadershipChange, NodeId};
+
+use crate::servers::{api::Handle, program::Output, shared::Context, workload};
+use crate::{counts::Count, os, random::Random, workload::Leadership};
+
+/// The longest time between two steps of a thread that holds a guard.
+const STEP_MAX: Duration = Duration::from_millis(40);
+
+/// Waits for the leadership of a group on the server `node`, until the server stops.
+pub(in crate::servers) fn run(
+    context: &Context,
+    group: usize,
+    node: NodeId,
+    handle: &dyn Handle,
+    output: &Mutex<Output>,
+) {
+    let mut random =
+        Random::new(context.plan.seed, &format!("leader {node} of {group} at {:?}", context.now()));
+    for change in handle.leadership() {
+        let LeadershipChange::Started(guard) = change else { continue };
+        let token = guard.token();
+        output.lock().guards.insert(group, (node, token));
+        context.count(Count::Guards);
+        notify(context, group, node, Leadership::Started(token), &mut random);
+        while guard.is_held() {
+            notify(context, group, node, Leadership::Held(token), &mut random);
+            os::sleep(random.duration(Duration::from_millis(1), STEP_MAX));
+        }
+        output.lock().guards.remove(&group);
+        notify(context, group, node, Leadership::Ended(token), &mut random);
+    }
+}
+
+/// Ends the guards of a program whose process has ended.
+pub(in crate::servers) fn on_exit(context: &Context, output: &Mutex<Output>, random: &mut Random) {
+    let guards = std::mem::take(&mut output.lock().guards);
+    for (group, (node, token)) in guards {
+        notify(context, group, node, Leadership::Ended(token), random);
+    }
+}
+
+fn notify(context: &Context, group: usize, node: NodeId, leadership: Leadership, random: &mut Random) {
+    workload::with(group, |workload| workload.on_leadership(node, context.now(), leadership, random));
+}
