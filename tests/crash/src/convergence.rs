@@ -32,10 +32,11 @@ fn settle_group(servers: &mut Servers, group: u64, deadline: Instant) -> Result<
     loop {
         let members = servers.members().to_vec();
         let ask = |id| (id, servers.ask(id, &request, ANSWER).unwrap_or_else(|| "nothing".to_owned()));
-        // A group may not have a replica on each server.
+        // A group may not have a replica on each server. A new server may not know yet that it gets one.
+        let replicas_min = members.len().min(3);
         let answers: Vec<_> =
             members.into_iter().map(ask).filter(|(_, answer)| answer != ELSEWHERE).collect();
-        if !answers.is_empty() && agree(&answers)? {
+        if answers.len() >= replicas_min && agree(&answers)? {
             return Ok(());
         }
         if Instant::now() > deadline {
