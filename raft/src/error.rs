@@ -230,8 +230,8 @@ pub enum JoinError {
     },
     /// A directory was emptied before the cluster was created.
     #[error(
-        "the cluster with {address} cannot be created, because the directory of a server was emptied meanwhile: empty the \
-         directories of all initial members, and start them again"
+        "the cluster with {address} cannot be created, because the directory of a server was emptied meanwhile: stop all \
+         initial members, empty their directories, and start them again"
     )]
     EmptiedDuringBootstrap {
         /// The address of the server that has reported this.

@@ -29,10 +29,9 @@ impl Failure {
         Some(match self {
             Self::Wrong | Self::Unread => return None,
             Self::Failed(text) | Self::Usage(text) => text.clone(),
-            Self::Operation(OperationError::InProgress) => {
-                "not finished yet, and the cluster continues the operation: repeat the command to wait for the end"
-                    .to_owned()
-            }
+            Self::Operation(OperationError::InProgress(obstacle)) => format!(
+                "not finished yet ({obstacle}). The cluster continues the operation: repeat the command to wait for the end"
+            ),
             Self::Operation(error) => error.to_string(),
         })
     }
@@ -41,7 +40,7 @@ impl Failure {
         ExitCode::from(match self {
             Self::Unread => 0,
             Self::Operation(OperationError::Unreachable(_) | OperationError::Aborted) => 3,
-            Self::Operation(OperationError::InProgress) => 4,
+            Self::Operation(OperationError::InProgress(_)) => 4,
             Self::Operation(_) | Self::Failed(_) => 1,
             Self::Usage(_) => 2,
             Self::Wrong => 5,

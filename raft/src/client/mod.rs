@@ -21,8 +21,8 @@ use std::{fmt, ops::Deref, sync::Arc};
 pub(crate) use self::admin::report_in;
 pub(crate) use self::{
     admin::Download,
-    connection::{ClusterPin, ConnectionPool, RpcError},
-    operation::{AdminBackend, Operations, refused, spawn as spawn_operation},
+    connection::{ClusterPin, ConnectionPool, Forwarder, RpcError},
+    operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
 };
 use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute};
 pub use self::{

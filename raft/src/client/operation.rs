@@ -13,7 +13,7 @@ use super::{
     pending::{Pending, Progress},
 };
 use crate::{
-    env::thread,
+    env::{sync::Mutex, thread},
     group::GroupId,
     protocol::AdminRequest,
     runtime::{Completion, Outcome, Ticket},
@@ -33,15 +33,13 @@ pub enum OperationError {
     /// The operation is not possible. The text says why.
     #[error("{0}")]
     Refused(String),
-    /// The operation has not finished within the timeout. It is still in progress.
+    /// The operation has not finished within the timeout. It is still in progress. The text says what it waits for.
+    #[error("the operation is still in progress: {0}")]
+    InProgress(String),
+    /// The operation has failed because no leader has executed it in time, or because the server that executed it has
+    /// stopped. Parts of it may have been done. It is safe to repeat it.
     #[error(
-        "the operation is still in progress: wait again, and check that a majority of the servers is running"
-    )]
-    InProgress,
-    /// The operation has failed because no leader has executed it in time. Parts of it may have been done. It is
-    /// safe to repeat it.
-    #[error(
-        "no leader has executed the operation: check that a majority of the servers is running, then try again"
+        "the operation was not finished: check that this server and a majority of the servers are running, then try again"
     )]
     Aborted,
     /// No server that knows a leader can be reached. Only an [`Admin`](super::Admin) returns this.
@@ -58,7 +56,20 @@ pub(crate) trait AdminBackend: Send + Sync {
 
     fn find_group(&self, name: &str) -> Result<GroupId, OperationError>;
 
-    fn execute(&self, request: AdminRequest) -> Result<(), OperationError>;
+    fn execute(&self, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError>;
+}
+
+/// What an operation waits for at the moment, for [`OperationError::InProgress`].
+pub(crate) struct Obstacle(Mutex<String>);
+
+impl Obstacle {
+    pub(crate) fn set(&self, text: impl Into<String>) {
+        *self.0.lock() = text.into();
+    }
+
+    pub(crate) fn get(&self) -> String {
+        self.0.lock().clone()
+    }
 }
 
 /// Begins operations whose servers and groups are given by their names.
@@ -107,7 +118,7 @@ impl Operations {
         request: impl FnOnce(&dyn AdminBackend) -> Result<AdminRequest, OperationError> + Send + 'static,
     ) -> Operation {
         let backend = Arc::clone(&self.0);
-        spawn(move || backend.execute(request(&*backend)?))
+        spawn(move |obstacle| backend.execute(request(&*backend)?, obstacle))
     }
 }
 
@@ -120,23 +131,29 @@ fn resolve(group: &Target, backend: &dyn AdminBackend) -> Result<GroupId, Operat
 }
 
 /// Runs an operation on its own thread.
-pub(crate) fn spawn(execute: impl FnOnce() -> Result<(), OperationError> + Send + 'static) -> Operation {
+pub(crate) fn spawn(
+    execute: impl FnOnce(&Obstacle) -> Result<(), OperationError> + Send + 'static,
+) -> Operation {
     let (completion, ticket) = Completion::ticket();
-    let run = move || completion.complete(Outcome::Applied(execute()));
+    let first = "wait again, and check that a majority of the servers is running";
+    let obstacle = Arc::new(Obstacle(Mutex::new(first.to_owned())));
+    let shared = Arc::clone(&obstacle);
+    let run = move || completion.complete(Outcome::Applied(execute(&shared)));
     // If the thread cannot be started, the completion is dropped, and then the operation fails.
     let _started = thread::Builder::new().name("quorate-operation".to_owned()).spawn(run);
-    Pending::new(Running { ticket, end: None })
+    Pending::new(Running { ticket, obstacle, end: None })
 }
 
 struct Running {
     ticket: Ticket<Result<(), OperationError>>,
+    obstacle: Arc<Obstacle>,
     end: Option<Result<(), OperationError>>,
 }
 
 impl Progress<(), OperationError> for Running {
     fn wait(&mut self, timeout: Duration) -> Result<(), OperationError> {
         let end = block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout);
-        end.unwrap_or(Err(OperationError::InProgress))
+        end.unwrap_or_else(|| Err(OperationError::InProgress(self.obstacle.get())))
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), OperationError>> {

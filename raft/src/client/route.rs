@@ -68,6 +68,9 @@ impl GroupRoute {
     /// Returns the error that says what is wrong with each server. `None` if requests do not go to other servers.
     pub(super) fn unreachable(&self, preference: Preference) -> Option<CallError> {
         match self.destination(preference) {
+            Ok(Destination::Remote(router)) if router.is_group_unknown() => {
+                Some(CallError::NoGroup(self.target.name.as_str().into()))
+            }
             Ok(Destination::Remote(router)) => Some(CallError::Unreachable(router.last_errors())),
             Ok(Destination::Local(_)) | Err(_) => None,
         }

@@ -52,7 +52,7 @@ impl Cluster {
         for group in groups {
             // This includes servers that are joining, because they have already checked whether their programs are new
             // enough.
-            for node in self.desired_members(group).iter().flat_map(|desired| desired.wanted()) {
+            for node in self.desired_members(group).iter().flat_map(|desired| desired.all()) {
                 servers.entry(server_of(node)).or_default().push(group);
             }
         }

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::initial_members::{InitialMember, InitialMembers};
+use super::{
+    initial_members::{InitialMember, InitialMembers},
+    placement::Servers,
+};
 use crate::consensus::NodeId;
 
 /// All servers of a cluster.
@@ -31,7 +34,7 @@ pub(crate) struct Member {
 /// The relation of a server to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberState {
-    /// It becomes a voter as soon as it is running.
+    /// It becomes a voter when its replicas of all groups have caught up.
     Joining,
     /// It is a voter.
     Voter,
@@ -56,15 +59,13 @@ pub(crate) enum MemberChange {
     Register(NewMember),
     /// Notes that this node has become a voter.
     Admit(u64),
-    /// Begins to remove this node from the cluster.
-    Dismiss(u64),
+    /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be able to continue
+    /// without the node, and another removal may have been committed since. Its replicas avoid the servers that are `down`.
+    Dismiss { node: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
     /// Deletes this node from the table, after it was removed from Raft's membership.
     Forget(u64),
-    /// Like `Dismiss`, but has no effect if the node has become a voter meanwhile.
+    /// Begins to remove this node, unless it has become a voter meanwhile.
     CancelJoin(u64),
-    /// Like `Dismiss`, but only if these are still the voters. They were checked to be able to continue without the node,
-    /// and another removal may have been committed since.
-    DismissAmong { node: u64, voters: BTreeSet<u64> },
 }
 
 /// The result of a [`MemberChange`].
@@ -126,6 +127,14 @@ impl MemberTable {
         self.in_state(MemberState::Voter).map(|node| node.0).collect()
     }
 
+    /// Returns the servers that can have replicas of named groups.
+    pub(super) fn servers(&self) -> Servers {
+        Servers {
+            voters: self.voters(),
+            joining: self.in_state(MemberState::Joining).map(|node| node.0).collect(),
+        }
+    }
+
     /// Returns the address of each server by its node id.
     pub(crate) fn addresses(&self) -> BTreeMap<u64, String> {
         self.members.iter().map(|(node, member)| (*node, member.address.clone())).collect()
@@ -153,10 +162,8 @@ impl MemberTable {
                 Some(_) => MemberReply::Done,
                 None => MemberReply::NotListed,
             },
-            MemberChange::DismissAmong { voters, .. } if voters != self.voters() => {
-                MemberReply::VotersChanged
-            }
-            MemberChange::Dismiss(node) | MemberChange::DismissAmong { node, .. } => self.dismiss(node),
+            MemberChange::Dismiss { voters, .. } if voters != self.voters() => MemberReply::VotersChanged,
+            MemberChange::Dismiss { node, .. } => self.dismiss(node),
             MemberChange::Forget(node) => {
                 if let Some(member) = self.members.remove(&node) {
                     self.removed.insert(member.store, node);

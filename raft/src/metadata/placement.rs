@@ -8,7 +8,8 @@
 //! because the group may still need them. A server deletes its replica when the table no longer lists it.
 //!
 //! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers that leave,
-//! and gives new replicas to groups that have too few.
+//! and gives new replicas to groups that have too few. While a server is joining, these replicas are learners. So no group
+//! depends on a new server until that has received the states of all its groups.
 
 mod group;
 #[cfg(test)]
@@ -83,6 +84,14 @@ pub(crate) enum GroupReply {
     HasReplica(u64),
     /// No id is left.
     Full,
+}
+
+/// The node ids of the servers among which replicas are placed.
+#[derive(PartialEq, Eq, Default)]
+pub(crate) struct Servers {
+    /// The voters of the main group that are not being removed. Only these get voters of other groups.
+    pub(crate) voters: BTreeSet<u64>,
+    pub(crate) joining: BTreeSet<u64>,
 }
 
 /// Returns the default number of replicas of a group. More than five replicas only make a group slower, and an even
@@ -192,7 +201,7 @@ impl PlacementTable {
         }
         let Some(last) = self.last.checked_add(1) else { return (GroupReply::Full, None) };
         let mut placement = Placement::new(name, on, clock_ms.max(self.epoch.saturating_add(1)));
-        self.fill(&mut placement, servers);
+        self.fill(&mut placement, servers, &BTreeSet::new());
         placement.begin();
         (self.last, self.epoch) = (last, placement.epoch);
         self.put(GroupId(last), placement);
@@ -201,8 +210,7 @@ impl PlacementTable {
 
     fn replace(&mut self, group: GroupId, old: u64, new: u64, servers: &BTreeSet<u64>) -> GroupReply {
         let Some(placement) = self.groups.get(&group) else { return GroupReply::NoGroup };
-        let has = |server| placement.members.iter().any(|node| server_of(*node).0 == server);
-        match (has(old), has(new)) {
+        match (placement.has_voter_on(old), placement.has_voter_on(new)) {
             // An earlier command has already done it.
             (false, true) => return GroupReply::Done,
             (false, false) => return GroupReply::NoReplica(old),
@@ -211,28 +219,30 @@ impl PlacementTable {
             (true, false) => {}
         }
         if let Some(mut placement) = self.take(group) {
-            placement.dismiss(|server| server == old);
-            placement.admit(new);
+            placement.remove_voters(|server| server == old);
+            placement.add_voter(new);
             self.put(group, placement);
         }
         GroupReply::Done
     }
 
     /// Adapts the groups to a change of the cluster's members. Moves replicas away from all servers that are not in
-    /// `servers`, and adds replicas to groups that have too few. Returns the groups that have changed.
-    pub(crate) fn adapt(&mut self, servers: &BTreeSet<u64>) -> Vec<GroupId> {
-        let lacks = |placement: &Placement| {
-            placement.members.len() < placement.replica_count(servers.len())
-                || placement.members.iter().any(|node| !servers.contains(&server_of(*node).0))
-        };
-        let changed: Vec<_> =
-            self.groups().filter(|(_, placement)| lacks(placement)).map(|(group, _)| group).collect();
-        for group in &changed {
-            if let Some(mut placement) = self.take(*group) {
-                placement.dismiss(|server| !servers.contains(&server));
-                self.fill(&mut placement, servers);
-                self.put(*group, placement);
-            }
+    /// `servers`, and adds replicas to groups that have too few. Servers that are `down` get a replica only if there is no
+    /// other choice. Returns the groups that have changed.
+    pub(crate) fn adapt(&mut self, servers: &Servers, down: &BTreeSet<u64>) -> Vec<GroupId> {
+        let (Servers { voters, joining }, mut changed) = (servers, Vec::new());
+        for group in self.groups.keys().copied().collect::<Vec<_>>() {
+            let Some(mut placement) = self.take(group) else { continue };
+            let generation = placement.generation;
+            placement.remove_voters(|server| !voters.contains(&server));
+            self.fill(&mut placement, voters, down);
+            let will_grow = placement.members.len() < placement.replica_count(voters.len() + joining.len());
+            placement.remove_learners(|server| {
+                !will_grow || !(voters.contains(&server) || joining.contains(&server))
+            });
+            joining.iter().filter(|_| will_grow).for_each(|server| placement.add_learner(*server));
+            changed.extend((placement.generation != generation).then_some(group));
+            self.put(group, placement);
         }
         changed
     }
@@ -257,14 +267,17 @@ impl PlacementTable {
         before
     }
 
-    /// Adds replicas until the group has enough. Chooses the servers with the fewest replicas first.
-    fn fill(&self, placement: &mut Placement, servers: &BTreeSet<u64>) {
+    /// Adds voters until the group has enough. Prefers servers that are not `down`, then those that have the state already,
+    /// and then those with the fewest replicas.
+    fn fill(&self, placement: &mut Placement, servers: &BTreeSet<u64>, down: &BTreeSet<u64>) {
         while placement.members.len() < placement.replica_count(servers.len()) {
-            let has = |server: u64| placement.members.iter().any(|node| server_of(*node).0 == server);
-            let free = servers.iter().copied().filter(|server| !has(*server));
-            let load = |server: &u64| self.loads.get(server).copied().unwrap_or_default();
-            let Some(server) = free.min_by_key(load) else { return };
-            placement.admit(server);
+            let free = servers.iter().copied().filter(|server| !placement.has_voter_on(*server));
+            let cost = |server: &u64| {
+                let load = self.loads.get(server).copied().unwrap_or_default();
+                (down.contains(server), !placement.has_learner_on(*server), load)
+            };
+            let Some(server) = free.min_by_key(cost) else { return };
+            placement.add_voter(server);
         }
     }
 

@@ -127,16 +127,20 @@ impl ClusterMetadata {
 
     /// Applies a command. Returns the reply, and the groups whose placement has changed.
     pub(crate) fn apply(&mut self, command: SystemCommand) -> (SystemReply, Vec<GroupId>) {
-        let voters = self.members.voters();
+        let before = self.members.servers();
         match command {
             SystemCommand::Members(change) => {
-                let reply = self.members.apply(change);
-                let now = self.members.voters();
-                let changed = if now == voters { Vec::new() } else { self.groups.adapt(&now) };
+                let down = if let MemberChange::Dismiss { down, .. } = &change {
+                    down.clone()
+                } else {
+                    BTreeSet::new()
+                };
+                let (reply, now) = (self.members.apply(change), self.members.servers());
+                let changed = if now == before { Vec::new() } else { self.groups.adapt(&now, &down) };
                 (SystemReply::Members(reply), changed)
             }
             SystemCommand::Groups(change) => {
-                let (reply, changed) = self.groups.apply(change, &voters);
+                let (reply, changed) = self.groups.apply(change, &before.voters);
                 (SystemReply::Groups(reply), changed.into_iter().collect())
             }
             SystemCommand::Supersede(command) => {

@@ -105,7 +105,7 @@ pub(crate) enum Reason {
     Stopped,
     VersionPending,
     GroupRemoved,
-    /// The server runs no replica of the group.
+    /// The server runs no replica of the group, and cannot forward the request to one.
     NoReplica,
 }
 

@@ -28,7 +28,7 @@ use crate::{
 /// A request to a server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// A request to a group, which may be the main group.
+    /// A request to a group, which may be the main group. A server without a replica forwards commands and reads.
     Group { group: GroupId, request: GroupRequest },
     /// Looks up the group with this name. Answered by [`Response::Group`].
     ///
@@ -72,6 +72,11 @@ pub(crate) enum Request {
     /// Asks whether the groups that the server leads can continue without the server at this address, whose data are
     /// damaged. Answered by [`Response::Spare`].
     CanSpare(String),
+    /// Asks a joining server whether it has caught up in all its groups. Answered by [`Response::Done`] or
+    /// [`Response::InProgress`].
+    JoinProgress,
+    /// Like [`Group`](Self::Group), from a server that has no replica of the group. It is not forwarded again.
+    Forwarded { group: GroupId, request: GroupRequest },
 }
 
 /// The response of a server.
@@ -101,8 +106,8 @@ pub(crate) enum Response {
     /// No group with this name exists, as far as the server knows.
     NoGroup,
     Done,
-    /// The result is not ready yet. The caller must repeat the request.
-    InProgress,
+    /// The result is not ready yet. The caller must repeat the request. The text says what the server waits for, or is empty.
+    InProgress(String),
     Group(GroupId),
     /// The node id of a server.
     Server(u64),
@@ -150,6 +155,17 @@ pub(crate) fn encode(id: u64, message: &impl Serialize) -> Vec<u8> {
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Option<(u64, Option<T>)> {
     let (id, message) = body.split_first_chunk::<ID_BYTES>()?;
     Some((u64::from_be_bytes(*id), codec::decode(message).ok()))
+}
+
+impl Request {
+    /// Returns the request to a group that this one contains.
+    pub(crate) const fn for_group(&self) -> Option<&GroupRequest> {
+        if let Self::Group { request, .. } | Self::Forwarded { request, .. } = self {
+            Some(request)
+        } else {
+            None
+        }
+    }
 }
 
 impl Response {

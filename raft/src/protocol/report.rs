@@ -143,7 +143,8 @@ pub struct GroupOverview {
     pub name: String,
     /// The id of the group. If a group is removed and then created again with the same name, it gets a new id.
     pub id: GroupId,
-    /// The addresses of the servers that have its replicas.
+    /// The addresses of the servers that have its voting replicas. While the group [is moving](Self::is_moving), these are the
+    /// servers to which it moves.
     pub servers: Vec<String>,
     /// The address of the server that leads the group. `None` if the reporting server has no replica or knows no
     /// leader.

@@ -1,6 +1,6 @@
 //! What servers tell each other before they start, and during an upgrade.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,13 +9,14 @@ use crate::{
     metadata::{InitialMember, InitialMembers},
 };
 
-/// The state of a server in the bootstrap of a cluster.
+/// The state of a server in the bootstrap of a cluster. If it `has_given_up`, it starts only if another server tells it that
+/// the cluster exists.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum BootstrapState {
     /// It wants to create a cluster of the servers at these addresses, which include its own.
-    Willing { member: InitialMember, addresses: BTreeSet<String> },
+    Willing { member: InitialMember, addresses: BTreeSet<String>, has_given_up: bool },
     /// It has committed itself to create this cluster, and no other.
-    Bound(InitialMembers),
+    Bound { members: InitialMembers, has_given_up: bool },
     /// This cluster exists, and the server belongs to it.
     Created(InitialMembers),
     /// It is waiting to join an existing cluster.
@@ -53,6 +54,7 @@ pub(crate) enum SkipVote {
 pub(crate) struct SpareVote {
     /// The groups that the responding server leads, and that can continue without the other server.
     pub(crate) spared: Vec<GroupId>,
-    /// All groups that have a replica on the other server. Only the leader of the main group reports them.
-    pub(crate) held: Option<Vec<GroupId>>,
+    /// All groups that have a replica on the other server, with their names. Only the leader of the main group reports
+    /// them.
+    pub(crate) held: Option<BTreeMap<GroupId, String>>,
 }

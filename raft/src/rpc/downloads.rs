@@ -82,7 +82,7 @@ impl Downloads {
             }
             match download.chunk(chunk) {
                 Ok(Some(Chunk { bytes, is_last })) => Response::Chunk { bytes, is_last },
-                Ok(None) => Response::InProgress,
+                Ok(None) => Response::InProgress(String::new()),
                 Err(reason) => Response::Failed(reason),
             }
         })

@@ -1,4 +1,4 @@
-//! Serves the requests to a group, with its replica on this server.
+//! Serves the requests to a group, with its replica on this server, or else by forwarding them.
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::requests::{RequestKind, Serving};
 use crate::{
+    client::Forwarder,
     cluster::Cluster,
     consensus::NodeId,
     env::Instant,
@@ -24,34 +25,41 @@ pub(super) const HEAD_BYTES: usize = 64;
 /// This one may be cut off, or its state machine may hang. A read that has begun has no timeout.
 const READ_START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts.
+/// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts. There is no
+/// `forwarder` for a request that was forwarded already.
 pub(super) fn serve(
     cluster: &Arc<Cluster>,
     group: GroupId,
     request: GroupRequest,
+    forwarder: Option<&Forwarder>,
     max_bytes: usize,
 ) -> Serving {
     let service = |replica| GroupService { cluster: Arc::clone(cluster), replica, max_bytes };
+    let exists = |group| cluster.context.metadata.read().groups.group(group).is_some();
+    let kind = match &request {
+        GroupRequest::Read { read: Read::Query(_), .. } => RequestKind::Read,
+        GroupRequest::Read { read: Read::Watch { .. }, .. } => RequestKind::Watch,
+        GroupRequest::Read { read: Read::State, .. } => RequestKind::Bulk,
+        _ => RequestKind::Command,
+    };
     match (request, cluster.replica(group)) {
         (GroupRequest::Routing, _) => Serving::Ready(Response::Routing(cluster.routing(group))),
+        (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
+            match forwarder.filter(|_| exists(group)) {
+                Some(forwarder) => Serving::later(kind, forwarder.forward(group, request)),
+                None => Serving::Ready(cluster.no_replica(group)),
+            }
+        }
         (_, None) => Serving::Ready(cluster.no_replica(group)),
         (GroupRequest::Propose(command), Some(replica)) => {
-            Serving::later(RequestKind::Command, service(replica).propose(command))
+            Serving::later(kind, service(replica).propose(command))
         }
         (GroupRequest::Read { read, consistency }, Some(replica)) => {
-            let kind = match read {
-                Read::Query(_) => RequestKind::Read,
-                Read::Watch { .. } => RequestKind::Watch,
-                Read::State => RequestKind::Bulk,
-            };
             Serving::later(kind, service(replica).read(read, consistency))
         }
         (GroupRequest::TransferLeader { to }, Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::later(
-                RequestKind::Command,
-                async move { cluster.transfer_from(replica, NodeId(to)).await },
-            )
+            Serving::later(kind, async move { cluster.transfer_from(replica, NodeId(to)).await })
         }
         (GroupRequest::Report, Some(replica)) => {
             Serving::Ready(Response::Report(to_json(&cluster.replica_report(&replica))))

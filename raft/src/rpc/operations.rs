@@ -30,7 +30,7 @@ impl RemoteOperations {
         let mut operations = self.0.lock();
         let mut in_progress = 0;
         operations.retain(|_, (operation, asked)| {
-            let is_in_progress = operation.wait(Duration::ZERO) == Err(OperationError::InProgress);
+            let is_in_progress = matches!(operation.wait(Duration::ZERO), Err(OperationError::InProgress(_)));
             in_progress += usize::from(is_in_progress);
             is_in_progress || asked.elapsed() < RESULT_LIFETIME
         });
@@ -48,13 +48,13 @@ impl RemoteOperations {
             return refusal;
         }
         let cluster = Arc::clone(cluster);
-        let begin = || (spawn_operation(move || cluster.execute(request)), Instant::now());
+        let begin = || (spawn_operation(move |obstacle| cluster.execute(request, obstacle)), Instant::now());
         let (operation, asked) = operations.entry(id).or_insert_with(begin);
         *asked = Instant::now();
         match operation.wait(Duration::ZERO) {
             Ok(()) => Response::Done,
             Err(OperationError::Refused(reason)) => Response::Failed(reason),
-            Err(OperationError::InProgress) => refusal.unwrap_or(Response::InProgress),
+            Err(OperationError::InProgress(obstacle)) => refusal.unwrap_or(Response::InProgress(obstacle)),
             Err(OperationError::Aborted | OperationError::Unreachable(_)) => {
                 refusal.unwrap_or(Response::Unknown)
             }

@@ -9,6 +9,7 @@ use super::{
     requests::{RequestKind, Service, Serving},
 };
 use crate::{
+    client::Forwarder,
     cluster::{Cluster, startup::check_clocks},
     env,
     group::GroupId,
@@ -26,6 +27,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves the requests of clients and of other servers.
 pub(crate) struct RpcService {
     cluster: Arc<Cluster>,
+    forwarder: Forwarder,
     operations: RemoteOperations,
     downloads: Downloads,
     /// The size of the largest response that a client accepts.
@@ -45,7 +47,10 @@ impl Service for RpcService {
         let (cluster, shared) = (&self.cluster, || Arc::clone(&self.cluster));
         Serving::Ready(match request {
             Request::Group { group, request } => {
-                return group_service::serve(cluster, group, request, self.max_bytes);
+                return group_service::serve(cluster, group, request, Some(&self.forwarder), self.max_bytes);
+            }
+            Request::Forwarded { group, request } => {
+                return group_service::serve(cluster, group, request, None, self.max_bytes);
             }
             Request::FindGroup { name, must_exist } => {
                 return Serving::later(RequestKind::Command, find_group(shared(), name, must_exist));
@@ -74,6 +79,7 @@ impl Service for RpcService {
             ),
             Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
             Request::PromiseVersions(versions) => cluster.promise_versions(&versions),
+            Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
             Request::Skip(index) => Response::Skip(cluster.vote_to_skip(index)),
             Request::CanSpare(address) => {
                 let cluster = shared();
@@ -89,7 +95,13 @@ impl Service for RpcService {
 impl RpcService {
     pub(crate) fn new(cluster: &Arc<Cluster>, max_bytes: usize) -> Self {
         let (operations, downloads) = (RemoteOperations::default(), Downloads::new());
-        Self { cluster: Arc::clone(cluster), operations, downloads, max_bytes }
+        Self {
+            cluster: Arc::clone(cluster),
+            forwarder: Forwarder::new(&cluster.pool),
+            operations,
+            downloads,
+            max_bytes,
+        }
     }
 
     /// Cancels all downloads, because the server is stopping.

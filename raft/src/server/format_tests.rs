@@ -79,6 +79,8 @@ fn requests() -> Vec<Request> {
         Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::Skip(300),
         Request::CanSpare(address(1)),
+        Request::JoinProgress,
+        Request::Forwarded { group: GROUP, request: GroupRequest::Propose("command".into()) },
     ];
     let reads = [
         (Read::Query("command".into()), Consistency::Linearizable),
@@ -99,8 +101,12 @@ fn requests() -> Vec<Request> {
     ];
     requests.extend(operations.map(|request| Request::Admin { id: 7, request }));
     let states = [
-        BootstrapState::Willing { member: member(1), addresses: [address(1), address(2)].into() },
-        BootstrapState::Bound(initial_members()),
+        BootstrapState::Willing {
+            member: member(1),
+            addresses: [address(1), address(2)].into(),
+            has_given_up: false,
+        },
+        BootstrapState::Bound { members: initial_members(), has_given_up: true },
         BootstrapState::Created(initial_members()),
         BootstrapState::Joining { store: 1004 },
     ];
@@ -195,7 +201,7 @@ fn responses() -> Vec<Response> {
         Response::NoMember,
         Response::NoGroup,
         Response::Done,
-        Response::InProgress,
+        Response::InProgress("why".to_owned()),
         Response::Group(GROUP),
         Response::Server(4),
         Response::Report("{}".into()),
@@ -207,7 +213,7 @@ fn responses() -> Vec<Response> {
         Response::Removed,
         Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
-        Response::Spare(SpareVote { spared: vec![GROUP], held: Some(vec![GROUP, GroupId::MAIN]) }),
+        Response::Spare(SpareVote { spared: vec![GROUP], held: Some([(GROUP, "orders".to_owned())].into()) }),
     ];
     responses.extend([SkipVote::Skips, SkipVote::NotConfigured, SkipVote::HasApplied].map(Response::Skip));
     responses.extend(group_responses());
@@ -229,7 +235,7 @@ fn system_commands() -> Vec<SystemCommand> {
     let of_members = [
         MemberChange::Register(new_member()),
         MemberChange::Admit(4),
-        MemberChange::Dismiss(2),
+        MemberChange::Dismiss { node: 2, voters: [1, 2, 3].into(), down: [3].into() },
         MemberChange::Forget(2),
         MemberChange::CancelJoin(4),
     ];
@@ -253,7 +259,6 @@ fn system_commands() -> Vec<SystemCommand> {
     ];
     commands.extend(of_members.map(SystemCommand::Members));
     commands.extend(of_groups.map(SystemCommand::Groups));
-    commands.push(SystemCommand::Members(MemberChange::DismissAmong { node: 2, voters: [1, 2].into() }));
     commands
 }
 

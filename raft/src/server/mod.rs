@@ -195,8 +195,8 @@ impl<R: State> Server<R> {
     /// without this.
     ///
     /// The operation has finished when the server is a voter of the main group, and of every [group](Self::group) that gets
-    /// a replica there. So its program must start those groups. Nothing else waits for the new server meanwhile. You can
-    /// cancel the join with [`remove`](Self::remove), and the cluster cancels it if the server
+    /// a replica there. So its program must start those groups. The new server gets no vote until it has caught up in all
+    /// of them, and nothing else waits for it meanwhile. You can cancel the join with [`remove`](Self::remove), and the cluster cancels it if the server
     /// [stops answering](ServerConfig::join_timeout).
     ///
     /// This and the operations below work on any server of the cluster.
@@ -207,7 +207,8 @@ impl<R: State> Server<R> {
     /// Removes a server from the cluster. `server` is its address or its id (`n3`). When the operation has finished,
     /// you can switch the server off.
     ///
-    /// The operation is refused if the cluster or one of its groups would not have a running majority without this server.
+    /// The operation is refused if the cluster or one of its groups would not have a running majority without this server,
+    /// or if one of its replicas could move only to a server that is down.
     pub fn remove(&self, server: impl Into<String>) -> Operation {
         self.operations().remove(server.into())
     }
@@ -240,7 +241,10 @@ impl<R: State> Server<R> {
     /// durable.
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let (cluster, path) = (Arc::clone(&self.cluster), path.as_ref().to_owned());
-        spawn_operation(move || cluster.save_backup(&path).or_else(|error| refused(error.to_string())))
+        spawn_operation(move |obstacle| {
+            obstacle.set("the backup is being written, for which each group must have a leader");
+            cluster.save_backup(&path).or_else(|error| refused(error.to_string()))
+        })
     }
 
     /// Returns the ids and addresses of the cluster's servers, as far as this server knows them.

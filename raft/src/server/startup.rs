@@ -173,7 +173,7 @@ impl Settings {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
             return Err(ServerError::NothingToTakeOver);
         }
-        let service = JoinService::new(directory.identity().store, self.known_version);
+        let service = JoinService::new(self.known_version);
         let shared = Arc::clone(&service);
         let port = self.listen_with(move |request| shared.respond(request))?;
         if let (Some(port), Some(listen)) = (&port, &mut self.listen)

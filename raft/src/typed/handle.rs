@@ -56,6 +56,9 @@ pub enum CallError {
     /// [sessions](crate::sessions).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
+    /// No server that answers knows a [group](crate::Client::group) with this name. Nothing was done.
+    #[error("there is no group {0}: check the name, and that the programs of the servers start this group")]
+    NoGroup(Arc<str>),
     /// The command [cannot be encoded](super#which-types), and was not proposed. Or the result of a read cannot be
     /// decoded.
     #[error(transparent)]
@@ -109,6 +112,7 @@ impl CallError {
             | Self::AlreadyReturned => true,
             Self::NotAccepted(_)
             | Self::Unreachable(_)
+            | Self::NoGroup(_)
             | Self::Encoding(_)
             | Self::NotReadOnly
             | Self::ReadFailed(_)

@@ -36,7 +36,7 @@ impl Spinner {
             let left =
                 self.timeout.map_or(ROUND, |timeout| timeout.saturating_sub(began.elapsed()).min(ROUND));
             match operation.wait(left) {
-                Err(OperationError::InProgress)
+                Err(OperationError::InProgress(_))
                     if self.timeout.is_none_or(|timeout| began.elapsed() < timeout) =>
                 {
                     let news = if bar.is_hidden() { None } else { news() };

@@ -113,7 +113,7 @@ impl Download {
                     }
                     return Ok(());
                 }
-                Response::InProgress => {}
+                Response::InProgress(_) => {}
                 Response::Failed(reason) => return Err(io::Error::other(reason)),
                 _ => return Err(io::Error::other(format!("{} was restarted", self.connection.address))),
             }

@@ -164,7 +164,10 @@ impl Admin {
         progress: impl FnMut(Progress) + Send + 'static,
     ) -> Operation {
         let (remote, path) = (Arc::clone(&self.remote), path.as_ref().to_owned());
-        spawn(move || remote.save_backup(&path, progress))
+        spawn(move |obstacle| {
+            obstacle.set("the backup is being downloaded");
+            remote.save_backup(&path, progress)
+        })
     }
 
     /// Sets how many keys of `call_once` the main group remembers at most: see [`Group::set_key_budget`]. With the name of

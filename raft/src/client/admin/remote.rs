@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     client::{
         connection::{ConnectionPool, Preference, Router, Target},
-        operation::{AdminBackend, OperationError, refused},
+        operation::{AdminBackend, Obstacle, OperationError, refused},
     },
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
@@ -97,11 +97,12 @@ impl AdminBackend for RemoteAdmin {
         }
     }
 
-    fn execute(&self, request: AdminRequest) -> Result<(), OperationError> {
+    fn execute(&self, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
         let request = Request::Admin { id: env::random_u64(), request };
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
         let mut response = self.request(&request)?;
-        while response == Response::InProgress {
+        while let Response::InProgress(text) = response {
+            obstacle.set(text);
             thread::sleep(pauses.next());
             response = self.request_within(&request, self.timeout.max(RESUME_TIMEOUT), true)?;
         }

@@ -21,6 +21,10 @@ impl LastErrors {
         self.errors.remove(server);
     }
 
+    pub(super) fn contains(&self, error: &str) -> bool {
+        self.errors.values().any(|(_, other)| other == error)
+    }
+
     /// Returns a number that is the greater the more recently the server has failed, and 0 if it works.
     pub(super) fn order_of(&self, server: &str) -> u64 {
         self.errors.get(server).map_or(0, |(order, _)| *order)

@@ -2,6 +2,7 @@
 //! [`ConnectionPool`].
 
 mod cluster_pin;
+mod forwarder;
 mod last_errors;
 mod pool;
 mod router;
@@ -9,6 +10,7 @@ mod stream;
 
 pub(crate) use self::{
     cluster_pin::ClusterPin,
+    forwarder::Forwarder,
     pool::{ConnectionPool, RpcError},
     router::Target,
 };

@@ -2,7 +2,8 @@
 //!
 //! Every replica can forward commands, but the leader responds fastest, so the client switches to the leader as soon as
 //! that has responded itself. The routers of all groups share one [pool](super::pool) of connections, and the addresses
-//! that any of them has learned.
+//! that any of them has learned. A server without a replica [forwards](super::forwarder) requests, and is left as soon as one
+//! with a replica has responded.
 //!
 //! # Failover
 //! No timeout is both short enough for a quick failover, and long enough for a busy server. So the client relies on the
@@ -36,6 +37,9 @@ use crate::{
 /// The interval at which a router that is in use asks for the leader and the members of the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The error of a server that cannot look up the group.
+const NO_GROUP: &str = "it knows no group with this name";
+
 /// The group to which requests go.
 pub(crate) struct Target {
     /// Empty for the main group.
@@ -68,6 +72,8 @@ struct RouterState {
     current: Option<Arc<Connection>>,
     /// When that server last responded to a request.
     responded_at: Option<Instant>,
+    /// Whether that server has said that it has no replica.
+    is_forwarded: bool,
     /// The addresses of the servers with a replica, from the latest probe.
     replicas: Vec<String>,
     errors: LastErrors,
@@ -120,7 +126,8 @@ impl Router {
 
     /// Sends any request to a server of the group. Does not wait.
     pub(in crate::client) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
-        let (completion, ticket) = Completion::ticket();
+        let (mut completion, ticket) = Completion::ticket();
+        completion.mark_in_doubt();
         self.attempt(request, Box::new(|outcome| completion.complete(outcome)), Vec::new());
         ticket
     }
@@ -143,6 +150,11 @@ impl Router {
         };
         let find = Request::FindGroup { name: self.target.name.clone(), must_exist: false };
         self.attempt(&find, Box::new(on_found), Vec::new());
+    }
+
+    /// Returns whether servers have responded, and none of them knows the group.
+    pub(in crate::client) fn is_group_unknown(&self) -> bool {
+        self.target.id.get().is_none() && self.state.lock().errors.contains(NO_GROUP)
     }
 
     /// Describes why the servers do not respond, as far as this is known.
@@ -293,7 +305,10 @@ impl Router {
         lost.iter().for_each(|lost| state.errors.record(&lost.address, lost.last_error().to_string()));
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
         // cannot reach.
-        if (follows && leads) || lost.iter().any(|lost| state.is_current(lost)) {
+        if (follows && leads)
+            || (has_replica && state.is_forwarded)
+            || lost.iter().any(|lost| state.is_current(lost))
+        {
             state.switch_to(Some(source));
         }
         let moved = state.take_in_flight(|request| {
@@ -301,13 +316,20 @@ impl Router {
                 |list: &[Arc<Connection>]| list.iter().any(|other| Arc::ptr_eq(other, &request.connection));
             is_on(&lost) || (follows && leads && request.is_command && is_on(&slow))
         });
-        let better = leader
-            .filter(|leader| follows && !leads && *leader != source.address && state.is_current(source));
+        let mut better = Vec::new();
+        if state.is_current(source) {
+            state.is_forwarded = !has_replica;
+            better = if has_replica {
+                Vec::from_iter(leader.filter(|_| follows && !leads))
+            } else {
+                self.candidates(&state)
+            };
+        }
         drop(state);
         for request in moved {
             (request.on_response)(Outcome::Unknown(UnknownReason::Undecided));
         }
-        better.iter().for_each(|leader| self.probe(leader));
+        better.iter().filter(|address| **address != source.address).for_each(|address| self.probe(address));
     }
 }
 
@@ -318,7 +340,7 @@ impl RouterState {
 
     fn switch_to(&mut self, connection: Option<&Arc<Connection>>) {
         if connection.is_none_or(|connection| !self.is_current(connection)) {
-            (self.current, self.responded_at) = (connection.cloned(), None);
+            (self.current, self.responded_at, self.is_forwarded) = (connection.cloned(), None, false);
         }
     }
 
@@ -371,11 +393,9 @@ impl RouterState {
 
 impl InFlight {
     fn new(connection: &Arc<Connection>, request: &Request, now: Instant, on_response: OnResponse) -> Self {
-        let (is_command, expected_at) = match request {
-            Request::Group { request: GroupRequest::Propose(_), .. } => (true, now),
-            Request::Group { request: GroupRequest::Read { read: Read::Watch { .. }, .. }, .. } => {
-                (false, now + Read::WATCH_TIMEOUT)
-            }
+        let (is_command, expected_at) = match request.for_group() {
+            Some(GroupRequest::Propose(_)) => (true, now),
+            Some(GroupRequest::Read { read: Read::Watch { .. }, .. }) => (false, now + Read::WATCH_TIMEOUT),
             _ => (false, now),
         };
         Self { connection: Arc::clone(connection), is_command, expected_at, on_response }
@@ -394,7 +414,7 @@ fn error_in(response: &Response) -> Option<&'static str> {
         Response::Refused { reason: Reason::Stopped, .. } => "it has stopped",
         Response::Unknown => "it could not reach a majority of the servers",
         Response::NoMember => "it does not belong to a cluster yet",
-        Response::NoGroup => "it knows no group with this name",
+        Response::NoGroup => NO_GROUP,
         _ => return None,
     })
 }

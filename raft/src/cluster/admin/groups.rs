@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use super::{
     OPERATION_TIMEOUT,
     balance::{LedGroup, balance},
+    why_unsettled,
 };
 use crate::{
-    client::{OperationError, refused},
+    client::{Obstacle, OperationError, refused},
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::{NodeId, TransferError},
     env::Instant,
@@ -32,7 +33,13 @@ impl Cluster {
     }
 
     /// Moves a replica to another server, and waits until the group no longer needs the old one.
-    pub(super) fn move_replica(&self, group: GroupId, old: u64, new: u64) -> Result<(), OperationError> {
+    pub(super) fn move_replica(
+        &self,
+        group: GroupId,
+        old: u64,
+        new: u64,
+        obstacle: &Obstacle,
+    ) -> Result<(), OperationError> {
         if group == GroupId::MAIN {
             return refused("the main group has a replica on every server: replace the server instead");
         }
@@ -44,12 +51,10 @@ impl Cluster {
         {
             self.check_reply(reply)?;
         }
-        self.retry(OPERATION_TIMEOUT, |_| match placement() {
-            Some(placement) if placement.members.iter().all(|node| server_of(*node).0 != new) => {
-                Some(refused("another operation has moved the replica elsewhere meanwhile"))
-            }
-            Some(placement) => placement.is_settled.then_some(Ok(())),
-            None => Some(self.check_reply(GroupReply::NoGroup)),
+        self.wait_for(obstacle, || match placement() {
+            Some(placement) if placement.has_voter_on(new) => Ok(why_unsettled(&placement)),
+            Some(_) => refused("another operation has moved the replica elsewhere meanwhile"),
+            None => self.check_reply(GroupReply::NoGroup).map(|()| None),
         })
     }
 
@@ -105,7 +110,7 @@ impl Cluster {
         match error {
             TransferError::AlreadyLeader => Response::Done,
             // The metadata list a replica before it is a voter, so the caller tries again.
-            TransferError::NotVoter { .. } => Response::InProgress,
+            TransferError::NotVoter { .. } => Response::InProgress(String::new()),
             TransferError::NotLeader { .. } | TransferError::InProgress { .. } => {
                 self.response_of(outcome, |()| Response::Done)
             }

@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use super::Cluster;
 use crate::{
-    client::{AdminBackend, OperationError, refused},
+    client::{AdminBackend, Obstacle, OperationError, refused},
     consensus::NodeId,
-    group::GroupId,
-    metadata::{SystemCommand, SystemReply},
+    error::list,
+    group::{GroupId, server_of},
+    metadata::{Placement, SystemCommand, SystemReply},
     protocol::AdminRequest,
 };
 
@@ -33,18 +34,18 @@ impl AdminBackend for Cluster {
         self.group_named(name).map_or_else(|| refused(format!("there is no group {name}")), Ok)
     }
 
-    fn execute(&self, request: AdminRequest) -> Result<(), OperationError> {
+    fn execute(&self, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
         // A server that was started a moment ago has not applied the end of its log yet.
         self.refresh_within(OPERATION_TIMEOUT)?;
         match request {
             AdminRequest::AddServer(address) => {
-                let new = self.add_server(&address, None)?;
-                self.wait_for_replicas_on(new)
+                let new = self.add_server(&address, None, obstacle)?;
+                self.wait_for_replicas_on(new, obstacle)
             }
-            AdminRequest::RemoveServer(node) => self.remove_server(NodeId(node)),
-            AdminRequest::ReplaceServer { old, new } => self.replace_server(NodeId(old), &new),
+            AdminRequest::RemoveServer(node) => self.remove_server(NodeId(node), obstacle),
+            AdminRequest::ReplaceServer { old, new } => self.replace_server(NodeId(old), &new, obstacle),
             AdminRequest::TransferLeader { group, to } => self.transfer_leader(group, NodeId(to)),
-            AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new),
+            AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new, obstacle),
             AdminRequest::RemoveGroup(group) => self.remove_group(group),
             AdminRequest::BalanceLeaders => self.balance_leaders(),
         }
@@ -66,8 +67,41 @@ impl Cluster {
         refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
     }
 
+    /// Waits until `check` finds no obstacle any more, or fails.
+    fn wait_for(
+        &self,
+        obstacle: &Obstacle,
+        mut check: impl FnMut() -> Result<Option<String>, OperationError>,
+    ) -> Result<(), OperationError> {
+        let attempt = |_| match check() {
+            Ok(Some(text)) => {
+                obstacle.set(text);
+                None
+            }
+            end => Some(end.map(drop)),
+        };
+        match self.retry(OPERATION_TIMEOUT, attempt) {
+            Err(OperationError::Aborted) if self.main.node.stop_reason().is_none() => refused(format!(
+                "the operation takes too long, but the cluster continues it: {}",
+                obstacle.get()
+            )),
+            end => end,
+        }
+    }
+
     /// Commits one command, and returns its reply.
     fn commit_one(&self, command: SystemCommand) -> Result<SystemReply, OperationError> {
         self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(OperationError::Aborted)
     }
+}
+
+/// Describes what a group waits for, unless it has its desired members.
+fn why_unsettled(placement: &Placement) -> Option<String> {
+    (!placement.is_settled).then(|| {
+        let servers = list(&placement.members.iter().map(|node| server_of(*node).to_string()).collect());
+        format!(
+            "the group {} is moving to {servers}: check that these servers are running, and that their programs start the group",
+            placement.name
+        )
+    })
 }

@@ -1,12 +1,14 @@
 //! Adds, removes and replaces servers.
 
-use super::OPERATION_TIMEOUT;
+use std::collections::BTreeSet;
+
+use super::{OPERATION_TIMEOUT, why_unsettled};
 use crate::{
-    client::{OperationError, RpcError, refused},
+    client::{Obstacle, OperationError, RpcError, refused},
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::NodeId,
     env,
-    error::ProgramTooOld,
+    error::{ProgramTooOld, list},
     group::{GroupId, server_of},
     metadata::{
         Admission, ClusterMetadata, MemberChange, MemberReply, MemberState, NewMember, SystemCommand,
@@ -25,28 +27,31 @@ impl Cluster {
         &self,
         address: &str,
         replaces: Option<NodeId>,
+        obstacle: &Obstacle,
     ) -> Result<NodeId, OperationError> {
         let mut node = match self.member_at(address) {
             None => self.invite(address, false)?,
             Some(listed) if Some(listed) == replaces => self.invite(address, true)?,
             Some(listed) => self.check_listed(listed, address)?,
         };
-        self.retry(OPERATION_TIMEOUT, |_| {
+        self.wait_for(obstacle, || {
             let state = self.context.metadata.read().members.get(node).map(|member| member.state);
             match state {
-                Some(MemberState::Voter) => return Some(Ok(node)),
-                // The server may not have received the invitation. Or its directory was emptied after that, and it must
-                // be listed again with a new id.
-                Some(MemberState::Joining) => node = self.invite(address, true).unwrap_or(node),
-                Some(MemberState::Leaving) | None => {
-                    return Some(refused(format!(
-                        "the server at {address} was removed before it had joined, by an operator or because it did not \
-                        answer: start it with an empty directory, and add it again"
-                    )));
+                Some(MemberState::Voter) => Ok(None),
+                Some(MemberState::Joining) => {
+                    // The server may not have received the invitation. Or its directory was emptied after that, and it must
+                    // be listed again with a new id.
+                    node = self.invite(address, true).unwrap_or(node);
+                    let of_joiner = block_on(self.join_obstacle_of(node));
+                    Ok(of_joiner.or_else(|| Some(format!("{node} has caught up, and needs a majority to become a voter"))))
                 }
+                Some(MemberState::Leaving) | None => refused(format!(
+                    "the server at {address} was removed before it had joined, by an operator or because it did not \
+                    answer: start it with an empty directory, and add it again"
+                )),
             }
-            None
-        })
+        })?;
+        Ok(node)
     }
 
     fn member_at(&self, address: &str) -> Option<NodeId> {
@@ -142,37 +147,37 @@ impl Cluster {
     }
 
     /// Waits until all groups that get a replica on this server have their desired members.
-    pub(super) fn wait_for_replicas_on(&self, server: NodeId) -> Result<(), OperationError> {
-        let unsettled = || {
+    pub(super) fn wait_for_replicas_on(
+        &self,
+        server: NodeId,
+        obstacle: &Obstacle,
+    ) -> Result<(), OperationError> {
+        self.wait_for(obstacle, || {
             let groups = &self.context.metadata.read().groups;
-            let mut unsettled =
-                groups.unsettled().filter(|(_, placement)| placement.replica_on(server).is_some());
-            unsettled.next().map(|(_, placement)| placement.name.clone())
-        };
-        let end = self.retry(OPERATION_TIMEOUT, |_| unsettled().is_none().then_some(Ok(())));
-        match unsettled() {
-            Some(name) if end.is_err() && self.main.node.stop_reason().is_none() => refused(format!(
-                "{server} is a member, but the group {name} still lacks replicas: check that all its servers are \
-                running, and that their programs start the group"
-            )),
-            _ => end,
-        }
+            let unsettled = groups.unsettled().find(|(_, placement)| placement.has_voter_on(server.0));
+            Ok(unsettled.and_then(|(_, placement)| why_unsettled(placement)))
+        })
     }
 
     /// Adds the server at the address `new`, and then removes `old`.
-    pub(super) fn replace_server(&self, old: NodeId, new: &str) -> Result<(), OperationError> {
-        let new = self.add_server(new, Some(old))?;
+    pub(super) fn replace_server(
+        &self,
+        old: NodeId,
+        new: &str,
+        obstacle: &Obstacle,
+    ) -> Result<(), OperationError> {
+        let new = self.add_server(new, Some(old), obstacle)?;
         // Do not wait for the groups yet. They may need a replica on `old` until it is removed, and it may be down.
-        self.remove_server(old)?;
+        self.remove_server(old, obstacle)?;
         if self.context.server == old {
             // This server learns nothing more. The groups that it has left have settled.
             return Ok(());
         }
-        self.wait_for_replicas_on(new)
+        self.wait_for_replicas_on(new, obstacle)
     }
 
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
-    pub(super) fn remove_server(&self, node: NodeId) -> Result<(), OperationError> {
+    pub(super) fn remove_server(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
         match self.dismiss(node)? {
             SystemReply::Members(MemberReply::LastMember) => {
                 return refused(format!(
@@ -184,15 +189,18 @@ impl Cluster {
             }
             _ => {}
         }
-        let metadata = &self.context.metadata;
-        let end =
-            self.retry(OPERATION_TIMEOUT, |_| metadata.read().members.was_removed(node).then_some(Ok(())));
+        let end = self.wait_for(obstacle, || {
+            let metadata = self.context.metadata.read();
+            let in_main = || {
+                format!("{node} is leaving the main group: check that a majority of the others is running")
+            };
+            Ok((!metadata.members.was_removed(node))
+                .then(|| metadata.groups.why_needed(node).unwrap_or_else(in_main)))
+        });
         // A server that removes itself learns nothing more from the cluster after its removal, and stops.
-        match (self.main.node.stop_reason(), metadata.read().groups.why_needed(node)) {
-            (Some(StopReason::Removed), _) if node == self.context.server => Ok(()),
-            (None, Some(reason)) if end.is_err() => refused(reason),
-            _ => end,
-        }
+        let has_left =
+            node == self.context.server && matches!(self.main.node.stop_reason(), Some(StopReason::Removed));
+        if has_left { Ok(()) } else { end }
     }
 
     /// Commits that a server must leave, if that is safe. Of two removals at the same time, the second is checked again.
@@ -200,48 +208,60 @@ impl Cluster {
         let attempt = || {
             let metadata = self.context.metadata.read().clone();
             let voters = metadata.members.voters();
-            self.check_majorities_without(node, metadata)?;
-            self.commit_one(SystemCommand::Members(MemberChange::DismissAmong { node: node.0, voters }))
+            let running = block_on(self.running_servers(metadata.members.in_state(MemberState::Voter)));
+            let down: BTreeSet<_> =
+                voters.iter().copied().filter(|voter| !running.contains(&NodeId(*voter))).collect();
+            let dismiss =
+                SystemCommand::Members(MemberChange::Dismiss { node: node.0, voters, down: down.clone() });
+            // Removing a server that is down never reduces the number of running replicas.
+            if running.contains(&node) {
+                check_removal(node, &metadata, dismiss.clone(), &down)?;
+            }
+            self.commit_one(dismiss)
         };
         let is_outdated = Ok(SystemReply::Members(MemberReply::VotersChanged));
         self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
     }
+}
 
-    /// Refuses to remove a running server if a group would then lack a running majority. Removing a server that is down
-    /// never reduces the number of running replicas.
-    fn check_majorities_without(
-        &self,
-        node: NodeId,
-        metadata: ClusterMetadata,
-    ) -> Result<(), OperationError> {
-        let mut after = metadata;
-        if after.members.get(node).is_none_or(|member| member.state != MemberState::Voter) {
+/// Refuses the command `dismiss` if a group would then lack a running majority, or need a new replica on a server that is
+/// `down`.
+fn check_removal(
+    node: NodeId,
+    before: &ClusterMetadata,
+    dismiss: SystemCommand,
+    down: &BTreeSet<u64>,
+) -> Result<(), OperationError> {
+    let mut after = before.clone();
+    let (_, changed) = after.apply(dismiss);
+    let advice = |servers: &BTreeSet<u64>| {
+        let names = list(&servers.intersection(down).map(|server| NodeId(*server).to_string()).collect());
+        format!("start {names}, or first remove those that are lost")
+    };
+    let check_majority = |what: &str, servers: &BTreeSet<u64>| {
+        if 2 * servers.intersection(down).count() < servers.len() {
             return Ok(());
         }
-        let running = block_on(self.running_servers(after.members.in_state(MemberState::Voter)));
-        let (_, changed) = after.apply(SystemCommand::Members(MemberChange::Dismiss(node.0)));
-        let down = |members: &[NodeId]| {
-            let down: Vec<_> = members
-                .iter()
-                .map(|node| server_of(*node))
-                .filter(|server| !running.contains(server))
-                .collect();
-            (2 * down.len() >= members.len())
-                .then(|| down.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))
+        refused(format!(
+            "without {node}, {what} would stop, because too few of the others are running: {}",
+            advice(servers)
+        ))
+    };
+    check_majority("the cluster", &after.members.voters())?;
+    for group in changed {
+        let (Some(old), Some(new)) = (before.groups.group(group), after.groups.group(group)) else {
+            continue;
         };
-        let voters: Vec<_> = after.members.in_state(MemberState::Voter).collect();
-        let mut groups = changed.iter().filter_map(|group| after.groups.group(*group));
-        let stopped = down(&voters).map(|down| ("the cluster".to_owned(), down)).or_else(|| {
-            groups.find_map(|placement| {
-                Some((format!("the group {}", placement.name), down(&placement.members)?))
-            })
-        });
-        match stopped.filter(|_| running.contains(&node)) {
-            Some((what, down)) => refused(format!(
-                "without {node}, {what} would stop, because too few of the others are running: start {down}, or first \
-                remove those that are lost"
-            )),
-            None => Ok(()),
+        let mut servers: BTreeSet<_> = new.members.iter().map(|member| server_of(*member).0).collect();
+        check_majority(&format!("the group {}", new.name), &servers)?;
+        servers.retain(|server| !old.has_voter_on(*server));
+        if !servers.is_disjoint(down) {
+            return refused(format!(
+                "the replica of the group {} on {node} could move only to a server that is down: {}",
+                new.name,
+                advice(&servers)
+            ));
         }
     }
+    Ok(())
 }

@@ -1,4 +1,7 @@
-//! Cancels the joins of servers that do not answer. Only the leader of the main group does this.
+//! Decides when the join of a server ends. Only the leader of the main group does this.
+//!
+//! A new server is a learner in all its groups, until it has caught up in each of them (thesis §4.2.1). So nothing depends on
+//! it during that time, however long it is. If it stops answering meanwhile, its join is cancelled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +14,50 @@ use slog::{Logger, warn};
 
 use super::periodic::Periodic;
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
     metadata::{MemberChange, MemberState, SystemCommand},
+    protocol::{Request, Response},
 };
 
 /// The pause between two checks of the servers that are joining.
 const PAUSE: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    /// Returns why this server may not become a voter of the main group yet, if it is joining.
+    pub(crate) fn join_obstacle(&self) -> Option<String> {
+        let (server, metadata) = (self.context.server, &self.context.metadata);
+        if !metadata.is_current() {
+            return Some(format!("{server} is receiving the state of the main group"));
+        }
+        let learners: Vec<_> = {
+            let groups = &metadata.read().groups;
+            let learners = groups.groups().filter(|(_, placement)| placement.has_learner_on(server.0));
+            learners.map(|(group, _)| group).collect()
+        };
+        learners.into_iter().find_map(|group| match self.running_replica(group) {
+            // It has the log up to the entry that has added it.
+            Some(replica) if replica.node.status().core.membership.contains(replica.id()) => None,
+            Some(_) => Some(format!("{server} is receiving the state of {}, which must have a leader", self.describe(group))),
+            None => Some(format!(
+                "{server} does not run {}: its program must start that group. If no program uses the group any more, remove it",
+                self.describe(group)
+            )),
+        })
+    }
+
+    /// Asks a joining server for its [obstacle](Self::join_obstacle).
+    pub(in crate::cluster) async fn join_obstacle_of(&self, server: NodeId) -> Option<String> {
+        match self.call(server, &Request::JoinProgress, PROBE_TIMEOUT).await {
+            Some(Response::Done) => None,
+            Some(Response::InProgress(obstacle)) => Some(obstacle),
+            _ => Some(format!(
+                "{server} does not answer: check that it is running, or remove it to cancel its join"
+            )),
+        }
+    }
+}
 
 /// Watches the servers that are joining.
 pub(super) struct Joins {

@@ -1,7 +1,11 @@
 //! The task with which the leader of a group changes its Raft membership to the desired one, and records that in the
 //! metadata. It is the same for the main group and for named groups.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::plan::{DesiredMembers, Observed, Step};
 use crate::{
@@ -30,10 +34,9 @@ impl Cluster {
 
 fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<DesiredMembers> {
     if group != GroupId::MAIN {
-        return Some(DesiredMembers {
-            voters: metadata.groups.group(group)?.members.clone(),
-            ..Default::default()
-        });
+        let placement = metadata.groups.group(group)?;
+        let (voters, learners) = (placement.members.clone(), placement.learners.clone());
+        return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
     let in_state = |state| metadata.members.in_state(state);
     // A server stops when it learns that it was removed, so the replicas of named groups must leave it first.
@@ -41,14 +44,13 @@ fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<Desired
         in_state(MemberState::Leaving).filter(|server| metadata.groups.has_replicas_on(*server)).collect();
     let (voters, joining) =
         (in_state(MemberState::Voter).collect(), in_state(MemberState::Joining).collect());
-    Some(DesiredMembers { voters, joining, kept })
+    Some(DesiredMembers { voters, joining, learners: Vec::new(), kept })
 }
 
 /// Returns the commands that record in the metadata what a group with this membership has achieved.
 fn achievements(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<SystemCommand> {
     if let Some(placement) = metadata.groups.group(group) {
-        let is_done =
-            !placement.is_settled && *membership == Membership::of_voters(placement.members.clone());
+        let is_done = !placement.is_settled && *membership == placement.desired_membership();
         let settle = GroupChange::Settle { group, generation: placement.generation };
         return is_done.then_some(SystemCommand::Groups(settle)).into_iter().collect();
     }
@@ -145,10 +147,11 @@ impl MembershipTask {
         status: &Status,
     ) -> (Step, Vec<String>) {
         let (membership, mut observed, mut problems) = (&status.membership, Observed::default(), Vec::new());
+        let mut has_log = BTreeSet::new();
         for (node, progress) in status.progress.iter().filter(|(node, _)| membership.learners.contains(node))
         {
             if progress.matched >= *self.targets.entry(*node).or_insert(status.last_index) {
-                observed.caught_up.insert(*node);
+                has_log.insert(*node);
             }
         }
         let is_clear = |observed: &Observed| {
@@ -158,10 +161,14 @@ impl MembershipTask {
             let mut nodes: Vec<_> = desired.wanted().chain(membership.members()).collect();
             nodes.sort_unstable();
             nodes.dedup();
-            let probes = nodes.into_iter().map(|node| self.probe(group, node, membership.contains(node)));
+            let probes =
+                nodes.into_iter().map(|node| self.probe(group, node, membership, has_log.contains(&node)));
             any(probes, |probed| {
                 match probed {
-                    Ok(node) => drop(observed.running.insert(node)),
+                    Ok((node, has_caught_up)) => {
+                        observed.running.insert(node);
+                        observed.caught_up.extend(has_caught_up.then_some(node));
+                    }
                     Err(problem) => problems.push(problem),
                 }
                 is_clear(&observed)
@@ -171,16 +178,22 @@ impl MembershipTask {
         (desired.next_step(membership, &observed), problems)
     }
 
-    /// Returns `node` if it is running, and may be a member.
-    async fn probe(&self, group: GroupId, node: NodeId, is_member: bool) -> Result<NodeId, String> {
+    /// Returns `node` if it is running, and may be a voter. Also returns whether it has caught up, if it `has_log`.
+    async fn probe(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        membership: &Membership,
+        has_log: bool,
+    ) -> Result<(NodeId, bool), String> {
         if !self.cluster.is_running(group, node).await {
             return Err(format!("{} does not answer, or does not run the group", server_of(node)));
         }
         // The placement table has chosen the server without knowing its program.
-        if !is_member && self.replica.state_version() > 1 {
+        if !membership.voters.contains(node) && self.replica.state_version() > 1 {
             self.cluster.check_version(group, &[self.replica.id()], server_of(node)).await?;
         }
-        Ok(node)
+        Ok((node, has_log && (group != GroupId::MAIN || self.cluster.join_obstacle_of(node).await.is_none())))
     }
 
     /// Changes the membership. The node itself lets new voters catch up with the end of the log first. That would block all

@@ -14,6 +14,8 @@ pub(in crate::cluster) struct DesiredMembers {
     pub(super) voters: Vec<NodeId>,
     /// These become voters when they are ready, but nothing waits for them.
     pub(super) joining: Vec<NodeId>,
+    /// These are learners, even if they are not running, and are not promoted.
+    pub(super) learners: Vec<NodeId>,
     /// These are neither added nor removed for now.
     pub(super) kept: Vec<NodeId>,
 }
@@ -23,7 +25,7 @@ pub(in crate::cluster) struct DesiredMembers {
 pub(super) struct Observed {
     /// The replicas that have just responded.
     pub(super) running: BTreeSet<NodeId>,
-    /// The learners that have received the log.
+    /// The learners that have received the log. In the main group, their servers have received the other groups too.
     pub(super) caught_up: BTreeSet<NodeId>,
 }
 
@@ -47,6 +49,11 @@ impl DesiredMembers {
         self.voters.iter().chain(&self.joining).copied()
     }
 
+    /// Returns all replicas that should be members.
+    pub(in crate::cluster) fn all(&self) -> impl Iterator<Item = NodeId> {
+        self.wanted().chain(self.learners.iter().copied())
+    }
+
     pub(super) fn next_step(&self, membership: &Membership, observed: &Observed) -> Step {
         if membership.voters.is_joint() {
             return Step::Wait;
@@ -57,30 +64,30 @@ impl DesiredMembers {
         // Changing the learners never affects the majority.
         let is_learner =
             |node: &NodeId| !voters.contains(node) && (membership.contains(*node) || is_running(node));
-        let learners: Vec<_> = self.wanted().filter(is_learner).collect();
+        let candidates: Vec<_> = self.wanted().filter(is_learner).collect();
+        let with_others = |candidates: &[NodeId]| -> Vec<_> {
+            candidates.iter().chain(&self.learners).copied().filter(|node| !voters.contains(node)).collect()
+        };
+        let learners = with_others(&candidates);
         if learners.iter().collect::<BTreeSet<_>>() != membership.learners.iter().collect() {
             return Step::Change { voters: voters.to_vec(), learners };
         }
 
-        let (promoted, learners): (Vec<_>, Vec<_>) =
-            learners.into_iter().partition(|node| is_running(node) && observed.caught_up.contains(node));
+        let (promoted, candidates): (Vec<_>, Vec<_>) =
+            candidates.into_iter().partition(|node| is_running(node) && observed.caught_up.contains(node));
         let grown = [voters, &promoted].concat();
         let is_complete = self.voters.iter().all(|node| grown.contains(node));
         let stays = |node: &NodeId| !is_complete || is_wanted(node) || self.kept.contains(node);
         let shrunk: Vec<_> = grown.iter().copied().filter(stays).collect();
-        if is_complete
-            && learners.is_empty()
-            && shrunk == voters
-            && self.wanted().all(|node| voters.contains(&node))
-        {
+        if shrunk == voters && self.wanted().all(|node| voters.contains(&node)) {
             return Step::Done;
         }
         // The group would stop for good in a membership whose majority is down, because it could not commit the way back.
         let is_safe =
             |next: &Vec<NodeId>| 2 * next.iter().filter(|node| is_running(node)).count() > next.len();
         match [shrunk, grown].into_iter().find(|next| next != voters && is_safe(next)) {
-            Some(voters) => Step::Change { voters, learners },
-            None if learners.iter().any(is_running) => Step::Wait,
+            Some(voters) => Step::Change { voters, learners: with_others(&candidates) },
+            None if candidates.iter().any(is_running) => Step::Wait,
             None => Step::Blocked,
         }
     }
@@ -95,7 +102,7 @@ mod tests {
     }
 
     fn desired(voters: &[u64], joining: &[u64]) -> DesiredMembers {
-        DesiredMembers { voters: nodes(voters), joining: nodes(joining), kept: Vec::new() }
+        DesiredMembers { voters: nodes(voters), joining: nodes(joining), ..DesiredMembers::default() }
     }
 
     fn step(
@@ -137,6 +144,14 @@ mod tests {
         assert_eq!(step(&desired, &[1, 2, 3], &[4, 5], &running, &[]), change(&[1, 2], &[4, 5]));
         assert_eq!(step(&desired, &[1, 2], &[4, 5], &running, &[5]), change(&[1, 2, 5], &[4]));
         assert_eq!(step(&desired, &[1, 2, 5], &[4], &running, &[]), Step::Blocked);
+    }
+
+    #[test]
+    fn a_desired_learner_is_neither_awaited_nor_promoted() {
+        let desired = DesiredMembers { learners: nodes(&[3]), ..desired(&[1, 2], &[]) };
+        assert_eq!(step(&desired, &[1], &[2], &[], &[]), change(&[1], &[2, 3]));
+        assert_eq!(step(&desired, &[1], &[2, 3], &[1, 2, 3], &[2, 3]), change(&[1, 2], &[3]));
+        assert_eq!(step(&desired, &[1, 2], &[3], &[], &[]), Step::Done);
     }
 
     #[test]

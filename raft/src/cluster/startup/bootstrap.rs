@@ -21,7 +21,9 @@
 //! that is lost. There are two cases. If one of them has learned that the lost store was bound too, the cluster exists
 //! or will exist soon, and the emptied server must join it. If none of them has learned it, the cluster can never
 //! exist, and all servers must start again. They may only be told to start again when it is certain that no cluster
-//! exists. So a server first waits for the answers of all others ([`Bootstrap::stuck_on`]).
+//! exists. So a server **gives up** if it finds such an obstacle at a server that it does not know to be bound. From then on
+//! it does not create the cluster, and tells the others so. The bootstrap fails when all servers have given up
+//! ([`Bootstrap::failure`]). This does not depend on time, so it is also noticed if the servers are restarted often.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,8 +64,12 @@ pub(super) struct Bootstrap {
     bound: Option<InitialMembers>,
     /// The other servers that are bound to the same members.
     bound_too: BTreeSet<String>,
-    /// The servers that cannot create this cluster according to their latest answer, with the reason.
-    against: BTreeMap<String, Obstacle>,
+    /// The servers that cannot create this cluster according to their latest answer.
+    against: BTreeSet<String>,
+    /// The server because of which this one has given up, and the reason.
+    given_up_on: Option<(String, Obstacle)>,
+    /// The other servers that have given up or are joining, according to their latest answer.
+    given_up_too: BTreeSet<String>,
     is_created: bool,
 }
 
@@ -81,16 +87,36 @@ impl Bootstrap {
             return Err(JoinError::OtherListBefore { before });
         }
         let willing = BTreeMap::from([(own.address.clone(), own.clone())]);
-        let (bound_too, against) = (BTreeSet::new(), BTreeMap::new());
-        Ok(Self { own, addresses, willing, offered: None, bound, bound_too, against, is_created: false })
+        let (bound_too, against, given_up_too) = Default::default();
+        Ok(Self {
+            own,
+            addresses,
+            willing,
+            offered: None,
+            bound,
+            bound_too,
+            against,
+            given_up_on: None,
+            given_up_too,
+            is_created: false,
+        })
     }
 
     /// Returns the state that this server tells the others.
     pub(super) fn state(&self) -> BootstrapState {
+        let has_given_up = self.has_given_up();
         match &self.bound {
-            Some(members) => BootstrapState::Bound(members.clone()),
-            None => BootstrapState::Willing { member: self.own.clone(), addresses: self.addresses.clone() },
+            Some(members) => BootstrapState::Bound { members: members.clone(), has_given_up },
+            None => BootstrapState::Willing {
+                member: self.own.clone(),
+                addresses: self.addresses.clone(),
+                has_given_up,
+            },
         }
+    }
+
+    pub(super) const fn has_given_up(&self) -> bool {
+        self.given_up_on.is_some()
     }
 
     /// Returns the id of the cluster to which this server is bound.
@@ -102,11 +128,11 @@ impl Bootstrap {
     /// cannot create this cluster, all others are asked repeatedly, because they may already have created it.
     pub(super) fn pending(&self) -> impl Iterator<Item = &String> {
         let is_known = |address: &&String| match self.bound {
-            _ if !self.against.is_empty() => false,
+            _ if !self.against.is_empty() || self.has_given_up() => false,
             Some(_) => self.bound_too.contains(*address),
             None => self.willing.contains_key(*address),
         };
-        self.addresses.iter().filter(move |address| **address != self.own.address && !is_known(address))
+        self.others().filter(move |address| !is_known(address))
     }
 
     /// Processes the answer of the server at `address`, which is one of the initial members.
@@ -114,9 +140,19 @@ impl Bootstrap {
     /// # Errors
     /// [`JoinError`] if these servers cannot create a cluster together.
     pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), JoinError> {
+        if let BootstrapState::Willing { has_given_up: true, .. }
+        | BootstrapState::Bound { has_given_up: true, .. }
+        | BootstrapState::Joining { .. } = state
+        {
+            self.given_up_too.insert(address.to_owned());
+        } else {
+            self.given_up_too.remove(address);
+        }
         match state {
-            BootstrapState::Willing { member, addresses } => self.receive_willing(address, member, addresses),
-            BootstrapState::Bound(members) => {
+            BootstrapState::Willing { member, addresses, .. } => {
+                self.receive_willing(address, member, addresses)
+            }
+            BootstrapState::Bound { members, .. } => {
                 if self.receive_bound(address, members).is_err() {
                     self.oppose(address, Obstacle::Emptied);
                 }
@@ -160,7 +196,10 @@ impl Bootstrap {
     /// Notes that the server at `address` cannot create this cluster. A later answer can change this.
     fn oppose(&mut self, address: &str, obstacle: Obstacle) {
         self.willing.remove(address);
-        self.against.insert(address.to_owned(), obstacle);
+        self.against.insert(address.to_owned());
+        if !self.bound_too.contains(address) {
+            self.given_up_on.get_or_insert_with(|| (address.to_owned(), obstacle));
+        }
     }
 
     /// Processes the answer of a server that is bound to `members`. Fails if this server is not one of them, or is
@@ -176,11 +215,14 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Returns the reason why the cluster cannot be created, as far as this server knows. The reason is certain only
-    /// when all others have been answering for a while, and none of them has said that the cluster exists.
-    pub(super) fn stuck_on(&self) -> Option<JoinError> {
-        let (address, obstacle) = self.against.first_key_value().filter(|_| !self.is_created)?;
-        let address = address.clone();
+    fn others(&self) -> impl Iterator<Item = &String> {
+        self.addresses.iter().filter(|address| **address != self.own.address)
+    }
+
+    /// Returns the reason why the cluster cannot be created, if all servers have given up.
+    pub(super) fn failure(&self) -> Option<JoinError> {
+        let is_certain = !self.is_created && self.others().all(|other| self.given_up_too.contains(other));
+        let (address, obstacle) = self.given_up_on.clone().filter(|_| is_certain)?;
         Some(match obstacle {
             Obstacle::Emptied => JoinError::EmptiedDuringBootstrap { address },
             Obstacle::Joins => JoinError::JoinsInstead { address },
@@ -189,11 +231,9 @@ impl Bootstrap {
 
     /// Returns the next step.
     pub(super) fn step(&self) -> Step {
-        let others = self.addresses.iter().filter(|address| **address != self.own.address);
+        let are_all_bound = self.others().all(|other| self.bound_too.contains(other));
         match (&self.bound, &self.offered) {
-            (Some(members), _)
-                if self.is_created || others.clone().all(|other| self.bound_too.contains(other)) =>
-            {
+            (Some(members), _) if self.is_created || (are_all_bound && !self.has_given_up()) => {
                 Step::Begin(members.clone())
             }
             (Some(_), _) => Step::Ask,

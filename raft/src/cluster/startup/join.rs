@@ -9,7 +9,7 @@ use super::{
 use crate::{
     client::RpcError,
     data_dir::{DataDir, Stage},
-    env::{self, Instant, sync::Mutex, thread},
+    env::{self, sync::Mutex, thread},
     error::{JoinError, ProgramTooOld, ServerError, list},
     group::GroupId,
     metadata::{Admission, InitialMember, NewMember},
@@ -18,10 +18,6 @@ use crate::{
 
 /// The shortest and the longest pause before the other servers are asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-
-/// The bootstrap fails if for this time all servers have responded that it is not possible, and none has said that the
-/// cluster exists.
-const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of states of other servers that are queued until this server processes them.
 const RECEIVED_MAX: usize = 64;
@@ -47,17 +43,17 @@ pub(crate) struct JoinService {
 
 /// The state of this server, and the messages of others.
 struct Inbox {
-    state: BootstrapState,
+    /// `None` until it is known whether this server creates a cluster or joins one.
+    state: Option<BootstrapState>,
     /// The address, the state and the time of the clock of other servers.
     received: Vec<(String, BootstrapState, u64)>,
     invitation: Option<Admission>,
 }
 
 impl JoinService {
-    /// Returns the service of the server with this store, whose program supports the state up to version `known`.
-    pub(crate) fn new(store: u64, known: u32) -> Arc<Self> {
-        let inbox =
-            Inbox { state: BootstrapState::Joining { store }, received: Vec::new(), invitation: None };
+    /// Returns the service of a server whose program supports the state up to version `known`.
+    pub(crate) fn new(known: u32) -> Arc<Self> {
+        let inbox = Inbox { state: None, received: Vec::new(), invitation: None };
         Arc::new(Self { known, inbox: Mutex::new(inbox) })
     }
 
@@ -69,12 +65,13 @@ impl JoinService {
                 if inbox.received.len() < RECEIVED_MAX {
                     inbox.received.push((from, state, clock_ms));
                 }
-                Response::Bootstrap { state: inbox.state.clone(), clock_ms: env::unix_millis() }
+                let respond = |state| Response::Bootstrap { state, clock_ms: env::unix_millis() };
+                inbox.state.clone().map_or(Response::NoMember, respond)
             }
             Request::Versions(groups) => {
                 Response::Versions(vec![VersionSupport { known: self.known, needed: 1 }; groups.len()])
             }
-            Request::Invite(admission) if matches!(inbox.state, BootstrapState::Joining { .. }) => {
+            Request::Invite(admission) if matches!(inbox.state, Some(BootstrapState::Joining { .. })) => {
                 inbox.invitation = Some(admission);
                 Response::Done
             }
@@ -134,9 +131,9 @@ impl Join<'_> {
             created_ms: identity.created_ms,
         };
         let mut bootstrap = Bootstrap::new(own, addresses, bound)?;
-        let (mut wait, mut stuck_since) = (self.startup.begin_wait(PAUSE), None);
+        let mut wait = self.startup.begin_wait(PAUSE);
         loop {
-            self.service.inbox.lock().state = bootstrap.state();
+            self.service.inbox.lock().state = Some(bootstrap.state());
             match bootstrap.step() {
                 Step::Begin(members) => return Ok(Admission::of_initial_member(members, identity.store)),
                 Step::Bind(members) if wait.since.elapsed() >= self.listens_for => {
@@ -146,15 +143,11 @@ impl Join<'_> {
                 }
                 Step::Bind(_) => thread::sleep(PAUSE.0),
                 Step::Ask => {
-                    let have_all_responded = self.exchange_states(&mut bootstrap)?;
-                    match bootstrap.stuck_on().filter(|_| have_all_responded) {
-                        Some(error)
-                            if stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_TIMEOUT =>
-                        {
-                            return Err(error.into());
-                        }
-                        Some(_) => {}
-                        None => stuck_since = None,
+                    // This server fails only after it has told the others that it has given up, so that they fail too.
+                    let had_given_up = bootstrap.has_given_up();
+                    self.exchange_states(&mut bootstrap)?;
+                    if let Some(error) = bootstrap.failure().filter(|_| had_given_up) {
+                        return Err(error.into());
                     }
                     if bootstrap.step() == Step::Ask {
                         let absent = list(&bootstrap.pending().cloned().collect());
@@ -171,9 +164,8 @@ impl Join<'_> {
         }
     }
 
-    /// Exchanges states with the servers about which this one does not know enough yet. Returns whether all of them have
-    /// responded.
-    fn exchange_states(&mut self, bootstrap: &mut Bootstrap) -> Result<bool, ServerError> {
+    /// Exchanges states with the servers about which this one does not know enough yet.
+    fn exchange_states(&mut self, bootstrap: &mut Bootstrap) -> Result<(), ServerError> {
         let (from, state) = (self.address.clone(), bootstrap.state());
         let request = Request::Bootstrap { from, state, clock_ms: env::unix_millis() };
         let pending: Vec<_> = bootstrap.pending().cloned().collect();
@@ -183,7 +175,6 @@ impl Join<'_> {
                 received.push((address.clone(), state, clock_ms));
             }
         }
-        let have_all_responded = received.len() == pending.len();
         received.append(&mut self.service.inbox.lock().received);
         for (address, state, clock_ms) in received.into_iter().filter(|(from, ..)| pending.contains(from)) {
             if let Err(apart) = check_clocks(clock_ms) {
@@ -191,7 +182,7 @@ impl Join<'_> {
             }
             bootstrap.receive(&address, state)?;
         }
-        Ok(have_all_responded)
+        Ok(())
     }
 
     /// Fails if another cluster has tried to connect to this server as one of its members. In that case the server has
@@ -211,7 +202,7 @@ impl Join<'_> {
     /// server.
     fn join(&mut self, members: &[String], takes_over: bool) -> Result<Admission, ServerError> {
         let store = self.directory.identity().store;
-        self.service.inbox.lock().state = BootstrapState::Joining { store };
+        self.service.inbox.lock().state = Some(BootstrapState::Joining { store });
         let mut wait = self.startup.begin_wait(PAUSE);
         let what = if members.is_empty() {
             "an operator to add this server to a cluster".to_owned()

@@ -150,11 +150,19 @@ impl Rejoin<'_> {
         );
         let mut wait = self.startup.begin_wait(PAUSE);
         let members = loop {
-            match self.ask_for_members(&known) {
-                Some(members) if members.len() < 2 => {
-                    return Err(ServerError::CopyNeeded { damage: damage.to_owned() });
-                }
-                Some(members) if self.is_spared(&members) => break members,
+            let Some(members) = self.ask_for_members(&known) else {
+                wait.pause(&what)?;
+                continue;
+            };
+            if members.len() < 2 {
+                return Err(ServerError::CopyNeeded { damage: damage.to_owned() });
+            }
+            match self.needed_by(&members).as_deref() {
+                Some([]) => break members,
+                Some([name, ..]) if !name.is_empty() => wait.pause(&format!(
+                    "{what}. The group {name} has no majority without it: start its other replicas. If it has too few, \
+                    remove the group, or recover the cluster"
+                ))?,
                 _ => wait.pause(&what)?,
             }
         };
@@ -198,8 +206,9 @@ impl Rejoin<'_> {
         None
     }
 
-    /// Returns whether the leaders of all groups with a replica on this server can do without it.
-    fn is_spared(&self, members: &[String]) -> bool {
+    /// Returns the names of the groups whose leaders have not confirmed that they can do without the replica on this server.
+    /// The main group is the first one. `None` if it has no leader.
+    fn needed_by(&self, members: &[String]) -> Option<Vec<String>> {
         let (mut spared, mut held) = (BTreeSet::new(), None);
         for address in members {
             let request = Request::CanSpare(self.address.to_owned());
@@ -208,7 +217,7 @@ impl Rejoin<'_> {
                 held = held.or(vote.held);
             }
         }
-        held.is_some_and(|held| held.iter().all(|group| spared.contains(group)))
+        Some(held?.into_iter().filter(|(group, _)| !spared.contains(group)).map(|(_, name)| name).collect())
     }
 
     /// Returns the number of the next folder for damaged files. The first one has the number 1.
@@ -270,7 +279,8 @@ impl Cluster {
             return Response::Spare(SpareVote::default());
         };
         let held = metadata.groups.groups().filter(|(_, placement)| placement.replica_on(server).is_some());
-        let held = leads.then(|| held.map(|(group, _)| group).chain([GroupId::MAIN]).collect());
+        let held = held.map(|(group, placement)| (group, placement.name.clone()));
+        let held = leads.then(|| held.chain([(GroupId::MAIN, String::new())]).collect());
         let spared = statuses.iter().filter(|(_, status)| can_spare(status, server)).map(|(group, _)| *group);
         Response::Spare(SpareVote { spared: spared.collect(), held })
     }

@@ -15,6 +15,10 @@ fn register(table: &mut MemberTable, address: &str, store: u64, takes_over: bool
     table.apply(MemberChange::Register(NewMember { address: address.to_owned(), store, takes_over }))
 }
 
+fn dismiss(table: &mut MemberTable, node: u64) -> MemberReply {
+    table.apply(MemberChange::Dismiss { node, voters: table.voters(), down: BTreeSet::new() })
+}
+
 fn in_state(table: &MemberTable, state: MemberState) -> Vec<u64> {
     table.in_state(state).map(|node| node.0).collect()
 }
@@ -67,28 +71,24 @@ fn an_emptied_server_takes_the_place_of_the_one_at_its_address_only_if_it_is_tol
 fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() {
     let mut table = table();
     for _ in 0..2 {
-        assert_eq!(table.apply(MemberChange::Dismiss(2)), MemberReply::Done);
+        assert_eq!(dismiss(&mut table, 2), MemberReply::Done);
         assert_eq!(in_state(&table, MemberState::Leaving), [2]);
     }
     assert!(table.get(NodeId(2)).is_some(), "its vote may be needed to remove it");
     table.apply(MemberChange::Admit(2));
     assert_eq!(in_state(&table, MemberState::Leaving), [2], "a late command does not bring it back");
     table.apply(MemberChange::Forget(2));
-    assert_eq!(
-        table.apply(MemberChange::Dismiss(2)),
-        MemberReply::Done,
-        "who asks again is told that it is done"
-    );
+    assert_eq!(dismiss(&mut table, 2), MemberReply::Done, "who asks again is told that it is done");
 }
 
 #[test]
 fn the_last_member_cannot_leave() {
     let mut table = table();
-    assert_eq!(table.apply(MemberChange::Dismiss(9)), MemberReply::NotListed);
-    table.apply(MemberChange::Dismiss(1));
-    table.apply(MemberChange::Dismiss(2));
+    assert_eq!(dismiss(&mut table, 9), MemberReply::NotListed);
+    dismiss(&mut table, 1);
+    dismiss(&mut table, 2);
     register(&mut table, "s4:1", 40, false);
-    assert_eq!(table.apply(MemberChange::Dismiss(3)), MemberReply::LastMember);
+    assert_eq!(dismiss(&mut table, 3), MemberReply::LastMember);
     assert_eq!(register(&mut table, "s3:1", 30, true), MemberReply::AddressTaken { by: 3 });
 }
 

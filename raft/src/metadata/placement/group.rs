@@ -21,8 +21,10 @@ pub(crate) struct Placement {
     replica_count: Option<u32>,
     /// The initial members of the group. Each replica starts with these, and gets later changes from the log.
     initial_members: Vec<NodeId>,
-    /// The desired members. They are sorted, so that they can be compared.
+    /// The desired voters. They are sorted, so that they can be compared.
     pub(crate) members: Vec<NodeId>,
+    /// The desired learners, also sorted. They are on the servers that the group will need when the current joins have ended.
+    pub(crate) learners: Vec<NodeId>,
     /// Replicas that are being removed. The group may still need them until its membership has changed.
     pub(crate) leaving: Vec<NodeId>,
     /// The number of replicas that have left each server, by the server's node id. It is part of the id of the next
@@ -45,12 +47,13 @@ impl Placement {
             replica_count: None,
             initial_members: Vec::new(),
             members: Vec::new(),
+            learners: Vec::new(),
             leaving: Vec::new(),
             departed: BTreeMap::new(),
             generation: 0,
             is_settled: true,
         };
-        on.iter().for_each(|server| placement.admit(*server));
+        on.iter().for_each(|server| placement.add_voter(*server));
         placement.replica_count =
             u32::try_from(placement.members.len()).ok().filter(|replica_count| *replica_count > 0);
         placement
@@ -66,6 +69,7 @@ impl Placement {
     /// never had a replica of the group.
     pub(super) fn begin_again_on(&mut self, server: u64) {
         self.members = vec![replica_on(NodeId(server), 0)];
+        self.learners.clear();
         self.leaving.clear();
         self.departed.clear();
         self.begin();
@@ -81,9 +85,14 @@ impl Placement {
         Membership::of_voters(self.initial_members.iter().copied())
     }
 
+    /// Returns the membership that the group should have.
+    pub(crate) fn desired_membership(&self) -> Membership {
+        Membership { learners: self.learners.clone(), ..Membership::of_voters(self.members.clone()) }
+    }
+
     /// Returns all replicas that the group may have, including those that are being removed.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = NodeId> {
-        self.members.iter().chain(&self.leaving).copied()
+        self.members.iter().chain(&self.learners).chain(&self.leaving).copied()
     }
 
     /// Returns the replica on this server.
@@ -97,26 +106,59 @@ impl Placement {
         Some(replica_on(server, departed.saturating_sub(1)))
     }
 
-    /// Adds a replica on this server to the desired members.
-    pub(super) fn admit(&mut self, server: u64) {
-        if self.members.iter().any(|node| server_of(*node).0 == server) {
-            return;
-        }
-        let node = match self.leaving.iter().position(|node| server_of(*node).0 == server) {
-            // This replica was not deleted yet, so it still knows its votes and its log, and can keep its id.
-            Some(place) => self.leaving.remove(place),
-            None => replica_on(NodeId(server), self.departed.get(&server).copied().unwrap_or_default()),
-        };
-        self.members.push(node);
-        self.members.sort_unstable();
-        self.unsettle();
+    /// Returns whether the replica on this server is a desired voter.
+    pub(crate) fn has_voter_on(&self, server: u64) -> bool {
+        self.members.iter().any(|node| server_of(*node).0 == server)
     }
 
-    /// Removes the replicas on the servers for which `going` returns true from the desired members.
-    pub(super) fn dismiss(&mut self, going: impl Fn(u64) -> bool) {
-        let (leaving, staying): (Vec<_>, Vec<_>) =
-            self.members.iter().partition(|node| going(server_of(**node).0));
-        self.members = staying;
+    /// Returns whether the replica on this server is a desired learner.
+    pub(crate) fn has_learner_on(&self, server: u64) -> bool {
+        self.learners.iter().any(|node| server_of(*node).0 == server)
+    }
+
+    /// Adds a replica on this server to the desired voters.
+    pub(super) fn add_voter(&mut self, server: u64) {
+        if !self.has_voter_on(server) {
+            let node = self.take_replica(server);
+            self.members.push(node);
+            self.members.sort_unstable();
+        }
+    }
+
+    /// Adds a replica on this server to the desired learners.
+    pub(super) fn add_learner(&mut self, server: u64) {
+        debug_assert!(!self.has_voter_on(server), "a voter is never demoted");
+        if !self.has_learner_on(server) {
+            let node = self.take_replica(server);
+            self.learners.push(node);
+            self.learners.sort_unstable();
+        }
+    }
+
+    /// Returns the id for a replica on this server that gets a new role. A replica that was not deleted yet still knows its
+    /// votes and its log, so it keeps its id.
+    fn take_replica(&mut self, server: u64) -> NodeId {
+        let departed = self.departed.get(&server).copied().unwrap_or_default();
+        let node = self.replica_on(NodeId(server)).unwrap_or(replica_on(NodeId(server), departed));
+        self.learners.retain(|other| *other != node);
+        self.leaving.retain(|other| *other != node);
+        self.unsettle();
+        node
+    }
+
+    /// Removes the desired voters on the servers for which `leaves` returns true.
+    pub(super) fn remove_voters(&mut self, leaves: impl Fn(u64) -> bool) {
+        let leaving = self.members.extract_if(.., |node| leaves(server_of(*node).0)).collect();
+        self.add_leaving(leaving);
+    }
+
+    /// Removes the desired learners on the servers for which `leaves` returns true.
+    pub(super) fn remove_learners(&mut self, leaves: impl Fn(u64) -> bool) {
+        let leaving = self.learners.extract_if(.., |node| leaves(server_of(*node).0)).collect();
+        self.add_leaving(leaving);
+    }
+
+    fn add_leaving(&mut self, leaving: Vec<NodeId>) {
         if !leaving.is_empty() {
             self.leaving.extend(leaving);
             self.unsettle();

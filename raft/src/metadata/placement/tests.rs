@@ -20,6 +20,14 @@ fn members(table: &PlacementTable, group: u32) -> (Vec<u64>, bool) {
     (placement.members.iter().map(|node| server_of(*node).0).collect(), placement.is_settled)
 }
 
+fn adapt(
+    table: &mut PlacementTable,
+    voters: impl IntoIterator<Item = u64>,
+    joining: impl IntoIterator<Item = u64>,
+) -> Vec<GroupId> {
+    table.adapt(&Servers { voters: servers(voters), joining: servers(joining) }, &BTreeSet::new())
+}
+
 /// Reports that the group has its desired members.
 fn settle(table: &mut PlacementTable, group: u32) {
     let generation = table.group(GroupId(group)).unwrap().generation;
@@ -95,15 +103,15 @@ fn groups_follow_the_servers() {
     let (mut table, alone) = (PlacementTable::default(), servers([1]));
     table.apply(create("a", &[]), &alone);
     table.apply(create("b", &[1]), &alone);
-    assert_eq!(table.adapt(&alone), []);
+    assert_eq!(adapt(&mut table, [1], []), []);
     // The cluster began with one server, and others were added.
-    assert_eq!(table.adapt(&servers(1..=3)), [GroupId(1)]);
+    assert_eq!(adapt(&mut table, 1..=3, []), [GroupId(1)]);
     assert_eq!(members(&table, 1), (vec![1, 2, 3], false));
     assert_eq!(members(&table, 2), (vec![1], true), "the application has said where it is to be");
     settle(&mut table, 1);
 
     // Server 1 leaves. The second group has its only replica there, so it gets one on another server.
-    assert_eq!(table.adapt(&servers(2..=3)), [GroupId(1), GroupId(2)]);
+    assert_eq!(adapt(&mut table, 2..=3, []), [GroupId(1), GroupId(2)]);
     assert_eq!((members(&table, 1).0, members(&table, 2).0), (vec![2, 3], vec![2]));
     assert!(table.why_needed(NodeId(1)).is_some(), "the groups may still need its replicas");
     settle(&mut table, 1);
@@ -111,8 +119,36 @@ fn groups_follow_the_servers() {
     assert_eq!(table.why_needed(NodeId(1)), None);
 
     // Another server replaces it.
-    assert_eq!(table.adapt(&servers(2..=4)), [GroupId(1)]);
+    assert_eq!(adapt(&mut table, 2..=4, []), [GroupId(1)]);
     assert_eq!(members(&table, 1).0, [2, 3, 4]);
+}
+
+#[test]
+fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
+    let (mut table, learners) = (PlacementTable::default(), |table: &PlacementTable| {
+        table.group(GroupId(1)).unwrap().learners.clone()
+    });
+    table.apply(create("a", &[]), &servers([1]));
+    table.apply(create("b", &[1]), &servers([1]));
+    assert_eq!(adapt(&mut table, [1], [2, 3]), [GroupId(1)]);
+    assert_eq!((members(&table, 1).0, learners(&table)), (vec![1], vec![NodeId(2), NodeId(3)]));
+    // One join ends, and the other one is cancelled.
+    adapt(&mut table, [1, 2], []);
+    assert_eq!((members(&table, 1).0, learners(&table)), (vec![1, 2], vec![]));
+    assert!(table.has_replicas_on(NodeId(3)), "the leader must remove the learner first");
+    settle(&mut table, 1);
+    assert!(!table.has_replicas_on(NodeId(3)));
+
+    adapt(&mut table, [1, 2, 4], []);
+    assert_eq!(adapt(&mut table, [1, 2, 4], [5]), [], "four servers have three replicas");
+}
+
+#[test]
+fn the_replicas_of_a_removed_server_avoid_servers_that_are_down() {
+    let mut table = PlacementTable::default();
+    table.apply(create("a", &[1, 2, 3]), &servers(1..=5));
+    table.adapt(&Servers { voters: servers(2..=5), ..Servers::default() }, &servers([4]));
+    assert_eq!(members(&table, 1).0, [2, 3, 5]);
 }
 
 /// The computed fields are correct after any sequence of commands, and after restoring a snapshot.
@@ -134,7 +170,7 @@ fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twic
                     if !all.remove(&old) || all.is_empty() {
                         all.insert(old);
                     }
-                    table.adapt(&all);
+                    adapt(&mut table, all.clone(), Some(new).filter(|new| !all.contains(new)));
                 }
                 _ if table.group(group).is_some() => settle(&mut table, group.0),
                 _ => {}

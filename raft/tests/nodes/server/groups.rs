@@ -16,7 +16,7 @@ fn start_group(servers: &[Server<Words>], name: &str) -> Vec<Group<Words>> {
     servers.iter().map(start).collect()
 }
 
-fn start_on(server: &Server<Words>, name: &str) -> Group<Words> {
+pub(super) fn start_on(server: &Server<Words>, name: &str) -> Group<Words> {
     server.group(name).timeout(PATIENCE).start(Words::default()).unwrap().with_timeout(PATIENCE)
 }
 
@@ -108,10 +108,10 @@ fn a_group_can_be_used_where_it_has_no_replica_and_from_other_processes() {
         Client::<()>::builder([addresses[0].clone()]).secret(secret()).timeout(Duration::from_millis(500));
     let nothing = hasty.connect().group::<Words>("nothing");
     // On a busy machine, the last attempt may still be under way when the time is over.
-    wait_until("the client says that there is no such group", || {
-        let error = nothing.call(add("a")).unwrap_err().to_string();
-        error.contains("it knows no group with this name")
-    });
+    wait_until(
+        "the client says that there is no such group",
+        || matches!(nothing.call(add("a")), Err(CallError::NoGroup(name)) if &*name == "nothing"),
+    );
     servers[0].remove_group("orders").wait(PATIENCE).unwrap();
     wait_until("the client knows that the group was removed", || is_removed(&orders.call(add("a"))));
 }
@@ -161,7 +161,7 @@ fn a_replica_moves_to_another_server_and_back_while_the_group_is_used() {
     for (old, new) in [(moving, free), (free, moving)] {
         let mut operation = groups[0].move_replica(&addresses[old], &addresses[new]);
         // Use the group on all servers, including those whose replicas are being created or removed.
-        while operation.wait(Duration::from_millis(20)) == Err(OperationError::InProgress) {
+        while let Err(OperationError::InProgress(_)) = operation.wait(Duration::from_millis(20)) {
             for group in &groups {
                 calls += 1;
                 assert_eq!(group.call(add("a")).unwrap(), calls);
@@ -311,7 +311,7 @@ fn a_server_that_was_away_begins_again_with_another_replica() {
     assert_eq!(groups[1].call(add("a")).unwrap(), 2);
     let mut back = groups[0].move_replica(&addresses[0], &addresses[3]);
     thread::sleep(Duration::from_millis(300));
-    assert_eq!(back.wait(Duration::ZERO), Err(OperationError::InProgress));
+    assert!(matches!(back.wait(Duration::ZERO), Err(OperationError::InProgress(_))));
 
     let again = server(data.path(), &addresses[3]).start(Words::default()).unwrap();
     let group = place(&again);

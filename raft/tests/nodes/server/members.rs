@@ -1,8 +1,12 @@
 //! Servers that join, move, and are removed.
 
-use quorate::{NodeId, runtime::StopReason};
+use quorate::{
+    NodeId,
+    client::{Admin, OperationError},
+    runtime::StopReason,
+};
 
-use super::*;
+use super::{groups::start_on, *};
 use crate::executor::block_on;
 
 fn voters(server: &Server<Words>) -> usize {
@@ -139,4 +143,61 @@ fn of_two_removals_that_are_safe_only_alone_one_is_refused() {
     let errors: Vec<_> =
         removals.into_iter().filter_map(|mut removal| removal.wait(PATIENCE).err()).collect();
     assert!(matches!(&errors[..], [error] if error.to_string().contains("would stop")), "{errors:?}");
+}
+
+/// If the new server had a vote, the first one could never do anything again.
+#[test]
+fn a_second_server_gets_no_vote_until_it_has_all_groups_and_may_be_lost_meanwhile() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let first = server(data.path(), &addresses[0]).start(Words::default()).unwrap().with_timeout(PATIENCE);
+    let groups = ["orders", "payments"].map(|name| start_on(&first, name));
+    let join = |address| server(data.path(), address).join(&addresses[0]).start(Words::default()).unwrap();
+    let second = join(&addresses[1]);
+    start_on(&second, "orders");
+    let admin = Admin::builder([&addresses[0]]).secret(secret()).timeout(PATIENCE).connect();
+    for mut add in [first.add(&addresses[1]), admin.add(&addresses[1])] {
+        wait_until(
+            "the operation says what it waits for",
+            || matches!(add.wait(Duration::ZERO), Err(OperationError::InProgress(text)) if text.contains("not run the group payments")),
+        );
+    }
+    second.stop().unwrap();
+    assert_eq!(first.call(add("a")).unwrap(), 1);
+    groups.iter().for_each(|group| assert_eq!(group.call(add("a")).unwrap(), 1));
+
+    // The next server does not wait for the lost one.
+    let third = join(&addresses[2]);
+    let _groups = ["orders", "payments"].map(|name| start_on(&third, name));
+    first.add(&addresses[2]).wait(PATIENCE).unwrap();
+    first.remove(&addresses[1]).wait(PATIENCE).unwrap();
+    assert!(
+        first
+            .groups()
+            .iter()
+            .all(|group| group.servers == [&*addresses[0], &addresses[2]] && !group.is_moving)
+    );
+}
+
+#[test]
+fn a_server_is_not_removed_if_its_replica_could_move_only_to_a_server_that_is_down() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
+    let mut servers = Vec::from(cluster(data.path(), &addresses));
+    let place = |server: &Server<Words>| {
+        server.group("orders").on(&addresses[..3]).timeout(PATIENCE).start(()).unwrap()
+    };
+    let _groups: Vec<_> = servers.iter().map(place).collect();
+    servers.pop().unwrap().stop().unwrap();
+    let refusal = servers[1].remove(&addresses[0]).wait(PATIENCE).unwrap_err().to_string();
+    assert!(refusal.contains("the group orders") && refusal.contains("start n4"), "{refusal}");
+    // The advice works.
+    servers[1].remove(&addresses[3]).wait(PATIENCE).unwrap();
+    servers[1].remove(&addresses[0]).wait(PATIENCE).unwrap();
+}
+
+#[test]
+fn a_repeated_replacement_at_the_same_address_does_not_advise_to_empty_the_new_server() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let servers = cluster(data.path(), &addresses);
+    let refusal = servers[0].replace(&addresses[1], &addresses[1]).wait(PATIENCE).unwrap_err().to_string();
+    assert!(refusal.contains("belongs to this cluster already"), "{refusal}");
 }

@@ -82,6 +82,7 @@ fn a_server_of_the_old_cluster_that_comes_back_is_refused_and_told_why() {
     let first = first.with_timeout(PATIENCE);
     let joined = server(data.path(), "new-2").listen(&addresses[1]).join(&addresses[2]);
     let joined = joined.start(Words::default()).unwrap();
+    let _groups = [&first, &joined].map(start_group);
     wait_until("both are members", || first.status().core.membership.voters.nodes().count() == 2);
 
     let old_log = Log::default();

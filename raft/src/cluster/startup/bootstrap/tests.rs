@@ -43,7 +43,7 @@ fn the_id_of_a_cluster_stays_as_it_is() {
 #[test]
 fn founders_that_do_not_fit_together_are_told_what_to_do() {
     let mut one = bootstrap(3, 0);
-    let willing = |member, addresses| BootstrapState::Willing { member, addresses };
+    let willing = |member, addresses| BootstrapState::Willing { member, addresses, has_given_up: false };
     let told = |error: Result<(), JoinError>| error.unwrap_err();
     let differ = told(one.receive("s1", willing(member(1, 11), addresses(4))));
     assert!(matches!(differ, JoinError::ListsDiffer { .. }), "{differ}");
@@ -54,28 +54,30 @@ fn founders_that_do_not_fit_together_are_told_what_to_do() {
     let exists = told(one.receive("s1", BootstrapState::Created(earlier)));
     assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
     one.receive("s1", BootstrapState::Joining { store: 1 }).unwrap();
-    assert!(matches!(one.stuck_on(), Some(JoinError::JoinsInstead { .. })));
+    one.receive("s2", BootstrapState::Joining { store: 2 }).unwrap();
+    assert!(matches!(one.failure(), Some(JoinError::JoinsInstead { .. })));
 }
 
 #[test]
 fn a_founder_whose_directory_was_emptied_waits_until_the_others_know_whether_the_cluster_exists() {
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut emptied = bootstrap(3, 0);
-    assert!(emptied.stuck_on().is_none());
-    emptied.receive("s1", BootstrapState::Bound(earlier.clone())).unwrap();
-    assert!(emptied.stuck_on().is_some() && emptied.step() == Step::Ask);
+    let bound_state = |has_given_up| BootstrapState::Bound { members: earlier.clone(), has_given_up };
+    emptied.receive("s1", bound_state(true)).unwrap();
+    assert!(emptied.failure().is_none() && emptied.step() == Step::Ask);
     assert_eq!(emptied.pending().count(), 2, "the others may have founded the cluster");
     let exists = emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap_err();
     assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
 
     // A server that is bound learns that the cluster exists without the emptied server.
     let mut bound = Bootstrap::new(member(1, 11), addresses(3), Some(earlier.clone())).unwrap();
-    bound.receive("s2", BootstrapState::Bound(earlier.clone())).unwrap();
-    let willing = BootstrapState::Willing { member: member(0, 10), addresses: addresses(3) };
+    bound.receive("s2", bound_state(false)).unwrap();
+    let willing =
+        BootstrapState::Willing { member: member(0, 10), addresses: addresses(3), has_given_up: true };
     bound.receive("s0", willing).unwrap();
-    assert!(bound.stuck_on().is_some() && bound.pending().count() == 2);
+    assert!(bound.has_given_up() && bound.failure().is_none() && bound.pending().count() == 2);
     bound.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
-    assert!(bound.stuck_on().is_none() && bound.step() == Step::Begin(earlier));
+    assert!(bound.failure().is_none() && bound.step() == Step::Begin(earlier));
 }
 
 /// A server and the data on its disk.
@@ -139,13 +141,13 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
     // The messages in transit: receiver, sender and content.
     let mut under_way: Vec<(usize, usize, BootstrapState)> = Vec::new();
     for round in 0..600 {
-        let is_calm = round > 300;
+        let is_undisturbed = round > 300;
         let number = random.random_range(0..count);
         let server = &mut servers[number];
-        if !is_calm && random.random_bool(emptied) {
+        if !is_undisturbed && random.random_bool(emptied) {
             (server.store, next_store) = (next_store, next_store + 1);
             (server.bound, server.begun, server.process, server.is_refused) = (None, None, None, false);
-        } else if !is_calm && random.random_bool(0.05) {
+        } else if !is_undisturbed && random.random_bool(0.05) {
             server.process = None;
         } else if server.process.is_none() && server.begun.is_none() && !server.is_refused {
             server.start(count);
@@ -156,7 +158,7 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
         {
             under_way.push((number, asked, state));
         }
-        if !under_way.is_empty() && (is_calm || random.random_bool(0.8)) {
+        if !under_way.is_empty() && (is_undisturbed || random.random_bool(0.8)) {
             let (to, from, state) = under_way.swap_remove(random.random_range(0..under_way.len()));
             if let Some(process) = &mut servers[to].process
                 && process.receive(&format!("s{from}"), state).is_err()
@@ -192,4 +194,29 @@ fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
         founded_in_part += u32::from(!begun.is_empty() && begun.len() < servers.len());
     }
     assert!(founded_in_part > 25, "hardly any directory was emptied after the bootstrap: {founded_in_part}");
+}
+
+#[test]
+fn servers_are_told_to_begin_again_only_if_none_of_them_can_create_the_cluster() {
+    let members = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
+    let bound = |number| {
+        Bootstrap::new(member(number, 10 + number as u64), addresses(3), Some(members.clone())).unwrap()
+    };
+    for has_heard_of_lost_store in [false, true] {
+        let mut servers = [bootstrap(3, 0), bound(1), bound(2)];
+        if has_heard_of_lost_store {
+            servers[2]
+                .receive("s0", BootstrapState::Bound { members: members.clone(), has_given_up: false })
+                .unwrap();
+        }
+        // Only two servers talk at a time.
+        for (to, from) in [(0, 1), (1, 0), (2, 0), (0, 2), (1, 2), (2, 1), (0, 1)] {
+            let state = servers[from].state();
+            servers[to].receive(&format!("s{from}"), state).unwrap();
+        }
+        let fails =
+            |server: &Bootstrap| matches!(server.failure(), Some(JoinError::EmptiedDuringBootstrap { .. }));
+        assert_eq!(servers.each_ref().map(fails), [!has_heard_of_lost_store; 3]);
+        assert_eq!(servers[2].step() == Step::Begin(members.clone()), has_heard_of_lost_store);
+    }
 }

@@ -17,6 +17,7 @@ const RESPONSE: u8 = 12;
 /// The kinds of responses that the tests wait for: the second byte of each.
 const APPLIED: u8 = 0;
 const READ: u8 = 1;
+const REFUSED: u8 = 3;
 const NOT_UNDERSTOOD: u8 = 6;
 
 /// A linearizable read of the whole state of the main group.
@@ -130,6 +131,23 @@ fn commands_keep_their_order_and_each_response_has_the_id_of_its_request() {
     assert!(
         refused.iter().map(|(id, refused)| (*id, refused[1])).eq((1..=120).map(|id| (id, NOT_UNDERSTOOD)))
     );
+}
+
+/// Like a client behind a proxy, this caller can reach only one server.
+#[test]
+fn a_server_without_a_replica_forwards_a_request_unless_it_was_forwarded_already() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let builder = |address| Server::open(directory(data.path(), address)).listen(address).cluster(&addresses);
+    let servers = start([builder(&addresses[0]), builder(&addresses[1])]).map(Result::unwrap);
+    let orders = servers[1].group("orders").on(&addresses[1..]).timeout(PATIENCE).start(Words::default());
+    orders.unwrap().with_timeout(PATIENCE).call(add("a")).unwrap();
+    wait_until("the first server knows the group", || !servers[0].groups().is_empty());
+    let mut connection = connect(&addresses[0]);
+    // These are the requests 0 and 17, with a linearizable read of the whole state of group 1.
+    for (kind, expected) in [(0, READ), (17, REFUSED)] {
+        connection.write_all(&request(0, &[1, kind, 1, 1, 2, 0])).unwrap();
+        assert_eq!(answer(&mut connection).unwrap()[1], expected);
+    }
 }
 
 #[test]
