@@ -239,7 +239,7 @@ pub enum ClientRoute {
     AllAddresses,
     /// It is given the address of one server.
     OneAddress,
-    /// It is given a port of a proxy for each server, and cannot reach the addresses that the servers advertise.
+    /// It is given a port of a proxy for one server or for each, and cannot reach the addresses that the servers advertise.
     Proxy,
     /// It runs in the process of each server, and uses the server's own handles.
     Local,

@@ -8,12 +8,39 @@ use quorate::{
 };
 
 use super::{ServerCluster, api::Bootstrap, hosts::Directory, program::Exit};
-use crate::counts::Count;
+use crate::{
+    counts::Count,
+    plan::{AdminOp, Via},
+};
 
 /// How long an operator takes to read an error and to do what it says.
 const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 
+/// After this time, the cluster has told an operator which group keeps it from replacing a server that has lost its data.
+const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
+
 impl ServerCluster {
+    /// Removes each group that was created on one or two servers, of which one had lost its data. Such a group never has a
+    /// leader, and the messages say that it can only be removed.
+    pub(super) fn remove_lost_groups(&mut self) {
+        if self.lost_data_at.is_none_or(|at| self.now() < at + LOST_GROUP_WAIT) {
+            return;
+        }
+        for group in self.wanted_groups().into_iter().skip(1) {
+            let settings = &self.context.plan.groups[group - 1];
+            let overviews: Vec<_> =
+                self.statuses().filter_map(|status| status.group(group).cloned()).collect();
+            let is_lost = !settings.voters.is_empty()
+                && !settings.is_needed
+                && !overviews.is_empty()
+                && overviews.iter().all(|overview| overview.servers.len() < 3 && overview.leader.is_none());
+            if is_lost {
+                // If it is skipped, the next tick tries again.
+                let _begun = self.begin_operation(group, AdminOp::RemoveGroup, Via::Admin, Duration::ZERO);
+            }
+        }
+    }
+
     pub(super) fn follow_advice(&mut self, at: usize, exit: &Exit) {
         let text = match exit {
             Exit::Stopped(StopReason::Requested) => return,

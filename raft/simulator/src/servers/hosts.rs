@@ -184,10 +184,6 @@ impl ServerCluster {
         for (group, settings) in (1..).zip(&self.context.plan.groups) {
             let hosts =
                 settings.voters.iter().filter_map(|node| usize::try_from(node.0).ok()?.checked_sub(1));
-            // A small group would never have a majority with a replica on a server whose data are lost.
-            let hosts = hosts.filter(|at| {
-                !self.has_lost_data || self.hosts.get(*at).is_some_and(|host| host.is_established)
-            });
             shared.groups[group].placement =
                 hosts.filter_map(|at| shared.addresses.get(&at).cloned()).collect();
         }

@@ -95,7 +95,7 @@ impl ServerCluster {
         let mut shared = self.context.lock();
         shared.settled_since = is_settled.then(|| shared.settled_since.unwrap_or(now));
         if is_settled {
-            (self.was_settled, self.is_reconfiguring, self.has_lost_data) = (true, false, false);
+            (self.was_settled, self.is_reconfiguring, self.lost_data_at) = (true, false, None);
         }
     }
 

@@ -93,8 +93,8 @@ struct ServerCluster {
     was_settled: bool,
     /// Whether servers or replicas may have come or gone since the cluster was last settled.
     is_reconfiguring: bool,
-    /// Whether a server has lost data since then.
-    has_lost_data: bool,
+    /// When a server has lost data, if one has since then.
+    lost_data_at: Option<Duration>,
     /// How many initial members have lost their data before the cluster was settled for the first time.
     emptied_initial_members: usize,
     /// The host that got another address last, unless the members may have changed since then.
@@ -167,7 +167,7 @@ impl ServerCluster {
             nodes: BTreeSet::new(),
             was_settled: false,
             is_reconfiguring: true,
-            has_lost_data: false,
+            lost_data_at: None,
             emptied_initial_members: 0,
             last_moved: None,
             blocked: None,
@@ -229,6 +229,7 @@ impl ServerCluster {
         self.tick_network();
         self.tick_hosts();
         self.tick_operators();
+        self.remove_lost_groups();
         self.tick_settled();
         self.publish_addresses();
         if self.context.lock().violation.is_some() { Err(Abort::Violated) } else { Ok(()) }

@@ -262,16 +262,16 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
         };
     let program = Arc::new(Program { server, groups: Mutex::default(), replicas: Mutex::default() });
     output.lock().program = Arc::downgrade(&program);
-    let repeat = |name: &str, interval, step: fn(&Program, &Context, &Arc<Mutex<Output>>)| {
+    let repeat = |name: &str, interval, step: fn(&Program, &Context, usize, &Arc<Mutex<Output>>)| {
         let (program, context, output) = (Arc::clone(&program), context.clone(), Arc::clone(output));
         os::spawn(name, move || {
             loop {
-                step(&program, &context, &output);
+                step(&program, &context, host, &output);
                 os::sleep(interval);
             }
         });
     };
-    repeat("groups", STATUS_INTERVAL, |program, context, output| {
+    repeat("groups", STATUS_INTERVAL, |program, context, host, output| {
         // The main thread has not accepted the server's cluster before this.
         let cluster = Some(program.server.cluster_id());
         if context.lock().cluster != cluster {
@@ -280,11 +280,14 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
         let incarnation = context.lock().groups[0].incarnation;
         let main = (incarnation, program.server.main_group());
         program.add_group(context, 0, main, output);
+        if context.lock().without_groups == Some(host) {
+            return;
+        }
         if let Err(error) = program.start_groups(context, output) {
             output.lock().exit.get_or_insert(Exit::GroupNotStarted(error));
         }
     });
-    repeat("samples", SAMPLE_INTERVAL, |program, context, output| program.sample(context, output));
+    repeat("samples", SAMPLE_INTERVAL, |program, context, _, output| program.sample(context, output));
     clients::spawn_local(context, host, &program);
     let reason = program.watch(context, output);
     output.lock().exit = Some(Exit::Stopped(reason));

@@ -8,7 +8,7 @@ use std::{
 
 use quorate::{recovery::inspect, server::ServerError};
 
-use super::{Words, add, cluster, directory, free_addresses, leader, server, wait_until};
+use super::{PATIENCE, Words, add, cluster, directory, free_addresses, leader, server, wait_until};
 
 /// Flips a bit of the log so that it cannot be used any more.
 fn damage_log(directory: &Path) {
@@ -89,4 +89,20 @@ fn damaged_data_stay_where_they_are_while_the_others_may_need_them() {
     damage_log(&directory(data.path(), &alone[0]));
     let error = server(data.path(), &alone[0]).rejoin_if_damaged().start(Words::default()).err().unwrap();
     assert!(matches!(error, ServerError::CopyNeeded { .. }), "{error}");
+}
+
+#[test]
+fn a_rejoin_names_the_group_that_cannot_do_without_the_damaged_copy() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let servers = cluster(data.path(), &addresses);
+    servers[2].stop().unwrap();
+    damage_log(&directory(data.path(), &addresses[2]));
+    let _pair = servers[1].group("pair").on(&addresses[1..]).timeout(PATIENCE).start(()).unwrap();
+    let again = || server(data.path(), &addresses[2]).rejoin_if_damaged();
+    wait_until("the error names the group", || {
+        let error = again().timeout(Duration::ZERO).start(Words::default()).err().unwrap();
+        error.to_string().contains("The group pair has no majority without it")
+    });
+    servers[0].remove_group("pair").wait(PATIENCE).unwrap();
+    again().start(Words::default()).unwrap();
 }

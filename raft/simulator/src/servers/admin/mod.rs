@@ -260,7 +260,7 @@ impl ServerCluster {
     fn removable(&mut self, group: usize, target: Target) -> Step<usize> {
         let at = self.resolve(group, target)?;
         let stays = |other: &usize| self.hosts[*other].is_established && !self.operators.is_removing(*other);
-        require(!self.has_lost_data, "a server that has lost its data is not replaced yet")?;
+        require(self.lost_data_at.is_none(), "a server that has lost its data is not replaced yet")?;
         require(stays(&at) && !self.operators.is_adding(at), "it is joining or leaving")?;
         require(self.wanted().into_iter().filter(stays).count() > 1, "it is the last server")?;
         Ok(at)

@@ -362,18 +362,12 @@ impl Client {
         let first = servers.iter().position(|(host, _)| Some(*host) == first);
         let first = first.unwrap_or_else(|| self.random.index(servers.len()));
         servers.rotate_left(first);
-        if self.program.route == ClientRoute::OneAddress {
+        let route = self.program.route;
+        if route == ClientRoute::OneAddress || (route == ClientRoute::Proxy && self.random.per_mille(500)) {
             servers.truncate(1);
         }
-        let mut addresses: Vec<_> =
+        let addresses: Vec<_> =
             servers.iter().map(|(host, address)| self.address_of(*host, address)).collect();
-        if self.program.route == ClientRoute::Proxy {
-            // It cannot learn the ports of later servers, which may get all replicas of a group.
-            let hosts =
-                usize::try_from(self.context.plan.voters + self.context.plan.spares).unwrap_or_default();
-            let later = (0..hosts).filter(|host| servers.iter().all(|(known, _)| known != host));
-            addresses.extend(later.map(proxy_address));
-        }
         let cluster = cluster.filter(|_| self.place.is_some() || self.random.per_mille(500));
         let client = api::connect(&addresses, cluster, self.context.plan.clients.timeout);
         self.connection = Some(Connection {

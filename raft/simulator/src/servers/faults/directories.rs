@@ -192,7 +192,7 @@ impl ServerCluster {
     /// Does what the guide says before a server starts without its data. With a list that names only itself, it would
     /// create another cluster. And if it was added by an operator, it would wait to be added again.
     fn on_data_lost(&mut self, at: usize) {
-        (self.has_lost_data, self.last_moved) = (true, None);
+        (self.lost_data_at, self.last_moved) = (Some(self.now()), None);
         self.network.stop_foreign_servers();
         let members = self.members_except(at);
         let options = &mut self.hosts[at].options;

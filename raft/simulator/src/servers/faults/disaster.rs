@@ -251,7 +251,7 @@ impl ServerCluster {
     ) -> Step {
         let (earlier, address) = (self.context.lock().cluster, self.hosts[first].address());
         self.begin_cluster();
-        (self.has_lost_data, self.last_moved, self.network.is_unreliable) = (false, None, true);
+        (self.lost_data_at, self.last_moved, self.network.is_unreliable) = (None, None, true);
         {
             let mut shared = self.context.lock();
             shared.predecessors = predecessors;

@@ -114,8 +114,12 @@ impl ServerCluster {
     /// Lets a new server vanish while it joins, and checks that nothing waits for it.
     pub(super) fn fail_join(&mut self, after: Duration, via: Via) -> Step {
         self.heal()?;
-        require(self.wanted().len() >= 2, "one server is no majority of two")?;
+        let (is_alone, groups) = (self.wanted().len() == 1, &self.context.plan.groups);
+        let grows = self.wanted_groups().into_iter().skip(1).any(|group| groups[group - 1].voters.is_empty());
+        require(grows || !is_alone, "a second server would be a voter at once, and then both are needed")?;
         let joiner = self.set_up_joiner()?;
+        // Its program is slow to start the named groups.
+        self.context.lock().without_groups = (is_alone || self.random.per_mille(300)).then_some(joiner);
         // It needs some time to catch up over slow links.
         self.add_fault(&Fault::SlowLinks(joiner), Duration::from_secs(10));
         self.disturb();
@@ -128,6 +132,7 @@ impl ServerCluster {
         }
         self.run_for(after)?;
         self.keep_down(joiner, PowerLoss::Whole);
+        self.context.lock().without_groups = None;
         self.end_network_faults();
         self.context.count(Count::JoinsFailed);
         self.run_for(Duration::from_secs(1))?;
