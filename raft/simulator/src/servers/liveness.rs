@@ -170,7 +170,7 @@ impl ServerCluster {
             let host = &self.hosts[*at];
             host.running.is_some()
                 && host.is_established
-                && self.blocked != Some(*at)
+                && self.context.lock().blocked != Some(*at)
                 && !self.operators.is_removing(*at)
         };
         let hosts: Vec<_> = self.wanted().into_iter().filter(serves).map(Some).collect();

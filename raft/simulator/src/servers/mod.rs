@@ -99,8 +99,6 @@ struct ServerCluster {
     emptied_initial_members: usize,
     /// The host that got another address last, unless the members may have changed since then.
     last_moved: Option<usize>,
-    /// The host whose state machine is blocked by a slow query.
-    blocked: Option<usize>,
     /// The time of the latest action. What a server has published before may be out of date.
     last_action: Duration,
     /// The number of the latest probe.
@@ -170,7 +168,6 @@ impl ServerCluster {
             lost_data_at: None,
             emptied_initial_members: 0,
             last_moved: None,
-            blocked: None,
             last_action: Duration::ZERO,
             probes: 0,
         }

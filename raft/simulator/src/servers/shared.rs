@@ -50,6 +50,8 @@ pub(super) struct Shared {
     pub(super) settled_since: Option<Duration>,
     /// Whether clients send nothing except for probes.
     pub(super) is_idle: bool,
+    /// The host whose state machine is blocked by a slow query.
+    pub(super) blocked: Option<usize>,
     /// The host whose program does not start the named groups yet.
     pub(super) without_groups: Option<usize>,
     /// How long the user's state takes for each command, by the address of its machine.

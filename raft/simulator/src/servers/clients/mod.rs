@@ -327,12 +327,11 @@ impl Client {
     /// Returns whether the guide promises that the remote client finds the cluster without being started again.
     fn can_find_cluster(&mut self) -> bool {
         let Some(mut connection) = self.connection.take() else { return false };
-        let cluster = connection.client.cluster_id();
+        let (cluster, servers) = (connection.client.cluster_id(), self.servers());
         let shared = self.context.lock();
         let is_ours =
             cluster.is_none_or(|id| shared.cluster == Some(id) || shared.predecessors.contains(&id));
-        let addresses: Vec<_> =
-            shared.addresses.iter().map(|(host, address)| self.address_of(*host, address)).collect();
+        let addresses: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
         // It may forget a server that is removed.
         connection.learned.retain(|address| addresses.contains(address));
         let knows_one = !connection.learned.is_empty()
@@ -341,8 +340,18 @@ impl Client {
         is_ours && knows_one
     }
 
-    fn address_of(&self, host: usize, address: &str) -> String {
-        if self.program.route == ClientRoute::Proxy { proxy_address(host) } else { address.to_owned() }
+    /// Returns the hosts that this client may be given, and the addresses at which it reaches them. Behind the proxy it cannot
+    /// learn others, so it needs one whose state machine works.
+    fn servers(&self) -> Vec<(usize, String)> {
+        let shared = self.context.lock();
+        let servers = shared.addresses.clone().into_iter();
+        if self.program.route != ClientRoute::Proxy {
+            return servers.collect();
+        }
+        servers
+            .filter(|(host, _)| shared.blocked != Some(*host))
+            .map(|(host, _)| (host, proxy_address(host)))
+            .collect()
     }
 
     fn disconnect(&mut self) {
@@ -355,10 +364,7 @@ impl Client {
     /// Starts the remote client again. `first` is the index of the machine whose address it gets first.
     fn connect(&mut self, first: Option<usize>) {
         self.disconnect();
-        let (mut servers, cluster) = {
-            let shared = self.context.lock();
-            (shared.addresses.clone().into_iter().collect::<Vec<_>>(), shared.cluster)
-        };
+        let (mut servers, cluster) = (self.servers(), self.context.lock().cluster);
         let first = servers.iter().position(|(host, _)| Some(*host) == first);
         let first = first.unwrap_or_else(|| self.random.index(servers.len()));
         servers.rotate_left(first);
@@ -366,8 +372,7 @@ impl Client {
         if route == ClientRoute::OneAddress || (route == ClientRoute::Proxy && self.random.per_mille(500)) {
             servers.truncate(1);
         }
-        let addresses: Vec<_> =
-            servers.iter().map(|(host, address)| self.address_of(*host, address)).collect();
+        let addresses: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
         let cluster = cluster.filter(|_| self.place.is_some() || self.random.per_mille(500));
         let client = api::connect(&addresses, cluster, self.context.plan.clients.timeout);
         self.connection = Some(Connection {

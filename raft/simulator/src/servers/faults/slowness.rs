@@ -48,10 +48,10 @@ impl ServerCluster {
                 // A state on disk has a thread of its own. So its server goes on leading, and only that can reply.
                 groups.retain(|other| *other != group);
             }
-            self.blocked = Some(at);
+            self.context.lock().blocked = Some(at);
             self.probe(ProbeKind::Call, groups.clone())?;
             self.check_service(&groups)?;
-            self.blocked = None;
+            self.context.lock().blocked = None;
         }
         let runs = load::query_runs();
         load::release_queries();
