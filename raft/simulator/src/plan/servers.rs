@@ -98,6 +98,9 @@ pub enum ServerAction {
     RestoreBackup {
         /// The machine of the new cluster's first server.
         target: Target,
+        /// Whether the backup is taken just before. Then many clients open their sessions after it, and outlive their
+        /// cluster. As many connect to the new one.
+        is_fresh: bool,
     },
     /// The machine of the remote clients loses its power, so their connections are not closed. They start again.
     RestartClients,
@@ -299,7 +302,12 @@ impl fmt::Display for ServerAction {
                 let damage = if damage.is_some() { ", and another one is damaged" } else { "" };
                 write!(f, "the disks {lost:?} are lost{damage}; recovery on {}", machine(*target))
             }
-            Self::RestoreBackup { target } => write!(f, "a backup is restored on {}", machine(*target)),
+            Self::RestoreBackup { target, is_fresh } => write!(
+                f,
+                "a {}backup is restored on {}",
+                if *is_fresh { "fresh " } else { "" },
+                machine(*target)
+            ),
             Self::RestartClients => f.write_str("the machine of the clients loses its power"),
             Self::Idle { lasts } => write!(f, "all clients are idle for {lasts:?}"),
         }

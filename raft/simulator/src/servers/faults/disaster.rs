@@ -19,7 +19,7 @@ use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
     os,
-    plan::{PowerLoss, Target},
+    plan::{AdminOp, PowerLoss, Target, Via},
     servers::{
         Abort, ServerCluster, Step,
         api::{self, Bootstrap, DIRECTORY},
@@ -134,6 +134,34 @@ impl ServerCluster {
         self.run_until(Duration::from_secs(5), |cluster| !cluster.operators.backups.is_empty())?;
         let backup =
             self.random.pick(&self.operators.backups).cloned().ok_or(Abort::Skipped("there is no backup"))?;
+        self.restore(target, backup)
+    }
+
+    /// Takes a backup and restores it, between the two commands of some clients. The new cluster does not know their
+    /// sessions, and must not take them for those of its own new clients.
+    pub(super) fn restore_fresh_backup(&mut self, target: Target) -> Step {
+        self.heal()?;
+        self.complete_operations(0, &[AdminOp::Backup], Via::Admin)?;
+        let backup = self.operators.backups.last().cloned().ok_or(Abort::Skipped("there is no backup"))?;
+        let start = |cluster: &Self, pause: Duration| {
+            [(); 12].map(|()| {
+                cluster.start_one_shot(0, cluster.contact_addresses(), move |caller| {
+                    caller.append()?;
+                    os::sleep(pause);
+                    caller.append()
+                })
+            })
+        };
+        let earlier = start(self, 3 * HEAD_START);
+        self.run_for(Duration::from_millis(500))?;
+        self.restore(target, backup)?;
+        let later = start(self, 3 * HEAD_START);
+        self.run_for(4 * HEAD_START)?;
+        earlier.into_iter().chain(later).for_each(OneShot::kill);
+        Ok(())
+    }
+
+    fn restore(&mut self, target: Target, backup: Backup) -> Step {
         let (first, mut members) = (self.resolve(0, target)?, self.wanted());
         members.retain(|at| self.hosts[*at].is_established);
         let old = self.stop_all(&members);

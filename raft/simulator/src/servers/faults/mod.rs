@@ -56,7 +56,8 @@ impl ServerCluster {
                 let lost: Vec<_> = lost.iter().copied().filter(|machine| Some(*machine) != leader).collect();
                 self.lose_disks(*target, &lost, *damage)
             }
-            ServerAction::RestoreBackup { target } => self.restore_backup(*target),
+            ServerAction::RestoreBackup { target, is_fresh: true } => self.restore_fresh_backup(*target),
+            ServerAction::RestoreBackup { target, is_fresh: false } => self.restore_backup(*target),
             ServerAction::RestartClients => {
                 self.start_clients();
                 Ok(())

@@ -202,8 +202,11 @@ impl Drawing<'_> {
 
     /// Moves replicas of the group several times, without waiting for the move before. Some return to their old servers.
     fn move_replicas(&mut self) {
+        // A small group needs each of its replicas, so it is lost if one is deleted too early.
+        let small = self.plan.groups.iter().position(|group| matches!(group.voters.len(), 1 | 2));
+        self.group = small.filter(|_| self.random.per_mille(700)).map_or(self.group, |index| index + 1);
         let mut at = self.at;
-        for _ in 0..2 + self.random.below(7) {
+        for _ in 0..3 + self.random.below(10) {
             let (op, via) = (AdminOp::MoveReplica(self.target()), self.via());
             self.add(at, ServerAction::Admin { op, via, interrupt: Duration::ZERO });
             // A move takes some round trips, and the next one often begins near its end.
@@ -307,17 +310,13 @@ impl Drawing<'_> {
     }
 
     fn restore_backup(&mut self, target: Target) {
-        let earlier = self.random.duration(Duration::ZERO, self.at);
+        let (earlier, is_fresh) = (self.random.duration(Duration::ZERO, self.at), self.random.per_mille(200));
         self.admin(earlier, AdminOp::Backup);
-        if self.random.per_mille(400) {
-            // The backup lacks the sessions of these clients.
-            self.add(self.at.min(earlier + Duration::from_millis(200)), ServerAction::RestartClients);
-        }
         // Often the new cluster begins where a small group was. Old servers that come back look for that group there.
         let mut small = self.plan.groups.iter().filter(|group| matches!(group.voters.len(), 1 | 2));
         let place =
             small.next().filter(|_| self.random.per_mille(700)).map(|group| Target::Node(group.voters[0]));
-        self.add(self.at, ServerAction::RestoreBackup { target: place.unwrap_or(target) });
+        self.add(self.at, ServerAction::RestoreBackup { target: place.unwrap_or(target), is_fresh });
     }
 
     fn disaster(&mut self, target: Target) {

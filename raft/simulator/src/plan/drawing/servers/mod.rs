@@ -114,7 +114,7 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
             ..MachineSettings::default()
         },
         clock_rates: Vec::new(),
-        client_programs: (0..clients.count).map(|_| draw_program(&mut random)).collect(),
+        client_programs: (0..clients.count).map(|_| draw_program(profile, &mut random)).collect(),
         clients,
         fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
         liveness_phase: Plan::SERVERS_LIVENESS_PHASE,
@@ -170,11 +170,14 @@ fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
     }
 }
 
-fn draw_program(random: &mut Random) -> ClientProgram {
+fn draw_program(profile: Profile, random: &mut Random) -> ClientProgram {
     use ClientBehavior::{Brief, Forgetful, Idle, Impatient, Polling, Shared, Steady};
     use ClientRoute::{AllAddresses, Local, OneAddress, Proxy};
+    // A polling client is most likely to reach a server of an earlier cluster.
+    let polls = random.per_mille(if profile == Profile::Disasters { 500 } else { 200 });
+    let other = [Steady, Steady, Shared, Brief, Idle, Impatient, Forgetful][random.index(7)];
     ClientProgram {
-        behavior: [Steady, Polling, Polling, Shared, Brief, Idle, Impatient, Forgetful][random.index(8)],
+        behavior: if polls { Polling } else { other },
         route: [AllAddresses, AllAddresses, OneAddress, OneAddress, Proxy, Local, Local][random.index(7)],
     }
 }
