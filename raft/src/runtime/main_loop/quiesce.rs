@@ -116,6 +116,12 @@ impl MainLoop {
         }
         let (driver, (term, last)) = (&self.driver, self.driver.position());
         let may_quiesce = effects.with_failure_detector(|group, detector| {
+            // A learner that starts late knows only the initial members, so it may be unable to wake this leader.
+            let mut silent =
+                driver.raw().membership().learners.iter().filter(|node| driver.is_silent(**node));
+            if silent.any(|learner| !detector.is_dead(group.server_of(*learner))) {
+                return false;
+            }
             let others = driver.raw().membership().members().filter(|node| *node != driver.raw().id());
             let members: Vec<_> =
                 others.map(|node| (group.server_of(node), !driver.is_silent(node))).collect();

@@ -41,6 +41,9 @@
 //! hears nothing reports that to the leader's server, or to all servers if it knows no leader. A candidate asks for
 //! votes. A new leader sends heartbeats.
 //!
+//! A new learner may not know any current member. So a leader stays awake while a learner is silent, unless the learner's
+//! server is dead.
+//!
 //! # Why it is safe
 //!
 //! For a node, quiescence is the same as a pause in which its process is suspended. The guarantees of Raft do not depend
@@ -268,6 +271,11 @@ impl FailureDetector {
     pub fn leave(&mut self, group: GroupId) {
         self.wake_up(group);
         self.groups.remove(&group);
+    }
+
+    /// Returns whether another server is considered dead.
+    pub(crate) fn is_dead(&mut self, server: NodeId) -> bool {
+        self.server(server).is_dead()
     }
 
     /// Returns the number of quiesced nodes.

@@ -7,9 +7,10 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
+    time::Duration,
 };
 
-use quorate_simulator::plan::Profile;
+use quorate_simulator::plan::{Action, GroupSettings, LeaderLoss, Planned, Profile, ServerAction, Via};
 use simulations::{
     attempt::{Times, attempt},
     cases::Case,
@@ -59,4 +60,18 @@ fn servers_keep_their_promises() {
     let summary = summary.into_inner().expect("it is only locked to add a report");
     println!("{}\n{summary}", summary.table());
     assert_eq!(summary.not_exercised(), Vec::<String>::new());
+}
+
+/// The group's first server is gone, and the new one starts its replica only after a slow snapshot of the main group. It
+/// needs that snapshot because the leader was restarted.
+#[test]
+fn an_idle_group_reaches_a_learner_that_starts_late() {
+    let mut plan = Profile::Clients.draw(1, Some(1));
+    (plan.machines.durable, plan.nodes.compact_after_bytes, plan.nodes.keep_entries) = (u64::MAX, 2_000, 0);
+    plan.groups =
+        vec![GroupSettings { voters: Vec::new(), clients: 0, keeps_guard: false, is_needed: false }];
+    let restart = ServerAction::Quiet { lasts: Duration::ZERO, then: LeaderLoss::PowerFailure };
+    let actions = [ServerAction::Migrate { via: Via::Admin }, restart, ServerAction::LargeCommand];
+    plan.actions = actions.map(|action| Planned::new(plan.fault_phase, Action::Server(action))).into();
+    assert_eq!(attempt(simulate, &plan, Times::Once, false).violation, None);
 }
