@@ -197,6 +197,8 @@ fn start_node<S: State>(
     let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
     let GroupConfig { mut raft, node: options } = config.clone();
     (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
+    // Every server changes the metadata through its own replica. Without this, an operation on a follower never ends.
+    raft.forward_proposals |= is_main;
     let node =
         resources.host.start(raft, options, machine, storage, context.network(group), logger.clone())?;
     Ok((node.handle().cast(), Box::new(|| node.stop())))

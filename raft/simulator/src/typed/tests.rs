@@ -8,7 +8,11 @@ use std::{cell::RefCell, rc::Rc};
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::{Count, Faults, Simulation, plan::Profile, run};
+use crate::{
+    Count, Faults, Simulation,
+    plan::{Action, Planned, Profile},
+    run,
+};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
@@ -124,6 +128,18 @@ fn a_state_runs_with_the_plans_of_all_profiles() {
         (plan.fault_phase, plan.clients.requests) = (Duration::from_secs(2), 50);
         Simulation::check([1], |simulation| simulation.plan(plan.clone()), || typed(Counting::default()));
     }
+}
+
+#[test]
+fn a_follower_adds_a_server_although_proposals_are_not_to_be_forwarded() {
+    let mut plan = short(Simulation::new(1).faults(Faults::none()), 1).to_plan();
+    plan.nodes.forward_proposals = false;
+    // The operators choose any server for each operation.
+    let add =
+        |number: u32| Planned::new(number * Duration::from_millis(100), Action::AddVoter { node: NodeId(9) });
+    plan.actions = (1..=3).map(add).collect();
+    let report = run(plan, typed(Counting::default()), false);
+    assert_eq!(report.violation, None);
 }
 
 /// What the clients of several groups know together.
