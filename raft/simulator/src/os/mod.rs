@@ -42,6 +42,7 @@ use std::time::Duration;
 
 pub use quorate::internals::env::{Instant, channel, file_system, fs, net, sync, thread::sleep};
 
+pub(crate) use self::tcp::Captured;
 pub use self::{
     failure::Failure,
     handles::{Machine, Os, Process, Task, spawn},
@@ -83,6 +84,8 @@ pub struct Outcome<T> {
     pub leaked_threads: Vec<String>,
     /// The events of the operating system and the lines of [`Os::trace`], if [`Config::keep_trace`] is set.
     pub trace: Vec<String>,
+    /// All bytes on the network, if the trace is kept.
+    pub(crate) captured: Vec<Captured>,
 }
 
 /// Runs `main` as the first thread of a simulation, until it returns or the simulation fails. All processes are then
@@ -118,5 +121,6 @@ pub fn run<T>(config: Config, main: impl FnOnce(Os) -> T) -> Outcome<T> {
         switches: kernel.switches,
         leaked_threads: kernel.leaked_threads,
         trace: kernel.trace,
+        captured: kernel.tcp.captured,
     }
 }

@@ -10,6 +10,7 @@
 //! | `ledger`, `load`, `history` | the replicated state, what makes it slow or large, and the checks of its replies |
 //! | `program`, `clients` | the programs of servers and of clients |
 //! | `workload` | a user's own state, and the work that it does on the leader |
+//! | `capture` | the messages between the servers, for the trace |
 //! | `shared` | what all threads know together |
 //! | `hosts` | starts and stops the programs of servers, and checks their identities |
 //! | `advice` | what an operator does when a program has ended |
@@ -25,6 +26,7 @@
 mod admin;
 mod advice;
 mod api;
+mod capture;
 mod clients;
 mod faults;
 mod history;
@@ -114,7 +116,8 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, kee
         .map(|group| GroupState { is_wanted: exists_at_first(&plan, group), ..GroupState::default() });
     let shared = Shared { trace: Trace::new(keeps_records), groups: groups.collect(), ..Shared::default() };
     let shared = Arc::new(Mutex::new(shared));
-    let config = os::Config { time_limit: Duration::MAX, ..os::Config::new(plan.seed) };
+    let config =
+        os::Config { time_limit: Duration::MAX, keep_trace: keeps_records, ..os::Config::new(plan.seed) };
     let of_cluster = Arc::clone(&shared);
     let outcome = os::run(config, move |os| {
         let context = Context { os, plan: Arc::new(plan), shared: of_cluster };
@@ -130,6 +133,7 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, kee
         Some(BrokenGuarantee::new(guarantee, failure.to_string()).seen(outcome.elapsed, 0, None))
     });
     trace.fold(outcome.digest);
+    trace.merge(capture::messages(outcome.captured));
     if let Some(violation) = &violation {
         trace.record(outcome.elapsed, None, What::Violation(violation.to_string()));
     }

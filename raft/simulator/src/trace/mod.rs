@@ -58,6 +58,14 @@ impl Trace {
         }
     }
 
+    /// Inserts such records at their times.
+    pub(crate) fn merge(&mut self, more: Vec<Record>) {
+        if let Some(records) = &mut self.records {
+            records.extend(more);
+            records.sort_by_key(|record| record.at);
+        }
+    }
+
     /// Returns whether records are kept. If not, there is no need to create their texts.
     #[must_use]
     pub fn keeps_records(&self) -> bool {

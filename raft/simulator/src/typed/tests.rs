@@ -208,7 +208,14 @@ fn workloads_of_several_groups_share_what_they_know() {
 fn traces_show_commands_and_replies() {
     let plan = Simulation::new(1).fault_phase(Duration::from_secs(2)).to_plan();
     let trace = run(plan, typed(Counting::default()), true).trace.to_string();
-    for words in [r#"calls {"Add":"#, r#"m3, g0: applies {"Add":"#, r#"queries "Show", Linearizable -> "#] {
+    for words in [
+        "AppendRequest",
+        "receive #",
+        "command done: ",
+        r#"calls {"Add":"#,
+        r#"m3, g0: applies {"Add":"#,
+        r#"queries "Show", Linearizable -> "#,
+    ] {
         assert!(trace.contains(words), "{words} is missing");
     }
 }

@@ -184,9 +184,15 @@ impl Caller {
             seen,
             latest: self.context.lock().groups[self.group].history.latest,
         };
-        self.trace(|| describe(self.group, &request, None));
+        self.trace(None, || describe(self.group, &request, None));
         let result = self.handle.send(request.clone(), self.timeout);
-        self.trace(|| match &result {
+        let is_command = matches!(request, Request::Call(_) | Request::CallOnce(_));
+        let outcome = match &result {
+            Ok(_) => "done",
+            Err(error) if error.may_have_taken_effect() => "unknown",
+            Err(_) => "refused",
+        };
+        self.trace(Some((is_command, outcome)), || match &result {
             Ok(view) => describe(self.group, &request, Some(view)),
             Err(error) => format!("{} -> {error}", describe(self.group, &request, None)),
         });
@@ -293,11 +299,20 @@ impl Caller {
         self.context.report(self.group, result);
     }
 
-    fn trace(&self, text: impl FnOnce() -> String) {
+    /// Records the beginning of a request, or its end: whether it is a command, and its outcome as the diagram expects it.
+    fn trace(&self, end: Option<(bool, &str)>, text: impl FnOnce() -> String) {
         let place = || self.id.host.map_or(String::new(), |host| format!("on m{}, ", host + 1));
+        let end = || {
+            end.map_or(String::new(), |(is_command, outcome)| {
+                format!("{} {outcome}: ", if is_command { "command" } else { "query" })
+            })
+        };
         let keeps_records = self.context.lock().trace.keeps_records();
-        let text =
-            if keeps_records { format!("{}g{}: {}", place(), self.group, text()) } else { String::new() };
+        let text = if keeps_records {
+            format!("{}{}g{}: {}", end(), place(), self.group, text())
+        } else {
+            String::new()
+        };
         self.context.record(None, What::Client { client: self.id.number, text });
     }
 }
