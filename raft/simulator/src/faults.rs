@@ -76,7 +76,7 @@ impl Faults {
             | Action::FailSync { .. }
             | Action::FlipBit { .. } => self.disks,
             Action::ClockRate { .. } | Action::ClockJump { .. } | Action::ClockStop { .. } => self.clocks,
-            Action::Transfer { deaf, .. } => self.operators && (self.network || deaf.is_zero()),
+            Action::Transfer { inbound_cut, .. } => self.operators && (self.network || inbound_cut.is_zero()),
             Action::Campaign { .. }
             | Action::AddVoter { .. }
             | Action::AddLearner { .. }

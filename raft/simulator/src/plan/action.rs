@@ -313,7 +313,7 @@ pub enum Action {
         /// does not learn that it was replaced, although no election timeout has passed. Zero means that it keeps
         /// receiving messages.
         #[serde(with = "serde_micros", default)]
-        deaf: Duration,
+        inbound_cut: Duration,
     },
     /// A node is told to campaign.
     Campaign {

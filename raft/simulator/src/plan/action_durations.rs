@@ -32,7 +32,7 @@ impl Action {
             | Self::FailSync { down, .. }
             | Self::FlipBit { down, .. } => vec![down],
             Self::ClockJump { by, .. } => vec![by],
-            Self::Transfer { deaf, .. } => vec![deaf],
+            Self::Transfer { inbound_cut, .. } => vec![inbound_cut],
             Self::Server(action) => action.times(),
             Self::StrayMessage { .. }
             | Self::BackUp

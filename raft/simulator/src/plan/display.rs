@@ -55,9 +55,14 @@ impl fmt::Display for Action {
             }
             Self::ClockJump { target, by } => write!(f, "clock of {target} jumps by {by:?}"),
             Self::ClockStop { target, lasts } => write!(f, "clock of {target} stopped, for {lasts:?}"),
-            Self::Transfer { to, deaf } if deaf.is_zero() => write!(f, "leadership is transferred to {to}"),
-            Self::Transfer { to, deaf } => {
-                write!(f, "leadership is transferred to {to}, the old leader receives nothing for {deaf:?}")
+            Self::Transfer { to, inbound_cut } if inbound_cut.is_zero() => {
+                write!(f, "leadership is transferred to {to}")
+            }
+            Self::Transfer { to, inbound_cut } => {
+                write!(
+                    f,
+                    "leadership is transferred to {to}, the old leader receives nothing for {inbound_cut:?}"
+                )
             }
             Self::Campaign { target } => write!(f, "{target} told to campaign"),
             Self::AddVoter { node } => write!(f, "{node} becomes a voter"),

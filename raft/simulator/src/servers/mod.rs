@@ -53,7 +53,7 @@ use self::{
 };
 use crate::{
     os,
-    plan::{Action, AdminOp, Plan, Profile, ServerAction},
+    plan::{Action, AdminOp, Plan, ServerAction},
     random::Random,
     simulation::Report,
     trace::{Trace, What},
@@ -182,7 +182,7 @@ impl ServerCluster {
         self.publish_addresses();
         self.start_clients();
         (0..self.hosts.len()).for_each(|at| self.update_machine(at));
-        if workload::exists() && plan.profile != Profile::Bootstrap.name() {
+        if workload::exists() {
             // Faults that only delay the bootstrap would show nothing about the user's state.
             self.expect(Self::why_unsettled)?;
         }

@@ -53,7 +53,7 @@ pub(crate) struct Operators {
     transfer_order: PendingOp,
     /// After the next transfer of leadership, the old leader receives no messages. This is the number of the action
     /// that wants it, and how long it lasts.
-    deafens_next: Option<(usize, Duration)>,
+    next_inbound_cut: Option<(usize, Duration)>,
     /// How the next node fails that reports a change of membership as done, and how long it stays down.
     pub(super) fails_next: Option<(PowerLoss, Duration)>,
     /// Nodes that were removed, with the times when they are switched off.
@@ -269,18 +269,18 @@ impl<W: Workload> NodeCluster<W> {
         completion
     }
 
-    pub(super) fn request_transfer(&mut self, number: usize, to: Target, deaf: Duration) -> Done {
+    pub(super) fn request_transfer(&mut self, number: usize, to: Target, inbound_cut: Duration) -> Done {
         let to = self.group.nodes[self.find(number, to)?].id;
         self.group.operators.transfer = Some((to, self.now + TRANSFER));
         self.group.operators.transfer_order.until = None;
-        self.group.operators.deafens_next = (!deaf.is_zero()).then_some((number, deaf));
+        self.group.operators.next_inbound_cut = (!inbound_cut.is_zero()).then_some((number, inbound_cut));
         self.wake_operators();
         Ok(())
     }
 
     /// Reacts when a leader has told another node to campaign.
     pub(crate) fn on_transfer_outcome(&mut self, leader: NodeId) {
-        if let Some((number, lasts)) = self.group.operators.deafens_next.take()
+        if let Some((number, lasts)) = self.group.operators.next_inbound_cut.take()
             && self.now < self.plan.fault_phase
         {
             self.disturb();

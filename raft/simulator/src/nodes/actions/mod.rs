@@ -83,7 +83,7 @@ impl<W: Workload> NodeCluster<W> {
             Action::CopyDisk { from, to, down } => self.copy_disk(number, from, to, down),
             Action::SwapDisks { nodes, down } => self.swap_disks(number, nodes, down),
             Action::FlipBit { target, choice, down } => self.flip_bit(number, target, choice, down),
-            Action::Transfer { to, deaf } => self.request_transfer(number, to, deaf),
+            Action::Transfer { to, inbound_cut } => self.request_transfer(number, to, inbound_cut),
             Action::Campaign { target } => self.campaign(number, target),
             Action::AddVoter { node } => self.request_voter(node),
             Action::AddLearner { node } => self.request_learner(node),

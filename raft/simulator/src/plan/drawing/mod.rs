@@ -3,13 +3,13 @@
 //! | file | |
 //! |---|---|
 //! | `nodes` | the configuration of the nodes |
-//! | `surroundings` | the conditions of network, disks, state machines and clients |
-//! | `mix` | which actions a profile contains, and how often |
+//! | `conditions` | the conditions of network, disks, state machines and clients |
+//! | `action_mix` | which actions a profile contains, and how often |
 //! | `schedule` | the actions and their times |
 //! | `members` | which nodes can be added and removed |
-//! | `leases` | how much the rates of clocks may differ |
+//! | `clock_drift` | how much the rates of clocks may differ |
 //! | `groups` | further groups on the same machines |
-//! | `healing` | how long the cluster has to recover |
+//! | `liveness_phase` | how long the cluster has to recover |
 //! | `servers` | plans for whole servers |
 
 mod action_mix;

@@ -127,7 +127,7 @@ impl Schedule<'_> {
             Kind::FlipBit => {
                 Action::FlipBit { target: self.target(), choice: self.random.number(), down: self.lasts() }
             }
-            Kind::Transfer => Action::Transfer { to: self.follower(), deaf: self.deafness() },
+            Kind::Transfer => Action::Transfer { to: self.follower(), inbound_cut: self.inbound_cut() },
             Kind::Campaign => Action::Campaign { target: self.follower() },
             Kind::FailAfterChange => self.fail_after_change(),
             Kind::Upgrade => Action::Upgrade { target: self.target() },
@@ -137,7 +137,7 @@ impl Schedule<'_> {
 
     /// Returns for how long the old leader receives no messages after a transfer. After every third transfer, this is
     /// some election timeouts.
-    fn deafness(&mut self) -> Duration {
+    fn inbound_cut(&mut self) -> Duration {
         if self.random.per_mille(333) {
             (self.plan.nodes.election_timeout() * 3).min(LASTS_MAX)
         } else {

@@ -24,13 +24,13 @@ function link(text, order) {
 }
 
 function showRecord(order) {
-  const record = story.records[order];
+  const record = model.records[order];
   const { message, request } = record;
   const parts = [node("h2", `${seconds(record.at)} s${record.node === undefined ? "" : `, n${record.node}`}`)];
   parts.push(node("p", record.line));
   if (message) {
-    const end = story.records[message.ended];
-    const took = end ? `after ${((end.at - story.records[message.sent].at) / 1000).toFixed(3)} ms` : "";
+    const end = model.records[message.ended];
+    const took = end ? `after ${((end.at - model.records[message.sent].at) / 1000).toFixed(3)} ms` : "";
     const ends = end ? link(`${message.fate} ${took}`, message.ended) : message.fate;
     parts.push(node("p", `Message #${message.number}: `, link("sent", message.sent), ", ", ends));
   } else if (request) {
@@ -44,7 +44,7 @@ function showRecord(order) {
 function stateTable(order) {
   const names = ["node", "role", "term", "leader", "committed", "durable", "applied", "snapshot"];
   const table = node("table", node("tr", ...names.map((name) => node("th", name))));
-  for (const [id, now] of statesAfter(story, order)) {
+  for (const [id, now] of statesAfter(model, order)) {
     const role = now.isPaused ? `${now.role}, paused` : now.role;
     const leader = now.leader ? `n${now.leader}` : "–";
     const cells = [`n${id}`, role, now.term, leader, now.committed, now.durable, now.applied, now.snapshot];
@@ -55,11 +55,11 @@ function stateTable(order) {
 
 function showWhole() {
   view.selected = null;
-  const actions = story.actions.map(([at, text]) => node("li", `${seconds(at)} s: ${text}`));
+  const actions = model.actions.map(([at, text]) => node("li", `${seconds(at)} s: ${text}`));
   const row = (first, second) => node("tr", node("td", first), node("td", second));
-  const counts = story.counts.map(([name, count]) => row(`${count}`, name));
+  const counts = model.counts.map(([name, count]) => row(`${count}`, name));
   const keys = HELP.map(([key, what]) => row(node("kbd", key), what));
-  const { violation } = story;
+  const { violation } = model;
   element("details").replaceChildren(
     ...(violation ? [node("h2", `Broken: ${violation.guarantee}`), node("p", violation.message)] : []),
     node("h2", actions.length === 0 ? "Nothing was planned" : "What was planned"), node("ol", ...actions),

@@ -1,4 +1,4 @@
-// Draws what can be seen of the story: time goes down, each node has a line.
+// Draws what can be seen of the model: time goes down, each node has a line.
 
 const HEAD = 34;
 const TIMES = 78;
@@ -53,7 +53,7 @@ class Diagram {
     canvas.width = Math.round(this.width * ratio);
     canvas.height = Math.round(this.height * ratio);
     this.pen.setTransform(ratio, 0, 0, ratio, 0, 0);
-    const clients = layout.kinds.has("client") ? Math.max(62, layout.story.clients * CLIENT + 16) : 0;
+    const clients = layout.kinds.has("client") ? Math.max(62, layout.model.clients * CLIENT + 16) : 0;
     this.left = TIMES + (layout.kinds.has("fault") ? FAULTS : 0);
     this.right = this.width - clients;
     const column = Math.max(COLUMN_MIN, (this.right - this.left) / Math.max(1, layout.columns.length));
@@ -73,7 +73,7 @@ class Diagram {
     this.targets = [];
     /** Where labels stand already. */
     this.taken = [];
-    const { records } = layout.story;
+    const { records } = layout.model;
     if (records.length === 0) return this.drawHead();
     const first = Math.max(0, layout.orderAt(view.top - 2) - 1);
     const last = layout.orderAt(view.top + this.span + 2);
@@ -139,7 +139,7 @@ class Diagram {
   drawFaults(first, last) {
     const { pen, layout, colors } = this;
     if (!layout.kinds.has("fault")) return;
-    for (const fault of layout.story.faults) {
+    for (const fault of layout.model.faults) {
       if (fault.to < first || fault.from > last) continue;
       const [top, bottom] = [this.yOf(fault.from), Math.max(this.yOf(fault.to), this.yOf(fault.from) + 2)];
       const x = TIMES + 4 + fault.lane * 7;
@@ -152,7 +152,7 @@ class Diagram {
         this.line(x, top, this.right, top, colors["fault-edge"], 1, [2, 4]);
       }
       this.targets.push({ record: fault.from, x1: x, y1: top, x2: x + FAULTS / 2, y2: top });
-      const start = TIMES + 10 + (layout.story.faultLanes - 1) * 7;
+      const start = TIMES + 10 + (layout.model.faultLanes - 1) * 7;
       wrap(pen, fault.text, TIMES + FAULTS - start).forEach((line, number) => {
         this.label(line, start, Math.max(top + 2, HEAD + 8) + number * 13, colors["fault-edge"], "left", true);
       });
@@ -161,7 +161,7 @@ class Diagram {
 
   drawTimes(first, last) {
     const { layout, view, colors } = this;
-    const { records } = layout.story;
+    const { records } = layout.model;
     let free = HEAD + 6;
     let before = null;
     for (let order = first; order <= last; order++) {
@@ -184,7 +184,7 @@ class Diagram {
     const { pen, layout, colors } = this;
     for (const node of layout.columns) {
       const x = this.xOf(node);
-      for (const part of layout.story.lifelines.get(node)) {
+      for (const part of layout.model.lifelines.get(node)) {
         if (part.to < first || part.from > last) continue;
         const top = Math.max(HEAD, this.yOf(part.from));
         const bottom = Math.min(this.height, this.yOf(Math.min(part.to, layout.places.length - 1)));
@@ -204,7 +204,7 @@ class Diagram {
 
   drawRequests(first, last) {
     const { pen, layout, view, colors } = this;
-    for (const { client, node, from, to, outcome } of layout.story.requests) {
+    for (const { client, node, from, to, outcome } of layout.model.requests) {
       if (to < first || from > last) continue;
       // A real client chooses its server itself, so the trace does not know the node.
       if (node != null && !layout.nodes.has(node)) continue;
@@ -223,7 +223,7 @@ class Diagram {
 
   drawMessages(first, last) {
     const { layout, view } = this;
-    const chosen = layout.story.records[view.selected]?.message;
+    const chosen = layout.model.records[view.selected]?.message;
     const isDense = (last - first) / this.height > 0.7;
     // Where more lie on one another than can be told apart, some stand for all. Those that are lost are all there.
     const every = Math.ceil((last - first) / MESSAGES_MOST);
@@ -276,7 +276,7 @@ class Diagram {
 
   drawMarks(first, last) {
     const { layout } = this;
-    const { records } = layout.story;
+    const { records } = layout.model;
     for (let order = first; order <= last; order++) {
       const record = records[order];
       if (record.kind === "violation") this.drawViolation(record);
@@ -340,7 +340,7 @@ class Diagram {
       pen.stroke();
     }
     this.targets.push({ record: record.order, x1: 0, y1: y, x2: this.width, y2: y });
-    const guarantee = this.layout.story.violation?.guarantee ?? "a guarantee";
+    const guarantee = this.layout.model.violation?.guarantee ?? "a guarantee";
     this.label(`✖ ${guarantee} is violated`, TIMES + 8, y + 12, colors.bad, "left", true);
   }
 
@@ -361,7 +361,7 @@ class Diagram {
     if (layout.kinds.has("fault")) write("faults, operators", TIMES + 10, "left", false, colors.muted);
     const top = layout.orderAt(view.top);
     for (const node of layout.columns) {
-      const part = layout.story.lifelines.get(node).find(({ from, to }) => from <= top && top < to);
+      const part = layout.model.lifelines.get(node).find(({ from, to }) => from <= top && top < to);
       const x = this.xOf(node);
       const state = !part || part.isDown ? "down" : `${part.role}, term ${part.term}`;
       const width = write(`n${node}`, x - 5, "right", true, colors.text);

@@ -4,10 +4,10 @@
 const ROW = 20;
 
 class Layout {
-  constructor(story) {
-    this.story = story;
+  constructor(model) {
+    this.model = model;
     this.kinds = new Set(Object.keys(KINDS));
-    this.nodes = new Set(story.nodes);
+    this.nodes = new Set(model.nodes);
     this.isTrueToTime = false;
     this.rebuild();
   }
@@ -22,7 +22,7 @@ class Layout {
 
   /** Gives each record its place: the number of those shown before it, or its time. */
   rebuild() {
-    const { records } = this.story;
+    const { records } = this.model;
     /** The orders of the records that are shown. */
     this.shown = [];
     this.places = new Float64Array(records.length);
@@ -34,7 +34,7 @@ class Layout {
       this.rows[order] = Math.max(0, this.shown.length - 1);
       this.places[order] = this.isTrueToTime ? record.at : this.rows[order];
     }
-    this.columns = this.story.nodes.filter((node) => this.nodes.has(node));
+    this.columns = this.model.nodes.filter((node) => this.nodes.has(node));
     this.end = records.length === 0 ? 0 : this.places[records.length - 1];
   }
 
@@ -51,14 +51,14 @@ class Layout {
 
   /** The time at a place. */
   timeAt(place) {
-    const { records } = this.story;
+    const { records } = this.model;
     if (records.length === 0 || place > this.end) return null;
     return this.isTrueToTime ? place : records[this.shown[Math.max(0, Math.floor(place))] ?? 0].at;
   }
 
   /** Those messages of which something may lie between two records. */
   * messagesBetween(first, last) {
-    const { messages, reach } = this.story;
+    const { messages, reach } = this.model;
     // The first record from which a message reaches so far.
     let [low, high] = [0, first];
     while (low < high) {

@@ -35,7 +35,7 @@ class List {
     this.measure();
     const first = Math.floor(this.top);
     const orders = layout.shown.slice(first, first + this.count);
-    this.rows.replaceChildren(...orders.map((order) => this.row(layout.story.records[order])));
+    this.rows.replaceChildren(...orders.map((order) => this.row(layout.model.records[order])));
     this.rows.style.transform = `translateY(${-(element.scrollTop % ROW)}px)`;
   }
 
@@ -45,7 +45,7 @@ class List {
     row.className = "row";
     row.dataset.order = record.order;
     row.title = record.line;
-    const chosen = layout.story.records[view.selected];
+    const chosen = layout.model.records[view.selected];
     const classes = {
       selected: record.order === view.selected,
       other: record !== chosen && record.message !== undefined && record.message === chosen?.message,

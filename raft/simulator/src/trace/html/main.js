@@ -1,7 +1,7 @@
 // Mouse, keys, search: what is looked at.
 
-const story = tell(JSON.parse(document.getElementById("data").textContent));
-const layout = new Layout(story);
+const model = buildModel(JSON.parse(document.getElementById("data").textContent));
+const layout = new Layout(model);
 const view = {
   /** The place at the top of the diagram. */
   top: 0,
@@ -67,7 +67,7 @@ function reveal(order, part = 0.4) {
 }
 
 function select(order, part) {
-  if (order === null || !story.records[order]) return;
+  if (order === null || !model.records[order]) return;
   view.selected = order;
   history.replaceState(null, "", `#${order}`);
   showRecord(order);
@@ -110,7 +110,7 @@ function relayout() {
 function find(text, jumps) {
   const words = text.toLowerCase().split(/\s+/).filter((word) => word !== "");
   const contains = (order) => {
-    const { node, line } = story.records[order];
+    const { node, line } = model.records[order];
     const all = `${node === undefined ? "" : `n${node} `}${line}`.toLowerCase();
     return words.every((word) => all.includes(word));
   };
@@ -144,7 +144,7 @@ function step(direction) {
 // Buttons and keys.
 
 function toViolation() {
-  const last = story.records.findLast(({ kind }) => kind === "violation");
+  const last = model.records.findLast(({ kind }) => kind === "violation");
   // With all that led to it.
   if (last) select(last.order, 0.8);
 }
@@ -167,7 +167,7 @@ function toggle(parent, set, name, text, color, count) {
 
 function makeButtons() {
   const counts = new Map();
-  for (const { kind, node: at } of story.records) {
+  for (const { kind, node: at } of model.records) {
     counts.set(kind, (counts.get(kind) ?? 0) + 1);
     counts.set(at, (counts.get(at) ?? 0) + 1);
   }
@@ -177,7 +177,7 @@ function makeButtons() {
       toggle(element("kinds"), layout.kinds, kind, text, color, counts.get(kind));
     }
   }
-  for (const id of story.nodes) {
+  for (const id of model.nodes) {
     toggle(element("nodes"), layout.nodes, id, `n${id}`, "var(--text)", counts.get(id) ?? 0);
   }
 }
@@ -276,7 +276,7 @@ function point(x, y) {
   canvas.classList.toggle("pointing", target !== null);
   tip.hidden = target === null;
   if (!target) return;
-  const record = story.records[target.record];
+  const record = model.records[target.record];
   const fate = message ? `#${message.number}: ${message.fate}` : `${seconds(record.at)} s`;
   tip.replaceChildren(record.line, node("div", fate));
   tip.style.left = `${Math.max(4, Math.min(x + 14, diagram.width - tip.offsetWidth - 8))}px`;
@@ -292,15 +292,15 @@ element("map").addEventListener("pointermove", goOnMap);
 // The beginning.
 
 function begin() {
-  const { violation, records, seed, profile, nodes } = story;
+  const { violation, records, seed, profile, nodes } = model;
   const where = violation && violation.node !== null ? ` on n${violation.node}` : "";
   const broken = violation && `${violation.guarantee} is violated${where}: ${violation.message}`;
   document.title = violation ? `${violation.guarantee}, seed ${seed}` : `seed ${seed}`;
   document.querySelector("h1").textContent = broken ?? "No guarantee was violated";
   document.querySelector("header").classList.toggle("broken", violation !== null);
   const time = seconds(records.at(-1)?.at ?? 0);
-  const planned = `${nodes.length} nodes, ${story.actions.length} planned actions`;
-  const earlier = story.left_out > 0 ? `; ${story.left_out} earlier ones are in trace.txt` : "";
+  const planned = `${nodes.length} nodes, ${model.actions.length} planned actions`;
+  const earlier = model.left_out > 0 ? `; ${model.left_out} earlier ones are in trace.txt` : "";
   const sizes = `${planned}, ${time} s, ${records.length} records${earlier}`;
   document.querySelector("#verdict p").textContent = `seed ${seed}, ${profile}, ${sizes}`;
   element("violation").hidden = violation === null;

@@ -5,7 +5,7 @@
 //! | file | |
 //! |---|---|
 //! | `page.html`, `style.css` | the structure and the design, in a light and a dark version |
-//! | `story.js` | converts the records to messages, lifelines and spans |
+//! | `model.js` | converts the records to messages, lifelines and spans |
 //! | `layout.js` | decides what is shown, and where |
 //! | `diagram.js`, `overview.js` | draw the visible part, and a small picture of the whole |
 //! | `figures.js` | calculations: what fits, what is near, what comes first |
@@ -20,7 +20,7 @@ const PAGE: &str = include_str!("page.html");
 /// The placeholders in the page, and the text that replaces them.
 const PARTS: [(&str, &str); 9] = [
     ("/* style.css */", include_str!("style.css")),
-    ("/* story.js */", include_str!("story.js")),
+    ("/* model.js */", include_str!("model.js")),
     ("/* layout.js */", include_str!("layout.js")),
     ("/* figures.js */", include_str!("figures.js")),
     ("/* diagram.js */", include_str!("diagram.js")),

@@ -21,17 +21,17 @@ class Overview {
       pen.fillRect(x, yOf(from), wide, Math.max(1, yOf(to) - yOf(from)));
     };
     if (layout.kinds.has("fault")) {
-      const { faults } = layout.story;
+      const { faults } = layout.model;
       for (const { from, to, lane } of faults) bar(2 + lane * 3, 2, from, to, colors["fault-edge"]);
     }
     const column = (width - 18) / Math.max(1, layout.columns.length);
     layout.columns.forEach((node, place) => {
-      for (const { from, to, isDown, role } of layout.story.lifelines.get(node)) {
+      for (const { from, to, isDown, role } of layout.model.lifelines.get(node)) {
         if (!isDown) bar(16 + column * (place + 0.25), column / 2, from, to, colors[role]);
       }
     });
     for (const order of view.matches.slice(0, 2000)) bar(0, width, order, order, colors.paused);
-    for (const record of layout.story.records.slice(-50)) {
+    for (const record of layout.model.records.slice(-50)) {
       if (record.kind === "violation") {
         pen.fillStyle = colors.bad;
         pen.fillRect(0, Math.min(height - 3, yOf(record.order) - 1), width, 3);

@@ -1,4 +1,4 @@
-// The records as a story: messages with both their ends, lifelines, faults with their ends, clients' requests.
+// The records as a model: messages with both their ends, lifelines, faults with their ends, clients' requests.
 
 /** What can be shown or hidden, and what it is called. */
 const KINDS = {
@@ -35,8 +35,8 @@ const KIND_OF = {
 const ARRIVED = "arrived";
 
 /** Turns the data into what the diagram and the list are made of. Records are named by their order. */
-function tell(data) {
-  const story = {
+function buildModel(data) {
+  const model = {
     ...data,
     messages: [],
     lifelines: new Map(data.nodes.map((node) => [node, []])),
@@ -45,19 +45,19 @@ function tell(data) {
     // For each record, how far the messages reach that were sent up to it.
     reach: new Int32Array(data.records.length),
   };
-  const tellers = [tellMessages(story), tellLifelines(story), tellFaults(story), tellRequests(story)];
+  const collectors = [collectMessages(model), collectLifelines(model), collectFaults(model), collectRequests(model)];
   data.records.forEach((record, order) => {
     record.order = order;
     record.kind = KIND_OF[record.what];
-    for (const teller of tellers) teller.record(record);
+    for (const collector of collectors) collector.record(record);
     record.line = lineOf(record);
   });
-  for (const teller of tellers) teller.end?.(data.records.length - 1);
-  return story;
+  for (const collector of collectors) collector.end?.(data.records.length - 1);
+  return model;
 }
 
 /** Joins the two ends of each message. */
-function tellMessages(story) {
+function collectMessages(model) {
   const underWay = new Map();
   return {
     record(record) {
@@ -67,7 +67,7 @@ function tellMessages(story) {
         const { order: sent, node: from, to, number, text } = record;
         const message = { number, from, to, text, name, kind, sent, ended: null, fate: "under way" };
         underWay.set(number, message);
-        story.messages.push(message);
+        model.messages.push(message);
         Object.assign(record, { message, kind });
       } else if (record.what === "ended") {
         const message = underWay.get(record.number);
@@ -84,20 +84,20 @@ function tellMessages(story) {
       let reach = 0;
       let next = 0;
       for (let order = 0; order <= last; order++) {
-        for (; next < story.messages.length && story.messages[next].sent <= order; next++) {
-          reach = Math.max(reach, story.messages[next].ended ?? last);
+        for (; next < model.messages.length && model.messages[next].sent <= order; next++) {
+          reach = Math.max(reach, model.messages[next].ended ?? last);
         }
-        story.reach[order] = reach;
+        model.reach[order] = reach;
       }
     },
   };
 }
 
 /** What each node is from when to when: up or down, its role and term, standing still. */
-function tellLifelines(story) {
+function collectLifelines(model) {
   const present = new Map();
   const change = (node, order, difference) => {
-    const line = story.lifelines.get(node);
+    const line = model.lifelines.get(node);
     const before = present.get(node) ?? { isDown: true, isPaused: false, role: "follower", term: 0, from: 0 };
     if (order > before.from) line.push({ ...before, to: order });
     present.set(node, { ...before, ...difference, from: order });
@@ -110,13 +110,13 @@ function tellLifelines(story) {
       else if (what === "role") change(node, order, { role, term, leader });
     },
     end(last) {
-      for (const node of story.nodes) change(node, last + 1, {});
+      for (const node of model.nodes) change(node, last + 1, {});
     },
   };
 }
 
 /** Faults and what operators do: `#3 …` begins, `#3 ends`. */
-function tellFaults(story) {
+function collectFaults(model) {
   const open = new Map();
   const lanes = [];
   return {
@@ -136,21 +136,21 @@ function tellFaults(story) {
         const free = lanes.findIndex((taken) => !taken);
         const lane = !lasts ? 0 : free < 0 ? lanes.length : free;
         const begun = { number, text: words, from: record.order, to: null, lasts, lane, steps: [] };
-        story.faults.push(begun);
+        model.faults.push(begun);
         if (number !== null) open.set(number, begun);
         if (lasts) lanes[lane] = begun;
       }
     },
     end(last) {
-      story.faultLanes = Math.max(1, lanes.length);
+      model.faultLanes = Math.max(1, lanes.length);
       // What has no end and lasts is on to the end.
-      for (const fault of story.faults) fault.to ??= fault.lasts ? last : fault.from;
+      for (const fault of model.faults) fault.to ??= fault.lasts ? last : fault.from;
     },
   };
 }
 
 /** Each client has one request at a time. */
-function tellRequests(story) {
+function collectRequests(model) {
   const asked = new Map();
   return {
     record(record) {
@@ -165,12 +165,12 @@ function tellRequests(story) {
       } else {
         record.request = { client, node, from: order, to: null, outcome: "under way", text };
         asked.set(client, record.request);
-        story.requests.push(record.request);
+        model.requests.push(record.request);
       }
     },
     end(last) {
-      story.clients = Math.max(story.clients, ...story.requests.map(({ client }) => client + 1));
-      for (const request of story.requests) request.to ??= last;
+      model.clients = Math.max(model.clients, ...model.requests.map(({ client }) => client + 1));
+      for (const request of model.requests) request.to ??= last;
     },
   };
 }
@@ -199,10 +199,10 @@ function lineOf(record) {
 }
 
 /** The state of each node after a record: what was last seen of it. */
-function statesAfter(story, last) {
-  const states = new Map(story.nodes.map((node) => [node, { role: "down", term: 0 }]));
+function statesAfter(model, last) {
+  const states = new Map(model.nodes.map((node) => [node, { role: "down", term: 0 }]));
   for (let order = 0; order <= last; order++) {
-    const { node, what, role, term, leader, on, index } = story.records[order];
+    const { node, what, role, term, leader, on, index } = model.records[order];
     const state = states.get(node);
     if (!state) continue;
     if (what === "started") Object.assign(state, { role: "follower", leader: null });
