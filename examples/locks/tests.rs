@@ -15,7 +15,9 @@ const LEASE: Duration = Duration::from_millis(400);
 
 /// How many of a thousand steps are followed by a crash, or by a pause that may be longer than a lease.
 const CRASHES: u32 = 20;
-const PAUSES: u32 = 150;
+const PAUSES: u32 = 30;
+/// The same for pauses between a read of the file and the write, where they are most dangerous.
+const PAUSES_AFTER_READ: u32 = 400;
 
 /// When the file checks the fencing token.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,7 +123,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
         if random.per_mille(CRASHES) {
             *process = Process::default();
         }
-        if random.per_mille(PAUSES) {
+        if random.per_mille(if process.read.is_some() { PAUSES_AFTER_READ } else { PAUSES }) {
             process.paused_until = now + random.duration(LEASE / 2, 3 * LEASE);
             return Step::Pause;
         }

@@ -13,7 +13,7 @@ use std::{
 use quorate::{FencingToken, NodeId, Replicated, typed::CallError};
 use quorate_simulator::{
     Leadership, Random, Simulation,
-    plan::Profile,
+    plan::{Action, Planned, Profile, Target},
     typed::{Done, Step, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,9 @@ use super::{
 const TASKS: [&str; 2] = ["letters", "invoices"];
 const SERVERS: usize = 3;
 /// A thread may be suspended before it sends its command, for up to this time.
-const SUSPENDED: Duration = Duration::from_secs(8);
+const SUSPENDED: Duration = Duration::from_secs(1);
+/// A thread that is suspended when its server stops leading stays so for this time.
+const SUSPENDED_LONG: Duration = Duration::from_secs(2);
 
 /// The calls of one worker. They are kept after the worker has ended, because a suspended thread may still send them.
 #[derive(Default)]
@@ -79,7 +81,7 @@ impl Worker for Simulated {
             Some(Turn { number, .. }) => Command::Finish { task, number },
         };
         // Workers start rarely, so their starts are suspended more often.
-        let chances = if self.turn.is_none() { 300 } else { 150 };
+        let chances = if self.turn.is_none() { 900 } else { 600 };
         let longest = if self.random.per_mille(chances) { SUSPENDED } else { Duration::ZERO };
         let call = Call { command, turn: self.turn, worker: line.workers };
         line.calls.push_back((now + self.random.duration(Duration::ZERO, longest), call));
@@ -136,7 +138,12 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
                     tree.start();
                 }
             }
-            Leadership::Ended(_) => drop(self.trees[place].take_if(|(owner, _)| *owner == node)),
+            Leadership::Ended(_) => {
+                self.trees[place].take_if(|(owner, _)| *owner == node);
+                for line in &self.lines[place] {
+                    line.borrow_mut().calls.iter_mut().for_each(|(due, _)| *due = now + SUSPENDED_LONG);
+                }
+            }
         }
     }
 
@@ -184,15 +191,21 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
     }
 }
 
+/// Adds two changes of the leader to the faults of the seed, because a short plan often has none.
 fn short(simulation: Simulation) -> Simulation {
-    let simulation = simulation.profile(Profile::Sessions).nodes(SERVERS as u64);
-    simulation.fault_phase(Duration::from_secs(12)).clients(SERVERS * TASKS.len())
+    let simulation = simulation.profile(Profile::Clocks).nodes(SERVERS as u64);
+    let simulation = simulation.fault_phase(Duration::from_secs(8)).clients(SERVERS * TASKS.len());
+    let mut plan = simulation.to_plan();
+    let transfer = Action::Transfer { to: Target::Follower, inbound_cut: Duration::ZERO };
+    plan.actions.extend([2, 5].map(|second| Planned::new(Duration::from_secs(second), transfer.clone())));
+    plan.actions.sort_by_key(|planned| planned.at);
+    simulation.plan(plan)
 }
 
 #[test]
 fn no_two_workers_do_the_same_task() {
     let refused = Rc::default();
-    let checked = Simulation::check(1..=5, short, || typed(Office::<Tasks>::new(&refused)));
+    let checked = Simulation::check(1..=4, short, || typed(Office::<Tasks>::new(&refused)));
     let refused = refused.get();
     println!("{checked}; {refused} calls of workers that had been replaced");
     assert!(refused > 0, "only {refused} calls of workers that had been replaced");

@@ -1,6 +1,6 @@
 //! Describes actions in words.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use super::{Action, Claim, Direction, NetworkConditions, PowerLoss};
 use quorate::NodeId;
@@ -55,14 +55,11 @@ impl fmt::Display for Action {
             }
             Self::ClockJump { target, by } => write!(f, "clock of {target} jumps by {by:?}"),
             Self::ClockStop { target, lasts } => write!(f, "clock of {target} stopped, for {lasts:?}"),
-            Self::Transfer { to, inbound_cut } if inbound_cut.is_zero() => {
+            Self::Transfer { to, inbound_cut: Duration::ZERO } => {
                 write!(f, "leadership is transferred to {to}")
             }
-            Self::Transfer { to, inbound_cut } => {
-                write!(
-                    f,
-                    "leadership is transferred to {to}, the old leader receives nothing for {inbound_cut:?}"
-                )
+            Self::Transfer { to, inbound_cut: cut } => {
+                write!(f, "leadership is transferred to {to}, the old leader receives nothing for {cut:?}")
             }
             Self::Campaign { target } => write!(f, "{target} told to campaign"),
             Self::AddVoter { node } => write!(f, "{node} becomes a voter"),

@@ -92,6 +92,7 @@ pub enum ServerAction {
         damage: Option<u64>,
         /// Whether the leader is cut off first, with commands that it cannot commit, until there is a new one. Its disk
         /// is not lost.
+        #[serde(default)]
         after_election: bool,
     },
     /// All servers stop, and the operators restore one of the [backups](AdminOp::Backup) as a new cluster.

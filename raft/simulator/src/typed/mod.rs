@@ -99,7 +99,7 @@ pub trait TypedWorkload: 'static {
         let _ = (node, now, leadership, random);
     }
 
-    /// Checks the state of a node. It is called whenever a node has applied or restored something.
+    /// Checks the state of a replica. It is called after each command, and whenever time has passed or a version has begun.
     ///
     /// # Errors
     /// Returns a description of what is wrong.

@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use quorate::typed::CallError;
 
-use super::Client;
+use super::{Client, POLL};
 use crate::{
+    os,
     plan::Plan,
     servers::{
         api::Request,
         ledger::{Command, LATEST, View},
         workload,
     },
+    simulation::fail,
     typed::{Ended, Step},
 };
 
@@ -53,8 +55,9 @@ pub(super) fn describe(group: usize, request: &Request, reply: Option<&View>) ->
 impl Client {
     /// Does what the workload of a group says for its client with this number.
     pub(super) fn take_workload_step(&mut self, group: usize, client: usize) {
-        let has_cluster = self.context.lock().cluster.is_some();
-        let Some(mut caller) = has_cluster.then(|| self.caller(group)).flatten() else { return };
+        if self.context.lock().cluster.is_none() {
+            return os::sleep(POLL);
+        }
         let began = self.context.now();
         let (command, consistency) =
             match workload::with(group, |workload| workload.next(client, began, &mut self.random)) {
@@ -62,6 +65,7 @@ impl Client {
                 Some(Step::Query(command, consistency)) => (command, Some(consistency)),
                 Some(Step::Pause) | None => return,
             };
+        let Some(mut caller) = self.caller(group) else { fail("the group of a workload was removed") };
         if self.random.per_mille(IMPATIENT) {
             caller.timeout = Duration::from_millis(1 << self.random.below(9));
         }

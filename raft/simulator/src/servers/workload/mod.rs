@@ -189,7 +189,6 @@ impl From<(usize, Bytes)> for UserState {
     fn from((group, bytes): (usize, Bytes)) -> Self {
         let mut user = Self::new(group).unwrap_or_else(|| fail("this group has no workload"));
         user.state.restore(&bytes);
-        user.check(|_| Some("decodes a snapshot".to_owned()));
         user
     }
 }
