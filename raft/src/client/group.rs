@@ -170,8 +170,8 @@ impl<S: State> Group<S> {
             Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
             _ => Err(CallError::TypeMismatch),
         };
-        match typed::encode(command) {
-            Ok(command) => write::pending(&self.route, send(command), decode),
+        match typed::encode_to_vec(command) {
+            Ok(command) => write::pending(&self.route, send(command.into()), decode),
             Err(error) => Pending::failed(error),
         }
     }

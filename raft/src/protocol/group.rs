@@ -12,6 +12,7 @@ use crate::{
     runtime::{Consistency, Refusal, RefusalReason},
     sessions::StoredResponse,
     state_machine::RestoreError,
+    util::small_bytes::SmallBytes,
 };
 
 /// A request to a group.
@@ -60,7 +61,7 @@ pub(crate) enum ReadResult {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     /// The encoded reply of the user's state.
-    User(Bytes),
+    User(SmallBytes),
     System(SystemReply),
     /// The servers have skipped the command, because it makes them panic.
     Skipped,

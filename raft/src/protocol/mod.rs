@@ -198,7 +198,7 @@ mod tests {
         }
         let responses: [(Response, &[u8]); 6] = [
             (
-                Response::Applied(SessionResponse::Applied(Reply::User("ok".into()))),
+                Response::Applied(SessionResponse::Applied(Reply::User(b"ok".to_vec().into()))),
                 &[1, 0, 0, 0, 2, b'o', b'k'],
             ),
             (

@@ -134,7 +134,8 @@ fn replies() -> Vec<Reply> {
         GroupReply::HasReplica(4),
         GroupReply::Full,
     ];
-    let mut replies = vec![Reply::User("reply".into()), Reply::Skipped, Reply::NotEncoded("why".to_owned())];
+    let mut replies =
+        vec![Reply::User(b"reply".to_vec().into()), Reply::Skipped, Reply::NotEncoded("why".to_owned())];
     replies.extend([SystemReply::Done, SystemReply::Epoch(CLOCK_MS)].map(Reply::System));
     replies.extend(of_members.map(SystemReply::Members).map(Reply::System));
     replies.extend(of_groups.map(SystemReply::Groups).map(Reply::System));

@@ -55,10 +55,15 @@ const OTHER_VALUE: &str = "it is decoded as another value";
 /// # Errors
 /// [`EncodingError`] if the value [would not be preserved](super#which-types).
 pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, EncodingError> {
-    let mut bytes = Vec::new();
-    append(value, &mut bytes)?;
     // Commands stay in memory for a while, so give the spare capacity back.
-    Ok(bytes.into_boxed_slice().into())
+    Ok(encode_to_vec(value)?.into_boxed_slice().into())
+}
+
+/// Like [`encode`], for bytes that are copied elsewhere soon. Most values need only one allocation.
+pub(crate) fn encode_to_vec<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, EncodingError> {
+    let mut bytes = Vec::with_capacity(128);
+    append(value, &mut bytes)?;
+    Ok(bytes)
 }
 
 /// Appends the [encoded](encode) `value` to `out`. After an error, `out` may end with a part of it.

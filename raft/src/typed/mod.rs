@@ -127,8 +127,8 @@ use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use encoding::decode_new_command;
 pub use encoding::{EncodingError, decode, decode_command, encode};
+pub(crate) use encoding::{decode_new_command, encode_to_vec};
 pub use handle::{CallError, TypedHandle};
 pub use on_disk::{DatabaseError, OnDisk, OnDiskStateMachine};
 pub use state::State;

@@ -11,3 +11,4 @@ pub(crate) mod pipe;
 pub(crate) mod push_exact;
 pub(crate) mod resource_errors;
 pub(crate) mod serde_index;
+pub(crate) mod small_bytes;
