@@ -174,9 +174,9 @@ impl Cluster {
         let logger = Logger::root(Discard, o!());
         let mut parts = Vec::new();
         for id in ids {
-            let founders = Membership::of_voters(ids);
+            let initial_members = Membership::of_voters(ids);
             let path = directory.join(id.to_string());
-            let storage = DiskStorage::open(path, founders, DiskOptions::default(), logger.clone())?;
+            let storage = DiskStorage::open(path, initial_members, DiskOptions::default(), logger.clone())?;
             let identity = Identity { cluster: 1, node: id, incarnation: storage.incarnation() };
             let tcp = TcpOptions { incarnations_in_memory: true, ..TcpOptions::default() };
             let transport = TcpTransport::bind("127.0.0.1:0", identity, tcp, logger.clone())?;

@@ -150,9 +150,9 @@ fn reopen(directory: &Path) {
 }
 
 fn open_groups(directory: &Path) -> (DiskLog, Vec<DiskStorage>) {
-    let founders = Membership::of_voters([1, 2, 3].map(NodeId));
+    let initial_members = Membership::of_voters([1, 2, 3].map(NodeId));
     let log = DiskLog::open(directory, DiskOptions::default(), logging::discard()).unwrap();
-    let group = |id| log.group(GroupId(id), NodeId(1), founders.clone()).unwrap();
+    let group = |id| log.group(GroupId(id), NodeId(1), initial_members.clone()).unwrap();
     let groups = (0..GROUPS).map(group).collect();
     (log, groups)
 }

@@ -130,8 +130,8 @@ fn measure(flags: &CommandLine, stores: &[Kept], with_snapshots: bool) -> Result
     Ok(load.microseconds_at(99.9))
 }
 
-fn log(path: &Path, founders: Membership) -> Result<DiskStorage, Failure> {
-    Ok(DiskStorage::open(path, founders, DiskOptions::default(), Logger::root(Discard, o!()))?)
+fn log(path: &Path, initial_members: Membership) -> Result<DiskStorage, Failure> {
+    Ok(DiskStorage::open(path, initial_members, DiskOptions::default(), Logger::root(Discard, o!()))?)
 }
 
 fn put(number: u64, value: &str) -> Command {

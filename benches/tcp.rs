@@ -38,7 +38,7 @@ impl Inbox for Passing {
 }
 
 /// A transport without a node.
-struct Station {
+struct Endpoint {
     transport: TcpTransport,
     sender: TcpSender,
     came: Receiver<LogIndex>,
@@ -68,7 +68,7 @@ impl Protection {
     }
 }
 
-impl Station {
+impl Endpoint {
     fn new(node: u64, protection: Protection) -> Self {
         let identity = Identity { cluster: 1, node: NodeId(node), incarnation: node };
         let logger = Logger::root(Discard, o!());
@@ -142,7 +142,7 @@ fn bare_round_trip(criterion: &mut Criterion) {
 
 /// A message there, and one back.
 fn round_trip(criterion: &mut Criterion, protection: Protection) {
-    let (mut one, mut two) = (Station::new(1, protection), Station::new(2, protection));
+    let (mut one, mut two) = (Endpoint::new(1, protection), Endpoint::new(2, protection));
     one.know(&[&two]);
     two.transport.set_peer(NodeId(1), one.transport.local_address().to_string());
     thread::spawn(move || {
@@ -166,7 +166,7 @@ fn round_trip(criterion: &mut Criterion, protection: Protection) {
 /// Small messages, one way, as fast as they go.
 fn messages(criterion: &mut Criterion, protection: Protection) {
     const COUNT: u64 = 2_000;
-    let (mut one, two) = (Station::new(1, protection), Station::new(2, protection));
+    let (mut one, two) = (Endpoint::new(1, protection), Endpoint::new(2, protection));
     one.know(&[&two]);
     let mut group = criterion.benchmark_group(format!("{}/messages", protection.name()));
     group.throughput(Throughput::Elements(COUNT));
@@ -187,8 +187,8 @@ fn messages(criterion: &mut Criterion, protection: Protection) {
 
 /// Entries for several followers.
 fn entries(criterion: &mut Criterion, protection: Protection) {
-    let mut one = Station::new(1, protection);
-    let others: Vec<_> = (2..6).map(|node| Station::new(node, protection)).collect();
+    let mut one = Endpoint::new(1, protection);
+    let others: Vec<_> = (2..6).map(|node| Endpoint::new(node, protection)).collect();
     one.know(&others.iter().collect::<Vec<_>>());
     let mut group = criterion.benchmark_group(format!("{}/entries", protection.name()));
     let mut number = 0;

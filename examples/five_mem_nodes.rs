@@ -1,6 +1,6 @@
 //! Five `RawNode`s without the runtime. Each runs on its own thread, and channels carry the messages between them.
 //!
-//! n1 founds the cluster alone. The others start with empty storage, and are added one after another. Then a client
+//! n1 creates the cluster alone. The others start with empty storage, and are added one after another. Then a client
 //! writes 100 keys. n1 stops after half of them, and the others elect a new leader and continue.
 //!
 //! Read `single_mem_node.rs` first: it explains the loop. This example adds messages and changes of membership. It

@@ -31,8 +31,8 @@ pub fn frame_bytes(entries: usize, entry_bytes: usize) -> usize {
 /// # Errors
 /// Fails if the log cannot be opened.
 pub fn open(directory: &Path) -> Result<DiskStorage, Failure> {
-    let founders = Membership::of_voters([1, 2, 3].map(NodeId));
-    Ok(DiskStorage::open(directory, founders, DiskOptions::default(), Logger::root(Discard, o!()))?)
+    let initial_members = Membership::of_voters([1, 2, 3].map(NodeId));
+    Ok(DiskStorage::open(directory, initial_members, DiskOptions::default(), Logger::root(Discard, o!()))?)
 }
 
 /// Returns a `Ready` with an entry for each payload, beginning at index `first`, and a hard state.

@@ -58,11 +58,11 @@ fn the_ledger_survives_restarts_and_loses_nothing_that_was_not_committed() {
 fn a_server_that_joins_gets_the_ledger() {
     let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [one, two] = directories.each_ref().map(|directory| builder(directory.path()).listen("127.0.0.1:0"));
-    let founder = start(one).unwrap();
+    let initial_member = start(one).unwrap();
     for _ in 1..=100 {
-        post(&founder, 1);
+        post(&initial_member, 1);
     }
-    let address = founder.addresses()[0].1.clone();
+    let address = initial_member.addresses()[0].1.clone();
     let joined = start(two.join(address)).unwrap();
     assert_eq!(joined.call(Command::Balance("ada".into())).unwrap(), 100);
     assert_eq!(joined.read(|ledger| ledger.balance("ada").unwrap()).unwrap(), 100);

@@ -178,7 +178,7 @@ struct Couriers {
     group: usize,
     programs: Rc<RefCell<Programs>>,
     /// The program for which each client works.
-    errands: BTreeMap<usize, usize>,
+    running: BTreeMap<usize, usize>,
     bug: Option<Bug>,
     /// How often a group has refused a key that it does not have.
     refusals: Rc<Cell<usize>>,
@@ -193,7 +193,7 @@ impl TypedWorkload for Couriers {
 
     fn for_another_group(&self, group: usize) -> Option<Typed> {
         let (programs, refusals) = (Rc::clone(&self.programs), Rc::clone(&self.refusals));
-        Some(typed(Self { group, programs, errands: BTreeMap::new(), bug: self.bug, refusals }))
+        Some(typed(Self { group, programs, running: BTreeMap::new(), bug: self.bug, refusals }))
     }
 
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Request> {
@@ -214,7 +214,7 @@ impl TypedWorkload for Couriers {
                 return Step::Pause;
             }
         }
-        self.errands.insert(client, number);
+        self.running.insert(client, number);
         question.map_or(Step::Pause, |(_, request)| Step::Call(request))
     }
 
@@ -223,7 +223,7 @@ impl TypedWorkload for Couriers {
         if let (Request::Use(..), Ok((None, _))) = (&done.command, &done.result) {
             self.refusals.update(|refusals| refusals + 1);
         }
-        let Some(number) = self.errands.remove(&done.client) else { return };
+        let Some(number) = self.running.remove(&done.client) else { return };
         let Some(program) = programs.running.get_mut(&number) else { return };
         program.answers.push(done.result);
         if let Some(result) = program.go_on() {
@@ -292,7 +292,7 @@ fn short(simulation: Simulation) -> Simulation {
 /// Programs that use all shards. `refusals` counts how often a program looked for a key in the wrong group.
 fn programs(bug: Option<Bug>, refusals: &Rc<Cell<usize>>) -> Typed {
     let (programs, refusals) = (Rc::default(), Rc::clone(refusals));
-    typed(Couriers { group: 0, programs, errands: BTreeMap::new(), bug, refusals })
+    typed(Couriers { group: 0, programs, running: BTreeMap::new(), bug, refusals })
 }
 
 #[test]

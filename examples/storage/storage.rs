@@ -37,7 +37,7 @@ pub(crate) struct RedbLog {
 
 impl RedbLog {
     /// Opens the log at `path`, or creates one for a new cluster with these members.
-    pub(crate) fn open(path: &Path, founders: &Membership) -> Result<Self, StorageError> {
+    pub(crate) fn open(path: &Path, initial_members: &Membership) -> Result<Self, StorageError> {
         let database = Arc::new(Database::create(path).map_err(io::Error::other)?);
         let mut log = Self { staged: None, database };
         log.change(|transaction| {
@@ -45,7 +45,7 @@ impl RedbLog {
             if log.first()?.is_none() {
                 log.insert(0, &*Entry::noop(EntryId::ZERO).to_bytes())?;
                 put(transaction, HARD_STATE, &HardState::default())?;
-                put(transaction, MEMBERSHIP, founders)?;
+                put(transaction, MEMBERSHIP, initial_members)?;
             }
             Ok(())
         })?;

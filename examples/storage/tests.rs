@@ -11,7 +11,9 @@ use super::{GuestBook, storage::RedbLog};
 #[test]
 fn the_log_keeps_the_contract() {
     let directory = tempfile::tempdir().unwrap();
-    let open = |place: &str, founders| RedbLog::open(&directory.path().join(place), &founders).unwrap();
+    let open = |place: &str, initial_members| {
+        RedbLog::open(&directory.path().join(place), &initial_members).unwrap()
+    };
     conformance::check_durable(open).unwrap();
 }
 

@@ -41,9 +41,9 @@ pub(crate) fn open(
     logger: Logger,
 ) -> Result<DataDir, DataError> {
     let directory = parent.join(directory_name(cluster.own_name()));
-    let founders = Membership::of_voters(cluster.ids());
+    let initial_members = Membership::of_voters(cluster.ids());
     // From here on the log is locked. Nothing is written to it before the names were checked.
-    let storage = DiskStorage::open_in(files, directory.join("log"), founders, options, logger)?;
+    let storage = DiskStorage::open_in(files, directory.join("log"), initial_members, options, logger)?;
     let life = next_boot(&directory, cluster)?;
     Ok(DataDir { storage, life })
 }

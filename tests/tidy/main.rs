@@ -157,6 +157,8 @@ fn retired_names_stay_retired() {
         ("is_at_rest", "can_quiesce"),
         ("upkeep", "segment_gc"),
         ("housekeeper", "background worker"),
+        ("founders", "initial_members"),
+        ("founder", "initial member"),
         ("Weather", "NetworkConditions"),
         ("Agenda", "EventQueue"),
         ("Observer", "Checker"),

@@ -105,12 +105,13 @@ impl Servers {
         let group = GroupId(id);
         let mut nodes = Vec::with_capacity(SERVERS.len());
         for server in &self.servers {
-            let (founders, sender) = (Membership::of_voters(SERVERS), server.transport.sender_of(group));
+            let (initial_members, sender) =
+                (Membership::of_voters(SERVERS), server.transport.sender_of(group));
             let config = Config::new(server.id, u64::from(id) << 8 | server.id.0);
             let options = Options::default();
             let node = match logs {
                 Logs::Shared => {
-                    let storage = server.log.group(group, server.id, founders)?;
+                    let storage = server.log.group(group, server.id, initial_members)?;
                     server.host.start(
                         config,
                         options,
@@ -125,7 +126,7 @@ impl Servers {
                     let settings =
                         DiskOptions { segment_bytes: SEPARATE_SEGMENT_BYTES, ..DiskOptions::default() };
                     let log = DiskLog::open(directory, settings, logging::discard())?;
-                    let storage = log.group(group, server.id, founders)?;
+                    let storage = log.group(group, server.id, initial_members)?;
                     let (workers, logger) = (&self.workers, logging::discard());
                     Node::start_on(workers, config, options, Counter::default(), storage, sender, logger)?
                 }

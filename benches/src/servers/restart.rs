@@ -26,8 +26,8 @@ const BATCH: u64 = 10;
 /// Fails if the log cannot be written.
 pub fn prepare(directory: &Path, groups: u32, bytes: u64) -> Result<(), Failure> {
     let log = DiskLog::open(directory, DiskOptions::default(), logging::discard())?;
-    let founders = Membership::of_voters(SERVERS);
-    let open = |group| log.group(GroupId(group), NodeId(1), founders.clone());
+    let initial_members = Membership::of_voters(SERVERS);
+    let open = |group| log.group(GroupId(group), NodeId(1), initial_members.clone());
     let mut storages = (1..=groups).map(open).collect::<Result<Vec<_>, _>>()?;
     let payload = Bytes::from(vec![7; ENTRY_BYTES]);
     let batches = (bytes / u64::from(groups) / ENTRY_BYTES as u64).div_ceil(BATCH).max(1);
@@ -50,9 +50,9 @@ pub fn start_again(directory: &Path) -> Result<Duration, Failure> {
     let begin = Instant::now();
     let log = DiskLog::open(directory, DiskOptions::default(), logging::discard())?;
     let (host, network) = (Host::new(&Workers::shared()?), MemNetwork::new());
-    let founders = Membership::of_voters(SERVERS);
+    let initial_members = Membership::of_voters(SERVERS);
     let start = |group: GroupId| {
-        let storage = log.group(group, NodeId(1), founders.clone())?;
+        let storage = log.group(group, NodeId(1), initial_members.clone())?;
         let (config, options) = (Config::new(NodeId(1), u64::from(group.0)), Options::default());
         let transport = network.transport(NodeId(1));
         Ok(host.start(config, options, Counter::default(), storage, transport, logging::discard())?)

@@ -40,7 +40,10 @@ pub(super) fn serve(
         GroupRequest::Read { read: Read::Query(_), .. } => RequestKind::Read,
         GroupRequest::Read { read: Read::Watch { .. }, .. } => RequestKind::Watch,
         GroupRequest::Read { read: Read::State, .. } => RequestKind::Bulk,
-        _ => RequestKind::Command,
+        GroupRequest::Propose(_)
+        | GroupRequest::Routing
+        | GroupRequest::TransferLeader { .. }
+        | GroupRequest::Report => RequestKind::Command,
     };
     match (request, cluster.replica(group)) {
         (GroupRequest::Routing, _) => Serving::Ready(Response::Routing(cluster.routing(group))),

@@ -19,12 +19,12 @@ const GROUPS: [&str; 1] = ["groups-2"];
 const OPTIONS: DiskOptions =
     DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, background: false, seed: Some(7) };
 
-fn founders() -> Membership {
+fn initial_members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
 fn open(directory: &Path) -> DiskStorage {
-    DiskStorage::open(directory, founders(), OPTIONS, logging::discard()).unwrap()
+    DiskStorage::open(directory, initial_members(), OPTIONS, logging::discard()).unwrap()
 }
 
 fn open_log(directory: &Path) -> DiskLog {
@@ -103,7 +103,7 @@ fn copy(from: &Path, to: &Path) {
 /// Of three groups, the second was removed. The first one has filled so many segments that the others were written again.
 fn write_groups(directory: &Path) {
     let log = open_log(directory);
-    let group = |id| log.group(GroupId(id), NodeId(1), founders()).unwrap();
+    let group = |id| log.group(GroupId(id), NodeId(1), initial_members()).unwrap();
     group(2).write(&ready(entries(1, 1, 2), hard_state(1, 1))).unwrap();
     log.remove_group(GroupId(2), NodeId(1)).unwrap();
     group(3).write(&ready(entries(4, 1, 5), hard_state(5, 2))).unwrap();
@@ -112,7 +112,8 @@ fn write_groups(directory: &Path) {
         first.write(&ready(entries(1, index, index), hard_state(1, index))).unwrap();
         if index % 50 == 0 {
             let state = Box::new(|output: &mut dyn std::io::Write| output.write_all(b"a state"));
-            let snapshot = first.snapshot_saver().save(EntryId::new(1, index), founders(), state).unwrap();
+            let snapshot =
+                first.snapshot_saver().save(EntryId::new(1, index), initial_members(), state).unwrap();
             first.compact(snapshot, 5).unwrap();
         }
     }
@@ -120,12 +121,12 @@ fn write_groups(directory: &Path) {
 
 fn expect_groups(log: &DiskLog) {
     assert_eq!(log.groups().unwrap(), [1, 3].map(GroupId));
-    let removed = log.group(GroupId(2), NodeId(1), founders());
+    let removed = log.group(GroupId(2), NodeId(1), initial_members());
     assert!(matches!(removed, Err(OpenError::GroupRemoved { .. })));
     for (id, expected, last) in
         [(1, entries(1, 346, 350), hard_state(1, 350)), (3, entries(4, 1, 5), hard_state(5, 2))]
     {
-        let storage = log.group(GroupId(id), NodeId(1), founders()).unwrap();
+        let storage = log.group(GroupId(id), NodeId(1), initial_members()).unwrap();
         let reader = storage.reader();
         let (first, end) = (expected[0].id.index, expected[expected.len() - 1].id.index);
         assert_eq!((reader.first_index().unwrap(), reader.last_index().unwrap()), (first, end));
@@ -151,8 +152,8 @@ fn groups_begin_in_logs_of_every_version() {
         copy(&files::path(name), directory.path());
         for last in 1..=3 {
             let log = open_log(directory.path());
-            expect_log(&log.group(GroupId::MAIN, NodeId(1), founders()).unwrap());
-            let mut storage = log.group(GroupId(5), NodeId(1), founders()).unwrap();
+            expect_log(&log.group(GroupId::MAIN, NodeId(1), initial_members()).unwrap());
+            let mut storage = log.group(GroupId(5), NodeId(1), initial_members()).unwrap();
             assert_eq!(storage.reader().last_index().unwrap(), LogIndex(last - 1), "{name}");
             storage.write(&ready(entries(1, last, last), hard_state(1, last))).unwrap();
         }

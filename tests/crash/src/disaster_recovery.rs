@@ -188,8 +188,8 @@ fn restore(test: &mut Test<'_>, file: &Path, next: u64) -> Result<(), backup::Ba
 
 fn recover(test: &mut Test<'_>, survivors: &[u64], next: u64) -> Result<(), recovery::RecoveryError> {
     test.report.recoveries += 1;
-    let surveys = survivors.iter().map(|id| recovery::inspect(test.servers.data(*id)));
-    recovery::Plan::of(surveys.collect::<Result<_, _>>()?)?.execute(test.servers.data(next), |_, _| {})
+    let reports = survivors.iter().map(|id| recovery::inspect(test.servers.data(*id)));
+    recovery::Plan::of(reports.collect::<Result<_, _>>()?)?.execute(test.servers.data(next), |_, _| {})
 }
 
 /// Checks whether a register can have the value `found` after a restore. Writes that were acknowledged before the

@@ -45,7 +45,7 @@ pub struct Arguments {
     /// The address for clients and other servers.
     #[arg(long)]
     pub listen: String,
-    /// The founders of the cluster.
+    /// The initial members of the cluster.
     #[arg(long, value_delimiter = ',')]
     pub cluster: Vec<String>,
     /// Members of the cluster that it should join.

@@ -46,10 +46,10 @@ pub struct Servers {
     flags: Vec<String>,
     /// The addresses of all servers that were ever members of the cluster.
     addresses: BTreeMap<u64, String>,
-    /// The addresses of the founders, in the form in which all of them get the list.
-    founding: String,
-    /// The founders that have never lost their data.
-    founders: BTreeSet<u64>,
+    /// The addresses of the initial members, in the form in which all of them get the list.
+    bootstrap: String,
+    /// The initial members that have never lost their data.
+    initial_members: BTreeSet<u64>,
     /// The current members.
     members: Vec<u64>,
     running: BTreeMap<u64, Process>,
@@ -64,7 +64,7 @@ struct Process {
 }
 
 impl Servers {
-    /// Prepares the servers `1..=count`, which found a cluster when they are started. `program` is the crash test
+    /// Prepares the servers `1..=count`, which create a cluster when they are started. `program` is the crash test
     /// itself. `flags` are passed to each server.
     ///
     /// # Errors
@@ -78,15 +78,15 @@ impl Servers {
         let members: Vec<_> = (1..=count).collect();
         let address = |id: &u64| Ok((*id, free_address()?));
         let addresses: BTreeMap<_, _> = members.iter().map(address).collect::<Result<_, ServersError>>()?;
-        let founding = addresses.values().cloned().collect::<Vec<_>>().join(",");
-        let founders = members.iter().copied().collect();
+        let bootstrap = addresses.values().cloned().collect::<Vec<_>>().join(",");
+        let initial_members = members.iter().copied().collect();
         Ok(Self {
             program,
             directory,
             flags,
             addresses,
-            founding,
-            founders,
+            bootstrap,
+            initial_members,
             members,
             running: BTreeMap::new(),
             restores_old_copies: false,
@@ -157,8 +157,8 @@ impl Servers {
 
     /// Returns the arguments with which a new server joins the cluster. A server that has data ignores them.
     fn join_address(&self, id: u64) -> Vec<String> {
-        if self.founders.contains(&id) {
-            return vec!["--cluster".to_owned(), self.founding.clone()];
+        if self.initial_members.contains(&id) {
+            return vec!["--cluster".to_owned(), self.bootstrap.clone()];
         }
         let others = self.members.iter().filter(|member| **member != id);
         others.flat_map(|other| ["--join".to_owned(), self.address(*other).to_owned()]).collect()
@@ -201,7 +201,7 @@ impl Servers {
     /// Returns [`ServersError::Start`] if the data cannot be removed.
     pub fn empty(&mut self, id: u64) -> Result<(), ServersError> {
         self.kill(id);
-        self.founders.remove(&id);
+        self.initial_members.remove(&id);
         let data = self.data(id);
         fs::remove_dir_all(&data).map_err(failed(id, &data))
     }

@@ -45,7 +45,7 @@ fn limited(directory: &Path) -> PathBuf {
 }
 
 /// Returns the hello at the beginning of a connection, as described in `docs/wire-format.md`.
-fn greeting(purpose: u8, own: u64, to: u64) -> Vec<u8> {
+fn hello(purpose: u8, own: u64, to: u64) -> Vec<u8> {
     let mut bytes = b"quorate\n\0\x01".to_vec();
     bytes.extend([purpose, 0]);
     [own.min(1), own, own, to].iter().for_each(|number: &u64| bytes.extend(number.to_be_bytes()));
@@ -58,7 +58,7 @@ fn greeting(purpose: u8, own: u64, to: u64) -> Vec<u8> {
 /// Returns the hello of an unknown node.
 fn false_peer(to: u64) -> Vec<u8> {
     static INVENTED: AtomicU64 = AtomicU64::new(1000);
-    greeting(MESSAGES, INVENTED.fetch_add(1, Ordering::Relaxed), to)
+    hello(MESSAGES, INVENTED.fetch_add(1, Ordering::Relaxed), to)
 }
 
 /// Opens connections again and again, sends `hello` on each, and keeps as many open as possible.
@@ -122,7 +122,7 @@ fn a_cluster_lives_though_false_peers_and_idle_clients_take_all_descriptors() {
             let stop = &stop;
             scope.spawn(move || crowd(address, || false_peer(id), stop));
             scope.spawn(move || crowd(address, Vec::new, stop));
-            scope.spawn(move || crowd(address, || greeting(VISIT, 0, 0), stop));
+            scope.spawn(move || crowd(address, || hello(VISIT, 0, 0), stop));
         }
         let _leaves = Leaves(&stop);
         thread::sleep(Duration::from_secs(1));

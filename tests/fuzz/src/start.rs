@@ -35,12 +35,12 @@ pub(crate) fn config(choices: &mut Choices<'_>) -> Config {
 /// Returns the disk of a voter, of a learner, or of a node that is not a member. It has a log, and some of its entries
 /// are committed.
 pub(crate) fn disk(choices: &mut Choices<'_>) -> MemStorage {
-    let mut founding = membership(choices);
-    if founding.voters.incoming.nodes().is_empty() {
+    let mut bootstrap = membership(choices);
+    if bootstrap.voters.incoming.nodes().is_empty() {
         // Without initial members, the disk of a new node is completely empty.
-        founding = Membership::default();
+        bootstrap = Membership::default();
     }
-    let disk = MemStorage::with_membership(founding);
+    let disk = MemStorage::with_membership(bootstrap);
     let mut terms: Vec<_> = (0..choices.count(8)).map(|_| 1 + choices.below(4)).collect();
     terms.sort_unstable();
     disk.append(&log_of(&terms)).expect("a log from 1 on");

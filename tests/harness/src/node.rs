@@ -60,7 +60,7 @@ pub struct Node {
     pub machine: Machine,
     /// The membership when the disk was new. Together with it, the one after the last entry that the state machine has
     /// applied.
-    founding: Membership,
+    bootstrap: Membership,
     membership: Membership,
     /// The reads that have ended, in order.
     pub reads: Vec<Read>,
@@ -77,10 +77,10 @@ impl Node {
     /// Panics if the core refuses it.
     #[must_use]
     pub fn new(config: Config, disk: MemStorage, io_mode: IoMode) -> Self {
-        let founding = disk.initial_state().expect("memory can be read").membership;
+        let bootstrap = disk.initial_state().expect("memory can be read").membership;
         let mut node = Self {
-            membership: founding.clone(),
-            founding,
+            membership: bootstrap.clone(),
+            bootstrap,
             synced: disk.hard_state(),
             config,
             io_mode,
@@ -154,8 +154,8 @@ impl Node {
 
     /// Returns the membership when the disk was new.
     #[must_use]
-    pub fn founding(&self) -> &Membership {
-        &self.founding
+    pub fn bootstrap(&self) -> &Membership {
+        &self.bootstrap
     }
 
     /// Sets whether the node is pipelined from now on.
@@ -379,7 +379,7 @@ impl Node {
     /// Crashes the process and removes its disk. The node starts again as a new one.
     pub fn wipe(&mut self) {
         self.crash();
-        self.disk = MemStorage::with_membership(self.founding.clone());
+        self.disk = MemStorage::with_membership(self.bootstrap.clone());
         self.synced = HardState::default();
     }
 
@@ -389,7 +389,7 @@ impl Node {
     /// Panics if the core refuses the contents of the disk.
     pub fn restart(&mut self) {
         self.machine = Machine::default();
-        self.membership = self.founding.clone();
+        self.membership = self.bootstrap.clone();
         self.restart_with_machine();
     }
 

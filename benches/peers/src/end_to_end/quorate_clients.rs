@@ -31,7 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const PIECE_BYTES: usize = 16 << 10;
 
 /// How many bytes a hello has, and the head of a frame.
-const GREETING_BYTES: usize = 64;
+const HELLO_BYTES: usize = 64;
 const HEAD_BYTES: usize = 9;
 
 /// What comes before the command in a proposal and in a query to the main group: see `docs/wire-format.md`.
@@ -100,8 +100,8 @@ impl Connection {
     fn open(address: &str, operation: Operation, poll: &Poll, number: usize) -> io::Result<Self> {
         let mut stream = net::TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.write_all(&greeting())?;
-        stream.read_exact(&mut [0; GREETING_BYTES])?;
+        stream.write_all(&hello())?;
+        stream.read_exact(&mut [0; HELLO_BYTES])?;
         stream.set_nonblocking(true)?;
         let mut stream = TcpStream::from_std(stream);
         poll.registry().register(&mut stream, Token(number), Interest::READABLE | Interest::WRITABLE)?;
@@ -194,14 +194,14 @@ impl Connection {
 }
 
 /// That of a caller which is no node.
-fn greeting() -> [u8; GREETING_BYTES] {
-    let mut greeting = [0; GREETING_BYTES];
-    greeting[..8].copy_from_slice(b"quorate\n");
+fn hello() -> [u8; HELLO_BYTES] {
+    let mut hello = [0; HELLO_BYTES];
+    hello[..8].copy_from_slice(b"quorate\n");
     // The version, and the purpose.
-    (greeting[9], greeting[10]) = (1, 4);
-    greeting[44..48].copy_from_slice(&(16u32 << 20).to_be_bytes());
-    greeting[48..52].copy_from_slice(&3_000u32.to_be_bytes());
-    let checksum = crc32fast::hash(&greeting[..GREETING_BYTES - 4]);
-    greeting[GREETING_BYTES - 4..].copy_from_slice(&checksum.to_be_bytes());
-    greeting
+    (hello[9], hello[10]) = (1, 4);
+    hello[44..48].copy_from_slice(&(16u32 << 20).to_be_bytes());
+    hello[48..52].copy_from_slice(&3_000u32.to_be_bytes());
+    let checksum = crc32fast::hash(&hello[..HELLO_BYTES - 4]);
+    hello[HELLO_BYTES - 4..].copy_from_slice(&checksum.to_be_bytes());
+    hello
 }

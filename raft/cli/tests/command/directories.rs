@@ -68,11 +68,11 @@ fn a_cluster_goes_on_with_what_one_of_three_servers_holds() {
     assert!(unasked.code == 2 && unasked.errors.contains("may still serve clients"), "{unasked:?}");
     assert!(!new.exists());
 
-    // This simulates a survey from another machine.
-    let survey = cluster.data.path().join("third.json");
+    // This simulates a report from another machine.
+    let report = cluster.data.path().join("third.json");
     let json = run(Command::new(COMMAND).arg("recover").arg(&third).arg("--json"));
-    std::fs::write(&survey, json.output).unwrap();
-    let elsewhere = recover(&[&survey], &["--yes"]);
+    std::fs::write(&report, json.output).unwrap();
+    let elsewhere = recover(&[&report], &["--yes"]);
     assert!(
         elsewhere.code == 1 && elsewhere.errors.contains("copy that directory to this machine"),
         "{elsewhere:?}"

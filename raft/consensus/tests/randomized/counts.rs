@@ -39,7 +39,7 @@ impl Counts {
         "former members added again",
         "leaders removed",
         "spares added",
-        "unfounded nodes added",
+        "uninitialized nodes added",
         "leaders that began with empty storage",
         "snapshots in a joint configuration",
         "changes refused: not leader",

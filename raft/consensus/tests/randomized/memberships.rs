@@ -11,12 +11,12 @@ use crate::{counts::Counts, profile::Bootstrap, world::position_of};
 
 /// Every membership that was ever committed.
 pub(crate) struct Memberships {
-    /// Each with the entry that made it, the founding one first.
+    /// Each with the entry that made it, the initial one first.
     sequence: Vec<(LogIndex, Membership)>,
     /// The position in `sequence` of the latest change that a node has called settled.
     settled: usize,
     /// They know of no membership until a change or a snapshot tells them.
-    unfounded: BTreeSet<NodeId>,
+    uninitialized: BTreeSet<NodeId>,
     spares: BTreeSet<NodeId>,
     /// Who has ever been removed.
     removed: BTreeSet<NodeId>,
@@ -34,12 +34,12 @@ pub(crate) fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool)
 }
 
 impl Memberships {
-    pub(crate) fn of(founding: &Bootstrap) -> Self {
+    pub(crate) fn of(bootstrap: &Bootstrap) -> Self {
         Self {
-            sequence: vec![(LogIndex::ZERO, founding.membership.clone())],
+            sequence: vec![(LogIndex::ZERO, bootstrap.membership.clone())],
             settled: 0,
-            unfounded: founding.unfounded.iter().copied().collect(),
-            spares: founding.spares.iter().copied().collect(),
+            uninitialized: bootstrap.uninitialized.iter().copied().collect(),
+            spares: bootstrap.spares.iter().copied().collect(),
             removed: BTreeSet::new(),
             uncommitted: BTreeMap::new(),
             delivered: BTreeMap::new(),
@@ -105,7 +105,7 @@ impl Memberships {
             let origins = [
                 (&self.removed, "former members added again"),
                 (&self.spares, "spares added"),
-                (&self.unfounded, "unfounded nodes added"),
+                (&self.uninitialized, "uninitialized nodes added"),
             ];
             let origin = origins.into_iter().find(|(nodes, _)| nodes.contains(&node));
             origin.into_iter().for_each(|(_, what)| counts.count(what));
@@ -150,12 +150,15 @@ impl Memberships {
     /// In force is what the entries make that were applied here, and nothing else.
     pub(crate) fn check_in_force(&self, node: &Node, status: &Status) {
         let id = node.id();
-        let is_unfounded = |membership: &Membership, index: LogIndex| {
-            self.unfounded.contains(&id) && self.position(index) == 0 && *membership == Membership::default()
+        let is_uninitialized = |membership: &Membership, index: LogIndex| {
+            self.uninitialized.contains(&id)
+                && self.position(index) == 0
+                && *membership == Membership::default()
         };
         let with_machine = node.membership();
         assert!(
-            with_machine == self.at(node.machine.index()) || is_unfounded(with_machine, node.machine.index()),
+            with_machine == self.at(node.machine.index())
+                || is_uninitialized(with_machine, node.machine.index()),
             "{id} has applied up to {}, and keeps {with_machine}",
             node.machine.index()
         );
@@ -165,7 +168,7 @@ impl Memberships {
         };
         let (in_force, applied) = (&status.membership, node.changes_applied());
         assert!(
-            in_force == self.at(applied) || is_unfounded(in_force, applied) || is_snapshot(in_force),
+            in_force == self.at(applied) || is_uninitialized(in_force, applied) || is_snapshot(in_force),
             "{id} has applied the changes up to {applied}, and goes by {in_force}"
         );
     }
@@ -217,8 +220,8 @@ impl Memberships {
         self.position(node.status().hard_state.commit) > self.position(node.changes_applied())
     }
 
-    pub(crate) fn is_unfounded(&self, node: NodeId) -> bool {
-        self.unfounded.contains(&node)
+    pub(crate) fn is_uninitialized(&self, node: NodeId) -> bool {
+        self.uninitialized.contains(&node)
     }
 
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {

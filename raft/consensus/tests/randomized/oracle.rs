@@ -234,7 +234,7 @@ impl Oracle {
         let earlier = self.committed.iter().rev().find(|(_, committed_in)| *committed_in < term);
         let earlier = earlier.map_or(LogIndex::ZERO, |(entry, _)| entry.id.index);
         self.memberships.check_elected(status, node.changes_applied(), earlier, voted);
-        if self.memberships.is_unfounded(id) {
+        if self.memberships.is_uninitialized(id) {
             counts.count("leaders that began with empty storage");
         }
         counts.count("leaders");

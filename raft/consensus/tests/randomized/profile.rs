@@ -99,7 +99,7 @@ pub(crate) struct Bootstrap {
     /// These know the initial membership, and are no part of it.
     pub(crate) spares: Vec<NodeId>,
     /// These do not even know that.
-    pub(crate) unfounded: Vec<NodeId>,
+    pub(crate) uninitialized: Vec<NodeId>,
 }
 
 impl Profile {
@@ -112,7 +112,7 @@ impl Profile {
     }
 
     /// Who is there at first.
-    pub(crate) fn found(&self, random: &mut Pcg64Mcg) -> Bootstrap {
+    pub(crate) fn bootstrap(&self, random: &mut Pcg64Mcg) -> Bootstrap {
         /// Voters and learners.
         const SIZES: [(u64, u64); 10] =
             [(1, 0), (1, 1), (2, 0), (3, 0), (3, 0), (3, 1), (4, 0), (5, 0), (5, 1), (7, 0)];
@@ -126,7 +126,7 @@ impl Profile {
         Bootstrap {
             membership,
             spares: (1..=known).map(after).collect(),
-            unfounded: (known + 1..=count).map(after).collect(),
+            uninitialized: (known + 1..=count).map(after).collect(),
         }
     }
 

@@ -49,13 +49,13 @@ impl World {
     pub(crate) fn from_seed(seed: u64) -> Self {
         let mut random = Pcg64Mcg::seed_from_u64(seed);
         let profile = Profile::draw(&mut random);
-        let founding = profile.found(&mut random);
+        let bootstrap = profile.bootstrap(&mut random);
         let shared = profile.configure(&mut random);
         let (are_equal, are_at_once) = (random.random_bool(0.6), random.random_range(0..3));
-        let membership = &founding.membership;
-        let known = membership.members().chain(founding.spares.iter().copied());
+        let membership = &bootstrap.membership;
+        let known = membership.members().chain(bootstrap.spares.iter().copied());
         let known = known.map(|id| (id, membership.clone()));
-        let unknown = founding.unfounded.iter().map(|id| (*id, Membership::default()));
+        let unknown = bootstrap.uninitialized.iter().map(|id| (*id, Membership::default()));
         let nodes: Vec<_> = known
             .chain(unknown)
             .map(|(id, membership)| {
@@ -83,7 +83,7 @@ impl World {
             is_lull: true,
             election_ticks: shared.election_ticks,
             standstill: vec![0; nodes.len()],
-            oracle: Oracle::of(&nodes, Memberships::of(&founding)),
+            oracle: Oracle::of(&nodes, Memberships::of(&bootstrap)),
             nodes,
             network: Network::default(),
             clients: Clients::default(),

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Members and, with `spare="4 5"`, nodes that know the initial membership and are not part of it; of the nodes in
-/// `unfounded` they do not even know that.
+/// `uninitialized` they do not even know that.
 ///
 /// Per node or, without the number, for all: `log.1="1@1 2@1" term.1=2 vote.1=3 commit.1=1 snapshot.1=5@1 slow.1=on`,
 /// and every field of the configuration under its name.
@@ -26,14 +26,14 @@ pub(crate) fn found(
 ) -> Result<BTreeMap<NodeId, Server>, Refusal> {
     let membership = membership::parse_membership(arguments)?;
     let spare = arguments.option::<Vec<NodeId>>("spare")?.unwrap_or_default();
-    let unfounded = arguments.option::<Vec<NodeId>>("unfounded")?.unwrap_or_default();
+    let uninitialized = arguments.option::<Vec<NodeId>>("uninitialized")?.unwrap_or_default();
     let trace = arguments.option("trace")?.unwrap_or(false);
     let level = if trace { Level::Trace } else { Level::Debug };
     let mut servers = BTreeMap::new();
     for id in membership.members().chain(spare) {
         let config = configure(arguments, id)?;
-        let knows_founders = !unfounded.contains(&id);
-        let known = if knows_founders { membership.clone() } else { Membership::default() };
+        let knows_initial_members = !uninitialized.contains(&id);
+        let known = if knows_initial_members { membership.clone() } else { Membership::default() };
         let storage = fill_storage(arguments, id, &known)?;
         let mut server = Server::new(config, storage, known, Decisions::down_to(level));
         server.is_slow = arguments.option_of("slow", id)?.unwrap_or(false);
@@ -83,11 +83,11 @@ fn configure(arguments: &mut Arguments<'_>, id: NodeId) -> Result<Config, Refusa
 fn fill_storage(
     arguments: &mut Arguments<'_>,
     id: NodeId,
-    founders: &Membership,
+    initial_members: &Membership,
 ) -> Result<MemStorage, Refusal> {
-    let mut storage = MemStorage::with_membership(founders.clone());
+    let mut storage = MemStorage::with_membership(initial_members.clone());
     if let Some(last) = arguments.option_of::<EntryId>("snapshot", id)? {
-        let snapshot = Snapshot { last, membership: founders.clone(), data: SnapshotData::default() };
+        let snapshot = Snapshot { last, membership: initial_members.clone(), data: SnapshotData::default() };
         storage.write(&Ready { snapshot: Some(Box::new(snapshot)), ..Ready::default() })?;
     }
     let ids = arguments.option_of::<Vec<EntryId>>("log", id)?.unwrap_or_default();

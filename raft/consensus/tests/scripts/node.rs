@@ -20,7 +20,7 @@ pub(crate) struct Server {
     pub(crate) storage: MemStorage,
     pub(crate) decisions: Decisions,
     /// What a new disk holds.
-    founders: Membership,
+    initial_members: Membership,
     raw: Option<RawNode>,
     /// It writes and applies only when the script says so.
     pub(crate) is_slow: bool,
@@ -45,11 +45,11 @@ impl Server {
     pub(crate) fn new(
         config: Config,
         storage: MemStorage,
-        founders: Membership,
+        initial_members: Membership,
         decisions: Decisions,
     ) -> Self {
         Self {
-            founders,
+            initial_members,
             config,
             storage,
             decisions,
@@ -96,7 +96,7 @@ impl Server {
     /// The disk is lost too: an empty one takes its place.
     pub(crate) fn wipe(&mut self) {
         self.crash();
-        self.storage = MemStorage::with_membership(self.founders.clone());
+        self.storage = MemStorage::with_membership(self.initial_members.clone());
     }
 
     pub(crate) fn is_up(&self) -> bool {

@@ -3,12 +3,12 @@
 use super::*;
 
 fn table() -> MemberTable {
-    let founder = |number: u64| InitialMember {
+    let initial_member = |number: u64| InitialMember {
         address: format!("s{number}:1"),
         store: number,
         created_ms: 50 + number,
     };
-    MemberTable::new(&InitialMembers::new((1..=3).map(founder)).unwrap())
+    MemberTable::new(&InitialMembers::new((1..=3).map(initial_member)).unwrap())
 }
 
 fn register(table: &mut MemberTable, address: &str, store: u64, takes_over: bool) -> MemberReply {

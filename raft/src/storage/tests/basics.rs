@@ -5,11 +5,11 @@ use std::fs;
 use super::{files::*, *};
 
 #[test]
-fn a_new_log_is_empty_and_has_its_founders() {
+fn a_new_log_is_empty_and_has_its_initial_members() {
     let directory = directory();
     let storage = open(directory.path());
     let state = storage.reader().initial_state().unwrap();
-    assert_eq!((state.hard_state, state.membership), (HardState::default(), founders()));
+    assert_eq!((state.hard_state, state.membership), (HardState::default(), initial_members()));
     assert_eq!(held(&storage), "nothing after 0");
     assert!(storage.snapshot().unwrap().is_none());
 }
@@ -157,7 +157,7 @@ fn a_log_keeps_its_incarnation_and_another_has_another() {
     let (one, other) = (directory(), directory());
     let by_chance = DiskOptions { seed: None, ..options() };
     let incarnation =
-        |path: &Path| DiskStorage::open(path, founders(), by_chance, logger()).unwrap().incarnation();
+        |path: &Path| DiskStorage::open(path, initial_members(), by_chance, logger()).unwrap().incarnation();
     assert_eq!(incarnation(one.path()), incarnation(one.path()));
     assert_ne!(incarnation(one.path()), incarnation(other.path()));
 }
@@ -166,7 +166,7 @@ fn a_log_keeps_its_incarnation_and_another_has_another() {
 fn a_thread_prepares_segments_while_the_log_is_written() {
     let directory = directory();
     let background = DiskOptions { background: true, ..options() };
-    let open = || DiskStorage::open(directory.path(), founders(), background, logger()).unwrap();
+    let open = || DiskStorage::open(directory.path(), initial_members(), background, logger()).unwrap();
     let mut storage = open();
     for index in 1..=300 {
         storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
@@ -191,7 +191,8 @@ fn a_log_does_not_wait_for_a_thread_that_has_panicked() {
     files.panic_once("create spare");
     let background = DiskOptions { background: true, ..options() };
     let mut storage =
-        DiskStorage::open_in(Arc::new(files), directory.path(), founders(), background, logger()).unwrap();
+        DiskStorage::open_in(Arc::new(files), directory.path(), initial_members(), background, logger())
+            .unwrap();
     for index in 1..=100 {
         storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
     }

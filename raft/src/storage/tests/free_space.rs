@@ -27,7 +27,7 @@ fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
     files.set_free_bytes(7 * options().segment_bytes);
     let logger = Logger::root(lines.clone(), o!());
     let mut storage =
-        DiskStorage::open_in(Arc::new(files.clone()), directory.path(), founders(), options(), logger)
+        DiskStorage::open_in(Arc::new(files.clone()), directory.path(), initial_members(), options(), logger)
             .unwrap();
     let told = || std::mem::take(&mut *lines.0.lock().unwrap());
     assert!(told().concat().contains("is almost full, with 0 MiB left: free some space"));

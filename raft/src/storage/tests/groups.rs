@@ -12,7 +12,7 @@ fn open_log(directory: &Path) -> DiskLog {
 }
 
 fn group(log: &DiskLog, id: u32) -> DiskStorage {
-    log.group(GroupId(id), NodeId(1), founders()).unwrap()
+    log.group(GroupId(id), NodeId(1), initial_members()).unwrap()
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_group_has_one_storage_at_a_time() {
     let directory = directory();
     let log = open_log(directory.path());
     let mut storage = group(&log, 1);
-    let error = log.group(GroupId(1), NodeId(1), founders()).err().unwrap();
+    let error = log.group(GroupId(1), NodeId(1), initial_members()).err().unwrap();
     assert!(matches!(error, OpenError::GroupInUse(GroupId(1))), "{error}");
     assert!(log.remove_group(GroupId(1), NodeId(1)).is_err());
     storage.stage(&ready_of(run(1, 1, 2))).unwrap();
@@ -83,18 +83,18 @@ fn a_removed_replica_never_begins_again() {
     for _ in 0..2 {
         assert_eq!(log.groups().unwrap(), []);
         assert!(!names(directory.path()).iter().any(|name| name.starts_with("snapshot")));
-        let error = log.group(GroupId(4), first, founders()).err().unwrap();
+        let error = log.group(GroupId(4), first, initial_members()).err().unwrap();
         assert!(matches!(error, OpenError::GroupRemoved { .. }), "{error}");
         kill_log(log);
         log = open_log(directory.path());
     }
-    let mut storage = log.group(GroupId(4), second, founders()).unwrap();
+    let mut storage = log.group(GroupId(4), second, initial_members()).unwrap();
     assert_eq!(held(&storage), "nothing after 0");
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
     drop(storage);
-    assert!(log.group(GroupId(4), first, founders()).is_err(), "nor when a later one is here");
+    assert!(log.group(GroupId(4), first, initial_members()).is_err(), "nor when a later one is here");
     log.remove_group(GroupId(4), first).unwrap();
-    assert_eq!(held(&log.group(GroupId(4), second, founders()).unwrap()), "1@1");
+    assert_eq!(held(&log.group(GroupId(4), second, initial_members()).unwrap()), "1@1");
 }
 
 #[test]
@@ -103,14 +103,14 @@ fn a_later_replica_takes_the_place_of_an_earlier_one() {
     let log = open_log(directory.path());
     group(&log, 4).write(&ready_of(run(1, 1, 3))).unwrap();
     let later = NodeId(1 << 32 | 1);
-    let mut storage = log.group(GroupId(4), later, founders()).unwrap();
+    let mut storage = log.group(GroupId(4), later, initial_members()).unwrap();
     assert_eq!(held(&storage), "nothing after 0");
     storage.write(&ready_of(run(2, 1, 1))).unwrap();
     drop(storage);
     kill_log(log);
     let log = open_log(directory.path());
-    assert!(log.group(GroupId(4), NodeId(1), founders()).is_err());
-    assert_eq!(held(&log.group(GroupId(4), later, founders()).unwrap()), "1@2");
+    assert!(log.group(GroupId(4), NodeId(1), initial_members()).is_err());
+    assert_eq!(held(&log.group(GroupId(4), later, initial_members()).unwrap()), "1@2");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn the_log_of_another_server_is_left_as_it_is() {
     for id in [0, 4] {
         group(&log, id).write(&ready_of(run(1, 1, 3))).unwrap();
         for other in [NodeId(2), NodeId(1 << 32 | 2)] {
-            let error = log.group(GroupId(id), other, founders()).err().unwrap();
+            let error = log.group(GroupId(id), other, initial_members()).err().unwrap();
             assert!(matches!(error, OpenError::OtherServer { .. }), "{error}");
             assert!(log.remove_group(GroupId(id), other).is_err());
         }
@@ -143,7 +143,7 @@ fn hazard_02_a_failed_flush_fails_every_group() {
         assert!(error.contains("cannot flush"), "{error}");
     }
     files.take_calls();
-    assert!(log.group(GroupId(9), NodeId(1), founders()).is_err());
+    assert!(log.group(GroupId(9), NodeId(1), initial_members()).is_err());
     drop((groups, log));
     assert_eq!(files.take_calls(), [""; 0]);
 }
@@ -205,8 +205,8 @@ fn hazard_10_groups_that_are_rarely_written_keep_no_old_segments() {
         assert_eq!(held(&group(&log, 20)), "1@1 2@1 3@1 4@1");
         assert_eq!(group(&log, 30).reader().hard_state(), hard_state(3, 2, 1));
         let voted = group(&log, 40).reader().initial_state().unwrap();
-        assert_eq!((voted.hard_state, voted.membership), (hard_state(9, 3, 0), founders()));
-        assert!(log.group(GroupId(50), NodeId(1), founders()).is_err(), "its mark is still there");
+        assert_eq!((voted.hard_state, voted.membership), (hard_state(9, 3, 0), initial_members()));
+        assert!(log.group(GroupId(50), NodeId(1), initial_members()).is_err(), "its mark is still there");
     }
 }
 
@@ -244,7 +244,7 @@ fn the_mark_of_a_removed_replica_keeps_its_segment_until_it_is_repeated() {
         fill_segments(&mut group(&log, 1), 1);
         kill_log(log);
         log = open_log(directory.path());
-        assert!(log.group(GroupId(2), NodeId(1), founders()).is_err(), "after {count} segments");
+        assert!(log.group(GroupId(2), NodeId(1), initial_members()).is_err(), "after {count} segments");
     }
     assert!(segments_of(directory.path())[0] > segment(directory.path(), 3));
 }

@@ -30,7 +30,7 @@ fn a_log_in_use_is_seen_as_it_is() {
         (LogIndex(41), EntryId::new(2, 120), Some(EntryId::new(1, 40)))
     );
     assert_eq!((log.group, log.hard_state), (GroupId::MAIN, hard_state(2, 3, 110)));
-    assert_eq!(log.membership, founders());
+    assert_eq!(log.membership, initial_members());
     let (last, sealed) = seen.segments.split_last().unwrap();
     assert!(matches!(last.condition, SegmentCondition::Open), "{}", last.condition);
     assert!(!sealed.is_empty() && sealed.iter().all(|one| matches!(one.condition, SegmentCondition::Sealed)));

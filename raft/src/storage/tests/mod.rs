@@ -35,7 +35,7 @@ fn logger() -> Logger {
     Logger::root(Discard, o!())
 }
 
-fn founders() -> Membership {
+fn initial_members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
@@ -53,7 +53,7 @@ fn open(directory: &Path) -> DiskStorage {
 }
 
 fn open_in(files: &Observed, directory: &Path) -> Result<DiskStorage, OpenError> {
-    DiskStorage::open_in(Arc::new(files.clone()), directory, founders(), options(), logger())
+    DiskStorage::open_in(Arc::new(files.clone()), directory, initial_members(), options(), logger())
 }
 
 fn snapshot_path(directory: &Path, last: EntryId) -> PathBuf {
@@ -99,7 +99,7 @@ fn vote(hard_state: HardState) -> Ready {
 
 fn snapshot_at(term: u64, index: u64) -> Snapshot {
     let data = format!("state as of {index}@{term}").into_bytes();
-    Snapshot { last: EntryId::new(term, index), membership: founders(), data: data.into() }
+    Snapshot { last: EntryId::new(term, index), membership: initial_members(), data: data.into() }
 }
 
 /// Returns the current snapshot, with its contents in memory.

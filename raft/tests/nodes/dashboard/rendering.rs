@@ -1,4 +1,4 @@
-//! How the page looks in a browser, on a phone and on a desk, dark and light.
+//! How the page looks in a browser, on a phone and on a desktop, dark and light.
 //!
 //! `QUORATE_SCREENSHOTS=DIRECTORY` keeps the pictures that the test has seen.
 

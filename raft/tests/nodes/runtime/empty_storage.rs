@@ -5,7 +5,7 @@ use quorate::{Config, MemStorage, Node, NodeId, Outcome, logging, runtime::Start
 use crate::runtime::cluster::{Cluster, Journal, eventually, options, outcome};
 
 #[test]
-fn nodes_that_join_with_empty_storage_go_on_without_the_founder() {
+fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
     let mut cluster = Cluster::start(1, options());
     cluster.apply(NodeId(1), "before");
     for id in [2, 3].map(NodeId) {

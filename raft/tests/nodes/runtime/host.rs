@@ -55,8 +55,8 @@ impl<W: StorageWriter> StorageWriter for Disk<W> {
 /// Starts every group, as the only member of each.
 fn start(host: &Host, log: &DiskLog, threads: &Arc<Mutex<Vec<String>>>) -> Vec<Node<Journal>> {
     let start = |group| {
-        let founders = Membership::of_voters([NodeId(1)]);
-        let inner = log.group(GroupId(group), NodeId(1), founders).unwrap();
+        let initial_members = Membership::of_voters([NodeId(1)]);
+        let inner = log.group(GroupId(group), NodeId(1), initial_members).unwrap();
         let storage = Disk { inner, threads: Arc::clone(threads) };
         // Commands wait for the election. The second group often makes snapshots.
         let compact_after_bytes = if group == 2 { 100_000 } else { usize::MAX / 2 };

@@ -65,9 +65,9 @@ fn in_each_way(test: impl Fn(Alone)) {
     for apply_on in [ApplyOn::Worker, ApplyOn::OwnThread] {
         test(Alone::new(MemStorage::with_voters(voters()), apply_on));
         let directory = tempfile::tempdir().unwrap();
-        let founders = Membership::of_voters(voters());
+        let initial_members = Membership::of_voters(voters());
         let storage =
-            DiskStorage::open(directory.path(), founders, DiskOptions::default(), logger()).unwrap();
+            DiskStorage::open(directory.path(), initial_members, DiskOptions::default(), logger()).unwrap();
         test(Alone::new(storage, apply_on));
     }
 }

@@ -73,7 +73,7 @@ fn a_port_in_use_and_a_name_that_does_not_resolve_are_named() {
 }
 
 #[test]
-fn founders_with_different_lists_are_both_told() {
+fn initial_members_with_different_lists_are_both_told() {
     let (data, [one, two, three]) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let both = start([
         server(data.path(), &one).cluster([&one, &two, &three]),
@@ -85,7 +85,7 @@ fn founders_with_different_lists_are_both_told() {
 }
 
 #[test]
-fn a_founder_whose_directory_was_emptied_founds_no_second_cluster() {
+fn an_initial_member_whose_directory_was_emptied_creates_no_second_cluster() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let [one, _two, three] = cluster(data.path(), &addresses);
     one.call(add("a")).unwrap();

@@ -26,28 +26,28 @@ pub(super) fn copy(from: &Path, to: &Path) {
 fn a_copied_directory_that_runs_twice_is_named_in_the_log_of_all_servers() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
     let logs: [Log; 4] = Default::default();
-    let founders = addresses.first_chunk::<3>().unwrap();
+    let initial_members = addresses.first_chunk::<3>().unwrap();
     let builder = |number: usize| server(data.path(), &addresses[number]).logger(logs[number].logger());
-    let servers = start([0, 1, 2].map(|number| builder(number).cluster(founders))).map(Result::unwrap);
+    let servers = start([0, 1, 2].map(|number| builder(number).cluster(initial_members))).map(Result::unwrap);
     let [one, two, three] = servers;
     one.call(add("a")).unwrap();
     three.stop().unwrap();
     copy(&directory(data.path(), &addresses[2]), &directory(data.path(), &addresses[3]));
-    let twins = [2, 3].map(|number| builder(number).start(Words::default()).unwrap());
+    let duplicates = [2, 3].map(|number| builder(number).start(Words::default()).unwrap());
     wait_until("the others name the server that runs twice", || {
         // The message contains the address of n3, if it is known already.
         logs[..2].iter().all(|log| log.count("runs twice: two processes connect with its id") > 0)
     });
-    wait_until("both twins are told", || {
+    wait_until("both duplicates are told", || {
         logs[2..].iter().all(|log| log.count("another process runs with the same id and data") > 0)
     });
     assert_eq!(one.call(add("a")).unwrap(), 2, "the others go on");
-    drop((two, twins));
+    drop((two, duplicates));
 }
 
-/// Two of three founders lose their data, and are started with a list that does not name the third. That one still calls them.
+/// Two of three initial members lose their data, and are started with a list that does not name the third. That one still calls them.
 #[test]
-fn emptied_founders_found_no_cluster_beside_a_survivor_that_reaches_them() {
+fn emptied_initial_members_create_no_cluster_beside_a_survivor_that_reaches_them() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let [one, two, _survivor] = cluster(data.path(), &addresses);
     drop((one, two));

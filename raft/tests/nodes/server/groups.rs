@@ -181,8 +181,8 @@ fn a_replica_moves_to_another_server_and_back_while_the_group_is_used() {
 #[test]
 fn replicas_leave_a_server_before_it_is_removed_and_a_new_one_gets_its_share() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
-    let founders = addresses.first_chunk::<3>().unwrap();
-    let mut servers = Vec::from(cluster(data.path(), founders));
+    let initial_members = addresses.first_chunk::<3>().unwrap();
+    let mut servers = Vec::from(cluster(data.path(), initial_members));
     let groups = start_group(&servers, "orders");
     assert_eq!(groups[0].call(add("a")).unwrap(), 1);
     let new = server(data.path(), &addresses[3]).join(&addresses[0]).start(Words::default()).unwrap();
@@ -217,12 +217,12 @@ fn groups_of_a_cluster_that_began_with_one_server_follow_when_others_come() {
 #[test]
 fn a_server_that_has_not_started_a_group_does_not_hold_up_the_one_that_comes_after_it() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
-    let founder = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
-    let first = start_on(&founder, "orders");
+    let initial_member = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
+    let first = start_on(&initial_member, "orders");
     assert_eq!(first.call(add("a")).unwrap(), 1);
     let join = |at: usize| server(data.path(), &addresses[at]).join(&addresses[0]).start(Words::default());
     let _second = join(1).unwrap();
-    wait_until("the group waits for its second replica", || founder.groups()[0].is_moving);
+    wait_until("the group waits for its second replica", || initial_member.groups()[0].is_moving);
     let third = join(2).unwrap();
     assert_eq!(start_on(&third, "orders").call(add("a")).unwrap(), 2);
 }

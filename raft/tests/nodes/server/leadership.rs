@@ -55,7 +55,7 @@ fn tokens_grow_with_each_leader_each_epoch_and_each_restart() {
 
 /// The terms of the new cluster begin anew, so only the epoch makes its tokens greater.
 #[test]
-fn a_cluster_that_is_founded_anew_from_a_backup_has_greater_tokens() {
+fn a_cluster_that_is_created_again_from_a_backup_has_greater_tokens() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let mut server = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
     server.call(add("a")).unwrap();

@@ -106,7 +106,7 @@ fn with_the_feature_tracing_a_server_that_was_given_no_logger_logs_to_tracing_an
 }
 
 #[test]
-fn a_founder_that_waits_for_others_says_for_whom() {
+fn an_initial_member_that_waits_for_others_says_for_whom() {
     let (data, [one, two]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let log = Log::default();
     thread::scope(|scope| {

@@ -14,11 +14,11 @@ fn voters(server: &Server<Words>) -> usize {
 }
 
 #[test]
-fn a_cluster_grows_and_outlives_all_its_founders() {
+fn a_cluster_grows_and_outlives_all_its_initial_members() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
-    let founder = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
-    founder.call(add("a")).unwrap();
-    let mut servers = vec![founder];
+    let initial_member = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
+    initial_member.call(add("a")).unwrap();
+    let mut servers = vec![initial_member];
     for address in &addresses[1..] {
         // Each is let in by the one before it.
         let member = servers.last().unwrap().addresses().last().unwrap().1.clone();
@@ -87,23 +87,25 @@ fn a_server_that_has_moved_is_found_by_all() {
     drop(two);
 }
 
-/// The founders are gone, and what they were told at the founding with them.
+/// The initial members are gone, and what they were told in the bootstrap with them.
 #[test]
-fn operations_work_from_any_server_after_all_founders_were_replaced() {
+fn operations_work_from_any_server_after_all_initial_members_were_replaced() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<5>());
-    let founders = cluster(data.path(), addresses.first_chunk::<2>().unwrap());
-    founders[0].call(add("a")).unwrap();
+    let initial_members = cluster(data.path(), addresses.first_chunk::<2>().unwrap());
+    initial_members[0].call(add("a")).unwrap();
     let mut servers = Vec::new();
     for (old, new) in addresses.iter().zip(&addresses[2..4]) {
         let waiting = server(data.path(), new).wait_to_be_added();
         thread::scope(|scope| {
             let started = scope.spawn(move || waiting.start(Words::default()).unwrap());
-            wait_until("the new server waits", || founders[1].replace(old, new).wait(PATIENCE).is_ok());
+            wait_until("the new server waits", || {
+                initial_members[1].replace(old, new).wait(PATIENCE).is_ok()
+            });
             servers.push(started.join().unwrap().with_timeout(PATIENCE));
         });
     }
-    for founder in founders {
-        wait_until("the founder knows that it was removed", || founder.stop_reason().is_some());
+    for initial_member in initial_members {
+        wait_until("the initial member knows that it was removed", || initial_member.stop_reason().is_some());
     }
     let last = server(data.path(), &addresses[4]).join(&addresses[2]).start(Words::default()).unwrap();
     // As a future, and on a server that has only just come.

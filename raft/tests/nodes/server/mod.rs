@@ -77,7 +77,7 @@ fn secret() -> Secret {
     Secret::from_bytes("0123456789abcdef").unwrap()
 }
 
-/// Returns free addresses, in the order of the node ids that founders get.
+/// Returns free addresses, in the order of the node ids that initial members get.
 ///
 /// On Linux, each call returns a different loopback address. Otherwise, a server of another test may have just used the
 /// port, and its peers may still connect to it. A server that is called by the members of a cluster does not found
@@ -109,7 +109,7 @@ pub(crate) fn server(data: &Path, address: &str) -> ServerBuilder<Words> {
 fn server_in<R: State>(directory: &Path, address: &str) -> ServerBuilder<R> {
     let builder = Server::open(directory).listen(address).secret(secret()).timeout(PATIENCE);
     builder.configure(|config| {
-        // Founders wait a little longer than this before they found a cluster.
+        // Initial members wait a little longer than this before they create a cluster.
         config.tcp.max_backoff = Duration::from_millis(200);
         // Each server fills a whole segment when it starts, and many of these tests run at the same time.
         config.disk.segment_bytes = 1 << 20;
@@ -130,7 +130,7 @@ pub(crate) fn start<const N: usize>(
     })
 }
 
-/// Starts servers at these addresses, which found a cluster.
+/// Starts servers at these addresses, which create a cluster.
 fn cluster<const N: usize>(data: &Path, addresses: &[String; N]) -> [Server<Words>; N] {
     let builders = addresses.each_ref().map(|address| server(data, address).cluster(addresses));
     start(builders).map(|server| server.unwrap().with_timeout(PATIENCE))

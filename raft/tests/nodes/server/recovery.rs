@@ -132,7 +132,7 @@ fn what_one_of_the_survivors_knows_to_be_committed_is_never_given_up_for_a_damag
 }
 
 #[test]
-fn a_survey_can_be_carried_to_another_machine() {
+fn a_report_can_be_carried_to_another_machine() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let server = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
     server.call(add("a")).unwrap();

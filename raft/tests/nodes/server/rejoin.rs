@@ -21,8 +21,8 @@ fn damage_log(directory: &Path) {
         let Some(byte) = bytes.get_mut(at) else { continue };
         *byte ^= 1;
         fs::write(path, bytes).unwrap();
-        let survey = inspect(directory).unwrap();
-        if survey.damage().is_some() || survey.groups().any(|(_, group)| group.damage.is_some()) {
+        let report = inspect(directory).unwrap();
+        if report.damage().is_some() || report.groups().any(|(_, group)| group.damage.is_some()) {
             return;
         }
         fs::write(path, sound).unwrap();

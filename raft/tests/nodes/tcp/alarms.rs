@@ -8,7 +8,7 @@ use crate::{
     tcp::{
         support::{
             cluster::{identity, in_memory},
-            recorder::{Station, notice},
+            recorder::{Endpoint, notice},
         },
         wait::eventually,
     },
@@ -20,7 +20,7 @@ fn a_transport_whose_messages_no_node_takes_says_what_is_missing_and_when_it_is_
     let unattached =
         TcpTransport::bind("127.0.0.1:0", identity(1), in_memory(TcpOptions::default()), log.logger())
             .unwrap();
-    let mut other = Station::new(2, TcpOptions::default());
+    let mut other = Endpoint::new(2, TcpOptions::default());
     other.transport.set_peer(NodeId(1), unattached.local_address().to_string());
     let mut number = 0;
     eventually("it says what is missing", || {

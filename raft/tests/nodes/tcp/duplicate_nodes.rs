@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::{TcpOptions, transport::tcp::ConnectionRefusal};
 
-use crate::tcp::{support::recorder::Station, wait::eventually};
+use crate::tcp::{support::recorder::Endpoint, wait::eventually};
 
 #[test]
 fn two_processes_with_the_same_data_are_noticed_on_both_sides_and_one_alone_is_heard_again() {
@@ -13,13 +13,13 @@ fn two_processes_with_the_same_data_are_noticed_on_both_sides_and_one_alone_is_h
         max_backoff: Duration::from_millis(100),
         ..TcpOptions::default()
     };
-    let peer = Station::new(1, tcp.clone());
-    let (mut original, copy) = (Station::new(2, tcp.clone()), Station::new(2, tcp));
+    let peer = Endpoint::new(1, tcp.clone());
+    let (mut original, copy) = (Endpoint::new(2, tcp.clone()), Endpoint::new(2, tcp));
     peer.knows(2, &original);
     original.knows(1, &peer);
     copy.knows(1, &peer);
-    let refused = |twin: &Station| twin.peer(1).refused(ConnectionRefusal::DuplicateNode);
-    eventually("the peer and both twins notice", || {
+    let refused = |duplicate: &Endpoint| duplicate.peer(1).refused(ConnectionRefusal::DuplicateNode);
+    eventually("the peer and both duplicates notice", || {
         let noticed = peer.statistics().refused(ConnectionRefusal::DuplicateNode);
         (noticed > 0 && refused(&original) > 0 && refused(&copy) > 0).then_some(())
     });

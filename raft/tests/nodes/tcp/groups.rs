@@ -4,7 +4,7 @@ use quorate::{GroupId, NodeId, TcpOptions};
 
 use crate::tcp::{
     snapshots::snapshot,
-    support::recorder::{Record, Station, notice, numbers},
+    support::recorder::{Endpoint, Record, notice, numbers},
     wait::eventually,
 };
 
@@ -18,7 +18,7 @@ fn later(server: u64) -> u64 {
 
 #[test]
 fn each_group_gets_its_own_messages() {
-    let (one, two) = Station::pair(&TcpOptions::default());
+    let (one, two) = Endpoint::pair(&TcpOptions::default());
     let mut senders = [one.replica(ORDERS, NodeId(1)), one.replica(USERS, NodeId(later(1)))];
     let receivers = [two.replica(ORDERS, NodeId(later(2))), two.replica(USERS, NodeId(2))];
     one.wait_until_connected(2);
@@ -26,7 +26,7 @@ fn each_group_gets_its_own_messages() {
         senders[0].send(notice(1, later(2), number));
         senders[1].send(notice(later(1), 2, 100 + number));
     }
-    let came = |receiver: &Station| {
+    let came = |receiver: &Endpoint| {
         receiver.until("all come", |record| (record.messages.len() == 50).then(|| numbers(&record.messages)))
     };
     assert!(came(&receivers[0]).into_iter().eq(1..=50));
@@ -37,7 +37,7 @@ fn each_group_gets_its_own_messages() {
 
 #[test]
 fn a_message_for_a_replica_that_is_not_there_reaches_no_other() {
-    let (one, two) = Station::pair(&TcpOptions::default());
+    let (one, two) = Endpoint::pair(&TcpOptions::default());
     let mut sender = one.replica(ORDERS, NodeId(1));
     let receiver = two.replica(ORDERS, NodeId(later(2)));
     one.wait_until_connected(2);
@@ -52,7 +52,7 @@ fn a_message_for_a_replica_that_is_not_there_reaches_no_other() {
 
 #[test]
 fn a_message_in_the_name_of_another_server_is_refused() {
-    let (one, two) = Station::pair(&TcpOptions::default());
+    let (one, two) = Endpoint::pair(&TcpOptions::default());
     let mut sender = one.replica(ORDERS, NodeId(1));
     let receiver = two.replica(ORDERS, NodeId(2));
     one.wait_until_connected(2);
@@ -63,7 +63,7 @@ fn a_message_in_the_name_of_another_server_is_refused() {
 
 #[test]
 fn a_sender_is_told_when_its_own_messages_are_lost() {
-    let one = Station::new(1, TcpOptions::default());
+    let one = Endpoint::new(1, TcpOptions::default());
     one.transport.set_peer(NodeId(2), "127.0.0.1:1");
     let (mut orders, users) = (one.replica(ORDERS, NodeId(1)), one.replica(USERS, NodeId(1)));
     eventually("the sender is told", || {
@@ -79,9 +79,9 @@ fn has_come(record: &Record) -> Option<()> {
 
 #[test]
 fn snapshots_of_several_groups_arrive_from_several_servers_at_the_same_time() {
-    let two = Station::new(2, TcpOptions::default());
+    let two = Endpoint::new(2, TcpOptions::default());
     let receivers = [ORDERS, USERS].map(|group| two.replica(group, NodeId(2)));
-    let servers = [1, 3].map(|server| Station::new(server, TcpOptions::default()));
+    let servers = [1, 3].map(|server| Endpoint::new(server, TcpOptions::default()));
     let mut senders = Vec::new();
     for (server, id) in servers.iter().zip([1, 3]) {
         server.knows(2, &two);

@@ -10,7 +10,7 @@ use quorate::{
 use crate::tcp::{
     support::{
         cluster::{identity, in_memory, logger},
-        recorder::Station,
+        recorder::Endpoint,
     },
     unauthenticated::{Hello, stranger, until_closed},
     wait::eventually,
@@ -19,18 +19,18 @@ use crate::tcp::{
 /// Where an answer says why not.
 const WORD: usize = 10;
 
-/// Waits until `station` has counted that its calls to `node` end for this reason.
-pub(crate) fn expect_refused(station: &Station, node: u64, reason: ConnectionRefusal) {
-    eventually(reason.name(), || (station.peer(node).refused(reason) > 0).then_some(()));
-    assert!(!station.peer(node).is_connected);
+/// Waits until `endpoint` has counted that its calls to `node` end for this reason.
+pub(crate) fn expect_refused(endpoint: &Endpoint, node: u64, reason: ConnectionRefusal) {
+    eventually(reason.name(), || (endpoint.peer(node).refused(reason) > 0).then_some(()));
+    assert!(!endpoint.peer(node).is_connected);
 }
 
 #[test]
 fn each_way_to_be_wrong_is_answered_with_its_reason() {
-    let station = Station::new(1, TcpOptions::default());
-    station.transport.set_peer(NodeId(2), "127.0.0.1:1");
+    let endpoint = Endpoint::new(1, TcpOptions::default());
+    endpoint.transport.set_peer(NodeId(2), "127.0.0.1:1");
     let good = Hello::GOOD;
-    assert_eq!(until_closed_after_answer(&station, good), 0);
+    assert_eq!(until_closed_after_answer(&endpoint, good), 0);
     let wrong = [
         (Hello { version: 2, ..good }, ConnectionRefusal::Version),
         (Hello { cluster: 8, ..good }, ConnectionRefusal::Cluster),
@@ -40,24 +40,24 @@ fn each_way_to_be_wrong_is_answered_with_its_reason() {
         (Hello { incarnation: 9, ..good }, ConnectionRefusal::Incarnation),
         (Hello { word: 77, ..good }, ConnectionRefusal::Foreign),
     ];
-    for (greeting, reason) in wrong {
-        let before = station.statistics().refused(reason);
-        let word = until_closed(stranger(&station, &greeting.to_bytes()))[WORD];
+    for (hello, reason) in wrong {
+        let before = endpoint.statistics().refused(reason);
+        let word = until_closed(stranger(&endpoint, &hello.to_bytes()))[WORD];
         assert_ne!(word, 0, "{reason:?}");
-        eventually(reason.name(), || (station.statistics().refused(reason) == before + 1).then_some(()));
+        eventually(reason.name(), || (endpoint.statistics().refused(reason) == before + 1).then_some(()));
     }
 }
 
-fn until_closed_after_answer(station: &Station, greeting: Hello) -> u8 {
-    let socket = stranger(station, &greeting.to_bytes());
+fn until_closed_after_answer(endpoint: &Endpoint, hello: Hello) -> u8 {
+    let socket = stranger(endpoint, &hello.to_bytes());
     socket.shutdown(std::net::Shutdown::Write).unwrap();
     until_closed(socket)[WORD]
 }
 
 #[test]
 fn nodes_of_two_clusters_refuse_each_other() {
-    let ours = Station::new(1, TcpOptions::default());
-    let theirs = Station::with_identity(Identity { cluster: 8, ..identity(2) }, TcpOptions::default());
+    let ours = Endpoint::new(1, TcpOptions::default());
+    let theirs = Endpoint::with_identity(Identity { cluster: 8, ..identity(2) }, TcpOptions::default());
     ours.knows(2, &theirs);
     expect_refused(&ours, 2, ConnectionRefusal::Cluster);
     eventually("they too", || (theirs.statistics().refused(ConnectionRefusal::Cluster) > 0).then_some(()));
@@ -65,7 +65,7 @@ fn nodes_of_two_clusters_refuse_each_other() {
 
 #[test]
 fn another_node_at_the_address_is_not_taken_for_the_peer() {
-    let (one, three) = (Station::new(1, TcpOptions::default()), Station::new(3, TcpOptions::default()));
+    let (one, three) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(3, TcpOptions::default()));
     one.knows(2, &three);
     expect_refused(&one, 2, ConnectionRefusal::OtherNode);
 }
@@ -79,23 +79,23 @@ fn something_else_at_the_address_is_not_taken_for_the_peer() {
             let _said = std::io::Write::write_all(&mut socket, &[b'S'; 100]);
         }
     });
-    let station = Station::new(1, TcpOptions::default());
-    station.transport.set_peer(NodeId(2), address);
+    let endpoint = Endpoint::new(1, TcpOptions::default());
+    endpoint.transport.set_peer(NodeId(2), address);
     eventually("it is refused", || {
-        let refused = |reason| station.peer(2).refused(reason);
+        let refused = |reason| endpoint.peer(2).refused(reason);
         // It closes with our hello unread, which may overtake what it has said.
         (refused(ConnectionRefusal::Foreign) + refused(ConnectionRefusal::Broken) > 0).then_some(())
     });
-    assert!(!station.peer(2).is_connected);
+    assert!(!endpoint.peer(2).is_connected);
 }
 
 #[test]
 fn c17_a_node_that_lost_its_disk_is_refused_by_all_who_have_met_it() {
-    let (one, two) = Station::pair(&TcpOptions::default());
+    let (one, two) = Endpoint::pair(&TcpOptions::default());
     one.wait_until_connected(2);
     two.wait_until_connected(1);
     drop(two);
-    let wiped = Station::with_identity(Identity { incarnation: 9, ..identity(2) }, TcpOptions::default());
+    let wiped = Endpoint::with_identity(Identity { incarnation: 9, ..identity(2) }, TcpOptions::default());
     wiped.knows(1, &one);
     one.knows(2, &wiped);
     expect_refused(&wiped, 1, ConnectionRefusal::Incarnation);
@@ -105,7 +105,7 @@ fn c17_a_node_that_lost_its_disk_is_refused_by_all_who_have_met_it() {
     });
 
     // The way out: another id.
-    let anew = Station::with_identity(Identity { incarnation: 9, ..identity(4) }, TcpOptions::default());
+    let anew = Endpoint::with_identity(Identity { incarnation: 9, ..identity(4) }, TcpOptions::default());
     anew.knows(1, &one);
     one.knows(4, &anew);
     anew.wait_until_connected(1);
@@ -114,10 +114,10 @@ fn c17_a_node_that_lost_its_disk_is_refused_by_all_who_have_met_it() {
 
 #[test]
 fn a_node_that_was_restarted_with_its_disk_is_let_in() {
-    let (one, two) = Station::pair(&TcpOptions::default());
+    let (one, two) = Endpoint::pair(&TcpOptions::default());
     one.wait_until_connected(2);
     drop(two);
-    let again = Station::new(2, TcpOptions::default());
+    let again = Endpoint::new(2, TcpOptions::default());
     again.knows(1, &one);
     one.knows(2, &again);
     again.wait_until_connected(1);
@@ -148,13 +148,13 @@ fn c17_a_node_that_lost_its_disk_is_refused_by_peers_that_were_restarted_meanwhi
     let folder = Folder(std::env::temp_dir().join(format!("quorate-handshakes-{}", std::process::id())));
     fs::create_dir_all(&folder.0).unwrap();
     let tcp = TcpOptions { incarnations: Some(folder.0.join("incarnations")), ..TcpOptions::default() };
-    let (one, two) = (Station::new(1, tcp.clone()), Station::new(2, TcpOptions::default()));
+    let (one, two) = (Endpoint::new(1, tcp.clone()), Endpoint::new(2, TcpOptions::default()));
     one.knows(2, &two);
     one.wait_until_connected(2);
     drop((one, two));
 
-    let one = Station::new(1, tcp.clone());
-    let wiped = Station::with_identity(Identity { incarnation: 9, ..identity(2) }, TcpOptions::default());
+    let one = Endpoint::new(1, tcp.clone());
+    let wiped = Endpoint::with_identity(Identity { incarnation: 9, ..identity(2) }, TcpOptions::default());
     wiped.knows(1, &one);
     expect_refused(&wiped, 1, ConnectionRefusal::Incarnation);
     drop(one);
@@ -166,7 +166,7 @@ fn c17_a_node_that_lost_its_disk_is_refused_by_peers_that_were_restarted_meanwhi
 
 #[test]
 fn a_node_that_is_refused_is_not_let_in_until_it_is_named_again() {
-    let (one, mut two) = Station::pair(&TcpOptions::default());
+    let (one, mut two) = Endpoint::pair(&TcpOptions::default());
     two.send_until_heard(2, 1, &one);
     one.transport.refuse_peer(NodeId(2));
     expect_refused(&two, 1, ConnectionRefusal::Removed);
@@ -191,7 +191,7 @@ fn a_transport_without_protection_listens_only_where_no_other_machine_reaches_it
 
 #[test]
 fn what_cannot_listen_says_so() {
-    let taken = Station::new(1, TcpOptions::default());
+    let taken = Endpoint::new(1, TcpOptions::default());
     let bind = |address: String, node| {
         TcpTransport::bind(address, identity(node), in_memory(TcpOptions::default()), logger())
     };

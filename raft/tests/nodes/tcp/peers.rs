@@ -12,14 +12,14 @@ use quorate::{NodeId, TcpOptions, transport::tcp::Dropped};
 use crate::tcp::{
     support::{
         proxy::Proxy,
-        recorder::{Station, append, notice, numbers},
+        recorder::{Endpoint, append, notice, numbers},
     },
     wait::{PATIENCE, eventually},
 };
 
 #[test]
 fn messages_arrive_whole_and_in_order() {
-    let (mut one, two) = Station::pair(&TcpOptions::default());
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
     one.wait_until_connected(2);
     // Short of what the queue takes, so that nothing is dropped however slow the machine.
     let message = |number: u64| match number % 3 {
@@ -44,8 +44,8 @@ fn messages_arrive_whole_and_in_order() {
 
 #[test]
 fn a_run_of_entries_that_two_peers_are_sent_arrives_whole_at_both() {
-    let (mut one, two) = Station::pair(&TcpOptions::default());
-    let three = Station::new(3, TcpOptions::default());
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
+    let three = Endpoint::new(3, TcpOptions::default());
     one.knows(3, &three);
     one.wait_until_connected(2);
     one.wait_until_connected(3);
@@ -60,7 +60,7 @@ fn a_run_of_entries_that_two_peers_are_sent_arrives_whole_at_both() {
 #[test]
 fn of_too_many_messages_the_oldest_are_dropped_and_the_node_is_told() {
     let tcp = TcpOptions { max_queue_messages: 10, ..TcpOptions::default() };
-    let (mut one, two) = (Station::new(1, tcp), Station::new(2, TcpOptions::default()));
+    let (mut one, two) = (Endpoint::new(1, tcp), Endpoint::new(2, TcpOptions::default()));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     one.wait_until_connected(2);
@@ -84,7 +84,7 @@ fn of_too_many_messages_the_oldest_are_dropped_and_the_node_is_told() {
 
 #[test]
 fn what_a_connection_takes_only_in_part_arrives_whole_and_in_order() {
-    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, TcpOptions::default()));
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, TcpOptions::default()));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     one.wait_until_connected(2);
@@ -109,7 +109,7 @@ fn a_queue_is_bounded_in_bytes_too() {
     let tcp = TcpOptions { max_queue_bytes: 100_000, ..TcpOptions::default() };
     // Nobody answers at this address, and nobody refuses: the attempt lasts.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut one = Station::new(1, tcp);
+    let mut one = Endpoint::new(1, tcp);
     one.transport.set_peer(NodeId(2), listener.local_addr().unwrap().to_string());
     let _caller = listener.accept().unwrap();
     (0..5).for_each(|_| one.send(append(1, 2, 1, 30_000)));
@@ -124,7 +124,7 @@ fn a_queue_is_bounded_in_bytes_too() {
 #[test]
 fn a_message_that_the_peer_does_not_take_is_dropped_and_the_others_go_on() {
     let small = TcpOptions { max_message_bytes: 10_000, ..TcpOptions::default() };
-    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, small));
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, small));
     one.knows(2, &two);
     one.wait_until_connected(2);
     one.send(append(1, 2, 1, 20_000));
@@ -141,7 +141,7 @@ fn a_peer_that_is_not_there_is_reported_and_found_when_it_comes() {
         max_backoff: Duration::from_millis(20),
         ..TcpOptions::default()
     };
-    let mut one = Station::new(1, tcp);
+    let mut one = Endpoint::new(1, tcp);
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     one.transport.set_peer(NodeId(2), address.to_string());
     one.send(notice(1, 2, 1));
@@ -149,7 +149,7 @@ fn a_peer_that_is_not_there_is_reported_and_found_when_it_comes() {
     eventually("it is tried again and again", || (one.peer(2).failed_attempts > 3).then_some(()));
     eventually("what waited is dropped", || (one.peer(2).dropped(Dropped::Disconnected) == 1).then_some(()));
 
-    let recorder = Station::new(2, TcpOptions::default());
+    let recorder = Endpoint::new(2, TcpOptions::default());
     one.knows(2, &recorder);
     one.send_until_heard(1, 2, &recorder);
 }
@@ -161,7 +161,7 @@ fn attempts_become_fewer_the_longer_they_are_in_vain() {
         max_backoff: Duration::from_secs(3600),
         ..TcpOptions::default()
     };
-    let one = Station::new(1, tcp);
+    let one = Endpoint::new(1, tcp);
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let start = Instant::now();
     one.transport.set_peer(NodeId(2), address.to_string());
@@ -177,7 +177,7 @@ fn a_peer_that_calls_is_called_back_at_once() {
         max_backoff: Duration::from_secs(3600),
         ..TcpOptions::default()
     };
-    let one = Station::new(1, patient);
+    let one = Endpoint::new(1, patient);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -190,9 +190,9 @@ fn a_peer_that_calls_is_called_back_at_once() {
 
 #[test]
 fn a_peer_that_has_moved_is_reached_where_it_is_now() {
-    let (mut one, two) = Station::pair(&TcpOptions::default());
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
     one.send_until_heard(1, 2, &two);
-    let elsewhere = Station::new(2, TcpOptions::default());
+    let elsewhere = Endpoint::new(2, TcpOptions::default());
     one.knows(2, &elsewhere);
     one.send_until_heard(1, 2, &elsewhere);
     assert_eq!(one.peer(2).connections, 2);
@@ -204,7 +204,7 @@ fn a_peer_that_has_moved_is_reached_where_it_is_now() {
 #[test]
 fn a_peer_that_is_not_where_it_is_said_to_be_is_reached_where_it_has_announced_to_be() {
     let tcp = TcpOptions { address: Some("127.0.0.1:0".to_owned()), ..TcpOptions::default() };
-    let (mut one, mut two) = Station::pair(&tcp);
+    let (mut one, mut two) = Endpoint::pair(&tcp);
     one.wait_until_connected(2);
     // The address is announced before the first message.
     two.send_until_heard(2, 1, &one);
@@ -216,7 +216,7 @@ fn a_peer_that_is_not_where_it_is_said_to_be_is_reached_where_it_has_announced_t
 
 #[test]
 fn a_connection_that_breaks_is_made_again() {
-    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, TcpOptions::default()));
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, TcpOptions::default()));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     for round in 1..=5 {
@@ -233,7 +233,7 @@ fn a_connection_that_breaks_is_made_again() {
 
 #[test]
 fn messages_for_a_peer_that_was_removed_or_never_set_are_dropped() {
-    let (mut one, two) = Station::pair(&TcpOptions::default());
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
     one.wait_until_connected(2);
     one.transport.remove_peer(NodeId(2));
     eventually("it is not connected", || (two.statistics().connections == 0).then_some(()));
@@ -249,7 +249,7 @@ fn messages_for_a_peer_that_was_removed_or_never_set_are_dropped() {
 
 #[test]
 fn what_comes_before_an_inbox_is_attached_is_dropped_and_counted() {
-    let mut one = Station::new(1, TcpOptions::default());
+    let mut one = Endpoint::new(1, TcpOptions::default());
     let two = crate::tcp::support::cluster::transport(2, TcpOptions::default());
     one.transport.set_peer(NodeId(2), two.local_address().to_string());
     eventually("it is counted", || {
@@ -279,7 +279,7 @@ fn stopping_ends_all_threads_whatever_they_wait_for() {
         max_backoff: hour,
         ..TcpOptions::default()
     };
-    let (one, two) = Station::pair(&patient);
+    let (one, two) = Endpoint::pair(&patient);
     one.wait_until_connected(2);
     two.wait_until_connected(1);
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -316,7 +316,7 @@ fn the_last_handle_may_be_dropped_by_a_message() {
         fn report_snapshot(&self, _node: NodeId, _status: quorate::SnapshotStatus) {}
     }
 
-    let mut one = Station::new(1, TcpOptions::default());
+    let mut one = Endpoint::new(1, TcpOptions::default());
     let two = crate::tcp::support::cluster::transport(2, TcpOptions::default());
     one.transport.set_peer(NodeId(2), two.local_address().to_string());
     let (told, end) = mpsc::channel();
@@ -332,7 +332,7 @@ fn the_last_handle_may_be_dropped_by_a_message() {
 /// The pings wait behind the message, which takes longer than the idle timeout.
 #[test]
 fn a_large_message_arrives_over_a_slow_link() {
-    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, TcpOptions::default()));
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, TcpOptions::default()));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     one.wait_until_connected(2);

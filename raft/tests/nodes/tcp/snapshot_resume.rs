@@ -15,7 +15,7 @@ use crate::tcp::{
     support::{
         cluster::logger,
         proxy::Proxy,
-        recorder::{Record, Station},
+        recorder::{Endpoint, Record},
     },
     wait::eventually,
 };
@@ -27,11 +27,11 @@ fn snapshot_of(byte: u8, from: u64, index: u64) -> Envelope {
     snapshot(from, 2, index, vec![byte; SIZE])
 }
 
-/// Sends a part of a snapshot from station 1 to station 2, which keeps what comes in a file.
-fn break_off() -> (Station, Station, Proxy, tempfile::TempDir) {
+/// Sends a part of a snapshot from endpoint 1 to endpoint 2, which keeps what comes in a file.
+fn break_off() -> (Endpoint, Endpoint, Proxy, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let in_files = TcpOptions { snapshot_directory: Some(folder.path().to_owned()), ..TcpOptions::default() };
-    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, in_files));
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, in_files));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     proxy.delay_snapshots(20);
@@ -57,8 +57,8 @@ fn assert_whole(snapshot: Box<Snapshot>, byte: u8) {
     assert!(is_whole(&snapshot.data.to_bytes().unwrap()), "pieces of another snapshot are in it");
     let folder = tempfile::tempdir().unwrap();
     let open = || {
-        let founders = Membership::of_voters([1, 2].map(NodeId));
-        DiskStorage::open(folder.path(), founders, DiskOptions::default(), logger()).unwrap()
+        let initial_members = Membership::of_voters([1, 2].map(NodeId));
+        DiskStorage::open(folder.path(), initial_members, DiskOptions::default(), logger()).unwrap()
     };
     let ready = Ready { snapshot: Some(snapshot), must_sync: true, ..Ready::default() };
     open().write(&ready).unwrap();
@@ -71,7 +71,7 @@ fn assert_whole(snapshot: Box<Snapshot>, byte: u8) {
 #[test]
 fn j17_snapshot_of_the_next_leader_after_a_broken_off_one() {
     let (_one, two, _proxy, _folder) = break_off();
-    let mut three = Station::new(3, TcpOptions::default());
+    let mut three = Endpoint::new(3, TcpOptions::default());
     three.knows(2, &two);
     let mut next = snapshot_of(3, 3, 5);
     next.term = Term(2);

@@ -15,7 +15,7 @@ use quorate::{
 use crate::tcp::{
     support::{
         proxy::Proxy,
-        recorder::{Record, Station, envelope, notice},
+        recorder::{Endpoint, Record, envelope, notice},
     },
     wait::eventually,
 };
@@ -63,7 +63,7 @@ impl Drop for Folder {
 
 #[test]
 fn a_snapshot_arrives_whole_and_is_acknowledged() {
-    let (mut one, two) = Station::pair(&TcpOptions::default());
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
     for (number, size) in [0, 1, 4095, 4096, 4097, 1_000_000].into_iter().enumerate() {
         one.send(snapshot(1, 2, 1 + number as u64, pattern(size)));
         let data = two.until("it comes", arrived);
@@ -79,7 +79,7 @@ fn a_snapshot_arrives_whole_and_is_acknowledged() {
 fn a_snapshot_arrives_in_a_file_that_is_removed_when_nobody_needs_it() {
     let folder = Folder::new("file");
     let tcp = TcpOptions { snapshot_directory: Some(folder.0.clone()), ..TcpOptions::default() };
-    let (mut one, two) = Station::pair(&tcp);
+    let (mut one, two) = Endpoint::pair(&tcp);
     one.send(snapshot(1, 2, 1, pattern(1_000_000)));
     let data = two.until("it comes", arrived);
     assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
@@ -92,7 +92,7 @@ fn a_snapshot_arrives_in_a_file_that_is_removed_when_nobody_needs_it() {
 #[test]
 fn d14_a_snapshot_for_which_there_is_no_room_is_refused_before_it_is_sent() {
     let small = TcpOptions { max_snapshot_bytes: 1000, ..TcpOptions::default() };
-    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, small));
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, small));
     one.knows(2, &two);
     one.send(snapshot(1, 2, 1, pattern(1001)));
     assert_eq!(one.until("it is refused", reports), [false]);
@@ -103,7 +103,7 @@ fn d14_a_snapshot_for_which_there_is_no_room_is_refused_before_it_is_sent() {
 
 #[test]
 fn d1_a_snapshot_whose_connection_breaks_is_reported() {
-    let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, TcpOptions::default()));
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, TcpOptions::default()));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     proxy.delay_snapshots(20);
@@ -117,7 +117,7 @@ fn d1_a_snapshot_whose_connection_breaks_is_reported() {
 #[test]
 fn a_snapshot_that_stands_still_is_given_up_and_messages_flow_meanwhile() {
     let tcp = TcpOptions { idle_timeout: Duration::from_secs(1), ..TcpOptions::default() };
-    let (mut one, two) = (Station::new(1, tcp.clone()), Station::new(2, tcp));
+    let (mut one, two) = (Endpoint::new(1, tcp.clone()), Endpoint::new(2, tcp));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     proxy.delay_snapshots(3_600_000);
@@ -150,16 +150,16 @@ fn a_snapshot_that_trickles_arrives_and_its_progress_is_reported() {
     assert!(progress > 5, "reported {progress} times");
 }
 
-/// Stations 1 and 2, and the proxy through which 1 calls 2.
-fn with_proxy(tcp: &TcpOptions) -> (Station, Station, Proxy) {
-    let (one, two) = (Station::new(1, tcp.clone()), Station::new(2, tcp.clone()));
+/// Endpoints 1 and 2, and the proxy through which 1 calls 2.
+fn with_proxy(tcp: &TcpOptions) -> (Endpoint, Endpoint, Proxy) {
+    let (one, two) = (Endpoint::new(1, tcp.clone()), Endpoint::new(2, tcp.clone()));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     (one, two, proxy)
 }
 
 /// Breaks the connection when about half of a snapshot of `size` bytes has come, and waits until the sender is told.
-fn interrupt_half_way(one: &Station, two: &Station, proxy: &Proxy, size: usize) {
+fn interrupt_half_way(one: &Endpoint, two: &Endpoint, proxy: &Proxy, size: usize) {
     two.knows(1, one);
     eventually("half of it has come", || (two.peer(1).bytes_received > size as u64 / 2).then_some(()));
     proxy.reset();
@@ -173,7 +173,7 @@ fn a_snapshot_goes_on_where_its_connection_broke() {
     let in_file = TcpOptions { snapshot_directory: Some(folder.0.clone()), ..TcpOptions::default() };
     let size = 4 << 20;
     for tcp in [TcpOptions::default(), in_file] {
-        let (mut one, two) = (Station::new(1, TcpOptions::default()), Station::new(2, tcp));
+        let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, tcp));
         let proxy = Proxy::new(two.transport.local_address());
         one.transport.set_peer(NodeId(2), proxy.address.to_string());
         proxy.delay_snapshots(5);
@@ -238,7 +238,7 @@ fn d13_a_snapshot_of_a_newer_term_takes_the_place_of_an_older_one() {
 #[test]
 fn a_snapshot_of_a_new_leader_ends_that_of_the_one_before() {
     let (mut one, two, proxy) = with_proxy(&TcpOptions::default());
-    let mut three = Station::new(3, TcpOptions::default());
+    let mut three = Endpoint::new(3, TcpOptions::default());
     three.knows(2, &two);
     proxy.delay_snapshots(20);
     one.send(snapshot(1, 2, 1, pattern(8 << 20)));
@@ -251,7 +251,7 @@ fn a_snapshot_of_a_new_leader_ends_that_of_the_one_before() {
 
 #[test]
 fn a_snapshot_to_nobody_is_reported() {
-    let mut one = Station::new(1, TcpOptions::default());
+    let mut one = Endpoint::new(1, TcpOptions::default());
     one.send(snapshot(1, 9, 1, pattern(10)));
     assert_eq!(one.record(|record| record.snapshots.clone()), [(NodeId(9), false)]);
 }
@@ -271,7 +271,7 @@ impl SnapshotSource for Broken {
 
 #[test]
 fn a_snapshot_that_cannot_be_read_to_its_end_does_not_arrive() {
-    let (mut one, two) = Station::pair(&TcpOptions::default());
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
     one.send(snapshot(1, 2, 1, SnapshotData::from_source(Broken)));
     assert_eq!(one.until("it fails", reports), [false]);
     assert!(two.record(|record| arrived(record).is_none()));
@@ -292,7 +292,7 @@ impl SnapshotSource for Panicking {
 
 #[test]
 fn a_thread_that_panics_over_a_snapshot_reports_it_and_sends_the_next() {
-    let (mut one, two) = Station::pair(&TcpOptions::default());
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
     one.send(snapshot(1, 2, 1, SnapshotData::from_source(Panicking)));
     assert_eq!(one.until("it fails", reports), [false]);
     assert_eq!(one.statistics().panics, 1);
@@ -321,7 +321,7 @@ impl SnapshotSource for Slow {
 
 #[test]
 fn a_snapshot_arrives_although_its_source_is_slow() {
-    let (mut one, _two) = Station::pair(&TcpOptions::default());
+    let (mut one, _two) = Endpoint::pair(&TcpOptions::default());
     one.send(snapshot(1, 2, 1, SnapshotData::from_source(Slow)));
     assert_eq!(one.until("it is acknowledged", reports), [true]);
 }

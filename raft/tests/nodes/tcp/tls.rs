@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 use crate::tcp::{
     support::{
         cluster::CLUSTER,
-        recorder::{Station, append, notice, numbers},
+        recorder::{Endpoint, append, notice, numbers},
     },
     unauthenticated::{Hello, stranger, until_closed},
     wait::eventually,
@@ -48,7 +48,7 @@ impl Authority {
     }
 }
 
-fn expect_refused(caller: &Station, called: &Station) {
+fn expect_refused(caller: &Endpoint, called: &Endpoint) {
     eventually("the caller is refused", || (caller.peer(2).failed_attempts > 1).then_some(()));
     assert_eq!(caller.peer(2).connections, 0);
     eventually("the called counts it", || {
@@ -65,7 +65,7 @@ fn expect_refused(caller: &Station, called: &Station) {
 #[test]
 fn nodes_with_certificates_of_one_authority_talk() {
     let authority = Authority::new();
-    let (mut one, mut two) = (Station::new(1, authority.options(1)), Station::new(2, authority.options(2)));
+    let (mut one, mut two) = (Endpoint::new(1, authority.options(1)), Endpoint::new(2, authority.options(2)));
     one.knows(2, &two);
     two.knows(1, &one);
     one.wait_until_connected(2);
@@ -82,8 +82,8 @@ fn nodes_with_certificates_of_one_authority_talk() {
 #[test]
 fn a_node_of_another_authority_is_told_nothing() {
     let (ours, theirs) = (Authority::new(), Authority::new());
-    let called = Station::new(2, ours.options(2));
-    let caller = Station::new(1, theirs.options(1));
+    let called = Endpoint::new(2, ours.options(2));
+    let caller = Endpoint::new(1, theirs.options(1));
     caller.knows(2, &called);
     expect_refused(&caller, &called);
 }
@@ -91,16 +91,16 @@ fn a_node_of_another_authority_is_told_nothing() {
 #[test]
 fn a_node_with_the_certificate_of_another_is_refused_on_either_side() {
     let authority = Authority::new();
-    let called = Station::new(2, authority.options(2));
-    let caller = Station::new(1, authority.options(3));
+    let called = Endpoint::new(2, authority.options(2));
+    let caller = Endpoint::new(1, authority.options(3));
     caller.knows(2, &called);
     expect_refused(&caller, &called);
     eventually("by its certificate", || {
         (caller.peer(2).refused(ConnectionRefusal::Certificate) > 0).then_some(())
     });
 
-    let impostor = Station::new(2, authority.options(3));
-    let caller = Station::new(1, authority.options(1));
+    let impostor = Endpoint::new(2, authority.options(3));
+    let caller = Endpoint::new(1, authority.options(1));
     caller.knows(2, &impostor);
     expect_refused(&caller, &impostor);
 }
@@ -108,10 +108,10 @@ fn a_node_with_the_certificate_of_another_is_refused_on_either_side() {
 #[test]
 fn a_node_without_tls_and_one_with_it_do_not_talk() {
     let authority = Authority::new();
-    let (with, without) = (Station::new(2, authority.options(2)), Station::new(1, TcpOptions::default()));
+    let (with, without) = (Endpoint::new(2, authority.options(2)), Endpoint::new(1, TcpOptions::default()));
     without.knows(2, &with);
     expect_refused(&without, &with);
-    let (with, without) = (Station::new(1, authority.options(1)), Station::new(2, TcpOptions::default()));
+    let (with, without) = (Endpoint::new(1, authority.options(1)), Endpoint::new(2, TcpOptions::default()));
     with.knows(2, &without);
     expect_refused(&with, &without);
 }
@@ -119,7 +119,7 @@ fn a_node_without_tls_and_one_with_it_do_not_talk() {
 #[test]
 fn a_node_without_tls_says_that_its_peer_uses_it() {
     let authority = Authority::new();
-    let (with, without) = (Station::new(1, authority.options(1)), Station::new(2, TcpOptions::default()));
+    let (with, without) = (Endpoint::new(1, authority.options(1)), Endpoint::new(2, TcpOptions::default()));
     with.knows(2, &without);
     eventually("the called sees why", || {
         (without.statistics().refused(ConnectionRefusal::Protection) > 0).then_some(())
@@ -134,8 +134,8 @@ fn a_node_without_tls_says_that_its_peer_uses_it() {
 fn certificates_are_renewed_without_a_restart() {
     let (old, new) = (Authority::new(), Authority::new());
     let (options, renewed) = (old.options(2), new.options(2));
-    let called = Station::new(2, options.clone());
-    let caller = Station::new(1, new.options(1));
+    let called = Endpoint::new(2, options.clone());
+    let caller = Endpoint::new(1, new.options(1));
     caller.knows(2, &called);
     expect_refused(&caller, &called);
     options.tls.unwrap().renew(&renewed.tls.unwrap());
@@ -143,13 +143,13 @@ fn certificates_are_renewed_without_a_restart() {
 }
 
 #[test]
-fn a_stranger_without_a_certificate_sees_no_greeting() {
+fn a_stranger_without_a_certificate_sees_no_hello() {
     let authority = Authority::new();
-    let station = Station::new(1, authority.options(1));
-    let said = until_closed(stranger(&station, &Hello::GOOD.to_bytes()));
+    let endpoint = Endpoint::new(1, authority.options(1));
+    let said = until_closed(stranger(&endpoint, &Hello::GOOD.to_bytes()));
     assert!(!said.windows(7).any(|window| window == b"quorate"), "{said:?}");
     eventually("it is counted", || {
-        (station.statistics().refused(ConnectionRefusal::Certificate) == 1).then_some(())
+        (endpoint.statistics().refused(ConnectionRefusal::Certificate) == 1).then_some(())
     });
 }
 

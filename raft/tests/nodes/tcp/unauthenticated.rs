@@ -13,7 +13,7 @@ use quorate::{TcpOptions, transport::tcp::ConnectionRefusal};
 use crate::tcp::{
     support::{
         cluster::CLUSTER,
-        recorder::{Station, notice, numbers},
+        recorder::{Endpoint, notice, numbers},
     },
     wait::eventually,
 };
@@ -64,16 +64,16 @@ fn quick() -> TcpOptions {
 }
 
 /// Connects and says `bytes`.
-pub(crate) fn stranger(station: &Station, bytes: &[u8]) -> TcpStream {
-    let mut socket = TcpStream::connect(station.transport.local_address()).unwrap();
+pub(crate) fn stranger(endpoint: &Endpoint, bytes: &[u8]) -> TcpStream {
+    let mut socket = TcpStream::connect(endpoint.transport.local_address()).unwrap();
     // The other side may have closed already, which is for the test to see.
     let _said = socket.write_all(bytes);
     socket
 }
 
 /// Connects as node 2, and reads the answer.
-fn caller(station: &Station) -> TcpStream {
-    let mut socket = stranger(station, &Hello::GOOD.to_bytes());
+fn caller(endpoint: &Endpoint) -> TcpStream {
+    let mut socket = stranger(endpoint, &Hello::GOOD.to_bytes());
     let mut answer = [0xff; 64];
     socket.read_exact(&mut answer).unwrap();
     assert_eq!(answer[10], 0, "welcome");
@@ -89,135 +89,135 @@ pub(crate) fn until_closed(mut socket: TcpStream) -> Vec<u8> {
 }
 
 /// Whatever happened, a good node still gets through.
-fn expect_unharmed(station: &Station) {
-    expect_node_gets_through(station, TcpOptions::default());
+fn expect_unharmed(endpoint: &Endpoint) {
+    expect_node_gets_through(endpoint, TcpOptions::default());
 }
 
 /// A node with these options still gets through.
-pub(crate) fn expect_node_gets_through(station: &Station, options: TcpOptions) {
-    let mut good = Station::new(3, options);
-    good.knows(1, station);
-    good.send_until_heard(3, 1, station);
-    assert_eq!(station.statistics().panics, 0);
-    eventually("no stranger is left", || (station.statistics().unauthenticated == 0).then_some(()));
+pub(crate) fn expect_node_gets_through(endpoint: &Endpoint, options: TcpOptions) {
+    let mut good = Endpoint::new(3, options);
+    good.knows(1, endpoint);
+    good.send_until_heard(3, 1, endpoint);
+    assert_eq!(endpoint.statistics().panics, 0);
+    eventually("no stranger is left", || (endpoint.statistics().unauthenticated == 0).then_some(()));
 }
 
 #[test]
 fn a_stranger_who_sends_garbage_is_told_nothing() {
-    let station = Station::new(1, quick());
-    assert!(until_closed(stranger(&station, &[b'x'; 100])).is_empty());
+    let endpoint = Endpoint::new(1, quick());
+    assert!(until_closed(stranger(&endpoint, &[b'x'; 100])).is_empty());
     assert!(
         until_closed(stranger(
-            &station,
+            &endpoint,
             b"GET / HTTP/1.1\r\nHost: example.org\r\nUser-Agent: none\r\nAccept: text/html, */*\r\n\r\n"
         ))
         .is_empty()
     );
     eventually("both are counted", || {
-        (station.statistics().refused(ConnectionRefusal::Foreign) == 2).then_some(())
+        (endpoint.statistics().refused(ConnectionRefusal::Foreign) == 2).then_some(())
     });
-    expect_unharmed(&station);
+    expect_unharmed(&endpoint);
 }
 
 #[test]
-fn a_stranger_who_says_nothing_or_half_a_greeting_is_closed_in_time() {
-    let station = Station::new(1, quick());
-    let silent = stranger(&station, b"");
-    let half = stranger(&station, &Hello::GOOD.to_bytes()[..30]);
+fn a_stranger_who_says_nothing_or_half_a_hello_is_closed_in_time() {
+    let endpoint = Endpoint::new(1, quick());
+    let silent = stranger(&endpoint, b"");
+    let half = stranger(&endpoint, &Hello::GOOD.to_bytes()[..30]);
     assert!(until_closed(silent).is_empty());
     assert!(until_closed(half).is_empty());
     eventually("both are counted", || {
-        (station.statistics().refused(ConnectionRefusal::Silent) == 2).then_some(())
+        (endpoint.statistics().refused(ConnectionRefusal::Silent) == 2).then_some(())
     });
-    expect_unharmed(&station);
+    expect_unharmed(&endpoint);
 }
 
 #[test]
 fn a_stranger_who_drips_byte_by_byte_gets_no_more_time() {
-    let station = Station::new(1, quick());
-    let mut socket = stranger(&station, b"");
-    let greeting = Hello::GOOD.to_bytes();
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = stranger(&endpoint, b"");
+    let hello = Hello::GOOD.to_bytes();
     // 20 ms for each byte, which would take more than a second in all; each byte comes long before a wait of its own ends.
-    let dripped = greeting.iter().take_while(|byte| {
+    let dripped = hello.iter().take_while(|byte| {
         std::thread::sleep(Duration::from_millis(20));
         socket.write_all(&[**byte]).is_ok()
     });
-    assert!(dripped.count() < greeting.len() || until_closed(socket).is_empty());
+    assert!(dripped.count() < hello.len() || until_closed(socket).is_empty());
     eventually("it is counted", || {
-        (station.statistics().refused(ConnectionRefusal::Silent) == 1).then_some(())
+        (endpoint.statistics().refused(ConnectionRefusal::Silent) == 1).then_some(())
     });
-    expect_unharmed(&station);
+    expect_unharmed(&endpoint);
 }
 
 #[test]
-fn a_greeting_that_was_damaged_is_refused() {
-    let station = Station::new(1, quick());
+fn a_hello_that_was_damaged_is_refused() {
+    let endpoint = Endpoint::new(1, quick());
     let mut bytes = Hello::GOOD.to_bytes();
     bytes[25] ^= 1;
-    assert!(until_closed(stranger(&station, &bytes)).is_empty());
+    assert!(until_closed(stranger(&endpoint, &bytes)).is_empty());
     eventually("it is counted", || {
-        (station.statistics().refused(ConnectionRefusal::Damaged) == 1).then_some(())
+        (endpoint.statistics().refused(ConnectionRefusal::Damaged) == 1).then_some(())
     });
-    expect_unharmed(&station);
+    expect_unharmed(&endpoint);
 }
 
 #[test]
 fn a_frame_of_4_gib_is_refused_before_it_comes() {
-    let station = Station::new(1, quick());
-    let mut socket = caller(&station);
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = caller(&endpoint);
     socket.write_all(&[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 1]).unwrap();
     assert!(until_closed(socket).is_empty());
-    eventually("it is counted", || (station.statistics().malformed == 1).then_some(()));
-    expect_unharmed(&station);
+    eventually("it is counted", || (endpoint.statistics().malformed == 1).then_some(()));
+    expect_unharmed(&endpoint);
 }
 
 #[test]
 fn half_a_frame_is_given_up_in_time() {
-    let station = Station::new(1, quick());
-    let mut socket = caller(&station);
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = caller(&endpoint);
     socket.write_all(&frame(1, &[0; 1000])[..500]).unwrap();
     assert!(until_closed(socket).is_empty());
-    expect_unharmed(&station);
-    eventually("only the good one is connected", || (station.statistics().connections <= 1).then_some(()));
+    expect_unharmed(&endpoint);
+    eventually("only the good one is connected", || (endpoint.statistics().connections <= 1).then_some(()));
 }
 
 #[test]
 fn frames_that_are_damaged_unknown_misplaced_or_no_messages_end_the_connection() {
-    let station = Station::new(1, quick());
+    let endpoint = Endpoint::new(1, quick());
     let mut damaged = frame(1, b"body");
     damaged[11] ^= 1;
     let bad = [damaged, frame(99, b""), frame(3, &[0; 8]), frame(7, b"chunk"), frame(1, b"no protobuf")];
     for (number, bytes) in bad.iter().enumerate() {
-        let mut socket = caller(&station);
+        let mut socket = caller(&endpoint);
         socket.write_all(bytes).unwrap();
         assert!(until_closed(socket).is_empty());
-        eventually("it is counted", || (station.statistics().malformed == number as u64 + 1).then_some(()));
+        eventually("it is counted", || (endpoint.statistics().malformed == number as u64 + 1).then_some(()));
     }
-    expect_unharmed(&station);
+    expect_unharmed(&endpoint);
     assert!(
-        numbers(&station.record(|record| record.messages.clone())).len() < 100,
+        numbers(&endpoint.record(|record| record.messages.clone())).len() < 100,
         "only the good node's came"
     );
 }
 
 #[test]
 fn a_node_that_speaks_for_another_is_closed() {
-    let station = Station::new(1, quick());
+    let endpoint = Endpoint::new(1, quick());
     for forged in [notice(3, 1, 1), notice(2, 3, 1)] {
-        let mut socket = caller(&station);
+        let mut socket = caller(&endpoint);
         let mut bytes = bytes::BytesMut::new();
         quorate::wire::encode(&forged, &mut bytes).unwrap();
         socket.write_all(&frame(1, &bytes)).unwrap();
         assert!(until_closed(socket).is_empty());
     }
-    assert!(station.record(|record| record.messages.is_empty()));
-    expect_unharmed(&station);
+    assert!(endpoint.record(|record| record.messages.is_empty()));
+    expect_unharmed(&endpoint);
 }
 
 #[test]
 fn a_question_is_answered_and_nothing_else_is_said() {
-    let station = Station::new(1, quick());
-    let mut socket = caller(&station);
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = caller(&endpoint);
     socket.write_all(&frame(2, b"12345678")).unwrap();
     let mut answer = vec![0; 9 + 8];
     socket.read_exact(&mut answer).unwrap();
@@ -228,41 +228,41 @@ fn a_question_is_answered_and_nothing_else_is_said() {
 #[test]
 fn of_too_many_strangers_the_oldest_go() {
     let tcp = TcpOptions { max_unauthenticated: 3, ..TcpOptions::default() };
-    let station = Station::new(1, tcp);
-    let oldest = stranger(&station, b"");
-    let others: Vec<_> = (0..3).map(|_| stranger(&station, b"")).collect();
+    let endpoint = Endpoint::new(1, tcp);
+    let oldest = stranger(&endpoint, b"");
+    let others: Vec<_> = (0..3).map(|_| stranger(&endpoint, b"")).collect();
     assert!(until_closed(oldest).is_empty());
-    eventually("three are left", || (station.statistics().unauthenticated == 3).then_some(()));
-    assert_eq!(station.statistics().unauthenticated_closed, 1);
+    eventually("three are left", || (endpoint.statistics().unauthenticated == 3).then_some(()));
+    assert_eq!(endpoint.statistics().unauthenticated_closed, 1);
     // A node gets in though strangers hold every place.
-    let mut good = Station::new(3, TcpOptions::default());
-    good.knows(1, &station);
-    good.send_until_heard(3, 1, &station);
+    let mut good = Endpoint::new(3, TcpOptions::default());
+    good.knows(1, &endpoint);
+    good.send_until_heard(3, 1, &endpoint);
     drop(others);
 }
 
 #[test]
 fn a_new_connection_of_a_node_takes_the_place_of_its_old_one() {
-    let station = Station::new(1, TcpOptions::default());
-    let old = caller(&station);
+    let endpoint = Endpoint::new(1, TcpOptions::default());
+    let old = caller(&endpoint);
     // It is answered first, and entered then.
-    eventually("it is entered", || (station.statistics().connections == 1).then_some(()));
-    let new = caller(&station);
+    eventually("it is entered", || (endpoint.statistics().connections == 1).then_some(()));
+    let new = caller(&endpoint);
     assert!(until_closed(old).is_empty());
-    assert_eq!(station.statistics().connections, 1);
+    assert_eq!(endpoint.statistics().connections, 1);
     drop(new);
-    eventually("none is left", || (station.statistics().connections == 0).then_some(()));
+    eventually("none is left", || (endpoint.statistics().connections == 0).then_some(()));
 }
 
 #[test]
 fn there_are_no_more_connections_than_allowed() {
     let tcp = TcpOptions { max_connections: 1, ..TcpOptions::default() };
-    let station = Station::new(1, tcp);
-    let first = caller(&station);
-    eventually("it is entered", || (station.statistics().connections == 1).then_some(()));
+    let endpoint = Endpoint::new(1, tcp);
+    let first = caller(&endpoint);
+    eventually("it is entered", || (endpoint.statistics().connections == 1).then_some(()));
     let other = Hello { node: 3, incarnation: 1003, ..Hello::GOOD };
-    until_closed(stranger(&station, &other.to_bytes()));
-    assert_eq!((station.statistics().connections, station.statistics().connections_refused), (1, 1));
+    until_closed(stranger(&endpoint, &other.to_bytes()));
+    assert_eq!((endpoint.statistics().connections, endpoint.statistics().connections_refused), (1, 1));
     drop(first);
 }
 
@@ -272,22 +272,22 @@ fn a_peer_takes_the_place_of_a_node_that_nobody_knows() {
     let mut tcp = TcpOptions { max_connections: 2, ..TcpOptions::default() };
     // Nobody goes by itself.
     tcp.idle_timeout = Duration::from_secs(3600);
-    let station = Station::new(1, tcp);
+    let endpoint = Endpoint::new(1, tcp);
     let unknown = |node| {
-        let greeting = Hello { node, incarnation: node, life: node, ..Hello::GOOD };
-        stranger(&station, &greeting.to_bytes())
+        let hello = Hello { node, incarnation: node, life: node, ..Hello::GOOD };
+        stranger(&endpoint, &hello.to_bytes())
     };
     let entered = |count| {
-        eventually("it is entered", || (station.statistics().connections == count).then_some(()));
+        eventually("it is entered", || (endpoint.statistics().connections == count).then_some(()));
     };
     let oldest = unknown(8);
     entered(1);
     let other = unknown(9);
     entered(2);
-    let mut peer = Station::new(3, TcpOptions::default());
-    station.knows(3, &peer);
-    peer.knows(1, &station);
-    peer.send_until_heard(3, 1, &station);
+    let mut peer = Endpoint::new(3, TcpOptions::default());
+    endpoint.knows(3, &peer);
+    peer.knows(1, &endpoint);
+    peer.send_until_heard(3, 1, &endpoint);
     assert_eq!(until_closed(oldest).len(), 64, "it was welcome, and then closed");
     drop(other);
 }

@@ -36,16 +36,20 @@ fn any_change() -> impl Strategy<Value = ConfChange> {
     })
 }
 
-fn any_founders() -> impl Strategy<Value = Membership> {
+fn any_initial_members() -> impl Strategy<Value = Membership> {
     prop::collection::btree_set(1..=NODES, 1..4)
         .prop_map(|voters| Membership::of_voters(voters.into_iter().map(NodeId)))
 }
 
 /// A membership that some changes have led to.
 fn any_membership() -> impl Strategy<Value = Membership> {
-    (any_founders(), prop::collection::vec(any_change(), 0..8)).prop_map(|(founders, changes)| {
-        changes.iter().fold(founders, |membership, change| membership.after(change).unwrap_or(membership))
-    })
+    (any_initial_members(), prop::collection::vec(any_change(), 0..8)).prop_map(
+        |(initial_members, changes)| {
+            changes
+                .iter()
+                .fold(initial_members, |membership, change| membership.after(change).unwrap_or(membership))
+        },
+    )
 }
 
 fn set(nodes: &[NodeId]) -> Nodes {
@@ -80,10 +84,10 @@ fn check(membership: &Membership) -> Result<(), TestCaseError> {
 proptest! {
     #[test]
     fn whatever_is_changed_the_membership_stays_sound(
-        founders in any_founders(),
+        initial_members in any_initial_members(),
         changes in prop::collection::vec(any_change(), 1..12),
     ) {
-        let mut membership = founders;
+        let mut membership = initial_members;
         for change in &changes {
             if let Ok(next) = membership.after(change) {
                 membership = next;
@@ -103,19 +107,19 @@ proptest! {
     }
 
     #[test]
-    fn a_single_step_leads_where_the_joint_way_leads(founders in any_membership(), step in any_step()) {
-        let simple = founders.after(&ConfChange::single(step));
-        let joint = founders.after(&ConfChange::of([step], Transition::Explicit));
+    fn a_single_step_leads_where_the_joint_way_leads(initial_members in any_membership(), step in any_step()) {
+        let simple = initial_members.after(&ConfChange::single(step));
+        let joint = initial_members.after(&ConfChange::of([step], Transition::Explicit));
         let joint = joint.and_then(|joint| joint.after(&ConfChange::leave_joint()));
         prop_assert_eq!(simple, joint);
     }
 
     #[test]
-    fn the_outcome_is_that_of_the_steps_one_by_one(founders in any_founders(), change in any_change()) {
+    fn the_outcome_is_that_of_the_steps_one_by_one(initial_members in any_initial_members(), change in any_change()) {
         prop_assume!(!change.is_leave());
-        let Ok(next) = founders.after(&change) else { return Ok(()) };
+        let Ok(next) = initial_members.after(&change) else { return Ok(()) };
         let next = if next.voters.is_joint() { next.after(&ConfChange::leave_joint()).unwrap() } else { next };
-        let (mut voters, mut learners) = (set(founders.voters.incoming.nodes()), set(&founders.learners));
+        let (mut voters, mut learners) = (set(initial_members.voters.incoming.nodes()), set(&initial_members.learners));
         for step in &change.steps {
             let (ChangeStep::AddVoter(node) | ChangeStep::AddLearner(node) | ChangeStep::Remove(node)) = step;
             voters.remove(node);

@@ -8,7 +8,7 @@ const ELECTION: u32 = 10;
 /// An earlier version of this library had this bug: the new nodes applied all commands, but never learned who the voters
 /// were. When n1 stopped, they elected nobody.
 #[test]
-fn nodes_that_join_with_empty_storage_go_on_without_the_founder() {
+fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
     let mut cluster = Cluster::with_spares(1, 4);
     (2..=5).for_each(|id| cluster.start_empty(id));
     cluster.elect(1);
@@ -27,7 +27,7 @@ fn nodes_that_join_with_empty_storage_go_on_without_the_founder() {
     (2..=5).for_each(|id| assert_eq!(cluster.applied(id), ["before", "after"]));
 }
 
-/// The log decides who the members are, even if a new node was given other voters than the founding ones.
+/// The log decides who the members are, even if a new node was given other voters than the initial ones.
 #[test]
 fn node_that_joins_with_other_voters_in_its_storage_learns_the_true_ones() {
     let mut cluster = Cluster::with_spares(2, 2);

@@ -48,7 +48,7 @@ impl Caller {
     /// Returns whether the client certainly has an address at which no server of another cluster has ever run.
     fn has_own_server(&self, before: &Before) -> bool {
         let shared = self.context.lock();
-        // These start only after the cluster has settled. Before that, founders may belong to different clusters.
+        // These start only after the cluster has settled. Before that, initial members may belong to different clusters.
         let foreign = shared.counts.of(Count::ForeignServers);
         before.cluster == shared.cluster
             && shared.predecessors.is_empty()

@@ -41,7 +41,7 @@ fn the_id_of_a_cluster_stays_as_it_is() {
 }
 
 #[test]
-fn founders_that_do_not_fit_together_are_told_what_to_do() {
+fn initial_members_that_do_not_fit_together_are_told_what_to_do() {
     let mut one = bootstrap(3, 0);
     let willing = |member, addresses| BootstrapState::Willing { member, addresses, has_given_up: false };
     let told = |error: Result<(), JoinError>| error.unwrap_err();
@@ -59,13 +59,13 @@ fn founders_that_do_not_fit_together_are_told_what_to_do() {
 }
 
 #[test]
-fn a_founder_whose_directory_was_emptied_waits_until_the_others_know_whether_the_cluster_exists() {
+fn an_initial_member_whose_directory_was_emptied_waits_until_the_others_know_whether_the_cluster_exists() {
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut emptied = bootstrap(3, 0);
     let bound_state = |has_given_up| BootstrapState::Bound { members: earlier.clone(), has_given_up };
     emptied.receive("s1", bound_state(true)).unwrap();
     assert!(emptied.failure().is_none() && emptied.step() == Step::Ask);
-    assert_eq!(emptied.pending().count(), 2, "the others may have founded the cluster");
+    assert_eq!(emptied.pending().count(), 2, "the others may have created the cluster");
     let exists = emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap_err();
     assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
 
@@ -176,14 +176,14 @@ fn whatever_dies_on_the_way_all_found_the_same_cluster() {
     for seed in 0..500 {
         let servers = simulate(seed, 0.0);
         let first = servers[0].begun.as_ref();
-        assert!(first.is_some(), "seed {seed}: nothing was founded");
+        assert!(first.is_some(), "seed {seed}: nothing was created");
         assert!(servers.iter().all(|server| server.begun.as_ref() == first), "seed {seed}");
     }
 }
 
 #[test]
 fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
-    let mut founded_in_part = 0;
+    let mut created_in_part = 0;
     for seed in 0..5_000 {
         let servers = simulate(seed, 0.02);
         let begun: Vec<_> = servers.iter().filter_map(|server| server.begun.as_ref()).collect();
@@ -191,9 +191,9 @@ fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
             let shares = one.nodes().any(|(_, member)| other.node_of(member.store).is_some());
             assert!(one == other || !shares, "seed {seed}: two clusters share a store");
         }
-        founded_in_part += u32::from(!begun.is_empty() && begun.len() < servers.len());
+        created_in_part += u32::from(!begun.is_empty() && begun.len() < servers.len());
     }
-    assert!(founded_in_part > 25, "hardly any directory was emptied after the bootstrap: {founded_in_part}");
+    assert!(created_in_part > 25, "hardly any directory was emptied after the bootstrap: {created_in_part}");
 }
 
 #[test]

@@ -53,18 +53,18 @@ impl StreamedSnapshots {
     }
 
     pub(crate) fn on_tick(&self) {
-        let mut desk = self.0.lock();
-        desk.ready.iter_mut().for_each(|ready| ready.1 += 1);
-        desk.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
+        let mut state = self.0.lock();
+        state.ready.iter_mut().for_each(|ready| ready.1 += 1);
+        state.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
     }
 
     /// Takes the copy that replaces the checkpoint marker `kept`, for a log that begins at `first`.
     fn fetch(&self, kept: &Snapshot, first: LogIndex) -> Result<Snapshot, StorageError> {
-        let mut desk = self.0.lock();
-        let ready = desk.ready.take().map(|ready| ready.0);
+        let mut state = self.0.lock();
+        let ready = state.ready.take().map(|ready| ready.0);
         // The log must contain the entries after the snapshot.
         let ready = ready.filter(|ready| ready.last >= kept.last && ready.last.index.next() >= first);
-        desk.is_wanted |= ready.is_none();
+        state.is_wanted |= ready.is_none();
         ready.ok_or(StorageError::SnapshotTemporarilyUnavailable)
     }
 }

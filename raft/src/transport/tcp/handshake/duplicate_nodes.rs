@@ -75,12 +75,12 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_that_comes_late_makes_no_twins() {
+    fn a_hello_that_comes_late_makes_no_duplicates() {
         assert_eq!(told(&DuplicateDetector::new(LONG), &[1, 2, 1, 2, 2, 2]), [false; 6]);
     }
 
     #[test]
-    fn two_processes_that_are_heard_in_turns_are_twins() {
+    fn two_processes_that_are_heard_in_turns_are_duplicates() {
         let duplicates = DuplicateDetector::new(LONG);
         assert_eq!(told(&duplicates, &[1, 2, 1, 2, 1, 2, 1]), [false, false, false, false, true, true, true]);
         assert!(!duplicates.is_duplicate(NodeId(3), 1), "another node is another matter");

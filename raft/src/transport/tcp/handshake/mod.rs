@@ -248,7 +248,7 @@ impl Handshake<'_> {
     fn receive(&self, channel: &mut dyn Channel) -> Result<Hello, HandshakeError> {
         // Inside an encrypted connection, the hello has the same format.
         let bytes = read_first_bytes(&mut *channel.before(self.deadline), Protection::None)?;
-        Hello::from_bytes(&bytes).map_err(|no_greeting| match no_greeting {
+        Hello::from_bytes(&bytes).map_err(|invalid| match invalid {
             InvalidHello::Foreign => HandshakeError::Foreign,
             InvalidHello::Damaged => HandshakeError::Damaged,
         })

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_survives_its_way() {
+    fn a_hello_survives_its_way() {
         assert_eq!(Hello::from_bytes(&hello().to_bytes()), Ok(hello()));
     }
 
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_that_was_changed_is_none() {
+    fn a_hello_that_was_changed_is_none() {
         for at in 0..LENGTH {
             let mut bytes = hello().to_bytes();
             bytes[at] ^= 1;

@@ -78,8 +78,9 @@ fn a_server_works_whose_ticks_and_pauses_never_end() {
     assert_eq!(server.call(add("a")), Ok(1));
     server.stop().unwrap();
 
-    let founder = super::server(data.path(), &absent).cluster([&address, &absent]).configure(without_limits);
-    let error = founder.timeout(Duration::ZERO).start(Words::default()).map(drop).unwrap_err();
+    let initial_member =
+        super::server(data.path(), &absent).cluster([&address, &absent]).configure(without_limits);
+    let error = initial_member.timeout(Duration::ZERO).start(Words::default()).map(drop).unwrap_err();
     assert!(matches!(error, ServerError::TimedOut(_)), "{error}");
 }
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 /// Where a hello says what the connection is for, and what stands there for a snapshot.
 const PURPOSE: usize = 10;
 const SNAPSHOT: u8 = 3;
-const GREETING: usize = 64;
+const HELLO_BYTES: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Proxy {
@@ -134,7 +134,7 @@ impl State {
             if is_forward && passed == 0 {
                 is_snapshot = count > PURPOSE && piece[PURPOSE] == SNAPSHOT;
             }
-            let may_damage = is_forward && passed >= GREETING;
+            let may_damage = is_forward && passed >= HELLO_BYTES;
             passed += count;
             self.hold(is_snapshot);
             let take = |left: u64| left.checked_sub(1).filter(|_| may_damage);

@@ -49,13 +49,13 @@ impl Inbox for Recorder {
 }
 
 /// A transport whose messages the test writes, and reads.
-pub(crate) struct Station {
+pub(crate) struct Endpoint {
     pub(crate) transport: TcpTransport,
     pub(crate) sender: TcpSender,
     recorder: Recorder,
 }
 
-impl Station {
+impl Endpoint {
     pub(crate) fn new(node: u64, options: TcpOptions) -> Self {
         Self::with_identity(identity(node), options)
     }
@@ -74,7 +74,7 @@ impl Station {
         Self { transport: self.transport.clone(), sender: self.transport.sender_of(group), recorder }
     }
 
-    /// Stations 1 and 2, which know each other.
+    /// Endpoints 1 and 2, which know each other.
     pub(crate) fn pair(options: &TcpOptions) -> (Self, Self) {
         let (one, other) = (Self::new(1, options.clone()), Self::new(2, options.clone()));
         one.knows(2, &other);
