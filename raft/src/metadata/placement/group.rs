@@ -148,21 +148,25 @@ impl Placement {
 
     /// Removes the desired voters on the servers for which `leaves` returns true.
     pub(super) fn remove_voters(&mut self, leaves: impl Fn(u64) -> bool) {
-        let leaving = self.members.extract_if(.., |node| leaves(server_of(*node).0)).collect();
-        self.add_leaving(leaving);
-    }
-
-    /// Removes the desired learners on the servers for which `leaves` returns true.
-    pub(super) fn remove_learners(&mut self, leaves: impl Fn(u64) -> bool) {
-        let leaving = self.learners.extract_if(.., |node| leaves(server_of(*node).0)).collect();
-        self.add_leaving(leaving);
-    }
-
-    fn add_leaving(&mut self, leaving: Vec<NodeId>) {
+        let leaving: Vec<_> = self.members.extract_if(.., |node| leaves(server_of(*node).0)).collect();
         if !leaving.is_empty() {
             self.leaving.extend(leaving);
             self.unsettle();
         }
+    }
+
+    /// Removes the learners on the servers for which `leaves` returns true. They never had a vote, so they can be deleted at
+    /// once, even if the group has no leader.
+    pub(super) fn remove_learners(&mut self, leaves: impl Fn(u64) -> bool) {
+        for node in self.learners.extract_if(.., |node| leaves(server_of(*node).0)).collect::<Vec<_>>() {
+            self.record_departure(node);
+            self.unsettle();
+        }
+    }
+
+    fn record_departure(&mut self, node: NodeId) {
+        let departed = self.departed.entry(server_of(node).0).or_default();
+        *departed = departed.saturating_add(1);
     }
 
     fn unsettle(&mut self) {
@@ -176,8 +180,7 @@ impl Placement {
             return;
         }
         for node in std::mem::take(&mut self.leaving) {
-            let departed = self.departed.entry(server_of(node).0).or_default();
-            *departed = departed.saturating_add(1);
+            self.record_departure(node);
         }
         self.is_settled = true;
     }

@@ -135,9 +135,7 @@ fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
     // One join ends, and the other one is cancelled.
     adapt(&mut table, [1, 2], []);
     assert_eq!((members(&table, 1).0, learners(&table)), (vec![1, 2], vec![]));
-    assert!(table.has_replicas_on(NodeId(3)), "the leader must remove the learner first");
-    settle(&mut table, 1);
-    assert!(!table.has_replicas_on(NodeId(3)));
+    assert!(!table.has_replicas_on(NodeId(3)), "a cancelled join waits for no group");
 
     adapt(&mut table, [1, 2, 4], []);
     assert_eq!(adapt(&mut table, [1, 2, 4], [5]), [], "four servers have three replicas");
