@@ -7,10 +7,10 @@
 //! quorate-simulator = "0.1"
 //! ```
 //!
-//! The simulator runs the production code of the driver, the writer, the applier, the durable log and the message
-//! encoding. It simulates time, the network, disks, clocks and clients. To test your own state machine, implement
-//! [`Workload`]: it defines what clients do, and what must always be true. In this example, the sum of all numbers that
-//! were added must be even:
+//! The simulator runs the library's production code, and simulates time, the network, disks and clocks. A state that
+//! implements [`Replicated`](quorate::Replicated) runs on real servers with real clients: see [`typed`]. A state machine
+//! that works with bytes runs on bare nodes. For that, implement [`Workload`]: it defines what clients do, and what must
+//! always be true. In this example, the sum of all numbers that were added must be even:
 //!
 //! ```
 //! # use std::{io::{self, Read}, time::Duration};

@@ -298,7 +298,7 @@ pub(super) fn execute<W: Workload>(plan: Plan, workload: W, keeps_records: bool)
     report(cluster, requests, end)
 }
 
-/// Creates the report of a world. `end` is the result of the simulation, or the message of its panic. `heard` is the
+/// Creates the report of a cluster. `end` is the result of the simulation, or the message of its panic. `heard` is the
 /// message of the first panic.
 fn report<W: Workload>(
     mut cluster: NodeCluster<W>,

@@ -1,7 +1,7 @@
 //! A group: its nodes on some of the machines, its clients, and its checker.
 //!
-//! The world works with one group at a time. What happens to a machine happens to the nodes of all groups on it, so in
-//! that case the world goes through all groups.
+//! The cluster works with one group at a time. What happens to a machine happens to the nodes of all groups on it, so in
+//! that case the cluster goes through all groups.
 
 use super::{Node, NodeCluster, clients::Clients};
 use crate::{

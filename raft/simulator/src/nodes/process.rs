@@ -51,7 +51,7 @@ impl<S: StateMachine> Process<S> {
         now: Duration,
         wants_guard: bool,
     ) -> Self {
-        // The world decides when the loop runs, so nobody has to be woken.
+        // The simulation decides when the loop runs, so nobody has to be woken.
         let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
         if wants_guard {
             senders.want_guard();

@@ -67,7 +67,8 @@ pub struct Plan {
     pub liveness_phase: Duration,
     /// The nodes belong to whole [`Server`](quorate::Server)s, which create their cluster, join it and replace each
     /// other by themselves. [`voters`](Self::voters) is the number of initial members, and [`spares`](Self::spares) is the
-    /// number of machines on which a server may be started later.
+    /// number of machines on which a server may be started later. A [typed](crate::typed) workload runs on whole
+    /// servers even if this is false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub servers: bool,
     /// The programs of the clients of whole servers, in the order of the clients. Further clients are steady.

@@ -61,7 +61,7 @@ fn names() -> String {
 }
 
 impl Profile {
-    /// The profiles for clusters of nodes with your own state machine.
+    /// The profiles for any workload, on bare nodes or on whole servers.
     pub const ALL: &[Self] = &[
         Self::Baseline,
         Self::Mixed,

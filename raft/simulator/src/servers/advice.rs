@@ -140,7 +140,7 @@ impl ServerCluster {
         match host.options.bootstrap {
             Bootstrap::WaitToBeAdded if self.operators.is_adding(at) => {}
             Bootstrap::Create(_) if !self.was_settled => {
-                host.options.bootstrap = Bootstrap::Create(initial_members)
+                host.options.bootstrap = Bootstrap::Create(initial_members);
             }
             _ if members.is_empty() => {}
             _ => {

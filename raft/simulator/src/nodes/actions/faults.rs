@@ -77,7 +77,7 @@ impl<W: Workload> Cluster for NodeCluster<W> {
             (Fault::NoDescriptors(at), true) => network.take_descriptors(nodes[*at].id),
             (Fault::NoDescriptors(at), false) => network.give_descriptors(nodes[*at].id),
             (Fault::Pause(at), _) if has_begun || !self.faults.contains(fault) => {
-                self.set_paused(*at, has_begun)
+                self.set_paused(*at, has_begun);
             }
             (Fault::ClockRate(at, _), _) => {
                 let usual = self.plan.clock_rates.get(*at).copied().unwrap_or_default();
