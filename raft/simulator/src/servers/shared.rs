@@ -99,6 +99,8 @@ pub(super) enum ProbeKind {
     AddressesAnnounced,
     /// One command.
     Call,
+    /// One sequential query.
+    Read,
     /// A request of each kind.
     Requests,
     /// The first client takes a lease and waits for its end, while no other client sends anything.

@@ -44,6 +44,8 @@ pub(super) enum Step {
     /// Sends the latest command with a key again, which may be that of another client.
     RepeatKey,
     Query(Consistency),
+    /// Sends a command, and a sequential query as soon as it is answered.
+    ReadOwnWrite,
     Read,
     WaitUntil,
     Watch,
@@ -92,6 +94,9 @@ impl Caller {
                 self.send(Request::CallOnce(last.unwrap_or(number)))
             }
             Step::Query(consistency) => self.send(Request::Query(consistency, Command::Get)),
+            Step::ReadOwnWrite => {
+                self.execute(Step::Call).and_then(|_| self.execute(Step::Query(Consistency::Sequential)))
+            }
             Step::Read if has_closures => self.send(Request::Read),
             Step::WaitUntil if has_closures => {
                 let position = self.execute(Step::Call)?.position;
@@ -109,7 +114,7 @@ impl Caller {
     }
 
     /// Sends a command without waiting for its reply.
-    pub(super) fn call_async(&self) -> Box<dyn Any + Send> {
+    pub(in crate::servers) fn call_async(&self) -> Box<dyn Any + Send> {
         self.handle.call_async(Command::Append(self.next_number()))
     }
 

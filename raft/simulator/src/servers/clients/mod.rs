@@ -188,7 +188,8 @@ impl Client {
     fn draw_step(&mut self) -> Step {
         match self.random.below(20) {
             0 => Step::CallV2,
-            1..=5 => Step::Call,
+            1..=3 => Step::Call,
+            4..=6 => Step::ReadOwnWrite,
             _ => STEPS[self.random.index(STEPS.len())],
         }
     }
@@ -243,6 +244,7 @@ impl Client {
             }
             ProbeKind::AddressesAnnounced => Vec::new(),
             ProbeKind::Call => vec![of_step(Step::Call)],
+            ProbeKind::Read => vec![of_step(Step::Query(Consistency::Sequential))],
             ProbeKind::Requests => STEPS.map(of_step).into(),
             ProbeKind::Lease | ProbeKind::Notification if self.id.number > 0 => Vec::new(),
             ProbeKind::Lease => vec![("a lease".to_owned(), Box::new(Caller::check_lease))],

@@ -29,6 +29,7 @@ use crate::{
         ledger::Command,
         require,
         shared::Context,
+        shared::ProbeKind,
     },
 };
 
@@ -134,7 +135,23 @@ impl ServerCluster {
         self.run_until(Duration::from_secs(5), |cluster| !cluster.operators.backups.is_empty())?;
         let backup =
             self.random.pick(&self.operators.backups).cloned().ok_or(Abort::Skipped("there is no backup"))?;
-        self.restore(target, backup)
+        if self.random.per_mille(800) {
+            return self.restore(target, backup);
+        }
+        // The clients only read. They have seen more than the new cluster contains, and must not wait for that.
+        self.while_idle(|cluster| {
+            cluster.heal()?;
+            cluster.run_one_shot(0, "many commands", |caller| {
+                let _calls: Vec<_> = (0..100).map(|_| caller.call_async()).collect();
+                caller.append()
+            })?;
+            cluster.probe(ProbeKind::Read, vec![0])?;
+            cluster.restore(target, backup)?;
+            cluster.heal()?;
+            cluster.probe(ProbeKind::Read, cluster.wanted_groups())?;
+            cluster.network.is_unreliable = true;
+            Ok(())
+        })
     }
 
     /// Takes a backup and restores it, between the two commands of some clients. The new cluster does not know their

@@ -130,7 +130,8 @@ impl ServerCluster {
         if after.is_zero() {
             self.run_until(DETECTION, |cluster| cluster.statuses().any(|status| status.is_changing))?;
         }
-        self.run_for(after)?;
+        // Without its groups, it must stay a learner however long it runs.
+        self.run_for(if is_alone { after + DETECTION } else { after })?;
         self.keep_down(joiner, PowerLoss::Whole);
         self.context.lock().without_groups = None;
         self.end_network_faults();

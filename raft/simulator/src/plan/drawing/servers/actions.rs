@@ -166,9 +166,19 @@ impl Drawing<'_> {
 
     /// Kills all servers. Often a server of another cluster has one of their addresses when they start again.
     fn restart_all(&mut self) {
-        let lasts = self.random.duration(Duration::from_secs(1), Duration::from_secs(5));
+        // Often the timeouts of requests pass meanwhile, so that clients must say whether they may have had an effect.
+        let timeout = self.plan.clients.timeout;
+        let lasts = self.random.duration(timeout / 2, 2 * timeout);
         let mut power = self.pick(&[PowerLoss::None, PowerLoss::Whole]);
         if self.random.per_mille(600) {
+            // So more requests are in flight.
+            let (fault, lasts) = (MachineFault::SlowLinks, Duration::from_secs(1));
+            self.add(
+                self.at.saturating_sub(lasts),
+                ServerAction::Machine { target: Target::Leader, fault, lasts },
+            );
+        }
+        if self.random.per_mille(500) {
             let target = self.target();
             self.add(self.at, ServerAction::Machine { target, fault: MachineFault::ForeignServer, lasts });
             power = PowerLoss::None;
@@ -202,17 +212,24 @@ impl Drawing<'_> {
 
     /// Moves replicas of the group several times, without waiting for the move before. Some return to their old servers.
     fn move_replicas(&mut self) {
-        // A small group needs each of its replicas, so it is lost if one is deleted too early.
-        let small = self.plan.groups.iter().position(|group| matches!(group.voters.len(), 1 | 2));
-        self.group = small.filter(|_| self.random.per_mille(700)).map_or(self.group, |index| index + 1);
-        let mut at = self.at;
-        for _ in 0..3 + self.random.below(10) {
+        // A move takes some round trips, and perhaps an election. The next one often begins just before its end is
+        // recorded, especially if the leader of the main group is slow to hear of that.
+        let (moves, mut at) = (self.pick(&[4, 10]), self.at / 3);
+        let mut usual = Duration::from_millis(200) + 20 * self.plan.network.delay_max;
+        let group = std::mem::take(&mut self.group);
+        if self.random.per_mille(700) {
+            usual = Duration::from_millis(2_500);
+            let (target, fault, lasts) = (Target::Leader, MachineFault::SlowLinks, moves * usual);
+            at = at.max(Duration::from_secs(3));
+            self.add(at, ServerAction::Machine { target, fault, lasts });
+        }
+        // A group with one replica is lost if that is deleted too early.
+        let single = self.plan.groups.iter().position(|group| group.voters.len() == 1);
+        self.group = single.filter(|_| self.random.per_mille(900)).map_or(group, |index| index + 1);
+        for _ in 0..moves {
             let (op, via) = (AdminOp::MoveReplica(self.target()), self.via());
             self.add(at, ServerAction::Admin { op, via, interrupt: Duration::ZERO });
-            // A move takes some round trips, and the next one often begins near its end.
-            let round_trips = 30 * self.plan.network.delay_max;
-            let pause =
-                self.random.duration(Duration::from_millis(40), Duration::from_millis(300) + round_trips);
+            let pause = self.random.duration(usual / 3, usual);
             at = self.plan.fault_phase.min(at + pause);
         }
     }

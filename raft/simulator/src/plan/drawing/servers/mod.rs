@@ -42,7 +42,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         ],
         Profile::Sharded => &[
             (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
-            (MoveReplicas, 3), (Outage, 3), (FailJoin, 1), (SlowQuery, 1), (Quiet, 1),
+            (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1),
         ],
         _ => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
@@ -178,7 +178,7 @@ fn draw_program(profile: Profile, random: &mut Random) -> ClientProgram {
     let other = [Steady, Steady, Shared, Brief, Idle, Impatient, Forgetful][random.index(7)];
     ClientProgram {
         behavior: if polls { Polling } else { other },
-        route: [AllAddresses, AllAddresses, OneAddress, OneAddress, Proxy, Local, Local][random.index(7)],
+        route: [AllAddresses, OneAddress, Proxy, Local][random.index(4)],
     }
 }
 
