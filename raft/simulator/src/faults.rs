@@ -94,7 +94,11 @@ impl Faults {
                 self.operators && self.processes
             }
             Action::Server(ServerAction::Disaster { .. } | ServerAction::RestoreBackup { .. }) => self.disks,
-            Action::Server(ServerAction::RestartClients | ServerAction::SlowQuery { .. }) => self.processes,
+            Action::Server(
+                ServerAction::RestartClients
+                | ServerAction::SlowQuery { .. }
+                | ServerAction::KillAllUnderLoad { .. },
+            ) => self.processes,
             Action::Server(ServerAction::LargeCommand) => self.network && self.operators,
             Action::Server(ServerAction::Quiet { .. }) => self.network && self.processes,
         }

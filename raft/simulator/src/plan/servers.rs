@@ -82,6 +82,13 @@ pub enum ServerAction {
         /// How the main group loses its leader after that.
         then: LeaderLoss,
     },
+    /// All faults end, and then all servers are killed while further clients send one command after another. These give up
+    /// before the servers are back, and must not be told that a command had no effect if it had.
+    KillAllUnderLoad {
+        /// How long the servers are down.
+        #[serde(with = "serde_micros")]
+        lasts: Duration,
+    },
     /// All servers stop, and the disks of several are lost. The operators recover a new cluster from the others.
     Disaster {
         /// The machine of the new cluster's first server.
@@ -257,6 +264,7 @@ impl ServerAction {
             | Self::Admin { interrupt: time, .. }
             | Self::FailJoin { after: time, .. }
             | Self::Quiet { lasts: time, .. }
+            | Self::KillAllUnderLoad { lasts: time }
             | Self::Idle { lasts: time } => vec![time],
             Self::Outage { .. }
             | Self::Migrate { .. }
@@ -296,6 +304,7 @@ impl fmt::Display for ServerAction {
             Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
             Self::Migrate { via } => write!(f, "all servers are replaced via {via:?} while clients are idle"),
             Self::SlowQuery { target } => write!(f, "a slow query blocks {}", machine(*target)),
+            Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),
             Self::Disaster { target, lost, damage, after_election } => {

@@ -113,6 +113,14 @@ impl Caller {
         self.execute(Step::Call)
     }
 
+    /// Sends one command after another, each with this timeout, until one fails.
+    pub(in crate::servers) fn append_until_error(&self, timeout: Duration) -> Result<View, CallError> {
+        let caller = Self { timeout, ..self.clone() };
+        loop {
+            caller.append()?;
+        }
+    }
+
     /// Sends a command without waiting for its reply.
     pub(in crate::servers) fn call_async(&self) -> Box<dyn Any + Send> {
         self.handle.call_async(Command::Append(self.next_number()))

@@ -20,7 +20,12 @@ mod slowness;
 
 use std::time::Duration;
 
-use super::{ServerCluster, Step, api::Bootstrap, require};
+use super::{
+    ServerCluster, Step,
+    api::Bootstrap,
+    clients::{Caller, OneShot},
+    require,
+};
 use crate::{
     counts::Count,
     disk,
@@ -47,6 +52,7 @@ impl ServerCluster {
             ServerAction::SlowQuery { target } => {
                 self.while_idle(|cluster| cluster.slow_query(group, *target))
             }
+            ServerAction::KillAllUnderLoad { lasts } => self.kill_all_under_load(*lasts),
             ServerAction::LargeCommand => self.while_idle(Self::large_command),
             ServerAction::Quiet { lasts, then } => {
                 self.while_idle(|cluster| cluster.quiet(group, *lasts, *then))
@@ -110,6 +116,21 @@ impl ServerCluster {
         };
         self.context.count(count);
         self.disturb();
+        Ok(())
+    }
+
+    fn kill_all_under_load(&mut self, downtime: Duration) -> Step {
+        self.heal()?;
+        let position = |cluster: &Self| cluster.context.lock().groups[0].history.latest;
+        let (before, run) = (position(self), move |caller: &Caller| caller.append_until_error(downtime / 2));
+        let programs = [(); 3].map(|()| self.start_one_shot(0, self.contact_addresses(), run));
+        self.run_until(downtime, |cluster| position(cluster) >= before + 10)?;
+        self.wanted().into_iter().for_each(|at| self.crash(at, PowerLoss::None, downtime));
+        self.context.count(Count::FaultKill);
+        self.disturb();
+        self.run_for(downtime)?;
+        programs.into_iter().for_each(OneShot::kill);
+        self.network.is_unreliable = true;
         Ok(())
     }
 

@@ -166,19 +166,12 @@ impl Drawing<'_> {
 
     /// Kills all servers. Often a server of another cluster has one of their addresses when they start again.
     fn restart_all(&mut self) {
-        // Often the timeouts of requests pass meanwhile, so that clients must say whether they may have had an effect.
-        let timeout = self.plan.clients.timeout;
-        let lasts = self.random.duration(timeout / 2, 2 * timeout);
-        let mut power = self.pick(&[PowerLoss::None, PowerLoss::Whole]);
-        if self.random.per_mille(600) {
-            // So more requests are in flight.
-            let (fault, lasts) = (MachineFault::SlowLinks, Duration::from_secs(1));
-            self.add(
-                self.at.saturating_sub(lasts),
-                ServerAction::Machine { target: Target::Leader, fault, lasts },
-            );
+        let lasts = self.random.duration(Duration::from_secs(1), Duration::from_secs(5));
+        if self.random.per_mille(250) {
+            return self.add(self.at, ServerAction::KillAllUnderLoad { lasts });
         }
-        if self.random.per_mille(500) {
+        let mut power = self.pick(&[PowerLoss::None, PowerLoss::Whole]);
+        if self.random.per_mille(750) {
             let target = self.target();
             self.add(self.at, ServerAction::Machine { target, fault: MachineFault::ForeignServer, lasts });
             power = PowerLoss::None;
