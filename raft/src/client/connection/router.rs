@@ -11,6 +11,8 @@
 //!
 //! - If another server says that it leads, new requests go there. Unanswered commands are sent there too, which is
 //!   safe, because they take effect only once. Unanswered reads stay where they are, because they may only be slow.
+//! - The same happens if another server names a new leader. It forwards the commands, so the client need not be able to
+//!   reach that leader.
 //! - If the old server has also stopped sending pongs, and is not the leader any more, the reads leave it too.
 
 use std::{
@@ -74,6 +76,8 @@ struct RouterState {
     responded_at: Option<Instant>,
     /// Whether that server has said that it has no replica.
     is_forwarded: bool,
+    /// The leader that this server has named last.
+    leader: Option<String>,
     /// The addresses of the servers with a replica, from the latest probe.
     replicas: Vec<String>,
     errors: LastErrors,
@@ -305,16 +309,23 @@ impl Router {
         lost.iter().for_each(|lost| state.errors.record(&lost.address, lost.last_error().to_string()));
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
         // cannot reach.
-        if (follows && leads)
+        let names_new_leader =
+            state.leader.as_ref().zip(leader.as_ref()).is_some_and(|(old, new)| old != new);
+        let takes_commands =
+            follows && (leads || (names_new_leader && slow.iter().any(|slow| state.is_current(slow))));
+        if takes_commands
             || (has_replica && state.is_forwarded)
             || lost.iter().any(|lost| state.is_current(lost))
         {
             state.switch_to(Some(source));
         }
+        if state.is_current(source) && leader.is_some() {
+            state.leader.clone_from(&leader);
+        }
         let moved = state.take_in_flight(|request| {
             let is_on =
                 |list: &[Arc<Connection>]| list.iter().any(|other| Arc::ptr_eq(other, &request.connection));
-            is_on(&lost) || (follows && leads && request.is_command && is_on(&slow))
+            is_on(&lost) || (takes_commands && request.is_command && is_on(&slow))
         });
         let mut better = Vec::new();
         if state.is_current(source) {
