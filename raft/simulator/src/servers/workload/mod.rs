@@ -56,6 +56,8 @@ pub(super) fn adapt(plan: &mut Plan, named: usize) {
         (plan.learners, plan.spares) = (0, newcomers.count().min(4) as u64);
         plan.liveness_phase = plan.liveness_phase.max(Plan::SERVERS_LIVENESS_PHASE);
     }
+    // Servers depend on reads of their own. A plan for a slow network may have a read timeout that no read can meet.
+    plan.nodes.read_timeout_ticks = plan.nodes.read_timeout_ticks.max(2 * plan.nodes.election_ticks);
     plan.machines.durable = 0;
     plan.client_programs.clear();
     plan.actions.retain_mut(|planned| {
