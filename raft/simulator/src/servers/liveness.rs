@@ -84,7 +84,8 @@ impl ServerCluster {
             // A program that was starting the group during its removal has created it again, or it is from a backup.
             let ids: Vec<_> = self.statuses().filter_map(|status| Some(status.group(group)?.id)).collect();
             let is_back = {
-                let state = &self.context.lock().groups[group];
+                let state = &mut self.context.lock().groups[group];
+                state.id = ids.iter().max().copied();
                 !state.is_wanted && ids.iter().any(|id| state.removed.last() < Some(id))
             };
             if is_back && !self.operators.is_removing_group(group) {

@@ -71,6 +71,8 @@ pub(super) struct GroupState {
     /// Increases when the group is created, when its removal begins, and when another cluster begins. The reply to a
     /// request is only compared with the history if this has not changed since its handle was made.
     pub(super) incarnation: u64,
+    /// The latest id under which a server knows it.
+    pub(super) id: Option<GroupId>,
     pub(super) history: History,
     /// The ids of earlier groups with this name, whose removal was reported as done.
     pub(super) removed: BTreeSet<GroupId>,

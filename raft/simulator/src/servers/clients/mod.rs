@@ -296,11 +296,15 @@ impl Client {
         if self.server.is_none() && !self.can_find_cluster() {
             self.connect(None);
         }
-        let (is_wanted, incarnation) = {
-            let state = &self.context.lock().groups[group];
-            (state.is_wanted, state.incarnation)
+        let (is_wanted, incarnation, restored_id) = {
+            let shared = self.context.lock();
+            let state = &shared.groups[group];
+            (state.is_wanted, state.incarnation, state.id.filter(|_| !shared.predecessors.is_empty()))
         };
-        if is_wanted && self.callers.get(&group).is_none_or(|caller| caller.incarnation != incarnation) {
+        // An old server may have shown the client a group that the restored cluster never had.
+        let is_lost = |caller: &Caller| caller.handle.id().is_some_and(|id| Some(id) < restored_id);
+        let is_outdated = |caller: &Caller| caller.incarnation != incarnation || is_lost(caller);
+        if is_wanted && self.callers.get(&group).is_none_or(is_outdated) {
             let client = self.connection.as_ref().map(|connection| connection.client.clone());
             let handle = match &self.server {
                 Some(server) => server.group(group).filter(|(started, _)| *started == incarnation)?.1,
