@@ -303,7 +303,7 @@ pub enum GroupError {
     },
     /// No leader has answered.
     #[error(
-        "cannot find out whether the group {0} exists: check that a majority of the servers is running, then try again"
+        "cannot find out whether the group {0} exists: check that this server and a majority of the servers are running, then try again"
     )]
     Undecided(String),
     /// The cluster has created four billion groups, and has no ids left.

@@ -85,7 +85,7 @@ impl Cluster {
             GroupReply::NoGroup => "the group was removed".to_owned(),
             GroupReply::NoServer(server) => {
                 format!(
-                    "{} is not a member of the cluster, or is being removed: choose another server",
+                    "{} is not a member of the cluster, or is still joining, or is being removed: choose another server",
                     name(server)
                 )
             }

@@ -29,6 +29,8 @@ pub(crate) struct Member {
     /// The random number that identifies its data directory.
     pub(crate) store: u64,
     pub(crate) state: MemberState,
+    /// The server that leaves when this one has joined.
+    replaces: Option<u64>,
 }
 
 /// The relation of a server to the cluster.
@@ -57,7 +59,7 @@ pub(crate) enum MemberChange {
     /// Adds a server with a new node id. If its store is already listed, updates its address, since the server may have
     /// moved.
     Register(NewMember),
-    /// Notes that this node has become a voter.
+    /// Notes that this node has become a voter, and begins to remove the one that it replaces.
     Admit(u64),
     /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be able to continue
     /// without the node, and another removal may have been committed since. Its replicas avoid the servers that are `down`.
@@ -66,6 +68,8 @@ pub(crate) enum MemberChange {
     Forget(u64),
     /// Begins to remove this node, unless it has become a voter meanwhile.
     CancelJoin(u64),
+    /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place when it has caught up.
+    Replace { old: u64, new: u64 },
 }
 
 /// The result of a [`MemberChange`].
@@ -87,14 +91,17 @@ pub(crate) enum MemberReply {
     VotersChanged,
 }
 
+impl Member {
+    const fn new(address: String, store: u64, state: MemberState) -> Self {
+        Self { address, store, state, replaces: None }
+    }
+}
+
 impl MemberTable {
     /// Returns the table with which a cluster begins.
     pub(crate) fn new(initial: &InitialMembers) -> Self {
         let voter = |(node, member): (NodeId, &InitialMember)| {
-            (
-                node.0,
-                Member { address: member.address.clone(), store: member.store, state: MemberState::Voter },
-            )
+            (node.0, Member::new(member.address.clone(), member.store, MemberState::Voter))
         };
         let members: BTreeMap<_, _> = initial.nodes().map(voter).collect();
         let next = members.keys().next_back().map_or(1, |last| last.saturating_add(1));
@@ -129,9 +136,10 @@ impl MemberTable {
 
     /// Returns the servers that can have replicas of named groups.
     pub(super) fn servers(&self) -> Servers {
+        let joining = self.members.iter().filter(|(_, member)| member.state == MemberState::Joining);
         Servers {
             voters: self.voters(),
-            joining: self.in_state(MemberState::Joining).map(|node| node.0).collect(),
+            joining: joining.map(|(node, member)| (*node, member.replaces)).collect(),
         }
     }
 
@@ -157,6 +165,9 @@ impl MemberTable {
             MemberChange::Admit(node) => match self.members.get_mut(&node) {
                 Some(member) if member.state == MemberState::Joining => {
                     member.state = MemberState::Voter;
+                    if let Some(old) = member.replaces.take() {
+                        self.dismiss(old);
+                    }
                     MemberReply::Done
                 }
                 Some(_) => MemberReply::Done,
@@ -167,6 +178,14 @@ impl MemberTable {
             MemberChange::Forget(node) => {
                 if let Some(member) = self.members.remove(&node) {
                     self.removed.insert(member.store, node);
+                }
+                MemberReply::Done
+            }
+            MemberChange::Replace { old, new } => {
+                if let Some(member) =
+                    self.members.get_mut(&new).filter(|member| member.state == MemberState::Joining)
+                {
+                    member.replaces = Some(old);
                 }
                 MemberReply::Done
             }
@@ -183,7 +202,7 @@ impl MemberTable {
         let gone = std::mem::take(&mut self.members);
         self.removed.extend(gone.into_iter().map(|(node, member)| (member.store, node)));
         // The server gets its address when it is started.
-        let member = Member { address: String::new(), store, state: MemberState::Voter };
+        let member = Member::new(String::new(), store, MemberState::Voter);
         self.members.insert(node, member);
         self.next = self.next.max(node.saturating_add(1));
     }
@@ -214,7 +233,7 @@ impl MemberTable {
         }
         let node = known.unwrap_or(self.next);
         self.next = self.next.max(node.saturating_add(1));
-        let new = Member { address: String::new(), store, state: MemberState::Joining };
+        let new = Member::new(String::new(), store, MemberState::Joining);
         self.members.entry(node).or_insert(new).address = address;
         MemberReply::Registered { node }
     }

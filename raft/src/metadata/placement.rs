@@ -91,7 +91,8 @@ pub(crate) enum GroupReply {
 pub(crate) struct Servers {
     /// The voters of the main group that are not being removed. Only these get voters of other groups.
     pub(crate) voters: BTreeSet<u64>,
-    pub(crate) joining: BTreeSet<u64>,
+    /// The servers that are joining, each with the one that it replaces.
+    pub(crate) joining: BTreeMap<u64, Option<u64>>,
 }
 
 /// Returns the default number of replicas of a group. More than five replicas only make a group slower, and an even
@@ -153,13 +154,8 @@ impl PlacementTable {
     /// there are none.
     pub(crate) fn why_needed(&self, server: NodeId) -> Option<String> {
         let count = self.loads.get(&server.0)?;
-        let mut names = self.groups().filter(|(_, placement)| placement.replica_on(server).is_some());
-        let name = names.next().map(|(_, placement)| &placement.name[..]).unwrap_or_default();
-        Some(format!(
-            "{count} groups still have replicas on {server}, among them {name}: check that their other replicas are \
-            running, and that the programs on the other servers start these groups. A group that has lost its \
-            replicas can only be removed"
-        ))
+        let (_, first) = self.groups().find(|(_, placement)| placement.replica_on(server).is_some())?;
+        Some(format!("{count} groups still have replicas on {server}. {}", first.describe_move()))
     }
 
     /// Applies a command. `servers` are the members of the cluster that are not being removed. Returns the reply, and
@@ -237,10 +233,14 @@ impl PlacementTable {
             placement.remove_voters(|server| !voters.contains(&server));
             self.fill(&mut placement, voters, down);
             let will_grow = placement.members.len() < placement.replica_count(voters.len() + joining.len());
+            let is_needed =
+                |old: Option<u64>| will_grow || old.is_some_and(|old| placement.has_voter_on(old));
+            let needed: Vec<_> =
+                joining.iter().filter(|(_, old)| is_needed(**old)).map(|(new, _)| *new).collect();
             placement.remove_learners(|server| {
-                !will_grow || !(voters.contains(&server) || joining.contains(&server))
+                !(needed.contains(&server) || will_grow && voters.contains(&server))
             });
-            joining.iter().filter(|_| will_grow).for_each(|server| placement.add_learner(*server));
+            needed.iter().for_each(|server| placement.add_learner(*server));
             changed.extend((placement.generation != generation).then_some(group));
             self.put(group, placement);
         }

@@ -239,6 +239,7 @@ fn system_commands() -> Vec<SystemCommand> {
         MemberChange::Dismiss { node: 2, voters: [1, 2, 3].into(), down: [3].into() },
         MemberChange::Forget(2),
         MemberChange::CancelJoin(4),
+        MemberChange::Replace { old: 2, new: 4 },
     ];
     let of_groups = [
         create("orders"),

@@ -195,8 +195,8 @@ impl<R: State> Server<R> {
     /// without this.
     ///
     /// The operation has finished when the server is a voter of the main group, and of every [group](Self::group) that gets
-    /// a replica there. So its program must start those groups. The new server gets no vote until it has caught up in all
-    /// of them, and nothing else waits for it meanwhile. You can cancel the join with [`remove`](Self::remove), and the cluster cancels it if the server
+    /// a replica there. So its program must start those groups. The new server gets no vote until it has caught up in
+    /// those that existed when it began to join, and nothing else waits for it meanwhile. You can cancel the join with [`remove`](Self::remove), and the cluster cancels it if the server
     /// [stops answering](ServerConfig::join_timeout).
     ///
     /// This and the operations below work on any server of the cluster.
@@ -216,6 +216,9 @@ impl<R: State> Server<R> {
     /// Adds the server at the address `new`, which must be [waiting to be added](ServerBuilder::wait_to_be_added), and
     /// then removes the server `old`, which is given by its address or its id (`n3`). Both may have the same address, if
     /// the directory of the old one was emptied.
+    ///
+    /// The old server stays until the new one has received all its replicas. If the join is cancelled before that, the
+    /// operation fails, and the old server remains a member.
     pub fn replace(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
         self.operations().replace(old.into(), new.into())
     }

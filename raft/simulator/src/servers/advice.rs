@@ -21,7 +21,7 @@ const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
 
 impl ServerCluster {
     /// Removes each group that was created on one or two servers, of which one had lost its data. Such a group never has a
-    /// leader, and the messages say that it can only be removed.
+    /// leader, and the messages say that it must be removed.
     pub(super) fn remove_lost_groups(&mut self) {
         if self.lost_data_at.is_none_or(|at| self.now() < at + LOST_GROUP_WAIT) {
             return;

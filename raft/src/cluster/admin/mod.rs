@@ -14,8 +14,7 @@ use super::Cluster;
 use crate::{
     client::{AdminBackend, Obstacle, OperationError, refused},
     consensus::NodeId,
-    error::list,
-    group::{GroupId, server_of},
+    group::GroupId,
     metadata::{Placement, SystemCommand, SystemReply},
     protocol::AdminRequest,
 };
@@ -97,11 +96,6 @@ impl Cluster {
 
 /// Describes what a group waits for, unless it has its desired members.
 fn why_unsettled(placement: &Placement) -> Option<String> {
-    (!placement.is_settled).then(|| {
-        let servers = list(&placement.members.iter().map(|node| server_of(*node).to_string()).collect());
-        format!(
-            "the group {} is moving to {servers}: check that these servers are running, and that their programs start the group",
-            placement.name
-        )
-    })
+    (!placement.is_settled)
+        .then(|| format!("a group does not have its replicas yet. {}", placement.describe_move()))
 }

@@ -22,7 +22,7 @@ use crate::{
 
 impl Cluster {
     /// Adds the server at `address`, which must be waiting to be added, and returns its id when it is a voter of the main
-    /// group. If it `replaces` the server that is listed at the same address, that one is removed.
+    /// group. If it `replaces` a server, it first receives the replicas of that one.
     pub(super) fn add_server(
         &self,
         address: &str,
@@ -30,9 +30,13 @@ impl Cluster {
         obstacle: &Obstacle,
     ) -> Result<NodeId, OperationError> {
         let mut node = match self.member_at(address) {
-            None => self.invite(address, false)?,
-            Some(listed) if Some(listed) == replaces => self.invite(address, true)?,
-            Some(listed) => self.check_listed(listed, address)?,
+            None => self.invite(address, false, replaces)?,
+            Some(listed) if Some(listed) == replaces => self.invite(address, true, None)?,
+            Some(listed) => {
+                self.check_listed(listed, address)?;
+                self.announce_replacement(replaces, listed)?;
+                listed
+            }
         };
         self.wait_for(obstacle, || {
             let state = self.context.metadata.read().members.get(node).map(|member| member.state);
@@ -41,7 +45,7 @@ impl Cluster {
                 Some(MemberState::Joining) => {
                     // The server may not have received the invitation. Or its directory was emptied after that, and it must
                     // be listed again with a new id.
-                    node = self.invite(address, true).unwrap_or(node);
+                    node = self.invite(address, true, replaces).unwrap_or(node);
                     let of_joiner = block_on(self.join_obstacle_of(node));
                     Ok(of_joiner.or_else(|| Some(format!("{node} has caught up, and needs a majority to become a voter"))))
                 }
@@ -54,12 +58,17 @@ impl Cluster {
         Ok(node)
     }
 
+    fn announce_replacement(&self, old: Option<NodeId>, new: NodeId) -> Result<(), OperationError> {
+        let Some(old) = old else { return Ok(()) };
+        self.commit_one(SystemCommand::Members(MemberChange::Replace { old: old.0, new: new.0 })).map(drop)
+    }
+
     fn member_at(&self, address: &str) -> Option<NodeId> {
         self.context.metadata.read().members.node_at(address)
     }
 
     /// Checks that adding a server that is listed already is only a repetition.
-    fn check_listed(&self, node: NodeId, address: &str) -> Result<NodeId, OperationError> {
+    fn check_listed(&self, node: NodeId, address: &str) -> Result<(), OperationError> {
         let member = self.context.metadata.read().members.get(node).cloned();
         match member.map(|member| (member.state, member.store)) {
             Some((MemberState::Leaving, _)) => refused(format!("the server at {address} is being removed")),
@@ -70,7 +79,7 @@ impl Cluster {
                     "{node} is listed at {address}, but the server there has an empty directory: replace {node} by it"
                 ))
             }
-            _ => Ok(node),
+            _ => Ok(()),
         }
     }
 
@@ -107,7 +116,12 @@ impl Cluster {
 
     /// Registers the server at `address`, and tells it its node id. If it `takes_over`, the server that was listed at this
     /// address is removed.
-    fn invite(&self, address: &str, takes_over: bool) -> Result<NodeId, OperationError> {
+    fn invite(
+        &self,
+        address: &str,
+        takes_over: bool,
+        replaces: Option<NodeId>,
+    ) -> Result<NodeId, OperationError> {
         let store = self.waiting_store(address)?;
         let known = match self.call_address(address, &Request::Versions(vec![GroupId::MAIN])) {
             Ok(Response::Versions(versions)) => versions.first().map_or(1, |version| version.known),
@@ -131,6 +145,7 @@ impl Cluster {
                 ));
             }
         };
+        self.announce_replacement(replaces, NodeId(node))?;
         // If the invitation is lost, the caller repeats it while the server is joining.
         let _response = self.call_address(address, &Request::Invite(self.admission(node)));
         Ok(NodeId(node))
@@ -153,7 +168,12 @@ impl Cluster {
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
         self.wait_for(obstacle, || {
-            let groups = &self.context.metadata.read().groups;
+            let ClusterMetadata { members, groups, .. } = &*self.context.metadata.read();
+            if members.get(server).is_none_or(|member| member.state != MemberState::Voter) {
+                return refused(format!(
+                    "{server} had joined, but another operation has removed it meanwhile"
+                ));
+            }
             let unsettled = groups.unsettled().find(|(_, placement)| placement.has_voter_on(server.0));
             Ok(unsettled.and_then(|(_, placement)| why_unsettled(placement)))
         })
@@ -167,7 +187,8 @@ impl Cluster {
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
         let new = self.add_server(new, Some(old), obstacle)?;
-        // Do not wait for the groups yet. They may need a replica on `old` until it is removed, and it may be down.
+        // The removal has begun already, unless the new server was a voter before. Do not wait for the groups yet. They may
+        // need a replica on `old` until it is removed, and it may be down.
         self.remove_server(old, obstacle)?;
         if self.context.server == old {
             // This server learns nothing more. The groups that it has left have settled.
@@ -207,6 +228,10 @@ impl Cluster {
     fn dismiss(&self, node: NodeId) -> Result<SystemReply, OperationError> {
         let attempt = || {
             let metadata = self.context.metadata.read().clone();
+            let state = metadata.members.get(node).map(|member| member.state);
+            if state == Some(MemberState::Leaving) || metadata.members.was_removed(node) {
+                return Ok(SystemReply::Members(MemberReply::Done));
+            }
             let voters = metadata.members.voters();
             let running = block_on(self.running_servers(metadata.members.in_state(MemberState::Voter)));
             let down: BTreeSet<_> =

@@ -39,9 +39,13 @@ fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<Desired
         return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
     let in_state = |state| metadata.members.in_state(state);
-    // A server stops when it learns that it was removed, so the replicas of named groups must leave it first.
-    let kept =
-        in_state(MemberState::Leaving).filter(|server| metadata.groups.has_replicas_on(*server)).collect();
+    // A server stops when it learns that it was removed, so the replicas of named groups must leave it first. One whose
+    // address was taken over is gone anyway.
+    let is_needed = |server: &NodeId| {
+        metadata.groups.has_replicas_on(*server)
+            && metadata.members.get(*server).is_some_and(|member| !member.address.is_empty())
+    };
+    let kept = in_state(MemberState::Leaving).filter(is_needed).collect();
     let (voters, joining) =
         (in_state(MemberState::Voter).collect(), in_state(MemberState::Joining).collect());
     Some(DesiredMembers { voters, joining, learners: Vec::new(), kept })

@@ -90,6 +90,21 @@ impl Placement {
         Membership { learners: self.learners.clone(), ..Membership::of_voters(self.members.clone()) }
     }
 
+    /// Tells an operator what the group needs to get its desired members.
+    pub(crate) fn describe_move(&self) -> String {
+        let names = |nodes: &[NodeId]| {
+            nodes.iter().map(|node| server_of(*node).to_string()).collect::<Vec<_>>().join(", ")
+        };
+        let from =
+            if self.leaving.is_empty() { String::new() } else { format!(" from {}", names(&self.leaving)) };
+        format!(
+            "The group {} is moving{from} to {}. Check that these servers are running, and that their programs start the \
+            group. Only if a majority of its replicas is lost for good, remove the group",
+            self.name,
+            names(&self.members)
+        )
+    }
+
     /// Returns all replicas that the group may have, including those that are being removed.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = NodeId> {
         self.members.iter().chain(&self.learners).chain(&self.leaving).copied()

@@ -25,7 +25,8 @@ fn adapt(
     voters: impl IntoIterator<Item = u64>,
     joining: impl IntoIterator<Item = u64>,
 ) -> Vec<GroupId> {
-    table.adapt(&Servers { voters: servers(voters), joining: servers(joining) }, &BTreeSet::new())
+    let joining = joining.into_iter().map(|server| (server, None)).collect();
+    table.adapt(&Servers { voters: servers(voters), joining }, &BTreeSet::new())
 }
 
 /// Reports that the group has its desired members.

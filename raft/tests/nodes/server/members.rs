@@ -203,3 +203,39 @@ fn a_repeated_replacement_at_the_same_address_does_not_advise_to_empty_the_new_s
     let refusal = servers[0].replace(&addresses[1], &addresses[1]).wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("belongs to this cluster already"), "{refusal}");
 }
+
+#[test]
+fn a_replacement_that_is_cancelled_leaves_the_old_server_in_the_cluster() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
+    let servers = cluster(data.path(), addresses.first_chunk::<3>().unwrap());
+    let _groups = servers.each_ref().map(|server| start_on(server, "orders"));
+    let new = server(data.path(), &addresses[3]).wait_to_be_added();
+    let starting = thread::spawn(move || new.start(Words::default()).unwrap());
+    let mut replace = servers[0].replace(&addresses[2], &addresses[3]);
+    wait_until("the new server lacks the group", || match replace.wait(Duration::ZERO) {
+        Err(OperationError::InProgress(text)) => text.contains("n4 does not run the group orders"),
+        _ => {
+            // The new server was not listening yet.
+            replace = servers[0].replace(&addresses[2], &addresses[3]);
+            false
+        }
+    });
+    let _new = starting.join().unwrap();
+    servers[0].remove(&addresses[3]).wait(PATIENCE).unwrap();
+    assert!(matches!(replace.wait(PATIENCE), Err(OperationError::Refused(_))));
+    assert_eq!((servers[0].addresses().len(), voters(&servers[0])), (3, 3));
+}
+
+#[test]
+fn a_group_that_was_lost_with_a_disk_does_not_keep_that_server_among_the_voters() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let [first, second, lost] = cluster(data.path(), &addresses);
+    lost.group("orders").on(&addresses[2..]).timeout(PATIENCE).start(()).unwrap();
+    drop(lost);
+    std::fs::remove_dir_all(directory(data.path(), &addresses[2])).unwrap();
+    let _new =
+        server(data.path(), &addresses[2]).join(&addresses[0]).take_over().start(Words::default()).unwrap();
+    first.add(&addresses[2]).wait(PATIENCE).unwrap();
+    second.stop().unwrap();
+    assert_eq!(first.call(add("a")).unwrap(), 1);
+}
