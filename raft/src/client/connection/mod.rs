@@ -6,6 +6,7 @@ mod forwarder;
 mod last_errors;
 mod pool;
 mod router;
+mod router_state;
 mod stream;
 
 pub(crate) use self::{

@@ -11,12 +11,12 @@
 //!
 //! - If another server says that it leads, new requests go there. Unanswered commands are sent there too, which is
 //!   safe, because they take effect only once. Unanswered reads stay where they are, because they may only be slow.
-//! - The same happens if another server names a new leader. It forwards the commands, so the client need not be able to
-//!   reach that leader.
+//! - The client may be unable to reach the leader, or to recognize it behind a proxy. So after a longer time, any other server
+//!   that knows a leader takes the commands, and forwards them.
 //! - If the old server has also stopped sending pongs, and is not the leader any more, the reads leave it too.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     mem,
     sync::{Arc, OnceLock, Weak},
     task::{Wake, Waker},
@@ -24,23 +24,20 @@ use std::{
 };
 
 use super::{
-    last_errors::LastErrors,
     pool::{Connection, ConnectionPool},
+    router_state::{InFlight, NO_GROUP, RouterState, reason_to_skip},
     stream::{CHECK_INTERVAL, OnResponse},
 };
 use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
-    protocol::{GroupRequest, Read, Reason, Request, Response, Routing},
+    protocol::{GroupRequest, Request, Response, Routing},
     runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason},
     task::wake_after,
 };
 
 /// The interval at which a router that is in use asks for the leader and the members of the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The error of a server that cannot look up the group.
-const NO_GROUP: &str = "it knows no group with this name";
 
 /// The group to which requests go.
 pub(crate) struct Target {
@@ -66,39 +63,6 @@ pub(in crate::client) struct Router {
     target: Arc<Target>,
     preference: Preference,
     state: Mutex<RouterState>,
-}
-
-#[derive(Default)]
-struct RouterState {
-    /// The connection to the server that is currently used.
-    current: Option<Arc<Connection>>,
-    /// When that server last responded to a request.
-    responded_at: Option<Instant>,
-    /// Whether that server has said that it has no replica.
-    is_forwarded: bool,
-    /// The leader that this server has named last.
-    leader: Option<String>,
-    /// The addresses of the servers with a replica, from the latest probe.
-    replicas: Vec<String>,
-    errors: LastErrors,
-    /// When the current server was last probed.
-    probed_at: Option<Instant>,
-    /// The servers that have not responded to a probe yet.
-    probing: BTreeSet<String>,
-    /// The requests that are in flight, by their numbers.
-    in_flight: BTreeMap<u64, InFlight>,
-    next_number: u64,
-    /// Whether a [`StallTimer`] is running.
-    has_timer: bool,
-}
-
-/// A request to which a server has not responded yet.
-struct InFlight {
-    connection: Arc<Connection>,
-    is_command: bool,
-    /// When the response could have arrived, if the server were fast.
-    expected_at: Instant,
-    on_response: OnResponse,
 }
 
 /// The servers that have certainly not executed a request, each with the reason.
@@ -309,18 +273,15 @@ impl Router {
         lost.iter().for_each(|lost| state.errors.record(&lost.address, lost.last_error().to_string()));
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
         // cannot reach.
-        let names_new_leader =
-            state.leader.as_ref().zip(leader.as_ref()).is_some_and(|(old, new)| old != new);
-        let takes_commands =
-            follows && (leads || (names_new_leader && slow.iter().any(|slow| state.is_current(slow))));
+        let is_rerouted =
+            follows && !leads && leader.as_ref().is_some_and(|leader| state.should_reroute(source, leader));
+        state.reroutes += u32::from(is_rerouted);
+        let takes_commands = (follows && leads) || is_rerouted;
         if takes_commands
             || (has_replica && state.is_forwarded)
             || lost.iter().any(|lost| state.is_current(lost))
         {
             state.switch_to(Some(source));
-        }
-        if state.is_current(source) && leader.is_some() {
-            state.leader.clone_from(&leader);
         }
         let moved = state.take_in_flight(|request| {
             let is_on =
@@ -341,107 +302,6 @@ impl Router {
             (request.on_response)(Outcome::Unknown(UnknownReason::Undecided));
         }
         better.iter().filter(|address| **address != source.address).for_each(|address| self.probe(address));
-    }
-}
-
-impl RouterState {
-    fn is_current(&self, connection: &Arc<Connection>) -> bool {
-        self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
-    }
-
-    fn switch_to(&mut self, connection: Option<&Arc<Connection>>) {
-        if connection.is_none_or(|connection| !self.is_current(connection)) {
-            (self.current, self.responded_at, self.is_forwarded) = (connection.cloned(), None, false);
-        }
-    }
-
-    /// Records whether and how a server has responded. Leaves it if another one may do better.
-    fn record(&mut self, source: &Arc<Connection>, outcome: &Outcome<Response>) {
-        let error = match outcome {
-            Outcome::Applied(response) => error_in(response).map(str::to_owned),
-            // The request was too large, or there were too many requests.
-            Outcome::NotAccepted(_) if reason_to_skip(outcome).is_none() => return,
-            Outcome::NotAccepted(_) | Outcome::Unknown(_) => Some(source.last_error().to_string()),
-        };
-        let is_current = self.is_current(source);
-        match error {
-            Some(error) => {
-                self.errors.record(&source.address, error);
-                if is_current {
-                    self.switch_to(None);
-                    self.probed_at = None;
-                }
-            }
-            None => {
-                self.errors.clear(&source.address);
-                if is_current {
-                    self.responded_at = Some(Instant::now());
-                }
-            }
-        }
-    }
-
-    /// Returns the connections on which responses are overdue.
-    fn stalled(&self) -> Vec<Arc<Connection>> {
-        let (now, mut stalled) = (Instant::now(), Vec::new());
-        let is_busy = self.responded_at.is_some_and(|responded_at| now < responded_at + CHECK_INTERVAL);
-        for InFlight { connection, expected_at, .. } in self.in_flight.values() {
-            let is_overdue =
-                now >= *expected_at + CHECK_INTERVAL && !(is_busy && self.is_current(connection));
-            if is_overdue && stalled.iter().all(|other| !Arc::ptr_eq(other, connection)) {
-                stalled.push(Arc::clone(connection));
-            }
-        }
-        stalled
-    }
-
-    fn take_in_flight(&mut self, is_taken: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
-        let taken = self.in_flight.iter().filter(|(_, request)| is_taken(request));
-        let numbers: Vec<_> = taken.map(|(number, _)| *number).collect();
-        numbers.iter().filter_map(|number| self.in_flight.remove(number)).collect()
-    }
-}
-
-impl InFlight {
-    fn new(connection: &Arc<Connection>, request: &Request, now: Instant, on_response: OnResponse) -> Self {
-        let (is_command, expected_at) = match request.for_group() {
-            Some(GroupRequest::Propose(_)) => (true, now),
-            Some(GroupRequest::Read { read: Read::Watch { .. }, .. }) => (false, now + Read::WATCH_TIMEOUT),
-            _ => (false, now),
-        };
-        Self { connection: Arc::clone(connection), is_command, expected_at, on_response }
-    }
-}
-
-/// Returns what is wrong with a server that gives this response.
-fn error_in(response: &Response) -> Option<&'static str> {
-    Some(match response {
-        Response::Refused { reason: Reason::NoLeader, .. } => "it knows no leader",
-        Response::Refused { reason: Reason::NotLeader, .. } => "it is not the leader",
-        Response::Refused { reason: Reason::NoReplica, .. } => "it runs no replica of the group",
-        Response::Refused { reason: Reason::ReadTimeout, .. } => {
-            "it knows no leader, or its state machine is busy"
-        }
-        Response::Refused { reason: Reason::Stopped, .. } => "it has stopped",
-        Response::Unknown => "it could not reach a majority of the servers",
-        Response::NoMember => "it does not belong to a cluster yet",
-        Response::NoGroup => NO_GROUP,
-        _ => return None,
-    })
-}
-
-/// Returns a reason if the server has certainly not executed the request, and another one can be tried at once.
-fn reason_to_skip(outcome: &Outcome<Response>) -> Option<RefusalReason> {
-    match outcome {
-        Outcome::NotAccepted(refusal) => Some(refusal.reason).filter(|reason| {
-            matches!(reason, RefusalReason::Unreachable | RefusalReason::OtherCluster { .. })
-        }),
-        Outcome::Applied(
-            Response::Refused { reason: Reason::NoReplica | Reason::Stopped, .. }
-            | Response::NoMember
-            | Response::NoGroup,
-        ) => Some(RefusalReason::Unreachable),
-        Outcome::Applied(_) | Outcome::Unknown(_) => None,
     }
 }
 

@@ -1,0 +1,177 @@
+//! What a [router](super::router) knows about the servers, and the requests to which they have not responded yet.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{
+    last_errors::LastErrors,
+    pool::Connection,
+    stream::{CHECK_INTERVAL, OnResponse},
+};
+use crate::{
+    env::Instant,
+    protocol::{GroupRequest, Read, Reason, Request, Response},
+    runtime::{Outcome, RefusalReason},
+};
+
+/// If a client cannot reach the leader, it sends commands to another follower after this time without a response.
+const REROUTE_AFTER: Duration = Duration::from_secs(1);
+
+/// The error of a server that cannot look up the group.
+pub(super) const NO_GROUP: &str = "it knows no group with this name";
+
+#[derive(Default)]
+pub(super) struct RouterState {
+    /// The connection to the server that is currently used.
+    pub(super) current: Option<Arc<Connection>>,
+    /// When that server last responded to a request.
+    responded_at: Option<Instant>,
+    /// Whether that server has said that it has no replica.
+    pub(super) is_forwarded: bool,
+    /// How often commands were moved to a server that does not lead, since the last response.
+    pub(super) reroutes: u32,
+    /// The addresses of the servers with a replica, from the latest probe.
+    pub(super) replicas: Vec<String>,
+    pub(super) errors: LastErrors,
+    /// When the current server was last probed.
+    pub(super) probed_at: Option<Instant>,
+    /// The servers that have not responded to a probe yet.
+    pub(super) probing: BTreeSet<String>,
+    /// The requests that are in flight, by their numbers.
+    pub(super) in_flight: BTreeMap<u64, InFlight>,
+    pub(super) next_number: u64,
+    /// Whether a [`StallTimer`] is running.
+    pub(super) has_timer: bool,
+}
+
+/// A request to which a server has not responded yet.
+pub(super) struct InFlight {
+    pub(super) connection: Arc<Connection>,
+    pub(super) is_command: bool,
+    /// When the response could have arrived, if the server were fast.
+    expected_at: Instant,
+    pub(super) on_response: OnResponse,
+}
+
+impl RouterState {
+    pub(super) fn is_current(&self, connection: &Arc<Connection>) -> bool {
+        self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
+    }
+
+    /// Returns whether commands have waited so long on a server that may not be the `leader` that `other` should forward them.
+    /// The time doubles with each attempt, because the commands themselves may be slow.
+    pub(super) fn should_reroute(&self, other: &Arc<Connection>, leader: &str) -> bool {
+        let limit = REROUTE_AFTER * (1 << self.reroutes.min(6));
+        let is_stuck = |request: &InFlight| {
+            request.is_command
+                && self.is_current(&request.connection)
+                && request.expected_at.elapsed() >= limit
+        };
+        self.current.as_ref().is_some_and(|current| !Arc::ptr_eq(current, other) && current.address != leader)
+            && self.responded_at.is_none_or(|responded_at| responded_at.elapsed() >= limit)
+            && self.in_flight.values().any(is_stuck)
+    }
+
+    pub(super) fn switch_to(&mut self, connection: Option<&Arc<Connection>>) {
+        if connection.is_none_or(|connection| !self.is_current(connection)) {
+            (self.current, self.responded_at, self.is_forwarded) = (connection.cloned(), None, false);
+        }
+    }
+
+    /// Records whether and how a server has responded. Leaves it if another one may do better.
+    pub(super) fn record(&mut self, source: &Arc<Connection>, outcome: &Outcome<Response>) {
+        let error = match outcome {
+            Outcome::Applied(response) => error_in(response).map(str::to_owned),
+            // The request was too large, or there were too many requests.
+            Outcome::NotAccepted(_) if reason_to_skip(outcome).is_none() => return,
+            Outcome::NotAccepted(_) | Outcome::Unknown(_) => Some(source.last_error().to_string()),
+        };
+        let is_current = self.is_current(source);
+        match error {
+            Some(error) => {
+                self.errors.record(&source.address, error);
+                if is_current {
+                    self.switch_to(None);
+                    self.probed_at = None;
+                }
+            }
+            None => {
+                self.errors.clear(&source.address);
+                if is_current {
+                    (self.responded_at, self.reroutes) = (Some(Instant::now()), 0);
+                }
+            }
+        }
+    }
+
+    /// Returns the connections on which responses are overdue.
+    pub(super) fn stalled(&self) -> Vec<Arc<Connection>> {
+        let (now, mut stalled) = (Instant::now(), Vec::new());
+        let is_busy = self.responded_at.is_some_and(|responded_at| now < responded_at + CHECK_INTERVAL);
+        for InFlight { connection, expected_at, .. } in self.in_flight.values() {
+            let is_overdue =
+                now >= *expected_at + CHECK_INTERVAL && !(is_busy && self.is_current(connection));
+            if is_overdue && stalled.iter().all(|other| !Arc::ptr_eq(other, connection)) {
+                stalled.push(Arc::clone(connection));
+            }
+        }
+        stalled
+    }
+
+    pub(super) fn take_in_flight(&mut self, is_taken: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
+        let taken = self.in_flight.iter().filter(|(_, request)| is_taken(request));
+        let numbers: Vec<_> = taken.map(|(number, _)| *number).collect();
+        numbers.iter().filter_map(|number| self.in_flight.remove(number)).collect()
+    }
+}
+
+impl InFlight {
+    pub(super) fn new(
+        connection: &Arc<Connection>,
+        request: &Request,
+        now: Instant,
+        on_response: OnResponse,
+    ) -> Self {
+        let (is_command, expected_at) = match request.for_group() {
+            Some(GroupRequest::Propose(_)) => (true, now),
+            Some(GroupRequest::Read { read: Read::Watch { .. }, .. }) => (false, now + Read::WATCH_TIMEOUT),
+            _ => (false, now),
+        };
+        Self { connection: Arc::clone(connection), is_command, expected_at, on_response }
+    }
+}
+
+/// Returns what is wrong with a server that gives this response.
+fn error_in(response: &Response) -> Option<&'static str> {
+    Some(match response {
+        Response::Refused { reason: Reason::NoLeader, .. } => "it knows no leader",
+        Response::Refused { reason: Reason::NotLeader, .. } => "it is not the leader",
+        Response::Refused { reason: Reason::NoReplica, .. } => "it runs no replica of the group",
+        Response::Refused { reason: Reason::ReadTimeout, .. } => {
+            "it knows no leader, or its state machine is busy"
+        }
+        Response::Refused { reason: Reason::Stopped, .. } => "it has stopped",
+        Response::Unknown => "it could not reach a majority of the servers",
+        Response::NoMember => "it does not belong to a cluster yet",
+        Response::NoGroup => NO_GROUP,
+        _ => return None,
+    })
+}
+
+/// Returns a reason if the server has certainly not executed the request, and another one can be tried at once.
+pub(super) fn reason_to_skip(outcome: &Outcome<Response>) -> Option<RefusalReason> {
+    match outcome {
+        Outcome::NotAccepted(refusal) => Some(refusal.reason).filter(|reason| {
+            matches!(reason, RefusalReason::Unreachable | RefusalReason::OtherCluster { .. })
+        }),
+        Outcome::Applied(
+            Response::Refused { reason: Reason::NoReplica | Reason::Stopped, .. }
+            | Response::NoMember
+            | Response::NoGroup,
+        ) => Some(RefusalReason::Unreachable),
+        Outcome::Applied(_) | Outcome::Unknown(_) => None,
+    }
+}
