@@ -1,6 +1,10 @@
 //! Operations on groups: transfers their leadership, moves their replicas, and removes them.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
     OPERATION_TIMEOUT,
@@ -22,6 +26,9 @@ use crate::{
 
 /// A transfer of leadership fails if its target has not been running for this time. It may have been starting.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the balancing of leaders waits for groups that have none.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 impl Cluster {
     /// Removes a group and its state.
@@ -119,7 +126,19 @@ impl Cluster {
 
     /// Transfers leadership until all servers that respond lead about the same number of named groups.
     pub(super) fn balance_leaders(&self) -> Result<(), OperationError> {
-        let leaders = block_on(self.ask_who_leads());
+        let mut leaders = BTreeMap::new();
+        // A group that is electing its leader at this moment must not be left out.
+        let _all_have_leaders = self.retry(ELECTION_WAIT, |_| {
+            leaders = block_on(self.ask_who_leads());
+            let led: BTreeSet<_> = leaders.values().flatten().flatten().map(|(group, _)| *group).collect();
+            self.context
+                .metadata
+                .read()
+                .groups
+                .groups()
+                .all(|(group, _)| led.contains(&group))
+                .then_some(Ok(()))
+        });
         let is_up = |server: &NodeId| leaders.get(server).is_some_and(Option::is_some);
         let groups: Vec<_> = {
             let groups = &self.context.metadata.read().groups;
