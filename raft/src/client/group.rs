@@ -355,7 +355,7 @@ impl<S: State> Group<S> {
     /// `None` until the first request of a [`Client`](super::Client) has looked it up.
     #[must_use]
     pub fn id(&self) -> Option<GroupId> {
-        self.route.target.id.get().copied()
+        self.route.target.id()
     }
 
     /// Returns the latest status of the replica in this process: see [`NodeStatus`]. `None` if there is no replica here.
@@ -392,7 +392,7 @@ impl<S> Clone for Group<S> {
 
 impl<S> fmt::Debug for Group<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Target { name, id } = &*self.route.target;
-        f.debug_struct("Group").field("id", &id.get()).field("name", name).finish_non_exhaustive()
+        let target = &self.route.target;
+        f.debug_struct("Group").field("id", &target.id()).field("name", &target.name).finish_non_exhaustive()
     }
 }

@@ -89,8 +89,8 @@ impl<S: State> Client<S> {
 
     /// Returns a handle to the [group](crate::Server::group) with this name.
     ///
-    /// The handle looks up the group at its first request. If the group is removed after that, all further requests fail,
-    /// even if a new group is created with the same name.
+    /// The handle looks up the group at its first request. If the group has served a request and is removed after that, all
+    /// further requests fail, even if a new group is created with the same name.
     #[must_use]
     pub fn group<T: State>(&self, name: impl Into<String>) -> Group<T> {
         self.main.sibling(name.into())

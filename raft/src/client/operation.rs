@@ -123,11 +123,12 @@ impl Operations {
 }
 
 fn resolve(group: &Target, backend: &dyn AdminBackend) -> Result<GroupId, OperationError> {
-    if let Some(id) = group.id.get() {
-        return Ok(*id);
+    if let Some(id) = group.id() {
+        return Ok(id);
     }
     let id = backend.find_group(&group.name)?;
-    Ok(*group.id.get_or_init(|| id))
+    group.suggest(id);
+    Ok(id)
 }
 
 /// Runs an operation on its own thread.

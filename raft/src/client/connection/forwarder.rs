@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     pool::ConnectionPool,
-    router::{Preference, Router, Target},
+    router::{Preference, Router},
+    target::Target,
 };
 use crate::{
     env::sync::Mutex,

@@ -8,12 +8,13 @@ mod pool;
 mod router;
 mod router_state;
 mod stream;
+mod target;
 
 pub(crate) use self::{
     cluster_pin::ClusterPin,
     forwarder::Forwarder,
     pool::{ConnectionPool, RpcError},
-    router::Target,
+    target::Target,
 };
 pub(super) use self::{
     pool::Connection,

@@ -18,7 +18,7 @@
 use std::{
     collections::BTreeSet,
     mem,
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, Weak},
     task::{Wake, Waker},
     time::Duration,
 };
@@ -27,6 +27,7 @@ use super::{
     pool::{Connection, ConnectionPool},
     router_state::{InFlight, NO_GROUP, RouterState, reason_to_skip},
     stream::{CHECK_INTERVAL, OnResponse},
+    target::{Lookup, Target},
 };
 use crate::{
     env::{Instant, sync::Mutex},
@@ -38,16 +39,6 @@ use crate::{
 
 /// The interval at which a router that is in use asks for the leader and the members of the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The group to which requests go.
-pub(crate) struct Target {
-    /// Empty for the main group.
-    pub(in crate::client) name: String,
-    /// The first request looks up the id, which is used from then on. If the group is removed and another one is created
-    /// with the same name, requests must not go to the new one, because that does not know their sessions. A restored
-    /// cluster keeps the ids of its groups, and never uses those of lost groups again.
-    pub(in crate::client) id: OnceLock<GroupId>,
-}
 
 /// Which of the servers that can serve a group a router prefers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,16 +58,6 @@ pub(in crate::client) struct Router {
 
 /// The servers that have certainly not executed a request, each with the reason.
 type Skipped = Vec<(String, RefusalReason)>;
-
-impl Target {
-    pub(crate) fn new(name: impl Into<String>, id: Option<GroupId>) -> Arc<Self> {
-        Arc::new(Self { name: name.into(), id: id.map_or_else(OnceLock::new, OnceLock::from) })
-    }
-
-    pub(crate) fn main() -> Arc<Self> {
-        Self::new("", Some(GroupId::MAIN))
-    }
-}
 
 impl Router {
     pub(in crate::client) fn new(
@@ -102,13 +83,19 @@ impl Router {
 
     /// Sends a request to the group, after looking up its id if necessary. Does not wait.
     pub(in crate::client) fn send_to_group(self: &Arc<Self>, request: GroupRequest, on_response: OnResponse) {
-        if let Some(group) = self.target.id.get() {
-            return self.attempt(&request.to(*group), on_response, Vec::new());
+        match self.target.lookup() {
+            Lookup::Final(group) => return self.attempt(&request.to(group), on_response, Vec::new()),
+            Lookup::Provisional(group) => {
+                let target = Arc::clone(&self.target);
+                let on_response = move |outcome| on_response(target.check(group, outcome));
+                return self.attempt(&request.to(group), Box::new(on_response), Vec::new());
+            }
+            Lookup::Unknown => {}
         }
         let router = Arc::clone(self);
         let on_found = move |outcome| match outcome {
             Outcome::Applied(Response::Group(group)) => {
-                router.target.id.get_or_init(|| group);
+                router.target.suggest(group);
                 router.state.lock().probed_at = None;
                 router.send_to_group(request, on_response);
             }
@@ -122,7 +109,7 @@ impl Router {
 
     /// Returns whether servers have responded, and none of them knows the group.
     pub(in crate::client) fn is_group_unknown(&self) -> bool {
-        self.target.id.get().is_none() && self.state.lock().errors.contains(NO_GROUP)
+        self.target.id().is_none() && self.state.lock().errors.contains(NO_GROUP)
     }
 
     /// Describes why the servers do not respond, as far as this is known.
@@ -231,14 +218,14 @@ impl Router {
             return;
         }
         let (router, connection) = (Arc::clone(self), self.pool.to(address));
-        let (source, group) = (Arc::clone(&connection), self.target.id.get().copied());
+        let (source, group) = (Arc::clone(&connection), self.target.id());
         let on_outcome = move |outcome| {
             let mut state = router.state.lock();
             state.probing.remove(&source.address);
             match outcome {
                 Outcome::Applied(Response::Routing(routing)) => {
                     drop(state);
-                    router.on_routing(&source, routing, group == router.target.id.get().copied());
+                    router.on_routing(&source, routing, group == router.target.id());
                 }
                 Outcome::Applied(_) => {}
                 Outcome::NotAccepted(_) | Outcome::Unknown(_) => {

@@ -1,0 +1,107 @@
+//! The group to which the requests of a handle go.
+//!
+//! The first request looks up the id of the group by its name. If the group is removed and another one is created with the
+//! same name, requests must not go to the new one, because that does not know their sessions. But a server that is cut off
+//! may name a group that was removed long ago. So the id is final only when the group has served a request.
+//!
+//! A restored cluster keeps the ids of its groups, and never uses those of lost groups again.
+
+use std::sync::Arc;
+
+use crate::{
+    env::sync::Mutex,
+    group::GroupId,
+    protocol::{Reason, Response},
+    runtime::{Outcome, RefusalReason, UnknownReason},
+};
+
+/// The name of a group, and what is known about its id.
+pub(crate) struct Target {
+    /// Empty for the main group.
+    pub(in crate::client) name: String,
+    lookup: Mutex<Lookup>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lookup {
+    Unknown,
+    Provisional(GroupId),
+    Final(GroupId),
+}
+
+impl Target {
+    pub(crate) fn new(name: impl Into<String>, id: Option<GroupId>) -> Arc<Self> {
+        Arc::new(Self { name: name.into(), lookup: Mutex::new(id.map_or(Lookup::Unknown, Lookup::Final)) })
+    }
+
+    pub(crate) fn main() -> Arc<Self> {
+        Self::new("", Some(GroupId::MAIN))
+    }
+
+    pub(super) fn lookup(&self) -> Lookup {
+        *self.lookup.lock()
+    }
+
+    pub(in crate::client) fn id(&self) -> Option<GroupId> {
+        match self.lookup() {
+            Lookup::Unknown => None,
+            Lookup::Provisional(id) | Lookup::Final(id) => Some(id),
+        }
+    }
+
+    /// Uses the id that a server has named, unless another one is in use.
+    pub(in crate::client) fn suggest(&self, id: GroupId) {
+        let mut lookup = self.lookup.lock();
+        if *lookup == Lookup::Unknown {
+            *lookup = Lookup::Provisional(id);
+        }
+    }
+
+    /// Learns from the outcome of a request that was sent to a provisional `id`. Returns the outcome for its caller.
+    pub(super) fn check(&self, id: GroupId, outcome: Outcome<Response>) -> Outcome<Response> {
+        let mut lookup = self.lookup.lock();
+        let is_in_use = *lookup == Lookup::Provisional(id);
+        match outcome {
+            _ if *lookup == Lookup::Final(id) => {}
+            Outcome::Applied(Response::Applied(_) | Response::Read { .. }) if is_in_use => {
+                *lookup = Lookup::Final(id);
+            }
+            // Another request has found out meanwhile that this group was removed.
+            Outcome::Applied(Response::Applied(_) | Response::Read { .. }) => {
+                return Outcome::Unknown(UnknownReason::Undecided);
+            }
+            Outcome::Applied(Response::Refused { reason: Reason::GroupRemoved, .. }) => {
+                if is_in_use {
+                    *lookup = Lookup::Unknown;
+                }
+                // The next attempt looks the name up again.
+                return Outcome::refused(RefusalReason::Unreachable, None);
+            }
+            _ => {}
+        }
+        outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::ReadResult;
+
+    #[test]
+    fn a_removed_group_is_looked_up_again_only_if_it_has_served_nothing() {
+        let removed = || Outcome::Applied(Response::refused(Reason::GroupRemoved));
+        let served = || Outcome::Applied(Response::Read { result: ReadResult::Unchanged, index: 1 });
+        let (target, old, new) = (Target::new("orders", None), GroupId(1), GroupId(2));
+        target.suggest(old);
+        assert!(matches!(target.check(old, removed()), Outcome::NotAccepted(_)));
+        target.suggest(new);
+        assert!(
+            matches!(target.check(old, served()), Outcome::Unknown(_)),
+            "a late response of the old group"
+        );
+        assert!(matches!(target.check(new, served()), Outcome::Applied(_)));
+        assert!(matches!(target.check(new, removed()), Outcome::Applied(Response::Refused { .. })));
+        assert_eq!(target.id(), Some(new));
+    }
+}
