@@ -179,9 +179,7 @@ use super::{
 use crate::{
     consensus::NodeId,
     env::{
-        max_descriptors,
-        net::TcpListener,
-        random_u64,
+        max_descriptors, random_u64,
         sync::{Mutex, RwLock},
     },
     group::GroupId,
@@ -259,7 +257,7 @@ impl TcpTransport {
             source,
         })?;
         let boot_id = random_u64();
-        let listener = TcpListener::bind(&listen[..]).map_err(TcpError::Listen)?;
+        let listener = inbound::listener::bind(&listen).map_err(TcpError::Listen)?;
         let local_address = listener.local_addr().map_err(TcpError::Listen)?;
         let mut options = options;
         if let Some(address) = options.address.as_mut().filter(|address| address.ends_with(":0")) {

@@ -136,3 +136,18 @@ fn without_a_secret_a_server_listens_where_no_stranger_can_call_it_unless_it_is_
     assert!(log.count("because neither a secret nor TLS is set up") > 0, "{:#?}", log.lines());
     assert_eq!(server.call(add("a")).unwrap(), 1);
 }
+
+#[test]
+fn a_server_waits_a_moment_for_an_address_that_is_being_closed() {
+    let starts = || {
+        let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
+        let taken = TcpListener::bind(&address).unwrap();
+        thread::spawn(move || {
+            thread::sleep(Duration::from_millis(400));
+            drop(taken);
+        });
+        server(data.path(), &address).start(Words::default()).is_ok()
+    };
+    // A busy machine may need more than one attempt.
+    assert!((0..10).any(|_| starts()));
+}

@@ -14,12 +14,31 @@ use crate::{
     env::{
         is_out_of_descriptors,
         net::{TcpListener, TcpStream},
+        thread,
     },
-    transport::tcp::{alarms::Problem, sockets::Socket, state::Shared, statistics::add},
+    transport::tcp::{alarms::Problem, deadline::Deadline, sockets::Socket, state::Shared, statistics::add},
 };
 
 /// How long to wait for the connection that wakes the listening thread.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// How long an address may be in use before that is an error, and the pause between two attempts.
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+const BIND_PAUSE: Duration = Duration::from_millis(20);
+
+/// Listens at one of these addresses. This process may have closed the same address a moment ago. If another thread was
+/// starting a child process just then, that has a copy of the socket until it runs its own program.
+pub(crate) fn bind(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
+    let deadline = Deadline::after(BIND_TIMEOUT);
+    loop {
+        match TcpListener::bind(addresses) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && !deadline.has_passed() => {
+                thread::sleep(BIND_PAUSE);
+            }
+            end => return end,
+        }
+    }
+}
 
 /// Accepts connections until the transport stops.
 pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
