@@ -24,14 +24,28 @@ const REPLICAS: usize = 3;
 /// The most heap memory that a quiesced replica may need, without the allocator's own data.
 const BYTES_MAX: usize = 8_000;
 
+/// On a busy machine, buffers that all groups share may grow during a measurement. That only ever adds to the result.
+const ATTEMPTS: usize = 5;
+
 #[test]
 fn a_sleeping_replica_needs_little_memory() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut servers = Servers::start(directory.path()).unwrap();
-    let before = allocated_when_quiesced(&mut servers, FIRST).unwrap();
-    let after = allocated_when_quiesced(&mut servers, FIRST + MORE).unwrap();
-    let each = (after - before) / (MORE * REPLICAS);
-    assert!(each <= BYTES_MAX, "a quiesced replica needs {each} bytes of heap memory, and not {BYTES_MAX}");
+    let mut measured = Vec::new();
+    while measured.last().is_none_or(|each| *each > BYTES_MAX) {
+        assert!(
+            measured.len() < ATTEMPTS,
+            "a quiesced replica needs {measured:?} bytes of heap memory, and not {BYTES_MAX}"
+        );
+        measured.push(bytes_of_one_replica().unwrap());
+    }
+    eprintln!("a quiesced replica needs {measured:?} bytes of heap memory");
+}
+
+fn bytes_of_one_replica() -> Result<usize, Failure> {
+    let directory = tempfile::tempdir()?;
+    let mut servers = Servers::start(directory.path())?;
+    let before = allocated_when_quiesced(&mut servers, FIRST)?;
+    let after = allocated_when_quiesced(&mut servers, FIRST + MORE)?;
+    Ok((after - before) / (MORE * REPLICAS))
 }
 
 /// Adds groups until there are `groups`, and returns the allocated bytes when all of them are quiesced.
