@@ -77,7 +77,7 @@ pub struct GroupDataReport {
 /// Consecutive entries of the same term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Run {
-    /// The term.
+    /// The term. It is 0 if it is unknown, because the beginning of a damaged log is missing.
     pub term: u64,
     /// The index of the first entry.
     pub first: u64,
@@ -253,6 +253,17 @@ impl GroupDataReport {
         // The entries in a snapshot are committed, and so they are the same on all servers.
         index < first.first
             || self.entries.iter().any(|run| run.term == term && (run.first..=run.last).contains(&index))
+    }
+
+    /// Returns whether this log is proved to contain all entries that `other` knows to be committed.
+    pub(super) fn holds_committed_of(&self, other: &Self) -> bool {
+        let Some(committed) = other.last_committed() else { return true };
+        // `other` may have lost the term of that entry. But if both logs have the same later entry, they also agree on
+        // all entries before it (§5.3).
+        let later = other.entries.iter().find(|run| run.first > other.committed);
+        self.committed >= other.committed
+            || self.holds(committed)
+            || later.is_some_and(|run| self.holds(EntryId::new(run.term, run.first)))
     }
 
     pub(super) fn is_quorum(&self, of: impl FnMut(NodeId) -> bool) -> bool {

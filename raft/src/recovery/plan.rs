@@ -10,7 +10,7 @@ use super::{
     inspect::{DataDirReport, GroupDataReport, ServerIdentity},
 };
 use crate::{
-    consensus::{EntryId, NodeId},
+    consensus::{EntryId, LogIndex, NodeId},
     group::GroupId,
 };
 
@@ -37,8 +37,8 @@ pub struct Choice {
     pub name: String,
     /// The last entry of the chosen server.
     pub last: EntryId,
-    /// The latest entry that any survivor knows to be committed. The chosen server has it.
-    pub committed: Option<EntryId>,
+    /// The index of the latest entry that any survivor knows to be committed. The chosen server has it.
+    pub committed: Option<LogIndex>,
     /// The lost servers that may have committed later entries without the survivors. Such entries are lost. If the list
     /// is empty, nothing is lost.
     pub missing: Vec<NodeId>,
@@ -149,9 +149,10 @@ fn choose(group: GroupId, name: String, reports: &[(usize, &DataDirReport)]) -> 
     let replicas = || reports.iter().filter_map(|(from, report)| Some((*from, report.groups.get(&group)?)));
     // Ignore replicas without any entry, because they know nothing about the group.
     let held: Vec<_> = replicas().filter(|(_, held)| held.last().is_some()).collect();
-    let committed = held.iter().filter_map(|(_, held)| held.last_committed()).max_by_key(|id| id.index);
-    let is_candidate =
-        |held: &GroupDataReport| held.damage.is_none() && committed.is_none_or(|id| held.holds(id));
+    let committed = held.iter().filter_map(|(_, held)| held.last_committed()).map(|id| id.index).max();
+    let is_candidate = |log: &GroupDataReport| {
+        log.damage.is_none() && held.iter().all(|(_, other)| log.holds_committed_of(other))
+    };
     // §5.4.1: the log with the highest last term and index contains all committed entries that any of these logs has.
     let best = held.iter().filter(|(_, held)| is_candidate(held)).max_by_key(|(_, held)| held.last());
     let Some((from, best, last)) = best.and_then(|(from, held)| Some((*from, held, held.last()?))) else {
@@ -168,7 +169,7 @@ fn choose(group: GroupId, name: String, reports: &[(usize, &DataDirReport)]) -> 
 
 fn why_lost(
     held: &[(usize, &GroupDataReport)],
-    committed: Option<EntryId>,
+    committed: Option<LogIndex>,
     reports: &[(usize, &DataDirReport)],
 ) -> String {
     let directories = |is_meant: &dyn Fn(&GroupDataReport) -> bool| {

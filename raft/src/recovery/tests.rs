@@ -68,8 +68,26 @@ fn what_any_survivor_knows_to_be_committed_is_kept() {
     let mut damaged = left_of(1, log(1, 4, &[(1, 2), (2, 2)]), None);
     damaged.groups.get_mut(&GroupId::MAIN).unwrap().damage = Some("bad".to_owned());
     let error = Plan::of(vec![damaged, restored.clone()]).unwrap_err().to_string();
-    assert!(error.contains("4@2 is committed, but only damaged data contains it, in 1"), "{error}");
+    assert!(error.contains("entry 4 is committed, but only damaged data contains it, in 1"), "{error}");
     assert_eq!(chosen(vec![restored]), ["2"], "somebody has decided so");
+}
+
+#[test]
+fn a_damaged_log_that_has_lost_the_term_of_its_committed_entry_does_not_rule_out_a_complete_one() {
+    // The first segment is missing, so the log begins after entry 4, whose term is unknown.
+    let damaged = |later: &[Run]| GroupDataReport {
+        entries: [&[Run { term: 0, first: 4, last: 4 }], later].concat(),
+        damage: Some("bad".to_owned()),
+        ..log(2, 4, &[])
+    };
+    let is_chosen = |intact, later: &[Run]| {
+        Plan::of(vec![left_of(1, intact, None), left_of(2, damaged(later), None)]).is_ok()
+    };
+    let fifth = [Run { term: 2, first: 5, last: 5 }];
+    assert!(is_chosen(log(1, 4, &[(1, 2), (2, 2)]), &[]), "it knows itself that the entry is committed");
+    assert!(is_chosen(log(1, 1, &[(1, 2), (2, 3)]), &fifth), "it has the same entry after it");
+    assert!(!is_chosen(log(1, 1, &[(1, 5)]), &fifth), "it has other entries");
+    assert!(!is_chosen(log(1, 3, &[(1, 2), (2, 1)]), &[]), "it is too short");
 }
 
 #[test]
