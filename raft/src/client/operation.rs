@@ -113,6 +113,13 @@ impl Operations {
         self.begin(|_| Ok(AdminRequest::BalanceLeaders))
     }
 
+    pub(crate) fn rebuild(&self, group: Arc<Target>, server: String, from: String) -> Operation {
+        self.begin(move |backend| {
+            let (server, from) = (backend.find_server(&server)?, backend.find_server(&from)?);
+            Ok(AdminRequest::Rebuild { group: resolve(&group, backend)?, server, from })
+        })
+    }
+
     fn begin(
         &self,
         request: impl FnOnce(&dyn AdminBackend) -> Result<AdminRequest, OperationError> + Send + 'static,

@@ -32,4 +32,10 @@ pub(crate) enum AdminRequest {
     RemoveGroup(GroupId),
     /// Transfers the leadership of groups until all servers lead about the same number.
     BalanceLeaders,
+    /// Replaces the state of a group's replica on `server` with that of the replica on the server `from`.
+    Rebuild {
+        group: GroupId,
+        server: u64,
+        from: u64,
+    },
 }

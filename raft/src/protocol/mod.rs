@@ -77,6 +77,9 @@ pub(crate) enum Request {
     JoinProgress,
     /// Like [`Group`](Self::Group), from a server that has no replica of the group. It is not forwarded again.
     Forwarded { group: GroupId, request: GroupRequest },
+    /// Begins a copy of the server's replica that contains more entries than `after`, for a replica that is rebuilt.
+    /// Answered by [`Response::Download`].
+    CopyReplica { group: GroupId, after: u64 },
 }
 
 /// The response of a server.

@@ -1,6 +1,6 @@
 //! Dispatches the requests to a server that belongs to a cluster.
 
-use std::{sync::Arc, time::Duration};
+use std::{io::Write, sync::Arc, time::Duration};
 
 use super::{
     downloads::Downloads,
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     client::Forwarder,
     cluster::{Cluster, startup::check_clocks},
+    consensus::LogIndex,
     env,
     group::GroupId,
     metadata::{MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
@@ -63,6 +64,11 @@ impl Service for RpcService {
             Request::LedGroups => Response::LedGroups(cluster.led_groups()),
             Request::Admin { id, request } => self.operations.follow(cluster, id, request),
             Request::Backup { group } => self.begin_backup(group),
+            Request::CopyReplica { group, after } => {
+                let cluster = shared();
+                let write = move |output: &mut dyn Write| cluster.write_copy(group, LogIndex(after), output);
+                self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), write)
+            }
             Request::FetchChunk { download, chunk } => return self.downloads.fetch(download, chunk),
             Request::Bootstrap { .. } => {
                 let state = BootstrapState::Created(cluster.context.initial_members.clone());

@@ -157,7 +157,7 @@ fn snapshot(wire: Option<proto::Snapshot>) -> Result<Snapshot, WireError> {
     Ok(Snapshot { last, membership: membership(members, "snapshot_request")?, data: wire.data.into() })
 }
 
-fn membership(wire: proto::ConfState, message: &'static str) -> Result<Membership, WireError> {
+pub(super) fn membership(wire: proto::ConfState, message: &'static str) -> Result<Membership, WireError> {
     let ids = |mut nodes: Vec<u64>| -> Vec<NodeId> {
         nodes.sort_unstable();
         nodes.dedup();

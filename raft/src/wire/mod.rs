@@ -18,7 +18,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 
-use crate::consensus::{Entries, Envelope, Message};
+use crate::consensus::{Entries, Envelope, Membership, Message};
 
 /// Marks a heartbeat that needs no answer.
 const COMMIT_NOTICE: &[u8] = b"\0commit notice";
@@ -74,6 +74,15 @@ pub(crate) fn encode_entries(entries: &Entries) -> Bytes {
 pub fn decode(bytes: Bytes) -> Result<Envelope, WireError> {
     let message = proto::Message::decode(bytes)?;
     from_wire::envelope(message)
+}
+
+/// Encodes a membership as snapshots contain it.
+pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
+    to_wire::conf_state(membership).encode_to_vec().into()
+}
+
+pub(crate) fn decode_membership(bytes: Bytes) -> Result<Membership, WireError> {
+    from_wire::membership(proto::ConfState::decode(bytes)?, "snapshot")
 }
 
 /// Why a message could not be decoded.

@@ -195,7 +195,7 @@ fn snapshot(snapshot: &Snapshot) -> proto::Snapshot {
     proto::Snapshot { data: Bytes::new(), metadata: Some(metadata) }
 }
 
-fn conf_state(membership: &Membership) -> proto::ConfState {
+pub(super) fn conf_state(membership: &Membership) -> proto::ConfState {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     proto::ConfState {
         voters: ids(membership.voters.incoming.nodes()),

@@ -82,8 +82,13 @@ pub(crate) struct Download {
 impl Download {
     /// Has the server at `address` begin a backup of one group, or of the whole cluster.
     pub(crate) fn begin(pool: &ConnectionPool, address: &str, group: Option<GroupId>) -> io::Result<Self> {
+        Self::of(pool, address, &Request::Backup { group })
+    }
+
+    /// Sends a request that begins a download to the server at `address`.
+    pub(crate) fn of(pool: &ConnectionPool, address: &str, begin: &Request) -> io::Result<Self> {
         let connection = pool.to(address);
-        let refusal = match request(&connection, &Request::Backup { group })? {
+        let refusal = match request(&connection, begin)? {
             Response::Download(id) => {
                 return Ok(Self { connection, id, number: 0, chunk: Bytes::new(), is_last: false });
             }

@@ -153,6 +153,23 @@ impl Admin {
         self.operations.balance_leaders()
     }
 
+    /// Replaces the state of the main group's replica on `server` with that of the replica on the server `from`. With
+    /// the name of a `group`, rebuilds a replica of that group instead. Servers are given by their addresses or their ids
+    /// (`n3`).
+    ///
+    /// **The old state of the replica is lost.** When the operation has finished, the new one is durable. Meanwhile the
+    /// replica still votes and stores the log, but applies nothing and answers no clients. If the copy fails, the replica
+    /// continues with its old state.
+    pub fn rebuild(
+        &self,
+        group: Option<&str>,
+        server: impl Into<String>,
+        from: impl Into<String>,
+    ) -> Operation {
+        let group = group.map_or_else(Target::main, |name| Target::new(name, None));
+        self.operations.rebuild(group, server.into(), from.into())
+    }
+
     /// Writes the state of the whole cluster into a file on this machine, like [`Server::backup`](crate::Server::backup)
     /// on the machine of a server. `progress` is called for each part that has arrived.
     ///

@@ -6,6 +6,7 @@
 
 mod balance;
 mod groups;
+mod rebuild;
 mod servers;
 
 use std::time::Duration;
@@ -34,8 +35,11 @@ impl AdminBackend for Cluster {
     }
 
     fn execute(&self, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
-        // A server that was started a moment ago has not applied the end of its log yet.
-        self.refresh_within(OPERATION_TIMEOUT)?;
+        // A server that was started a moment ago has not applied the end of its log yet. A rebuild must not wait for
+        // that, because it may be what the main group's replica needs to continue.
+        if !matches!(request, AdminRequest::Rebuild { .. }) {
+            self.refresh_within(OPERATION_TIMEOUT)?;
+        }
         match request {
             AdminRequest::AddServer(address) => {
                 let new = self.add_server(&address, None, obstacle)?;
@@ -47,6 +51,9 @@ impl AdminBackend for Cluster {
             AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new, obstacle),
             AdminRequest::RemoveGroup(group) => self.remove_group(group),
             AdminRequest::BalanceLeaders => self.balance_leaders(),
+            AdminRequest::Rebuild { group, server, from } => {
+                self.rebuild(group, NodeId(server), NodeId(from), obstacle)
+            }
         }
     }
 }

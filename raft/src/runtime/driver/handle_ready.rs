@@ -55,6 +55,7 @@ impl Driver {
         self.schedule_write(ready, outbox);
         self.schedule_exports();
         self.begin_snapshot_if_due();
+        self.advance_rebuild();
     }
 
     /// Creates a job that applies the committed entries and answers their clients. Also applies the changes of

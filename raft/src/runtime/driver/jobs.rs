@@ -4,11 +4,17 @@ use std::{any::Any, ops::Range, time::Duration};
 
 use super::{
     requests::{exports::ExportPlan, queries::Asked},
-    snapshot::{SnapshotPlan, SnapshotTask},
+    snapshot::{SnapshotPlan, SnapshotTask, rebuild::RebuildJob},
 };
 use crate::{
     consensus::{Entries, Entry, EntryId, LogIndex, Ready, Snapshot, SnapshotData, StorageError},
-    runtime::{driver::call_times::CallTimes, request::completion::ReplySender},
+    runtime::{
+        driver::call_times::CallTimes,
+        request::{
+            completion::ReplySender,
+            outcome::{Outcome, UnknownReason},
+        },
+    },
     state_machine::KeyUsage,
 };
 
@@ -89,6 +95,8 @@ pub enum ApplyJob {
         /// The state.
         data: SnapshotData,
     },
+    /// Replace a wrong state with a copy from another node. The copy contains some of the entries in later jobs.
+    Rebuild(Box<RebuildJob>),
     /// Begin a snapshot of the current state.
     BeginSnapshot(SnapshotPlan),
     /// Begin a copy of the current state for a client.
@@ -146,6 +154,27 @@ impl CommittedEntries {
             None => self.awaited.push(first.id.index..end),
         }
         self.clients.push(client);
+    }
+
+    /// Gives an unknown outcome to the clients of the commands up to `last`, which the state machine contains without
+    /// having applied them. Returns the number of these commands.
+    pub(crate) fn pass_over(&mut self, last: LogIndex) -> usize {
+        let mut passed = 0;
+        for range in self.awaited.iter_mut().take_while(|range| range.start <= last) {
+            let start = range.end.min(last.next());
+            passed += usize::try_from(start.0 - range.start.0).unwrap_or_default();
+            range.start = start;
+        }
+        let mut rest = passed;
+        if passed > 0 {
+            self.clients.retain_mut(|client| {
+                let count = rest.min(client.count());
+                rest -= count;
+                client.split_front(count).fail(Outcome::Unknown(UnknownReason::PassedBySnapshot));
+                client.count() > 0
+            });
+        }
+        passed
     }
 }
 

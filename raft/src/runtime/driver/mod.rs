@@ -41,6 +41,7 @@ use self::{
         SnapshotTask,
         checkpoint::{RecoveredState, recover_checkpoint},
         compaction::Compaction,
+        rebuild::Rebuild,
         streaming::{StreamedSnapshots, StreamingStorage},
     },
     writer::{Writer, disk_full::DiskFull, pending::PendingWrites},
@@ -93,6 +94,8 @@ pub struct Driver {
     pub(super) apply_jobs: Vec<ApplyJob>,
     snapshot_task: Option<Box<SnapshotTask>>,
     copies: StreamedSnapshots,
+    /// While there is one, the applier gets no jobs.
+    rebuild: Option<Box<Rebuild>>,
     /// Whether the state machine [stores its state itself](StateMachine::is_durable).
     is_durable: bool,
     pub(super) pending_writes: PendingWrites,
@@ -216,6 +219,7 @@ impl Driver {
             apply_jobs: Vec::new(),
             snapshot_task: None,
             copies,
+            rebuild: None,
             is_durable: machine.is_durable,
             pending_writes: PendingWrites::default(),
             unwritten: None,
@@ -282,6 +286,9 @@ impl Driver {
         self.tick_log_time();
         self.copies.on_tick();
         self.begin_copy_if_wanted();
+        if self.rebuild.is_some() && !self.raw.has_ready() {
+            self.advance_rebuild();
+        }
     }
 
     /// Gives up the lease, because more time has passed than the ticks have counted. A leader that was suspended may
@@ -353,7 +360,8 @@ impl Driver {
 
     /// Takes the next jobs for the [`Applier`]. It must carry them out in this order, after all earlier ones.
     pub fn take_apply_jobs(&mut self) -> impl ExactSizeIterator<Item = ApplyJob> + '_ {
-        self.apply_jobs.drain(..)
+        let due = if self.rebuild.is_some() { 0 } else { self.apply_jobs.len() };
+        self.apply_jobs.drain(..due)
     }
 
     /// Processes a report of the writer, and puts the messages that had to wait for these writes into `outbox`.
@@ -454,6 +462,7 @@ impl Driver {
     pub fn stop(&mut self) {
         self.guards.end();
         self.apply_jobs.clear();
+        self.rebuild = None;
         self.leaderless.end_all();
         self.pending_proposals.end_all();
         self.queries.end_all();

@@ -1,5 +1,6 @@
 //! The handle with which clients and transports reach a running node.
 
+mod rebuild;
 pub(crate) mod status_changes;
 
 use std::{

@@ -27,7 +27,7 @@ use crate::{
             jobs::{Questions, WriteReport},
             membership::goal::MembershipGoal,
             requests::{exports::Export, unknown_commands::Check},
-            snapshot::SnapshotMade,
+            snapshot::{SnapshotMade, rebuild::RebuildRequest},
         },
         error::{Part, StopReason},
         guard::SharedGuard,
@@ -131,6 +131,8 @@ pub enum Control {
     SnapshotMade(Box<SnapshotMade>),
     /// The shared log has to keep old files only because of this node.
     CompactionNeeded,
+    /// A step towards replacing the state with a copy from another node.
+    Rebuild(RebuildRequest),
     /// A call from the server's failure detector.
     Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.

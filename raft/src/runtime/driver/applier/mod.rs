@@ -23,7 +23,7 @@ use super::{
     },
 };
 use crate::{
-    consensus::{EntryId, EntryKind, LogIndex, SnapshotWriter, StorageError},
+    consensus::{EntryId, EntryKind, LogIndex, SnapshotData, SnapshotWriter, StorageError},
     env::sync::Mutex,
     runtime::{
         clock::{Clock as _, SystemClock},
@@ -47,8 +47,8 @@ pub struct Applier<S: StateMachine> {
     responses: Vec<S::Response>,
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
-    /// If the state machine stores its state itself, the last entry that it contained at the start. Entries up to here
-    /// may come again, and are skipped.
+    /// The last entry that the state machine contained when it was restored, or at the start if it stores its state
+    /// itself. Entries up to here may still come, and are skipped.
     contains: EntryId,
     /// The index of the last entry that was applied. It is updated before the clients get their answers.
     reached: Arc<AtomicU64>,
@@ -169,7 +169,7 @@ impl<S: StateMachine> Applier<S> {
             // are only entries to apply, needs no clock here.
             ApplyJob::Apply(_) => None,
             ApplyJob::Answer(_) => Some(TimedCall::Query),
-            ApplyJob::Restore { .. } => Some(TimedCall::Restore),
+            ApplyJob::Restore { .. } | ApplyJob::Rebuild(_) => Some(TimedCall::Restore),
             ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => Some(TimedCall::Snapshot),
         };
         let timed = call.map(|call| (call, SystemClock::new()));
@@ -177,13 +177,12 @@ impl<S: StateMachine> Applier<S> {
             ApplyJob::Apply(batch) => self.apply(batch, report)?,
             ApplyJob::Answer(queries) => self.answer(queries, report),
             ApplyJob::Restore { last, data } => {
-                let mut contents = wait_out(|| data.open()).map_err(StorageError::Io)?;
-                self.state_machine.restore(&mut *contents)?;
-                self.contains = last;
-                self.commit(last)?;
+                self.restore(last, &data, report)?;
                 report.applied = Some(last.index);
-                self.reached.fetch_max(last.index.0, Ordering::Relaxed);
-                report.restored += 1;
+            }
+            ApplyJob::Rebuild(job) => {
+                self.restore(job.snapshot.last, &job.snapshot.data, report)?;
+                job.completion.complete(Outcome::Applied(Ok(())));
             }
             ApplyJob::BeginSnapshot(plan) => {
                 let write = self.begin_snapshot(&plan)?;
@@ -201,6 +200,22 @@ impl<S: StateMachine> Applier<S> {
         if let Some((call, clock)) = timed {
             report.times.add(call, clock.now());
         }
+        Ok(())
+    }
+
+    /// Replaces the state with that of a snapshot, which contains the log up to `last`.
+    fn restore(
+        &mut self,
+        last: EntryId,
+        data: &SnapshotData,
+        report: &mut ApplyReport,
+    ) -> Result<(), StopReason> {
+        let mut contents = wait_out(|| data.open()).map_err(StorageError::Io)?;
+        self.state_machine.restore(&mut *contents)?;
+        self.contains = last;
+        self.commit(last)?;
+        self.reached.fetch_max(last.index.0, Ordering::Relaxed);
+        report.restored += 1;
         Ok(())
     }
 
@@ -249,8 +264,9 @@ impl<S: StateMachine> Applier<S> {
         Ok(begin(&self.state_machine))
     }
 
-    fn apply(&mut self, batch: CommittedEntries, report: &mut ApplyReport) -> Result<(), StopReason> {
+    fn apply(&mut self, mut batch: CommittedEntries, report: &mut ApplyReport) -> Result<(), StopReason> {
         self.is_in_batch = true;
+        report.responses += batch.pass_over(self.contains.index);
         self.clients.responses.lock().extend(batch.clients);
         let awaited = batch.awaited.into_iter().flat_map(|range| range.start.0..range.end.0);
         let mut awaited = awaited.map(LogIndex).peekable();

@@ -175,8 +175,17 @@ impl Compaction {
 
     /// Plans a snapshot that is only sent to a follower, unless another one is being made.
     pub(crate) fn request_copy(&mut self, last: EntryId, membership: Membership) -> Option<SnapshotPlan> {
-        let is_free = !std::mem::replace(&mut self.is_in_progress, true);
-        is_free.then_some(SnapshotPlan { last, membership, saver: None })
+        self.reserve().then_some(SnapshotPlan { last, membership, saver: None })
+    }
+
+    /// Plans to save the state of another node as a snapshot. The caller must have [reserved](Self::reserve) this.
+    pub(crate) fn request_foreign(&self, last: EntryId, membership: Membership) -> SnapshotPlan {
+        SnapshotPlan { last, membership, saver: Some(Arc::clone(&self.saver)) }
+    }
+
+    /// Lets no other snapshot begin until [`on_ended`](Self::on_ended). Returns `false` if one is in progress.
+    pub(crate) fn reserve(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_in_progress, true)
     }
 
     /// Returns whether a snapshot is being made or installed.

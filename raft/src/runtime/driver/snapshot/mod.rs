@@ -3,6 +3,7 @@
 pub(crate) mod cancellation;
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
+pub(crate) mod rebuild;
 pub(crate) mod streaming;
 
 use std::{
@@ -100,6 +101,9 @@ impl Driver {
 
     /// Processes a finished snapshot: has the writer install it and compact the log.
     pub fn on_snapshot_made(&mut self, made: SnapshotMade) {
+        if self.rebuild.is_some() {
+            return self.on_copy_saved(made.result);
+        }
         let snapshot = match made.result {
             Ok(snapshot) => snapshot,
             Err(error) => return self.on_snapshot_failed(&error),
@@ -125,6 +129,9 @@ impl Driver {
     }
 
     pub(super) fn on_compacted(&mut self, compacted: Result<LogIndex, StorageError>) {
+        if self.rebuild.is_some() {
+            return self.on_copy_installed(compacted.map_err(|error| error.to_string()));
+        }
         match compacted {
             Ok(last) => {
                 self.compaction.on_ended();

@@ -1,0 +1,162 @@
+//! Rebuilds a replica whose state is wrong from a replica that the operator has chosen.
+//!
+//! The server with the wrong replica does the work. It needs no current metadata for that, because the wrong replica may be
+//! that of the main group. The runtime [explains](crate::runtime::driver::snapshot::rebuild) how the state is replaced.
+//!
+//! The copy is a download. It consists of the length of a header (8 bytes, little-endian), the header, and the state.
+
+use std::{
+    io::{self, Read, Write},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use slog::info;
+
+use super::OPERATION_TIMEOUT;
+use crate::{
+    client::{Download, Obstacle, OperationError, refused},
+    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
+    consensus::{EntryId, LogIndex, NodeId},
+    env::{self, Instant, sync::Mutex},
+    group::{GroupId, server_of},
+    metadata::codec,
+    protocol::{AdminRequest, GroupRequest, Request, Response},
+    replica::Replica,
+    runtime::{Export, Outcome, RefusalReason},
+    sessions::SessionCommand,
+    task::{block_on, timeout},
+    wire,
+};
+
+/// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The term and the index of the last entry in a copy, and the membership as of that entry.
+type Header = (u64, u64, Bytes);
+
+impl Cluster {
+    /// Has `server` rebuild its replica of `group` from the replica on the server `from`.
+    pub(crate) fn rebuild(
+        &self,
+        group: GroupId,
+        server: NodeId,
+        from: NodeId,
+        obstacle: &Obstacle,
+    ) -> Result<(), OperationError> {
+        if server == from {
+            return refused(format!(
+                "{server} cannot be rebuilt from itself: choose a server whose state is right"
+            ));
+        }
+        if server == self.context.server {
+            return self.rebuild_replica(group, from, obstacle);
+        }
+        let request = AdminRequest::Rebuild { group, server: server.0, from: from.0 };
+        let (request, mut answered) = (Request::Admin { id: env::random_u64(), request }, Instant::now());
+        self.retry(OPERATION_TIMEOUT, |_| {
+            match block_on(self.call(server, &request, PROBE_TIMEOUT)) {
+                Some(Response::Done) => return Some(Ok(())),
+                Some(Response::Failed(reason)) => return Some(refused(reason)),
+                Some(Response::Unknown) => return Some(Err(OperationError::Aborted)),
+                Some(Response::InProgress(text)) => {
+                    obstacle.set(text);
+                    answered = Instant::now();
+                }
+                _ => {}
+            }
+            (answered.elapsed() >= RESPONSE_TIMEOUT).then(|| {
+                refused(format!("{server} does not answer, or knows no leader: start it, then try again"))
+            })
+        })
+    }
+
+    /// Replaces the state of this server's replica of `group` with that of the replica on the server `from`.
+    pub(crate) fn rebuild_replica(
+        &self,
+        group: GroupId,
+        from: NodeId,
+        obstacle: &Obstacle,
+    ) -> Result<(), OperationError> {
+        let (server, what) = (self.context.server, self.describe(group));
+        let failed = |reason: String| {
+            OperationError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
+        };
+        let replica =
+            self.running_replica(group).ok_or_else(|| failed("it does not run there".to_owned()))?;
+        let source = replica.node.status().core.membership.members().find(|node| server_of(*node) == from);
+        let (Some(source), Some(address)) = (source, self.context.metadata.address_of(from)) else {
+            return Err(failed(format!("{from} has no replica of the group, so choose another server")));
+        };
+        if replica.leads() {
+            // A leader answers no clients during the pause. The rebuild also works if the transfer fails.
+            block_on(timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(source)));
+        }
+        obstacle.set(format!("{server} waits for the end of a snapshot, or of another rebuild"));
+        let pause = self.retry(OPERATION_TIMEOUT, |_| match block_on(replica.node.pause_for_rebuild()) {
+            Outcome::Applied(pause) => Some(Ok(pause)),
+            Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::Busy => None,
+            Outcome::NotAccepted(_) | Outcome::Unknown(_) => Some(Err(OperationError::Aborted)),
+        })?;
+        obstacle.set(format!("{server} receives the state of {from}"));
+        let request = Request::CopyReplica { group, after: pause.after.0 };
+        let copy = Download::of(&self.pool, &address, &request).and_then(read_copy);
+        let copy = copy.map_err(|error| failed(format!("{from} gives no copy ({error})")))?;
+        match block_on(timeout(OPERATION_TIMEOUT, replica.node.rebuild(pause, copy))) {
+            Some(Outcome::Applied(end)) => end.map_err(failed)?,
+            _ => return Err(OperationError::Aborted),
+        }
+        info!(self.context.logger, # "resolved", "the replica of {what} on this server was rebuilt from {from}");
+        Ok(())
+    }
+
+    /// Writes a copy of this server's replica of `group` that contains more entries than `after`.
+    pub(crate) fn write_copy(
+        &self,
+        group: GroupId,
+        after: LogIndex,
+        output: &mut dyn Write,
+    ) -> Result<(), String> {
+        let replica = self.running_replica(group).ok_or("it runs no replica")?;
+        let export = self.retry(CATCH_UP_TIMEOUT, |rest| {
+            if replica.node.reached() <= after {
+                self.extend_log(&replica);
+                return None;
+            }
+            block_on(timeout(rest, replica.node.export()))?.applied().map(Ok)
+        });
+        let Export { last, membership, write } =
+            export.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
+        let header = codec::encode(&(last.term.0, last.index.0, wire::encode_membership(&membership)));
+        let written = output.write_all(&[&(header.len() as u64).to_le_bytes(), &header[..]].concat());
+        written.and_then(|()| write(output)).map_err(|error| error.to_string())
+    }
+
+    /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.
+    fn extend_log(&self, replica: &Replica) {
+        let command = SessionCommand::PassTime.encode();
+        match replica.node.status().core.leader {
+            Some(leader) if leader != replica.id() => {
+                block_on(self.call(leader, &GroupRequest::Propose(command).to(replica.group), PROBE_TIMEOUT));
+            }
+            // Without a leader, this wakes a replica that is quiesced.
+            _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.node.propose(command)))),
+        }
+    }
+}
+
+/// Reads the header of a copy. The state is read when the returned value writes it.
+fn read_copy(mut download: Download) -> io::Result<Export> {
+    let (mut length, mut header) = ([0; 8], Vec::new());
+    download.read_exact(&mut length)?;
+    download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;
+    let (term, index, membership): Header = codec::decode(&header).map_err(io::Error::other)?;
+    let membership = wire::decode_membership(membership).map_err(io::Error::other)?;
+    let download = Mutex::new(Some(download));
+    let write = move |output: &mut dyn Write| {
+        let download = download.lock().take();
+        let mut download = download.ok_or_else(|| io::Error::other("a download is read only once"))?;
+        io::copy(&mut download, output).map(drop)
+    };
+    Ok(Export { last: EntryId::new(term, index), membership, write: Box::new(write) })
+}
