@@ -1,29 +1,27 @@
 //! A ledger in an embedded database, [redb](https://docs.rs/redb). It can be larger than the memory.
 
-use std::{
-    io::{self, Read, Write},
-    path::Path,
-};
+#[path = "file.rs"]
+mod file;
 
-use quorate::{
-    SnapshotWriter,
-    typed::{self, DatabaseError, OnDiskStateMachine},
-};
+use std::path::Path;
+
+use quorate::typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDiskStateMachine};
 use redb::{
-    Database, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition,
+    Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
     WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
+
+use file::CopyOnWriteFile;
+
+const FILE_NAME: &str = "ledger.redb";
 
 /// Every posting, by its number.
 const POSTINGS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("postings");
 /// The balance of each account.
 const BALANCES: TableDefinition<'_, &str, i64> = TableDefinition::new("balances");
 /// The data of the library that are committed together with the ledger.
-const NOTE: TableDefinition<'_, (), &[u8]> = TableDefinition::new("note");
-
-/// The number of postings of a snapshot that are written in one transaction.
-const POSTINGS_AT_ONCE: u64 = 100_000;
+const METADATA: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("metadata");
 
 /// The commands of clients.
 #[derive(Serialize, Deserialize)]
@@ -45,133 +43,112 @@ pub(crate) struct Posting {
     pub(crate) purpose: String,
 }
 
-/// The ledger. Commands that were applied since the last commit are in an open transaction.
+/// The ledger.
 pub(crate) struct Ledger {
-    /// This field is declared before the database so that it is dropped first, because dropping a database waits for
-    /// its transactions.
+    /// The changes since the last commit. This field is declared before the database so that it is dropped first,
+    /// because dropping a database waits for its transactions.
     transaction: Option<WriteTransaction>,
     database: Database,
+    file: CopyOnWriteFile,
 }
+
+/// The ledger as it was at one commit.
+pub(crate) struct LedgerView(ReadTransaction);
 
 impl Ledger {
     /// Opens the ledger in this directory, or creates a new one.
     pub(crate) fn open(directory: &Path) -> Result<Self, DatabaseError> {
-        let database = Database::create(directory.join("ledger.redb"))?;
-        let transaction = Some(begin_transaction(&database)?);
-        Ok(Self { database, transaction })
+        let file = CopyOnWriteFile::open(&directory.join(FILE_NAME))?;
+        let database = Database::builder().create_with_backend(file.clone())?;
+        // Create the tables, so that read transactions find them.
+        let transaction = begin(&database)?;
+        transaction.open_table(POSTINGS)?;
+        transaction.open_table(BALANCES)?;
+        transaction.open_table(METADATA)?;
+        transaction.commit()?;
+        Ok(Self { transaction: None, database, file })
     }
 
+    /// Takes the open transaction, or begins one.
+    fn take_transaction(&mut self) -> Result<WriteTransaction, DatabaseError> {
+        self.transaction.take().map_or_else(|| begin(&self.database), Ok)
+    }
+}
+
+impl LedgerView {
     /// Returns the balance of an account.
     pub(crate) fn balance(&self, account: &str) -> Result<i64, DatabaseError> {
-        Ok(self.transaction()?.open_table(BALANCES)?.get(account)?.map_or(0, |balance| balance.value()))
-    }
-
-    fn transaction(&self) -> Result<&WriteTransaction, DatabaseError> {
-        self.transaction.as_ref().ok_or_else(|| "the last commit has failed".into())
-    }
-
-    fn tables(&self) -> Result<Tables<'_>, DatabaseError> {
-        let transaction = self.transaction()?;
-        Ok(Tables {
-            postings: transaction.open_table(POSTINGS)?,
-            balances: transaction.open_table(BALANCES)?,
-        })
-    }
-
-    fn end_transaction(&mut self) -> Result<(), DatabaseError> {
-        self.transaction.take().map_or(Ok(()), WriteTransaction::commit)?;
-        self.transaction = Some(begin_transaction(&self.database)?);
-        Ok(())
+        Ok(self.0.open_table(BALANCES)?.get(account)?.map_or(0, |balance| balance.value()))
     }
 }
 
-/// The tables of an open transaction.
-struct Tables<'a> {
-    postings: Table<'a, u64, &'static [u8]>,
-    balances: Table<'a, &'static str, i64>,
-}
-
-impl Tables<'_> {
-    /// Adds a posting, and returns the new balance.
-    fn post(&mut self, posting: &Posting) -> Result<i64, DatabaseError> {
-        let balance = self.balances.get(&*posting.account)?.map_or(0, |balance| balance.value());
-        let balance = balance.saturating_add(posting.amount);
-        self.balances.insert(&*posting.account, balance)?;
-        let number = self.postings.last()?.map_or(1, |(last, _)| last.value() + 1);
-        self.postings.insert(number, &*typed::encode(posting)?)?;
-        Ok(balance)
-    }
-}
-
-/// Begins a transaction whose commit also saves the data that redb needs to open the file quickly after a crash.
-/// Without these data, redb reads the whole file first, which takes minutes for a large ledger.
-fn begin_transaction(database: &Database) -> Result<WriteTransaction, DatabaseError> {
+/// Begins a transaction whose commit does not wait for the disk.
+fn begin(database: &Database) -> Result<WriteTransaction, DatabaseError> {
     let mut transaction = database.begin_write()?;
-    transaction.set_quick_repair(true);
+    transaction.set_durability(Durability::None)?;
     Ok(transaction)
+}
+
+/// Executes a command, and returns the balance of its account.
+fn execute(transaction: &WriteTransaction, command: &Command) -> Result<i64, DatabaseError> {
+    let (Command::Post(Posting { account, .. }) | Command::Balance(account)) = command;
+    let mut balances = transaction.open_table(BALANCES)?;
+    let mut balance = balances.get(account.as_str())?.map_or(0, |balance| balance.value());
+    if let Command::Post(posting) = command {
+        balance = balance.saturating_add(posting.amount);
+        balances.insert(account.as_str(), balance)?;
+        let mut postings = transaction.open_table(POSTINGS)?;
+        let number = postings.last()?.map_or(1, |(last, _)| last.value() + 1);
+        postings.insert(number, &*typed::encode(posting)?)?;
+    }
+    Ok(balance)
 }
 
 impl OnDiskStateMachine for Ledger {
     type Command = Command;
     type Reply = i64;
+    type View = LedgerView;
+
+    // No command is ever rolled back.
+    const BATCH_COMMITS: bool = true;
 
     fn apply(&mut self, command: Command) -> Result<i64, DatabaseError> {
+        let transaction = self.take_transaction()?;
+        execute(self.transaction.insert(transaction), &command)
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<i64>, DatabaseError> {
+        let transaction = self.take_transaction()?;
+        transaction.open_table(METADATA)?.insert(key, metadata)?;
+        transaction.commit()?;
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        let table = self.database.begin_read()?.open_table(METADATA)?;
+        Ok(table.get(key)?.map(|metadata| metadata.value().to_vec()))
+    }
+
+    /// A durable commit also makes the commits before it durable.
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        let mut transaction = self.database.begin_write()?;
+        // Without this, redb reads the whole file when it opens it after a crash, or opens a copy of it.
+        transaction.set_quick_repair(true);
+        Ok(transaction.commit()?)
+    }
+
+    fn view(&self) -> Result<LedgerView, DatabaseError> {
+        Ok(LedgerView(self.database.begin_read()?))
+    }
+
+    fn query(view: &LedgerView, command: &Command) -> Result<Option<i64>, DatabaseError> {
         match command {
-            Command::Post(posting) => self.tables()?.post(&posting),
-            Command::Balance(account) => self.balance(&account),
+            Command::Post(_) => Ok(None),
+            Command::Balance(account) => view.balance(account).map(Some),
         }
     }
 
-    fn query(&self, command: &Command) -> Option<i64> {
-        match command {
-            Command::Post(_) => None,
-            Command::Balance(account) => self.balance(account).ok(),
-        }
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        Ok(DatabaseSnapshot::Files(vec![self.file.snapshot(FILE_NAME)?]))
     }
-
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
-        self.transaction()?.open_table(NOTE)?.insert((), metadata)?;
-        self.end_transaction()
-    }
-
-    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.transaction()?.open_table(NOTE)?.get(())?.map(|metadata| metadata.value().to_vec()))
-    }
-
-    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
-        let transaction = self.database.begin_read()?;
-        Ok(Box::new(move |output| write_postings(&transaction, output).map_err(io::Error::other)))
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-        loop {
-            let mut tables = self.tables()?;
-            for _ in 0..POSTINGS_AT_ONCE {
-                let mut length = [0; 4];
-                snapshot.read_exact(&mut length)?;
-                if length == [0; 4] {
-                    return Ok(());
-                }
-                let mut posting = vec![0; u32::from_le_bytes(length) as usize];
-                snapshot.read_exact(&mut posting)?;
-                tables.post(&typed::decode(&posting)?)?;
-            }
-            drop(tables);
-            self.end_transaction()?;
-        }
-    }
-}
-
-/// Writes each posting with its length before it, and a 0 after the last one. The balances can be computed from the
-/// postings.
-fn write_postings(transaction: &ReadTransaction, output: &mut dyn Write) -> Result<(), DatabaseError> {
-    // A new ledger has no tables.
-    if let Ok(postings) = transaction.open_table(POSTINGS) {
-        for posting in postings.iter()? {
-            let (_, posting) = posting?;
-            output.write_all(&u32::try_from(posting.value().len())?.to_le_bytes())?;
-            output.write_all(posting.value())?;
-        }
-    }
-    Ok(output.write_all(&[0; 4])?)
 }

@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let server = Server::open("target/ledger").start(OnDisk::new(Ledger::open))?;
     let posting = Posting { account: "ada".into(), amount: 10, purpose: "for the engine".into() };
     println!("There is {} on Ada's account.", server.call(Command::Post(posting))?);
-    // The closure reads the database directly.
+    // The closure gets a read transaction of the database.
     println!("Bob has {}.", server.read(|ledger| ledger.balance("bob").unwrap_or_default())?);
     server.stop()?;
     Ok(())

@@ -170,39 +170,66 @@ pub trait StateMachine: Send + 'static {
     /// Returns whether the state machine stores its state durably itself, for example in an embedded database. By
     /// default, it does not.
     ///
-    /// If it does, the node stores no snapshots. When the log has grown enough, the node calls
-    /// [`commit`](Self::commit), and then compacts the log. It takes a [`snapshot`](Self::snapshot) only to send it to
-    /// another node. Such a state machine always runs on a [thread of its own](crate::runtime::ApplyOn::OwnThread),
-    /// whatever the options say.
+    /// If it does, the node calls [`commit`](Self::commit) after each batch of commands, and stores no snapshots. When
+    /// the log has grown enough, it calls [`sync`](Self::sync), and then compacts the log. It takes a
+    /// [`snapshot`](Self::snapshot) only to send it to another node.
+    ///
+    /// Such a state machine always runs on a [thread of its own](crate::runtime::ApplyOn::OwnThread), whatever the
+    /// options say.
     ///
     /// [`OnDisk`](crate::typed::OnDisk) is such a state machine for servers.
     fn is_durable(&self) -> bool {
         false
     }
 
-    /// Makes everything durable that was applied, together with `metadata`, in one transaction. The node calls this
-    /// only if the state machine [is durable](Self::is_durable) by itself. It also does so before each
-    /// [`snapshot`](Self::snapshot).
+    /// Returns whether the node must [`commit`](Self::commit) now, and not only at the end of the batch. The node asks
+    /// after each command. By default, it need not.
+    fn needs_commit(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the metadata of the next [`commit`](Self::commit) replace all earlier metadata, which is the
+    /// default. Otherwise they are stored in addition, and a state machine around this one passes only what has changed.
+    fn replaces_metadata(&self) -> bool {
+        true
+    }
+
+    /// Commits everything that was applied, together with `metadata`, in one transaction. It need not be durable yet: a
+    /// crash may take the state back to any commit since the last [`sync`](Self::sync). The node calls this only if the
+    /// state machine [is durable](Self::is_durable) by itself.
+    ///
+    /// Only a commit that the state machine has [asked for](Self::needs_commit) may be [rejected](Commit::Rejected).
     ///
     /// # Errors
-    /// A [`StateError`] stops the node. After a restart, it continues from the last commit.
-    fn commit(&mut self, _metadata: &[u8]) -> Result<(), StateError> {
+    /// A [`StateError`] stops the node. After a restart, it continues from an earlier commit.
+    fn commit(&mut self, _metadata: &[u8]) -> Result<Commit<Self::Response>, StateError> {
+        Ok(Commit::Done)
+    }
+
+    /// Makes all [commits](Self::commit) durable. The node calls this before it compacts the log or takes a snapshot,
+    /// [some time](crate::Options::sync_state_after) after a commit, and when it stops.
+    ///
+    /// # Errors
+    /// A [`StateError`] stops the node. After a restart, it continues from an earlier commit.
+    fn sync(&mut self) -> Result<(), StateError> {
         Ok(())
     }
 
-    /// Returns the metadata of the last [`commit`](Self::commit), or `None` if there was none. The node calls this once,
-    /// when it starts, and only if the state machine [is durable](Self::is_durable) by itself.
+    /// Returns the metadata of the [commits](Self::commit) in their order, beginning with the last one that has
+    /// [replaced](Self::replaces_metadata) the earlier ones. The node calls this once, when it starts, and only if the
+    /// state machine [is durable](Self::is_durable) by itself.
     ///
-    /// After this call, the state must be the one of that commit. The node applies all later commands again.
+    /// After this call, the state must be the one of the last of these commits. The node applies all later commands
+    /// again.
     ///
     /// # Errors
     /// With a [`StateError`], the node does not start.
-    fn recover(&mut self) -> Result<Option<Vec<u8>>, StateError> {
-        Ok(None)
+    fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
+        Ok(Vec::new())
     }
 
     /// Returns what the log stores instead of a snapshot, if the state machine [is durable](Self::is_durable) by
-    /// itself. The node calls this right after a [`commit`](Self::commit). Like [`snapshot`](Self::snapshot), it must
+    /// itself. The node calls this right after a [`sync`](Self::sync). Like [`snapshot`](Self::snapshot), it must
     /// be fast. By default, nothing is written.
     ///
     /// Only a state machine that wraps another one needs to implement this. It writes the part of its snapshot that
@@ -235,12 +262,42 @@ pub trait StateMachine: Send + 'static {
 
     /// Replaces the whole state with the one in the snapshot. It need not read the snapshot to its end.
     ///
-    /// A state machine that is durable by itself may wait until the next [`commit`](Self::commit) before it makes the
+    /// A state machine that is durable by itself may wait until the next [`sync`](Self::sync) before it makes the
     /// new state durable. If the process ends before that, the node restores the same snapshot again.
     ///
     /// # Errors
     /// With a [`RestoreError`], the node stops, because its state may be incomplete.
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
+}
+
+/// The result of a commit of a state that is stored on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub enum Commit<R> {
+    /// The changes and the metadata were committed.
+    Done,
+    /// The database has refused the changes of the last command, for example because of a deferred foreign key. It has
+    /// rolled them back together with the metadata. This value replaces the reply to that command, and the library
+    /// commits again. Like applying a command, this must be deterministic.
+    Rejected(R),
+}
+
+impl<R> Commit<R> {
+    /// Converts the reply of a rejected command.
+    pub fn map<T>(self, convert: impl FnOnce(R) -> T) -> Commit<T> {
+        match self {
+            Self::Done => Commit::Done,
+            Self::Rejected(reply) => Commit::Rejected(convert(reply)),
+        }
+    }
+
+    /// Returns an error unless the commit is done. This is for commits that have no command to reject.
+    pub(crate) fn require_done(self) -> Result<(), StateError> {
+        match self {
+            Self::Done => Ok(()),
+            Self::Rejected(_) => Err(StateError::unexpected_rejection()),
+        }
+    }
 }
 
 /// The time at which a leader has added a command to the log, by that leader's monotonic clock.
@@ -319,6 +376,10 @@ impl StateError {
     /// Creates the error. `reason` says what has failed.
     pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { reason: reason.into() }
+    }
+
+    pub(crate) fn unexpected_rejection() -> Self {
+        Self::new("`commit` may return `Rejected` only right after `apply`, and only without `BATCH_COMMITS`")
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{
     group::GroupId,
     metadata::{SystemCommand, SystemReply},
     protocol::Reply,
-    replica::{ErasedMachine, ReplicaSlot},
+    replica::{ErasedMachine, ReadOptions, ReplicaSlot},
     runtime::{Consistency, NodeStatus},
     sessions::{Session, SessionOptions},
     typed::{self, CallError, State},
@@ -54,7 +54,7 @@ pub struct Group<S> {
     session: Session<ErasedMachine>,
     operations: Operations,
     timeout: Duration,
-    consistency: Consistency,
+    reads: ReadOptions,
     state: PhantomData<fn() -> S>,
 }
 
@@ -73,7 +73,7 @@ impl<S: State> Group<S> {
             session,
             operations,
             timeout,
-            consistency: Consistency::Linearizable,
+            reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
             state: PhantomData,
         }
     }
@@ -111,7 +111,30 @@ impl<S: State> Group<S> {
     /// ```
     #[must_use]
     pub fn with_consistency(&self, consistency: Consistency) -> Self {
-        Self { consistency, ..self.clone() }
+        Self { reads: ReadOptions { consistency, ..self.reads }, ..self.clone() }
+    }
+
+    /// Returns a handle for slow reads. The replica clones its state, and reads the clone on another thread, so that
+    /// commands do not wait for the read. This works for closures and for commands, and does not weaken the
+    /// consistency.
+    ///
+    /// Commands do wait while the state is cloned, so keep a [large state](crate::typed#large-states) in persistent maps.
+    /// A state [on disk](crate::typed::OnDiskStateMachine) is always read this way, through its views. A server runs up
+    /// to 16 such reads at a time, and further ones wait.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate::{Replicated, Server, typed::CallError};
+    /// # fn example<R: Replicated>(server: &Server<R>, yearly_report: fn(&R) -> String) -> Result<(), CallError> {
+    /// let reports = server.with_background_reads().with_timeout(Duration::from_secs(60));
+    /// let report = reports.read(yearly_report)?;
+    /// # drop(report);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_background_reads(&self) -> Self {
+        Self { reads: ReadOptions { in_background: true, ..self.reads }, ..self.clone() }
     }
 
     /// Returns a handle for which the group remembers the keys of [`call_once`](Self::call_once) for `lifetime`. Default:
@@ -188,7 +211,7 @@ impl<S: State> Group<S> {
     /// Like [`query`](Self::query), but does not wait.
     pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let command = typed::encode(command.borrow());
-        Reader::start(&self.route, self.consistency, |reader| async move {
+        Reader::start(&self.route, self.reads, |reader| async move {
             Ok(Ok(typed::decode(&reader.query(command?).await?)?))
         })
     }
@@ -227,7 +250,7 @@ impl<S: State> Group<S> {
     /// Like [`watch`](Self::watch), but does not wait.
     pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
         let (command, seen) = (typed::encode(command.borrow()), typed::encode(seen));
-        Reader::start(&self.route, self.consistency, |reader| async move {
+        Reader::start(&self.route, self.reads, |reader| async move {
             Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?))
         })
     }
@@ -235,8 +258,8 @@ impl<S: State> Group<S> {
     /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every command that any
     /// client knew to be applied before this call.
     ///
-    /// `read` must be short, because the replica applies no commands while it runs. Clone the data if you need more time.
-    /// If it panics, the panic continues on the caller's thread.
+    /// `read` must be short, because the replica applies no commands while it runs, unless it runs
+    /// [in the background](Self::with_background_reads). If it panics, the panic continues on the caller's thread.
     ///
     /// # Errors
     /// [`CallError`] if no leader has confirmed within the timeout that the state is current.
@@ -253,7 +276,7 @@ impl<S: State> Group<S> {
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
     ) -> Pending<T> {
-        Reader::start(&self.route, self.consistency, |reader| async move { reader.read::<S, T>(read).await })
+        Reader::start(&self.route, self.reads, |reader| async move { reader.read::<S, T>(read).await })
     }
 
     /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can wait for a job:
@@ -293,9 +316,7 @@ impl<S: State> Group<S> {
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> Pending<T> {
-        Reader::start(&self.route, self.consistency, |reader| async move {
-            reader.wait_until::<S, T>(check).await
-        })
+        Reader::start(&self.route, self.reads, |reader| async move { reader.wait_until::<S, T>(check).await })
     }
 
     /// Sets how many keys of [`call_once`](Self::call_once) the group remembers at most, for all servers and clients.

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     env::{self, sync::Mutex, thread},
     protocol::{GroupRequest, Read, ReadResult, Response},
-    replica::Replica,
+    replica::{ReadFailure, ReadOptions, Replica},
     runtime::{Completion, Consistency, Outcome, Refusal, RefusalReason},
     sessions::Route as _,
     task::{BoxFuture, block_on_timeout, sleep},
@@ -39,7 +39,7 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(200);
 /// One read of a caller, with all its attempts.
 pub(super) struct Reader {
     route: Arc<GroupRoute>,
-    consistency: Consistency,
+    options: ReadOptions,
     /// What to report if the caller's timeout passes now. `None` if no attempt has ended yet.
     status: Mutex<Option<Status>>,
 }
@@ -59,10 +59,10 @@ impl Reader {
     /// Begins a read, which `run` implements.
     pub(super) fn start<T: Send + 'static, F: Future<Output = ClosureResult<T>> + Send + 'static>(
         route: &Arc<GroupRoute>,
-        consistency: Consistency,
+        options: ReadOptions,
         run: impl FnOnce(Arc<Self>) -> F,
     ) -> Pending<T> {
-        let reader = Arc::new(Self { route: Arc::clone(route), consistency, status: Mutex::new(None) });
+        let reader = Arc::new(Self { route: Arc::clone(route), options, status: Mutex::new(None) });
         let mut future: BoxFuture<_> = Box::pin(run(Arc::clone(&reader)));
         // Send the first attempt now, and not only when the caller waits.
         if let Poll::Ready(end) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -73,7 +73,7 @@ impl Reader {
 
     /// Returns the encoded reply to a read-only command.
     pub(super) async fn query(&self, command: Bytes) -> Result<Bytes, CallError> {
-        let reply = self.serve(&Read::Query(command), self.consistency).await?;
+        let reply = self.serve(&Read::Query(command), self.options.consistency).await?;
         reply.ok_or(CallError::TypeMismatch)
     }
 
@@ -104,7 +104,7 @@ impl Reader {
             let read = read.lock().take();
             Some(read?(state.downcast_ref()?))
         });
-        let result = self.run_closure::<S, _>(self.consistency, &run, None).await?;
+        let result = self.run_closure::<S, _>(self.options.consistency, &run, None).await?;
         result.ok_or(CallError::TypeMismatch)
     }
 
@@ -114,7 +114,7 @@ impl Reader {
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> ClosureResult<T> {
         let check = Arc::new(move |state: &dyn Any| check(state.downcast_ref()?));
-        let mut consistency = self.consistency;
+        let mut consistency = self.options.consistency;
         loop {
             if let Some(found) = self.run_closure::<S, _>(consistency, &check, Some(CONFIRM_INTERVAL)).await?
             {
@@ -139,15 +139,20 @@ impl Reader {
         closure: &Arc<impl Fn(&dyn Any) -> Option<T> + Send + Sync + 'static>,
         wait: Option<Duration>,
     ) -> Result<Option<thread::Result<T>>, CallError> {
-        let local = |replica: Arc<Replica>, consistency| async move {
+        let local = |replica: Arc<Replica>, options| async move {
             let closure = Arc::clone(closure);
             let outcome = match wait {
                 Some(limit) => {
-                    replica.wait_until(consistency, closure, limit, || self.set_status(Status::Waiting)).await
+                    replica.wait_until(options, closure, limit, || self.set_status(Status::Waiting)).await
                 }
-                None => replica.read(consistency, move |state| closure(state)).await.map(Result::transpose),
+                None => replica.read(options, move |state| closure(state)).await.map(Result::transpose),
             };
-            outcome.map(|found| (Ok(found), replica.node.reached().0))
+            let result_of = |found| match found {
+                Ok(found) => Ok(Ok(found)),
+                Err(ReadFailure::Panicked(payload)) => Ok(Err(payload)),
+                Err(ReadFailure::Database(reason)) => Err(CallError::ReadFailed(reason.into())),
+            };
+            outcome.map(|found| (found.map(result_of).transpose(), replica.node.reached().0))
         };
         self.retry(&Read::State, consistency, local, |state| {
             let state = S::Machine::decode_view(&value_of(state)?.unwrap_or_default())?;
@@ -158,8 +163,8 @@ impl Reader {
 
     /// Has a replica serve a read. Returns the encoded value, or `None` if it is unchanged.
     async fn serve(&self, read: &Read, consistency: Consistency) -> Result<Option<Bytes>, CallError> {
-        let local = |replica: Arc<Replica>, consistency| async move {
-            let outcome = replica.serve(read.clone(), consistency, Arc::default()).await;
+        let local = |replica: Arc<Replica>, options| async move {
+            let outcome = replica.serve(read.clone(), options, Arc::default()).await;
             outcome.map(|(result, index)| (value_of(result), index))
         };
         self.retry(read, consistency, local, value_of).await
@@ -173,16 +178,17 @@ impl Reader {
         &self,
         read: &Read,
         consistency: Consistency,
-        local: impl Fn(Arc<Replica>, Consistency) -> F,
+        local: impl Fn(Arc<Replica>, ReadOptions) -> F,
         remote: impl Fn(ReadResult) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
         let (route, mut pauses) = (&self.route, None);
         loop {
             let open = route.watermark.begin(consistency, route.pool.pin().generation());
+            let options = ReadOptions { consistency: open.consistency, ..self.options };
             let outcome = match route.destination(self.preference()) {
-                Ok(Destination::Local(replica)) => local(replica, open.consistency).await,
+                Ok(Destination::Local(replica)) => local(replica, options).await,
                 Ok(Destination::Remote(router)) => {
-                    send(router, read, open.consistency).await.map(|(result, index)| (remote(result), index))
+                    send(router, read, options).await.map(|(result, index)| (remote(result), index))
                 }
                 Err(reason) => Outcome::refused(reason, None),
             };
@@ -205,7 +211,7 @@ impl Reader {
 
     /// A read that any replica can serve goes to the nearest one.
     fn preference(&self) -> Preference {
-        match self.consistency {
+        match self.options.consistency {
             Consistency::Linearizable | Consistency::Lease => Preference::Leader,
             Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_) => Preference::First,
         }
@@ -226,9 +232,10 @@ impl Reader {
 }
 
 /// Sends one attempt of a read to another server.
-async fn send(router: &Arc<Router>, read: &Read, consistency: Consistency) -> Outcome<(ReadResult, u64)> {
+async fn send(router: &Arc<Router>, read: &Read, options: ReadOptions) -> Outcome<(ReadResult, u64)> {
+    let ReadOptions { consistency, in_background } = options;
     let (completion, response) = Completion::ticket();
-    let request = GroupRequest::Read { read: read.clone(), consistency };
+    let request = GroupRequest::Read { read: read.clone(), consistency, in_background };
     router.send_to_group(request, Box::new(|outcome| completion.complete(outcome)));
     response.await.and_then(|response| match response {
         Response::Read { result, index } => Outcome::Applied((result, index)),

@@ -21,8 +21,9 @@ pub(crate) enum GroupRequest {
     /// Proposes a [`SessionCommand`](crate::sessions::SessionCommand). Answered by
     /// [`Applied`](super::Response::Applied).
     Propose(Bytes),
-    /// Reads the state. Answered by [`Read`](super::Response::Read).
-    Read { read: Read, consistency: Consistency },
+    /// Reads the state. Answered by [`Read`](super::Response::Read). See
+    /// [`Group::with_background_reads`](crate::Group::with_background_reads) for `in_background`.
+    Read { read: Read, consistency: Consistency, in_background: bool },
     /// Asks where the group runs. Every member of the cluster responds at once, with a [`Routing`].
     Routing,
     /// Transfers the group's leadership to this node. Only the leader can do this.

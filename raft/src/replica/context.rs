@@ -15,6 +15,7 @@ use crate::{
     storage::DiskLog,
     transport::{TcpTransport, Transport, tcp::TcpSender},
     typed::States,
+    util::blocking_pool::BlockingPool,
 };
 
 /// The settings of a group's replica. [`GroupBuilder::configure`](crate::server::GroupBuilder::configure) changes them.
@@ -54,6 +55,8 @@ pub(crate) struct ServerContext {
     pub(crate) transport: Option<TcpTransport>,
     /// The directory for states that store themselves on disk.
     pub(crate) states: States,
+    /// The threads for reads in the background.
+    pub(crate) read_threads: Arc<BlockingPool>,
     /// The commands of the main group that are skipped.
     pub(crate) skipped: SkippedCommands,
     pub(crate) seed: u64,

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{metadata_cache::MetadataCache, watchers::Watchers};
+use super::{metadata_cache::MetadataCache, reads::Readable, watchers::Watchers};
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
     data_dir::Versions,
@@ -19,8 +19,10 @@ use crate::{
     group::GroupId,
     metadata::{SystemCommand, SystemReply, SystemSnapshot, SystemState},
     protocol::{Reply, VersionSupport},
-    state_machine::{ApplyError, RestoreError, StateError, StateMachine, UnknownCommand, response_of},
-    typed::{self, MachineOf, State, Stored},
+    state_machine::{
+        ApplyError, Commit, RestoreError, StateError, StateMachine, UnknownCommand, response_of,
+    },
+    typed::{self, DatabaseError, MachineOf, State, Stored},
 };
 
 /// Stands for the state machine of any group. All of them have the same types of responses and queries.
@@ -32,7 +34,7 @@ pub(crate) type SkippedCommands = BTreeSet<u64>;
 /// Reads the user's state, and can register for its next change.
 pub(crate) struct ReplicaQuery(pub(super) Box<QueryFn>);
 
-type QueryFn = dyn FnOnce(&dyn Any, &Watchers) + Send;
+type QueryFn = dyn FnOnce(&dyn Readable, &Watchers) + Send;
 
 /// The user's state and the library's own data.
 pub(crate) struct ReplicaMachine<S: State> {
@@ -70,7 +72,10 @@ impl System {
     /// Reads the library's part of a snapshot. Checks the version before the user's state is read, because an older
     /// program may not know its type.
     fn read(&self, snapshot: &mut dyn Read) -> Result<SystemSnapshot, RestoreError> {
-        let system = SystemSnapshot::read(snapshot)?;
+        self.check(SystemSnapshot::read(snapshot)?)
+    }
+
+    pub(super) fn check(&self, system: SystemSnapshot) -> Result<SystemSnapshot, RestoreError> {
         if system.cluster.is_some() != self.metadata.is_some() {
             return Err(RestoreError::new("the snapshot belongs to another group"));
         }
@@ -78,7 +83,7 @@ impl System {
         Ok(system)
     }
 
-    fn restore(&mut self, snapshot: SystemSnapshot) {
+    pub(super) fn restore(&mut self, snapshot: SystemSnapshot) {
         self.state = snapshot.state;
         if let (Some(metadata), Some(cluster)) = (&self.metadata, snapshot.cluster) {
             metadata.restore(cluster);
@@ -116,6 +121,16 @@ fn encode_reply<S: State>(Stored(reply): Stored<S::Reply>) -> Reply {
         Ok(Ok(reply)) => Reply::User(reply.into()),
         Ok(Err(error)) => Reply::NotEncoded(error.to_string()),
         Err(_) => Reply::NotEncoded("its serde implementation has panicked".to_owned()),
+    }
+}
+
+impl<S: State> Readable for ReplicaMachine<S> {
+    fn borrow_view(&self) -> Option<&dyn Any> {
+        Some(self.user.borrow_view()?)
+    }
+
+    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
+        Ok(Box::new(self.user.view()?))
     }
 }
 
@@ -163,7 +178,7 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
     }
 
     fn query(&self, query: ReplicaQuery) {
-        (query.0)(self.user.view(), &self.watchers);
+        (query.0)(self, &self.watchers);
     }
 
     fn epoch(&self) -> u64 {
@@ -174,19 +189,28 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
         self.user.is_durable()
     }
 
-    /// Stores the library's data before `metadata`.
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), StateError> {
-        let mut bytes = self.system.encode();
-        bytes.extend_from_slice(metadata);
-        self.user.commit(&bytes)
+    fn needs_commit(&self) -> bool {
+        self.user.needs_commit()
     }
 
-    fn recover(&mut self) -> Result<Option<Vec<u8>>, StateError> {
-        let Some(bytes) = self.user.recover()? else { return Ok(None) };
-        let mut rest = &bytes[..];
-        let system = self.system.read(&mut rest).map_err(StateError::new)?;
-        self.system.restore(system);
-        Ok(Some(rest.to_vec()))
+    fn replaces_metadata(&self) -> bool {
+        self.user.replaces_metadata()
+    }
+
+    fn commit(&mut self, metadata: &[u8]) -> Result<Commit<Reply>, StateError> {
+        let commit = self.user.commit(&self.system.record(self.user.replaces_metadata(), metadata))?;
+        if matches!(commit, Commit::Done) {
+            self.system.on_committed();
+        }
+        Ok(commit.map(encode_reply::<S>))
+    }
+
+    fn sync(&mut self) -> Result<(), StateError> {
+        self.user.sync()
+    }
+
+    fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
+        self.system.recover(&self.user.recover()?).map_err(StateError::new)
     }
 
     fn checkpoint_marker(&self) -> SnapshotWriter {

@@ -10,6 +10,8 @@ use std::{
     },
 };
 
+use bytes::Bytes;
+
 use crate::{
     consensus::NodeId,
     env::sync::{Mutex, RwLock, RwLockReadGuard},
@@ -48,6 +50,9 @@ pub(crate) struct MetadataCache {
     metadata: RwLock<ClusterMetadata>,
     /// The groups whose placement has changed since the reconciler last asked.
     changed: Mutex<BTreeSet<GroupId>>,
+    /// The encoded commands since the last commit of the main state, if that is on disk. `None` if no commit contains
+    /// the metadata to which they were applied.
+    pub(super) uncommitted: Mutex<Option<Vec<Bytes>>>,
     /// Whether the metadata have been up to date at least once since the server was started. Before that, they may be
     /// those of the new cluster, whose servers may all have been replaced.
     is_current: AtomicBool,
@@ -69,6 +74,7 @@ impl MetadataCache {
             own: admission.node(),
             metadata: RwLock::new(ClusterMetadata::new(&admission.initial_members)),
             changed: Mutex::default(),
+            uncommitted: Mutex::default(),
             is_current: AtomicBool::new(false),
             stored: admission.addresses.clone(),
             awaited: Mutex::new(awaited.clone()),
@@ -86,6 +92,7 @@ impl MetadataCache {
 
     /// Applies a committed command.
     pub(super) fn apply(&self, command: SystemCommand) -> SystemReply {
+        self.uncommitted.lock().iter_mut().for_each(|commands| commands.push(command.encode()));
         let before = (!matches!(command, SystemCommand::Groups(_))).then(|| self.read().members.clone());
         let (reply, changed) = self.metadata.write().apply(command);
         self.changed.lock().extend(changed);
@@ -95,6 +102,7 @@ impl MetadataCache {
 
     /// Replaces the metadata with those from a snapshot.
     pub(super) fn restore(&self, metadata: ClusterMetadata) {
+        *self.uncommitted.lock() = None;
         let after: Vec<_> = metadata.groups.groups().map(|(group, _)| group).collect();
         let before = mem::replace(&mut *self.metadata.write(), metadata);
         self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));

@@ -1,16 +1,17 @@
 //! The replicas on a server. The types of the user end here: the modules above this one see commands and replies only as
 //! bytes, and so are compiled once, and not again for each type of state.
 
+mod commits;
 mod context;
 mod machine;
 mod metadata_cache;
+mod reads;
 mod slot;
 mod state_type;
 mod watchers;
 
 use std::{
     any::Any,
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -22,18 +23,19 @@ pub(crate) use self::{
     context::{NodeResources, ServerContext},
     machine::{ErasedMachine, SkippedCommands},
     metadata_cache::MetadataCache,
+    reads::{ReadFailure, ReadOptions, read_threads},
     slot::{ReplicaSlot, StartReplicaError},
 };
-use self::{machine::ReplicaQuery, state_type::StateType, watchers::Watchers};
+use self::{machine::ReplicaQuery, state_type::StateType};
 use crate::{
     consensus::{NodeId, RoleKind},
     data_dir::Versions,
-    env::{sync::Mutex, thread},
     group::GroupId,
     protocol::{Read, ReadResult, Reply},
     runtime::{Completion, Consistency, Handle, Outcome, RefusalReason, Ticket},
     sessions::{SessionResponse, Sessions},
     task::{sleep, until},
+    util::blocking_pool::BlockingPool,
 };
 
 /// The minimum time between two checks of the same watcher.
@@ -45,6 +47,7 @@ pub(crate) struct Replica {
     pub(crate) node: Handle<Sessions<ErasedMachine>>,
     state_type: StateType,
     versions: Arc<Versions>,
+    read_threads: Arc<BlockingPool>,
 }
 
 /// Decides the race between a read that begins and a caller that cancels it.
@@ -97,43 +100,40 @@ impl Replica {
         self.node.query(ReplicaQuery(Box::new(|_, _| {})))
     }
 
-    /// Passes the state to `read`, and returns its result or its panic.
+    /// Passes the state to `read`, and returns its result.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
-        consistency: Consistency,
+        options: ReadOptions,
         read: impl FnOnce(&dyn Any) -> T + Send + 'static,
-    ) -> Outcome<thread::Result<T>> {
-        self.run_query(consistency, |state, _| read(state)).await
+    ) -> Outcome<Result<T, ReadFailure>> {
+        self.run_read(options, None, read).await
     }
 
     /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated whenever the
     /// state has changed. Returns `None` after `limit`. Calls `on_waiting` if the first read has found nothing.
     pub(crate) async fn wait_until<T: Send + 'static>(
         &self,
-        mut consistency: Consistency,
+        mut options: ReadOptions,
         check: Arc<impl Fn(&dyn Any) -> Option<T> + Send + Sync + 'static>,
         limit: Duration,
         on_waiting: impl Fn(),
-    ) -> Outcome<Option<thread::Result<T>>> {
+    ) -> Outcome<Option<Result<T, ReadFailure>>> {
         let mut end = sleep(limit);
         loop {
             let (interval, (watcher, changed)) = (sleep(WATCH_INTERVAL), Completion::ticket());
             let check = Arc::clone(&check);
-            // Register on the thread of the state machine, so that no change can happen in between.
-            let check_or_watch = move |state: &dyn Any, watchers: &Watchers| {
-                check(state).or_else(|| {
-                    watchers.add(watcher);
-                    None
-                })
-            };
-            match self.run_query(consistency, check_or_watch).await.map(Result::transpose) {
+            match self
+                .run_read(options, Some(watcher), move |state| check(state))
+                .await
+                .map(Result::transpose)
+            {
                 Outcome::Applied(None) => on_waiting(),
                 end @ (Outcome::Applied(Some(_)) | Outcome::NotAccepted(_) | Outcome::Unknown(_)) => {
                     return end;
                 }
             }
             // The state of a replica never goes back, so later reads see at least what the first one has seen.
-            consistency = Consistency::Local;
+            options.consistency = Consistency::Local;
             let next_check = async {
                 let delay = changed.await;
                 interval.await;
@@ -155,47 +155,36 @@ impl Replica {
     pub(crate) async fn serve(
         &self,
         read: Read,
-        consistency: Consistency,
+        options: ReadOptions,
         start: Arc<ReadStart>,
     ) -> Outcome<(ReadResult, u64)> {
         let StateType { query, encode, .. } = self.state_type;
         let outcome = match read {
             Read::Query(command) => {
                 let run = move |state: &dyn Any| start.begin().then(|| query(state, &command));
-                self.read(consistency, run).await.map(Result::transpose)
+                self.read(options, run).await.map(Result::transpose)
             }
             Read::State => {
                 let run = move |state: &dyn Any| start.begin().then(|| encode(state));
-                self.read(consistency, run).await.map(Result::transpose)
+                self.read(options, run).await.map(Result::transpose)
             }
             Read::Watch { command, seen } => {
                 let seen = ReadResult::Value(seen);
                 let check = move |state: &dyn Any| {
                     start.begin().then(|| query(state, &command)).filter(|result| *result != seen)
                 };
-                self.wait_until(consistency, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
+                self.wait_until(options, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
             }
         };
-        let panicked = |_| ReadResult::Failed("the state machine has panicked during the read".to_owned());
+        let failed = |failure| match failure {
+            ReadFailure::Panicked(_) => {
+                ReadResult::Failed("the state machine has panicked during the read".to_owned())
+            }
+            ReadFailure::Database(reason) => ReadResult::Failed(reason),
+        };
         outcome.map(|result| {
-            let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(panicked));
+            let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(failed));
             (result, self.node.reached().0)
-        })
-    }
-
-    async fn run_query<T: Send + 'static>(
-        &self,
-        consistency: Consistency,
-        query: impl FnOnce(&dyn Any, &Watchers) -> T + Send + 'static,
-    ) -> Outcome<thread::Result<T>> {
-        let result = Arc::new(Mutex::new(None));
-        let slot = Arc::clone(&result);
-        let query = ReplicaQuery(Box::new(move |state, watchers| {
-            let output = catch_unwind(AssertUnwindSafe(|| query(state, watchers)));
-            *slot.lock() = Some(output);
-        }));
-        self.node.query_at(query, consistency).await.and_then(|()| {
-            result.lock().take().map_or(Outcome::refused(RefusalReason::Stopped, None), Outcome::Applied)
         })
     }
 }

@@ -144,7 +144,9 @@ impl ReplicaSlot {
             (None, _) => {}
         }
         let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
-        *self.replica.write() = Some(Arc::new(Replica { group: self.group, node, state_type, versions }));
+        let read_threads = Arc::clone(&context.read_threads);
+        *self.replica.write() =
+            Some(Arc::new(Replica { group: self.group, node, state_type, versions, read_threads }));
         runner.stop = Some(stop);
         Ok(())
     }

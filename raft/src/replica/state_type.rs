@@ -49,10 +49,11 @@ fn query<S: State>(state: &dyn Any, command: &[u8]) -> ReadResult {
     let (Some(state), Ok(command)) = (state.downcast_ref(), typed::decode_new_command(command)) else {
         return ReadResult::UnknownCommand;
     };
-    match S::query(state, &command).map(|reply| typed::encode(&reply)) {
-        Some(Ok(reply)) => ReadResult::Value(reply),
-        Some(Err(error)) => ReadResult::Failed(format!("the reply cannot be encoded: {error}")),
-        None => ReadResult::NotReadOnly,
+    match S::query(state, &command).map(|reply| reply.as_ref().map(typed::encode)) {
+        Ok(Some(Ok(reply))) => ReadResult::Value(reply),
+        Ok(Some(Err(error))) => ReadResult::Failed(format!("the reply cannot be encoded: {error}")),
+        Ok(None) => ReadResult::NotReadOnly,
+        Err(error) => ReadResult::Failed(format!("the database cannot be read: {error}")),
     }
 }
 

@@ -12,8 +12,7 @@ use crate::{
     env::Instant,
     group::GroupId,
     protocol::{GroupRequest, Read, ReadResult, Reason, Reply, Response, to_json},
-    replica::{ReadStart, Replica},
-    runtime::Consistency,
+    replica::{ReadOptions, ReadStart, Replica},
     sessions::SessionResponse,
     task::until,
 };
@@ -57,8 +56,8 @@ pub(super) fn serve(
         (GroupRequest::Propose(command), Some(replica)) => {
             Serving::later(kind, service(replica).propose(command))
         }
-        (GroupRequest::Read { read, consistency }, Some(replica)) => {
-            Serving::later(kind, service(replica).read(read, consistency))
+        (GroupRequest::Read { read, consistency, in_background }, Some(replica)) => {
+            Serving::later(kind, service(replica).read(read, ReadOptions { consistency, in_background }))
         }
         (GroupRequest::TransferLeader { to }, Some(replica)) => {
             let cluster = Arc::clone(cluster);
@@ -89,13 +88,13 @@ impl GroupService {
         })
     }
 
-    async fn read(self, read: Read, consistency: Consistency) -> Response {
+    async fn read(self, read: Read, options: ReadOptions) -> Response {
         let (start, deadline) = (Arc::<ReadStart>::default(), Instant::now() + READ_START_TIMEOUT);
         // This needs no timer, because the connection polls all reads in each tick.
         let cancelled = poll_fn(|_| {
             if Instant::now() >= deadline && start.cancel() { Poll::Ready(()) } else { Poll::Pending }
         });
-        let Some(outcome) = until(cancelled, self.replica.serve(read, consistency, Arc::clone(&start))).await
+        let Some(outcome) = until(cancelled, self.replica.serve(read, options, Arc::clone(&start))).await
         else {
             return Response::refused(Reason::ReadTimeout);
         };

@@ -127,6 +127,14 @@ pub struct Options {
     /// clients go on writing, and never catches up. If it is too large, one slow follower can fill the leader's disk.
     pub catch_up_log_bytes: u64,
 
+    /// The time after a commit at which a state [on disk](crate::typed::OnDiskStateMachine) is made durable. Default:
+    /// 1 s. A state that has not changed is left alone.
+    ///
+    /// Nothing that was acknowledged depends on this, because the log has the commands. If it is too small, commands
+    /// often wait for the disk. If it is too large, each sync takes long, and more commands are applied again after a
+    /// power failure.
+    pub sync_state_after: Duration,
+
     /// The minimum [epoch](super::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
     ///
     /// If a cluster is set up again, for example from a backup, its terms begin at 1 again. Then give all nodes the
@@ -154,6 +162,7 @@ impl Default for Options {
             compact_after_bytes: 64 << 20,
             keep_entries: 4_096,
             catch_up_log_bytes: 1 << 30,
+            sync_state_after: Duration::from_secs(1),
             epoch: 0,
         }
     }

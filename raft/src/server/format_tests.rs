@@ -89,7 +89,9 @@ fn requests() -> Vec<Request> {
         (Read::State, Consistency::Local),
         (Read::State, Consistency::AtLeast(LogIndex(300))),
     ];
-    requests.extend(reads.map(|(read, consistency)| GroupRequest::Read { read, consistency }.to(GROUP)));
+    requests.extend(reads.map(|(read, consistency)| {
+        GroupRequest::Read { read, consistency, in_background: consistency == Consistency::Local }.to(GROUP)
+    }));
     let operations = [
         AdminRequest::AddServer(address(4)),
         AdminRequest::RemoveServer(2),

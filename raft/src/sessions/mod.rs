@@ -115,6 +115,7 @@ mod client;
 mod command;
 mod error;
 mod format;
+mod journal;
 mod keys;
 mod response;
 mod route;

@@ -80,7 +80,7 @@ fn write_session<R: StoredResponse>(
 }
 
 /// Writes a response with its length. `bytes` is a buffer that is reused for each response.
-fn write_response<R: StoredResponse>(
+pub(super) fn write_response<R: StoredResponse>(
     response: &R,
     bytes: &mut Vec<u8>,
     output: &mut dyn Write,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{
     command::{self, SessionCommand},
     format::FormatError,
+    journal::{self, Journal},
     response::{SessionRefusal, SessionResponse, StoredResponse},
     snapshot,
     table::{Decision, Numbered, Table},
@@ -17,7 +18,8 @@ use super::{
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
     state_machine::{
-        ApplyError, KeyUsage, RestoreError, StateError, StateMachine, Timestamp, UnknownCommand, response_of,
+        ApplyError, Commit, KeyUsage, RestoreError, StateError, StateMachine, Timestamp, UnknownCommand,
+        response_of,
     },
 };
 
@@ -27,6 +29,9 @@ use crate::{
 pub struct Sessions<S: StateMachine<Response: StoredResponse>> {
     state_machine: S,
     table: Table<S::Response>,
+    /// The changes of the table since the last commit. `None` if the state machine is not durable by itself, and
+    /// between a restore and the next commit.
+    journal: Option<Box<Journal<S::Response>>>,
 }
 
 impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
@@ -34,10 +39,14 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
     ///
     /// The state machine must begin empty, so that the node restores it from its snapshot, because the sessions are
     /// stored only there. If the state machine [is durable](StateMachine::is_durable) by itself, the sessions are
-    /// stored in the notes of its commits.
+    /// stored in the metadata of its commits.
     #[must_use]
     pub fn new(state_machine: S) -> Self {
-        Self { state_machine, table: Table::new() }
+        Self { state_machine, table: Table::new(), journal: None }
+    }
+
+    pub(super) fn parts_mut(&mut self) -> (&mut S, &mut Table<S::Response>) {
+        (&mut self.state_machine, &mut self.table)
     }
 
     /// Returns the inner state machine.
@@ -55,6 +64,9 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
         let passed_ms = self.table.advance_time(timestamp);
         if passed_ms > 0 {
             self.state_machine.advance_time(Duration::from_millis(passed_ms))?;
+            if self.state_machine.needs_commit() && command.payload().is_some() {
+                self.commit_time(index, timestamp)?;
+            }
         }
         Ok(match command {
             SessionCommand::Plain(command) => {
@@ -88,6 +100,17 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
             }
             SessionCommand::PassTime => SessionResponse::Done,
         })
+    }
+
+    /// Commits the time that has passed before the command at `index`, because the database may roll that command back.
+    /// If the process ends now, the command is applied again, and finds that no more time has passed.
+    fn commit_time(&mut self, index: LogIndex, timestamp: Timestamp) -> Result<(), StateError> {
+        let mut outer = Vec::new();
+        if let Some(journal) = &mut self.journal {
+            journal.push(index, &command::stamp(SessionCommand::PassTime.encode(), timestamp), 0, None);
+            outer.clone_from(&journal.outer);
+        }
+        self.commit(&outer)?.require_done()
     }
 
     /// Returns a writer for the table, followed by the output of `write_state_machine`.
@@ -142,7 +165,16 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
 
     fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
         match SessionCommand::decode_with_timestamp(command) {
-            Ok((command, timestamp)) => self.apply_command(index, command, timestamp),
+            Ok((decoded, timestamp)) => {
+                let payload_bytes = decoded.payload().map_or(0, Bytes::len);
+                let response = self.apply_command(index, decoded, timestamp)?;
+                if let Some(journal) = &mut self.journal {
+                    let applied =
+                        if let SessionResponse::Applied(it) = &response { Some(it.clone()) } else { None };
+                    journal.push(index, command, payload_bytes, applied);
+                }
+                Ok(response)
+            }
             // Nodes with a newer version apply the command. If this node ignored it and continued, its state would
             // differ from theirs.
             Err(error @ FormatError::UnknownFormat(_)) => Err(UnknownCommand::new(error).into()),
@@ -184,19 +216,46 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         self.state_machine.is_durable()
     }
 
-    /// Commits the inner state machine, with a note that contains the table followed by `note`.
-    fn commit(&mut self, note: &[u8]) -> Result<(), StateError> {
-        let mut own = Vec::new();
-        snapshot::write(&self.table.contents(), &mut own).map_err(StateError::new)?;
-        own.extend_from_slice(note);
-        self.state_machine.commit(&own)
+    fn needs_commit(&self) -> bool {
+        self.state_machine.needs_commit()
     }
 
-    fn recover(&mut self) -> Result<Option<Vec<u8>>, StateError> {
-        let Some(own) = self.state_machine.recover()? else { return Ok(None) };
-        let mut note = &own[..];
-        self.table = snapshot::read(&mut note).map_err(StateError::new)?;
-        Ok(Some(note.to_vec()))
+    fn replaces_metadata(&self) -> bool {
+        self.state_machine.replaces_metadata()
+    }
+
+    /// Commits the inner state machine. Its metadata are the table or its latest changes, followed by `metadata`.
+    fn commit(&mut self, metadata: &[u8]) -> Result<Commit<Self::Response>, StateError> {
+        let mut record = Vec::new();
+        match self.journal.as_ref().filter(|_| !self.state_machine.replaces_metadata()) {
+            Some(journal) => journal.write(&mut record),
+            None => snapshot::write(&self.table.contents(), &mut record),
+        }
+        .map_err(StateError::new)?;
+        record.extend_from_slice(metadata);
+        let commit = self.state_machine.commit(&record)?;
+        match &commit {
+            Commit::Done => self.journal = Some(Box::new(Journal::after(metadata))),
+            Commit::Rejected(response) => {
+                let command =
+                    self.journal.as_mut().and_then(|journal| journal.replace_response(response.clone()));
+                let command = command.ok_or_else(StateError::unexpected_rejection)?;
+                self.table.replace_response(&command, response.clone());
+            }
+        }
+        Ok(commit.map(SessionResponse::Applied))
+    }
+
+    fn sync(&mut self) -> Result<(), StateError> {
+        self.state_machine.sync()
+    }
+
+    fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
+        let records = self.state_machine.recover()?;
+        let (table, outer) = journal::replay(&records).map_err(StateError::new)?;
+        self.table = table;
+        self.journal = Some(Box::new(Journal::after(outer.last().map_or(&[], Vec::as_slice))));
+        Ok(outer)
     }
 
     fn checkpoint_marker(&self) -> SnapshotWriter {
@@ -215,7 +274,7 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         let mut buffered = BufReader::new(snapshot);
         let table = snapshot::read(&mut buffered)?;
         self.state_machine.restore(&mut buffered)?;
-        self.table = table;
+        (self.table, self.journal) = (table, None);
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rpds::RedBlackTreeMapSync;
 
 use super::{
-    command::{SessionId, SessionOptions, milliseconds},
+    command::{SessionCommand, SessionId, SessionOptions, milliseconds},
     keys::{KEY_BUDGET_DEFAULT, Keys, RememberedKeys},
     response::SessionRefusal,
 };
@@ -197,6 +197,17 @@ impl<R: Clone> Table<R> {
         let is_new = !state.responses.contains_key(&command.sequence);
         assert!(is_new, "{}: command {} was applied twice", command.session, command.sequence);
         state.responses.insert_mut(command.sequence, response);
+    }
+
+    /// Replaces the response that was just stored for `command`.
+    pub(super) fn replace_response(&mut self, command: &SessionCommand, response: R) {
+        if let SessionCommand::Once { lifetime, key, .. } = command {
+            self.keys.keep(key, self.time.now_ms, *lifetime, response);
+        } else if let SessionCommand::Apply { session, sequence, .. } = command
+            && let Some(state) = self.sessions.get_mut(session)
+        {
+            state.responses.insert_mut(*sequence, response);
+        }
     }
 }
 

@@ -127,10 +127,12 @@ use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
+#[doc(no_inline)]
+pub use crate::state_machine::Commit;
 pub use encoding::{EncodingError, decode, decode_command, encode};
 pub(crate) use encoding::{decode_new_command, encode_to_vec};
 pub use handle::{CallError, TypedHandle};
-pub use on_disk::{DatabaseError, OnDisk, OnDiskStateMachine};
+pub use on_disk::{DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile};
 pub use state::State;
 pub use state_machine::{Query, Stored, Typed};
 #[doc(hidden)]

@@ -1,36 +1,19 @@
 //! Replicated states that store their data durably themselves, for example in an embedded database.
 
-use std::{
-    any::type_name,
-    error::Error,
-    io::{self, Read},
-    panic::panic_any,
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+mod journal;
+mod machine;
+mod snapshot;
 
-use bytes::Bytes;
+use std::{error::Error, io::Read, path::Path, sync::Arc, time::Duration};
+
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    encoding::{EncodingError, decode_command, decode_new_command},
-    place::Place,
-    state::{MachineOf, State},
-    state_machine::{Query, Stored},
-    verify::write_and_verify,
+pub use self::{
+    machine::DurableMachine,
+    snapshot::{DatabaseSnapshot, SnapshotFile},
 };
-use crate::{
-    consensus::{LogIndex, SnapshotWriter},
-    runtime::call,
-    state_machine::{ApplyError, RestoreError, StateError, StateMachine, UnknownCommand, response_of},
-};
-
-/// The first byte of every snapshot, before the bytes that the user's code writes. So a snapshot is never empty.
-const FORMAT: u8 = 0x01;
-
-/// The error of all calls after the state could not be opened again.
-const NOT_OPEN: &str = "the state could not be opened again";
+use super::state::State;
+use crate::state_machine::Commit;
 
 /// Any error of a database. The operator `?` converts other errors into it.
 pub type DatabaseError = Box<dyn Error + Send + Sync>;
@@ -44,11 +27,20 @@ pub type DatabaseError = Box<dyn Error + Send + Sync>;
 ///
 /// To start a server with such a state, pass it an [`OnDisk`], which knows how to open the state.
 ///
-/// # When changes become durable
-/// The library's log makes each command durable before it is answered. So the state may keep the changes of
-/// [`apply`](Self::apply) in an open transaction until the library calls [`commit`](Self::commit). If the process ends
-/// before that, the library applies the commands after the last commit again. So **changes may become durable only with
-/// a commit**. Otherwise some commands would be applied twice after a restart.
+/// # Transactions
+/// The library's log makes each command durable before it is applied, so the database need not wait for its disk:
+///
+/// 1. [`apply`](Self::apply) changes the database in a transaction, and leaves that open.
+/// 2. [`commit`](Self::commit) adds the library's metadata to the transaction, and commits it **without a sync**.
+/// 3. [`sync`](Self::sync) makes the commits durable. This happens about once a second.
+///
+/// After a crash or a power failure, the database must be as it was after **one of its commits**, and not before the
+/// last sync. SQLite promises this with `journal_mode=WAL` and `synchronous=NORMAL`, and redb with `Durability::None`.
+/// The metadata tell the library which commit that is, and it applies the later commands again. So **only `commit` may
+/// commit**. Changes that are committed without the metadata would be applied twice.
+///
+/// # Reads
+/// Reads use a [`View`](Self::View) on other threads. So a slow read delays no command, and no read can change the state.
 ///
 /// # Errors
 /// If a method returns an error, the server or the group stops with
@@ -60,17 +52,29 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
+    /// A consistent view of the state, usually a read transaction. The closures of
+    /// [`Group::read`](crate::Group::read) get a reference to it.
+    type View: Send + 'static;
 
     /// The latest version of the state that this program knows: see [`Replicated::VERSION`](super::Replicated::VERSION).
     const VERSION: u32 = 1;
 
-    /// Whether each backup is [restored](Self::restore) into a temporary directory while it is written, to verify that
+    /// Whether one transaction may contain all commands of a batch, which is faster.
+    ///
+    /// By default, each command has a transaction of its own, without any other changes in it. Then `apply` may roll
+    /// the transaction back, as SQLite does for `INSERT OR ROLLBACK`, and `commit` may [reject](Commit::Rejected) the
+    /// command. With batches, neither is allowed.
+    const BATCH_COMMITS: bool = false;
+
+    /// Whether each backup is restored into a temporary directory while it is written, to verify that
     /// this is possible. The server's disk needs room for one more copy of the state meanwhile.
     ///
     /// If you turn this off, test your backups yourself, by restoring them and starting a server.
     const VERIFY_BACKUPS: bool = true;
 
     /// Applies one command, like [`Replicated::apply`](super::Replicated::apply). It must be just as **deterministic**.
+    ///
+    /// Begin a transaction if none is open, and do not commit it. The same goes for the next two methods.
     ///
     /// # Errors
     /// If the database has failed.
@@ -106,61 +110,89 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         1
     }
 
+    /// Stores `metadata` under `key`, in place of any earlier value, and commits that together with all changes since
+    /// the last commit. This should not wait for the disk. There may be no other changes, and so no open transaction.
+    ///
+    /// The metadata contain the index up to which the log was applied, and what has changed in the sessions of clients.
+    /// They usually have about a hundred bytes for each command. The keys count up from 0, and from time to time
+    /// they begin there again. Never delete any.
+    ///
+    /// # Errors
+    /// If the database has failed. Nothing of the transaction may be visible then. If only the command is at fault,
+    /// roll back and return [`Commit::Rejected`].
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<Self::Reply>, DatabaseError>;
+
+    /// Returns the metadata that were last committed under `key`, or `None` if there are none.
+    ///
+    /// # Errors
+    /// If the database has failed.
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
+
+    /// Makes all commits durable, also while views are open. Everything is committed when this is called.
+    ///
+    /// The library calls this [a second](crate::Options::sync_state_after) after a commit, when the server stops, before
+    /// a snapshot, and before it deletes the commands from its log.
+    ///
+    /// # Errors
+    /// If the database has failed.
+    fn sync(&mut self) -> Result<(), DatabaseError>;
+
+    /// Returns a view of the last commit, which must not see later ones. Everything is committed when this is called.
+    ///
+    /// This is called for each read, so it must be fast. The view is used on another thread, and may outlive the state.
+    ///
+    /// # Errors
+    /// If the database has failed. Only this read fails then.
+    fn view(&self) -> Result<Self::View, DatabaseError>;
+
     /// Answers a command that only reads the state: see [`Replicated::query`](super::Replicated::query).
-    fn query(&self, _command: &Self::Command) -> Option<Self::Reply> {
-        None
+    ///
+    /// # Errors
+    /// If the database has failed. Only this read fails then.
+    fn query(_view: &Self::View, _command: &Self::Command) -> Result<Option<Self::Reply>, DatabaseError> {
+        Ok(None)
     }
 
-    /// Makes everything durable that was applied or restored, together with `metadata`, in one transaction. The new metadata
-    /// replaces the previous one. It contains what the library needs to continue from this commit: the index up to
-    /// which the log was applied, and the sessions of clients.
+    /// Returns a consistent copy of the state, for another server or a backup. It may contain the metadata, but need
+    /// not. Everything is committed and synced when this is called.
     ///
-    /// # Errors
-    /// If the database has failed. The previous commit must then still be intact.
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError>;
-
-    /// Returns the metadata of the last commit, or `None` if there was none.
+    /// This must be fast. The copy is read later on another thread, while commands continue to be applied. It may be
+    /// read more than once, and must have the same bytes each time. It is dropped when its transfer has ended.
     ///
     /// # Errors
     /// If the database has failed.
-    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError>;
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError>;
 
-    /// Returns a consistent copy of the state, without the metadata, for another server or a backup.
+    /// Fills this state from a [`DatabaseSnapshot::Stream`]. The state was just opened in an empty directory. A state
+    /// whose snapshots are [files](DatabaseSnapshot::Files) does not need this method.
     ///
-    /// The library commits before it calls this method, so a read transaction sees the whole state. The returned
-    /// closure writes the copy on another thread, while commands continue to be applied. It may be called more than
-    /// once, and must write the same bytes each time.
-    ///
-    /// # Errors
-    /// If the database has failed.
-    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError>;
-
-    /// Fills this state from the [`snapshot`](Self::snapshot) of another server. The state was just opened in an empty
-    /// directory.
-    ///
-    /// This is the only method that may make data durable before the next commit. If the process ends before that
-    /// commit, the library empties the directory and restores the snapshot again.
+    /// This method may commit without metadata, as often as it likes. If the process ends before the next sync, the
+    /// library empties the directory and restores the snapshot again.
     ///
     /// # Errors
     /// If the database has failed, or the snapshot is not valid.
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError>;
+    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        Err("the snapshot is a stream, so the state must implement `OnDiskStateMachine::restore`".into())
+    }
 }
 
 /// Starts a server or a group with a [`OnDiskStateMachine`] state.
 ///
 /// ```no_run
-/// # use std::{io::Read, path::Path};
-/// # use quorate::{SnapshotWriter, typed::{DatabaseError, OnDiskStateMachine}};
+/// # use std::path::Path;
+/// # use quorate::typed::{Commit, DatabaseError, DatabaseSnapshot, OnDiskStateMachine};
 /// # struct Ledger;
 /// # impl Ledger { fn open(directory: &Path) -> Result<Self, DatabaseError> { Ok(Self) } }
 /// # impl OnDiskStateMachine for Ledger {
 /// #     type Command = ();
 /// #     type Reply = ();
+/// #     type View = ();
 /// #     fn apply(&mut self, (): ()) -> Result<(), DatabaseError> { Ok(()) }
-/// #     fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> { Ok(()) }
-/// #     fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> { Ok(None) }
-/// #     fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> { Ok(Box::new(|_| Ok(()))) }
-/// #     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> { Ok(()) }
+/// #     fn commit(&mut self, _: u32, _: &[u8]) -> Result<Commit<()>, DatabaseError> { Ok(Commit::Done) }
+/// #     fn metadata(&self, _: u32) -> Result<Option<Vec<u8>>, DatabaseError> { Ok(None) }
+/// #     fn sync(&mut self) -> Result<(), DatabaseError> { Ok(()) }
+/// #     fn view(&self) -> Result<(), DatabaseError> { Ok(()) }
+/// #     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> { Ok(DatabaseSnapshot::Files(Vec::new())) }
 /// # }
 /// use quorate::{Server, typed::OnDisk};
 ///
@@ -196,7 +228,7 @@ impl<D> Clone for OnDisk<D> {
 impl<D: OnDiskStateMachine> State for OnDisk<D> {
     type Command = D::Command;
     type Reply = D::Reply;
-    type View = D;
+    type View = D::View;
     type Machine = DurableMachine<D>;
     const VERSION: u32 = D::VERSION;
 
@@ -204,162 +236,9 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
         D::introduced_in(command)
     }
 
-    fn query(view: &D, command: &D::Command) -> Option<D::Reply> {
-        view.query(command)
+    fn query(view: &D::View, command: &D::Command) -> Result<Option<D::Reply>, DatabaseError> {
+        D::query(view, command)
     }
-}
-
-/// The state machine around a [`OnDiskStateMachine`] state.
-pub struct DurableMachine<D> {
-    open: OnDisk<D>,
-    place: Place,
-    /// `None` after the state could not be opened again. The node has stopped then.
-    state: Option<D>,
-    /// Whether the state was created again and not committed since then.
-    is_unfinished: bool,
-}
-
-impl<D: OnDiskStateMachine> DurableMachine<D> {
-    fn state(&mut self) -> Result<&mut D, StateError> {
-        self.state.as_mut().ok_or_else(|| StateError::new(NOT_OPEN))
-    }
-
-    /// Deletes the state, and opens a new one in the empty directory.
-    fn reopen(&mut self) -> Result<&mut D, DatabaseError> {
-        // Drop the state first, so that it closes its files.
-        (self.state, self.is_unfinished) = (None, true);
-        self.place.empty()?;
-        Ok(self.state.insert((self.open.open)(self.place.path())?))
-    }
-}
-
-impl<D: OnDiskStateMachine> MachineOf<OnDisk<D>> for DurableMachine<D> {
-    fn begin(open: OnDisk<D>, place: Place) -> Result<Self, StateError> {
-        place.enter().map_err(StateError::new)?;
-        let state = (open.open)(place.path()).map_err(StateError::new)?;
-        Ok(Self { open, place, state: Some(state), is_unfinished: false })
-    }
-
-    #[expect(
-        clippy::panic,
-        reason = "a node that could not open its state has stopped, and calls nothing any more"
-    )]
-    fn view(&self) -> &D {
-        self.state.as_ref().unwrap_or_else(|| panic_any(NOT_OPEN))
-    }
-
-    fn begin_version(&mut self, version: u32) -> Result<(), StateError> {
-        self.state()?.begin_version(version).map_err(StateError::new)
-    }
-
-    /// Always skips the command. If it panicked in the middle, there would be no earlier state to return to.
-    fn apply_or_skip(&mut self, _command: &Bytes) -> Result<Option<Stored<D::Reply>>, ApplyError> {
-        Ok(None)
-    }
-
-    fn encode_view(_view: &D) -> Result<Bytes, EncodingError> {
-        Err(EncodingError::StaysOnDisk)
-    }
-
-    fn decode_view(_bytes: &[u8]) -> Result<D, EncodingError> {
-        Err(EncodingError::StaysOnDisk)
-    }
-}
-
-impl<D: OnDiskStateMachine> StateMachine for DurableMachine<D> {
-    type Response = Stored<D::Reply>;
-    type Query = Query<D>;
-    /// The closure of the query passes on its result itself.
-    type Answer = ();
-
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Self::Response {
-        response_of(self.try_apply(index, command))
-    }
-
-    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode_new_command::<D::Command>(command).map(drop).map_err(UnknownCommand::new)
-    }
-
-    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
-        let command = decode_command(command).map_err(UnknownCommand::new)?;
-        Ok(Stored(self.state()?.apply(command).map_err(StateError::new)?))
-    }
-
-    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.state()?.advance_time(passed).map_err(StateError::new)
-    }
-
-    fn next_deadline(&self) -> Option<Duration> {
-        self.state.as_ref()?.next_deadline()
-    }
-
-    fn query(&self, query: Query<D>) {
-        call(query.0, self.view());
-    }
-
-    fn is_durable(&self) -> bool {
-        true
-    }
-
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), StateError> {
-        self.state()?.commit(metadata).map_err(StateError::new)?;
-        self.place.sync().map_err(StateError::new)?;
-        if std::mem::take(&mut self.is_unfinished) {
-            self.place.finish().map_err(StateError::new)
-        } else {
-            Ok(())
-        }
-    }
-
-    fn recover(&mut self) -> Result<Option<Vec<u8>>, StateError> {
-        let metadata = self.state()?.applied_metadata().map_err(StateError::new)?;
-        if metadata.is_none() {
-            // The directory may contain a part of a snapshot that was not restored completely.
-            self.reopen().map_err(StateError::new)?;
-        }
-        Ok(metadata)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let write = self.view().snapshot().map_err(|error| error.to_string());
-        Box::new(move |output| {
-            output.write_all(&[FORMAT])?;
-            write.as_ref().map_err(|reason| io::Error::other(reason.clone()))?(output)
-        })
-    }
-
-    fn export(&self) -> SnapshotWriter {
-        let write = self.snapshot();
-        if !D::VERIFY_BACKUPS {
-            return write;
-        }
-        let (open, place) = (self.open.clone(), self.place.clone());
-        Box::new(move |output| {
-            let directory = place.temporary_directory()?;
-            let (open, path) = (open.clone(), directory.path().to_owned());
-            let restore = move |snapshot: &mut dyn Read| {
-                read_format(snapshot)?;
-                (open.open)(&path)?.restore(snapshot)
-            };
-            write_and_verify(output, &write, restore)?.map_err(|error| {
-                io::Error::other(format!(
-                    "the copy of the state, a {}, cannot be restored: {error}",
-                    type_name::<D>()
-                ))
-            })
-        })
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        read_format(snapshot).and_then(|()| self.reopen()?.restore(snapshot)).map_err(RestoreError::new)
-    }
-}
-
-/// Reads the first byte of a snapshot.
-fn read_format(snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-    let mut format = [0];
-    snapshot.read_exact(&mut format)?;
-    if format == [FORMAT] { Ok(()) } else { Err("it is not the snapshot of a state on disk".into()) }
 }
 
 #[cfg(test)]

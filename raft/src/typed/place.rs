@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! states/7-4294967298/              the state of group 7's replica 4294967298, in a format that only the user's code knows
-//! states/7-4294967298.unfinished    exists while the state in that directory is incomplete: until its first commit
+//! states/7-4294967298.unfinished    exists while the state in that directory is incomplete: until its first sync
 //! states/7-4294967298-temporary-0/  a copy that is restored to verify a backup
 //! ```
 

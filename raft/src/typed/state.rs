@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Replicated,
+    DatabaseError, Replicated,
     encoding::{EncodingError, decode, encode},
     place::Place,
     state_machine::{Query, Stored, Typed},
@@ -25,8 +25,9 @@ pub trait State: Send + Sized + 'static {
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// The type that closures read: the [`Replicated`] type itself, or the type inside [`OnDisk`](super::OnDisk).
-    type View: 'static;
+    /// The type that closures read: the [`Replicated`] type itself, or the
+    /// [view](super::OnDiskStateMachine::View) of a state on disk.
+    type View: Send + 'static;
     /// The state machine that contains the state.
     #[doc(hidden)]
     type Machine: MachineOf<Self>;
@@ -37,7 +38,10 @@ pub trait State: Send + Sized + 'static {
     fn introduced_in(command: &Self::Command) -> u32;
 
     /// Answers a command that only reads the state: see [`Replicated::query`].
-    fn query(view: &Self::View, command: &Self::Command) -> Option<Self::Reply>;
+    ///
+    /// # Errors
+    /// If the database of a state on disk has failed.
+    fn query(view: &Self::View, command: &Self::Command) -> Result<Option<Self::Reply>, DatabaseError>;
 }
 
 /// The state machine that contains a [`State`].
@@ -49,8 +53,12 @@ pub trait MachineOf<R: State>:
     /// `place`.
     fn begin(state: R, place: Place) -> Result<Self, StateError>;
 
-    /// Returns the state, as far as this node has applied the log.
-    fn view(&self) -> &R::View;
+    /// Returns a view that another thread can read while further commands are applied. A state in memory is cloned. A
+    /// state on disk shows its last commit.
+    fn view(&self) -> Result<R::View, DatabaseError>;
+
+    /// Returns the state itself, if it is in memory.
+    fn borrow_view(&self) -> Option<&R::View>;
 
     /// Switches to a new version of the state: see [`Replicated::begin_version`].
     fn begin_version(&mut self, version: u32) -> Result<(), StateError>;
@@ -77,8 +85,8 @@ impl<R: Replicated> State for R {
         R::introduced_in(command)
     }
 
-    fn query(view: &R, command: &R::Command) -> Option<R::Reply> {
-        Replicated::query(view, command)
+    fn query(view: &R, command: &R::Command) -> Result<Option<R::Reply>, DatabaseError> {
+        Ok(Replicated::query(view, command))
     }
 }
 
@@ -88,8 +96,12 @@ impl<R: Replicated> MachineOf<R> for Typed<R> {
         Ok(Self::new(state))
     }
 
-    fn view(&self) -> &R {
-        self.state()
+    fn view(&self) -> Result<R, DatabaseError> {
+        Ok(self.state().clone())
+    }
+
+    fn borrow_view(&self) -> Option<&R> {
+        Some(self.state())
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), StateError> {

@@ -1,9 +1,12 @@
-//! Threads for rare work of the nodes that may take long: making snapshots, and waiting for the end of a node.
+//! Threads for work that may take long: making snapshots, reading in the background, and waiting for the end of a node.
 
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use crate::{
-    env::{sync::Mutex, thread},
+    env::{
+        sync::{Condvar, Mutex},
+        thread,
+    },
     util::latch::{Ended, LatchGuard},
 };
 
@@ -13,13 +16,18 @@ pub(crate) struct BlockingPool {
     /// The name of the threads.
     name: String,
     max_threads: usize,
+    /// How long a thread waits for another task before it ends.
+    keep_alive: Duration,
     state: Mutex<State>,
+    has_task: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Waiting>,
     threads: usize,
+    /// The number of threads that run a task.
+    busy: usize,
     /// The number of tasks so far.
     count: u64,
 }
@@ -41,7 +49,18 @@ type Task = Box<dyn FnOnce() + Send>;
 
 impl BlockingPool {
     pub(crate) fn new(name: String, max_threads: usize) -> Arc<Self> {
-        Arc::new(Self { name, max_threads, state: Mutex::default() })
+        Self::with_keep_alive(name, max_threads, Duration::ZERO)
+    }
+
+    /// Creates a pool for frequent tasks, whose threads wait for another task for `keep_alive` before they end.
+    pub(crate) fn with_keep_alive(name: String, max_threads: usize, keep_alive: Duration) -> Arc<Self> {
+        Arc::new(Self { name, max_threads, keep_alive, state: Mutex::default(), has_task: Condvar::new() })
+    }
+
+    /// Returns the number of tasks that run or wait for a thread.
+    pub(crate) fn tasks(&self) -> usize {
+        let state = self.state.lock();
+        state.busy + state.waiting.len()
     }
 
     /// Runs a task. If all threads are busy, it has to wait for earlier ones. The caller can wait for its end.
@@ -51,7 +70,7 @@ impl BlockingPool {
     pub(crate) fn run(self: &Arc<Self>, task: Task) -> io::Result<TaskHandle> {
         let (alive, ended) = LatchGuard::new();
         let mut state = self.state.lock();
-        if state.threads < self.max_threads {
+        if state.threads < self.max_threads.min(state.busy + state.waiting.len() + 1) {
             let own = Arc::clone(self);
             let started = thread::Builder::new().name(self.name.clone()).spawn(move || own.work());
             match started {
@@ -64,20 +83,28 @@ impl BlockingPool {
         state.count += 1;
         let number = state.count;
         state.waiting.push_back(Waiting { number, task, alive });
+        drop(state);
+        self.has_task.notify_one();
         Ok(TaskHandle { pool: Arc::clone(self), number, ended })
     }
 
     fn work(&self) {
+        let mut state = self.state.lock();
         loop {
-            let mut state = self.state.lock();
+            if state.waiting.is_empty() && !self.keep_alive.is_zero() {
+                self.has_task.wait_while_for(&mut state, |state| state.waiting.is_empty(), self.keep_alive);
+            }
             let Some(Waiting { task, alive, .. }) = state.waiting.pop_front() else {
                 state.threads -= 1;
                 return;
             };
+            state.busy += 1;
             drop(state);
             // Tasks catch panics of the user's code themselves. So this catches only panics of the library.
             let _panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
             drop(alive);
+            state = self.state.lock();
+            state.busy -= 1;
         }
     }
 }

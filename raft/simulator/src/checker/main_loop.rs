@@ -64,9 +64,11 @@ impl Checker {
         let handed_out = turn.applies.iter().filter_map(|job| match job {
             ApplyJob::Apply(batch) => Some(ApplyInput::Entries(&batch.runs)),
             ApplyJob::Restore { last, .. } => Some(ApplyInput::Snapshot(*last)),
-            ApplyJob::Answer(_) | ApplyJob::Rebuild(_) | ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => {
-                None
-            }
+            ApplyJob::Answer(_)
+            | ApplyJob::Rebuild(_)
+            | ApplyJob::BeginSnapshot(_)
+            | ApplyJob::Export(_)
+            | ApplyJob::Sync => None,
         });
         self.see(id, &shown, turn.writes, handed_out, counts)?;
         self.check_specification(id)?;

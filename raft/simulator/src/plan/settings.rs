@@ -126,6 +126,8 @@ settings! {
         compact_after_bytes: usize,
         keep_entries: u64,
         catch_up_log_bytes: u64,
+        #[serde(with = "serde_micros")]
+        sync_state_after: Duration,
         epoch: u64,
     }
 }

@@ -12,6 +12,7 @@ use quorate::{
 use slog::Logger;
 
 use super::{
+    database::Database,
     ledger::{Command, Contents, LATEST, Ledger, View},
     shared::{Context, group_name},
 };
@@ -144,8 +145,8 @@ pub(super) fn start_server(
     match (context.is_on_disk(), options.is_latest) {
         (false, false) => start(context, directory, options, logger, Ledger::<1>::new),
         (false, true) => start(context, directory, options, logger, Ledger::<LATEST>::new),
-        (true, false) => start(context, directory, options, logger, |_| OnDisk::new(Ledger::<1>::open)),
-        (true, true) => start(context, directory, options, logger, |_| OnDisk::new(Ledger::<LATEST>::open)),
+        (true, false) => start(context, directory, options, logger, |_| OnDisk::new(Database::<1>::open)),
+        (true, true) => start(context, directory, options, logger, |_| OnDisk::new(Database::<LATEST>::open)),
     }
 }
 

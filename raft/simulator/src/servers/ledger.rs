@@ -3,37 +3,25 @@
 //! Each reply says how many commands the state contains, and has a digest of them. So the order of all requests is
 //! known, and the [history](super::history) can check each reply at once, without a search.
 
-use std::{
-    collections::BTreeMap,
-    io::Read,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use quorate::{
-    Replicated, SnapshotWriter,
-    storage::OpenMode,
-    typed::{self, DatabaseError, OnDiskStateMachine},
-};
+use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
 use super::{
     load::{self, Blob},
     workload::UserState,
 };
-use crate::os;
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
 pub(super) const LATEST: u32 = 3;
 
-/// The state of a program that supports the versions up to `VERSION`. It can be kept in memory or on disk.
+/// The state of a program that supports the versions up to `VERSION`. The [database](super::database)
+/// keeps the same contents on disk.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Ledger<const VERSION: u32> {
     contents: Contents,
-    /// The file of a state on disk.
-    #[serde(skip)]
-    path: PathBuf,
 }
 
 /// The replicated part of a ledger.
@@ -44,7 +32,7 @@ pub(super) struct Contents {
     pub(super) positions: BTreeMap<u64, u64>,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
-    blob: Blob,
+    pub(super) blob: Blob,
     clock: Duration,
     lease_end: Duration,
 }
@@ -107,7 +95,7 @@ impl Command {
 /// A command as a program for the versions up to `VERSION` knows it. It cannot decode later ones.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Command", into = "Command")]
-pub(super) struct Known<const VERSION: u32>(Command);
+pub(super) struct Known<const VERSION: u32>(pub(super) Command);
 
 impl<const VERSION: u32> TryFrom<Command> for Known<VERSION> {
     type Error = &'static str;
@@ -129,7 +117,7 @@ impl Contents {
         Self { view, ..Self::default() }
     }
 
-    fn apply(&mut self, command: &Command) -> View {
+    pub(super) fn apply(&mut self, command: &Command) -> View {
         let Some(number) = command.number() else {
             return self.view.clone();
         };
@@ -159,7 +147,7 @@ impl Contents {
         view.clone()
     }
 
-    fn query(&self, command: &Command) -> Option<View> {
+    pub(super) fn query(&self, command: &Command) -> Option<View> {
         let user_reply = match (command, &self.user) {
             (Command::Get, _) => None,
             (Command::SlowGet, _) => {
@@ -172,7 +160,7 @@ impl Contents {
         Some(View { user_reply, ..self.view.clone() })
     }
 
-    fn begin_version(&mut self, version: u32, supported: u32) {
+    pub(super) fn begin_version(&mut self, version: u32, supported: u32) {
         self.view.upgrades += 1;
         self.user.iter_mut().for_each(|user| user.begin_version(version));
         if version != self.view.upgrades + 1 || version > supported {
@@ -183,19 +171,19 @@ impl Contents {
         }
     }
 
-    fn advance_time(&mut self, passed: Duration) {
+    pub(super) fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
         self.user.iter_mut().for_each(|user| user.advance_time(passed));
         self.view.has_lease &= self.clock < self.lease_end;
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
         let lease = self.view.has_lease.then(|| self.lease_end.saturating_sub(self.clock));
         lease.into_iter().chain(self.user.as_ref().and_then(UserState::next_deadline)).min()
     }
 }
 
-const fn introduced_in(command: &Command) -> u32 {
+pub(super) const fn introduced_in(command: &Command) -> u32 {
     match command {
         Command::AppendV2(_) => 2,
         Command::User(_, version, _) | Command::GetUser(version, _) => *version,
@@ -206,10 +194,7 @@ const fn introduced_in(command: &Command) -> u32 {
 impl<const VERSION: u32> Ledger<VERSION> {
     /// Returns the initial state of a group.
     pub(super) fn new(group: usize) -> Self {
-        Self {
-            contents: Contents { user: UserState::new(group), ..Contents::default() },
-            path: PathBuf::new(),
-        }
+        Self { contents: Contents { user: UserState::new(group), ..Contents::default() } }
     }
 
     /// Returns the initial state of another cluster.
@@ -218,23 +203,11 @@ impl<const VERSION: u32> Ledger<VERSION> {
         ledger.contents.view.is_foreign = true;
         ledger
     }
+}
 
-    /// Opens a state on disk.
-    pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
-        let mut ledger = Self { contents: Contents::default(), path: directory.join("ledger") };
-        ledger.contents = ledger.read_file()?.map(|(_, contents)| contents).unwrap_or_default();
-        Ok(ledger)
-    }
-
-    /// Returns the metadata and the contents of the last commit, if there was one.
-    fn read_file(&self) -> Result<Option<(Vec<u8>, Contents)>, DatabaseError> {
-        let file = match os::file_system().open(&self.path, OpenMode::Read) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
-        };
-        let mut bytes = vec![0; usize::try_from(file.size()?)?];
-        file.read_exact_at(&mut bytes, 0)?;
-        Ok(Some(typed::decode(&bytes)?))
+impl AsRef<Self> for Contents {
+    fn as_ref(&self) -> &Self {
+        self
     }
 }
 
@@ -272,65 +245,5 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
 
     fn next_deadline(&self) -> Option<Duration> {
         self.contents.next_deadline()
-    }
-}
-
-/// Each commit replaces the whole file.
-impl<const VERSION: u32> OnDiskStateMachine for Ledger<VERSION> {
-    type Command = Known<VERSION>;
-    type Reply = View;
-
-    const VERSION: u32 = VERSION;
-
-    fn apply(&mut self, Known(command): Known<VERSION>) -> Result<View, DatabaseError> {
-        Ok(self.contents.apply(&command))
-    }
-
-    fn query(&self, Known(command): &Known<VERSION>) -> Option<View> {
-        self.contents.query(command)
-    }
-
-    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
-        self.contents.begin_version(version, VERSION);
-        Ok(())
-    }
-
-    fn introduced_in(Known(command): &Known<VERSION>) -> u32 {
-        introduced_in(command)
-    }
-
-    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
-        self.contents.advance_time(passed);
-        Ok(())
-    }
-
-    fn next_deadline(&self) -> Option<Duration> {
-        self.contents.next_deadline()
-    }
-
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
-        let (files, new) = (os::file_system(), self.path.with_extension("new"));
-        // A crash may have left it behind.
-        let _unused = files.remove(&new);
-        let file = files.open(&new, OpenMode::CreateNew)?;
-        file.write_all_at(&typed::encode(&(metadata.to_vec(), self.contents.clone()))?, 0)?;
-        file.sync_all()?;
-        Ok(files.rename(&new, &self.path)?)
-    }
-
-    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.read_file()?.map(|(metadata, _)| metadata))
-    }
-
-    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
-        let bytes = typed::encode(&(self.contents.clone(), self.contents.blob.padding()))?;
-        Ok(Box::new(move |output| load::write_slowly(&bytes, output)))
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-        let mut bytes = Vec::new();
-        snapshot.read_to_end(&mut bytes)?;
-        (self.contents, _) = typed::decode::<(Contents, Blob)>(&bytes)?;
-        Ok(())
     }
 }

@@ -65,6 +65,10 @@ impl Blob {
         Self(vec![1; size].into())
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns what a state on disk adds to its snapshot while it contains this blob. So the snapshot is large, and the
     /// simulation need not write as much with each commit.
     pub(super) fn padding(&self) -> Self {

@@ -28,6 +28,7 @@ mod advice;
 mod api;
 mod capture;
 mod clients;
+mod database;
 mod faults;
 mod history;
 mod hosts;

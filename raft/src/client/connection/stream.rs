@@ -121,7 +121,7 @@ impl Outgoing {
         let mut frame = BytesMut::new();
         frame::put(&mut frame, Kind::Request, &protocol::encode(id, request));
         let (is_watch, has_index) = match request {
-            Request::Group { request: GroupRequest::Read { read, consistency }, .. } => (
+            Request::Group { request: GroupRequest::Read { read, consistency, .. }, .. } => (
                 matches!(read, Read::Watch { .. }),
                 matches!(consistency, Consistency::AtLeast(LogIndex(1..))),
             ),

@@ -101,6 +101,9 @@ pub enum ApplyJob {
     BeginSnapshot(SnapshotPlan),
     /// Begin a copy of the current state for a client.
     Export(ExportPlan),
+    /// Make the commits of a state machine that stores its state itself durable. The driver does not create this job.
+    /// The applier's thread does, so that the loop of an idle node need not wake up.
+    Sync,
 }
 
 /// The queries that a client has made together. Only the applier needs their type.

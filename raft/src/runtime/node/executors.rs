@@ -1,15 +1,16 @@
 //! Decides where the driver's jobs are executed: in line, or on a thread outside the loop.
 
-use std::{io, sync::Arc};
+use std::{io, iter, sync::Arc, time::Duration};
 
-use super::threads::{ClosedWorker, Worker};
+use super::threads::{ClosedWorker, Work, Worker};
 use crate::{
     consensus::{NodeId, StorageWriter},
-    env::thread::ThreadId,
+    env::{Instant, thread::ThreadId},
     runtime::{
         driver::{applier::AnyApplier, jobs::ApplyJob, writer::Writer},
         host::writer_thread::{ClosedWriteQueue, WriteQueueSender, WriterThread},
         main_loop::{
+            apply_reports::ApplyReports,
             mailbox::{Control, LoopSender, Senders},
             reporter::Reporter,
         },
@@ -59,10 +60,55 @@ impl<W: StorageWriter + 'static> WriteExecutor<W> {
     }
 }
 
+/// The work of the applier's own thread. Besides executing the driver's jobs, it syncs a state that is stored on disk.
+struct ApplierThread {
+    applier: Box<dyn AnyApplier>,
+    metrics: Arc<NodeMetrics>,
+    reports: Arc<ApplyReports>,
+    reporter: Reporter,
+    /// See [`Options::sync_state_after`](crate::Options::sync_state_after).
+    sync_after: Duration,
+    /// `None` while there is nothing to sync, so that the thread of an idle node sleeps.
+    sync_at: Option<Instant>,
+}
+
+impl ApplierThread {
+    fn schedule_sync(&mut self) {
+        let due = || self.sync_at.or_else(|| Instant::now().checked_add(self.sync_after));
+        self.sync_at = self.applier.needs_sync().then(due).flatten();
+    }
+}
+
+impl Work<ApplyJob> for ApplierThread {
+    fn run(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> bool {
+        let result = self.metrics.apply(&mut *self.applier, jobs);
+        self.schedule_sync();
+        match result {
+            Ok(report) => !self.reports.put(report) || self.reporter.tell(Control::Applied),
+            Err(reason) => self.reporter.fail(reason),
+        }
+    }
+
+    fn flush_at(&self) -> Option<Instant> {
+        self.sync_at
+    }
+
+    fn flush(&mut self) -> bool {
+        self.sync_at = None;
+        if !self.applier.needs_sync() {
+            return true;
+        }
+        // The loop is told only of a failure, so that it stays quiesced.
+        let synced = self.applier.run(&mut iter::once(ApplyJob::Sync));
+        synced.map_or_else(|reason| self.reporter.fail(reason), |_| true)
+    }
+}
+
 impl ApplyExecutor {
     pub(crate) fn start(
-        mut applier: Box<dyn AnyApplier>,
+        applier: Box<dyn AnyApplier>,
         apply_on: ApplyOn,
+        sync_after: Duration,
         node: NodeId,
         senders: &Senders,
     ) -> io::Result<Self> {
@@ -71,13 +117,8 @@ impl ApplyExecutor {
         }
         let (metrics, reports) = (Arc::clone(&senders.shared.metrics), Arc::clone(&senders.applied));
         let reporter = Reporter::new(senders.control.clone());
-        let work = move |jobs: &mut dyn Iterator<Item = ApplyJob>| {
-            let result = metrics.apply(&mut *applier, jobs);
-            match result {
-                Ok(report) => !reports.put(report) || reporter.tell(Control::Applied),
-                Err(reason) => reporter.fail(reason),
-            }
-        };
+        let mut work = ApplierThread { applier, metrics, reports, reporter, sync_after, sync_at: None };
+        work.schedule_sync();
         Ok(Self::Thread(Worker::spawn(format!("quorate-{node}-applier"), work)?))
     }
 
@@ -100,8 +141,6 @@ impl ApplyExecutor {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::runtime::{
         error::{Part, StopReason},
@@ -120,7 +159,7 @@ mod tests {
         let worker = Worker::spawn("test".to_owned(), work).unwrap();
         worker.send(0..2);
         assert!(worker.close().join(Duration::from_secs(60)));
-        let last = std::iter::from_fn(|| control.take()).last();
+        let last = iter::from_fn(|| control.take()).last();
         assert!(matches!(last, Some(Control::Failed(StopReason::Panicked { part: Part::Core, .. }))));
     }
 }

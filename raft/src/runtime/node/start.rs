@@ -87,7 +87,8 @@ fn run(
     let writer = WriteExecutor::start(writer, host.writer(), Arc::clone(&metrics), senders.control.clone())
         .map_err(StartError::Thread)?;
     let applier =
-        ApplyExecutor::start(applier, apply_on, driver.raw.id(), &senders).map_err(StartError::Thread)?;
+        ApplyExecutor::start(applier, apply_on, options.sync_state_after, driver.raw.id(), &senders)
+            .map_err(StartError::Thread)?;
     let applier_thread = applier.thread_id();
     let effects = NodeEffects {
         registration: register(host, transport.group(), &senders.control),

@@ -4,7 +4,8 @@ use std::{io, iter, time::Duration};
 
 use crate::{
     env::{
-        channel::{Receiver, Sender, unbounded},
+        Instant,
+        channel::{Receiver, RecvTimeoutError, Sender, unbounded},
         thread,
     },
     util::latch::{Ended, LatchGuard},
@@ -49,6 +50,29 @@ pub(crate) struct Worker<J> {
     queue: Receiver<J>,
 }
 
+/// What a [`Worker`] does. Its thread ends when a method returns `false`.
+pub(crate) trait Work<J>: Send + 'static {
+    /// Processes all jobs that were queued.
+    fn run(&mut self, jobs: &mut dyn Iterator<Item = J>) -> bool;
+
+    /// Returns when [`flush`](Self::flush) is due, or `None` if there is nothing to flush.
+    fn flush_at(&self) -> Option<Instant> {
+        None
+    }
+
+    /// Completes work that was put off. It is called when it is due, and when the queue was closed.
+    fn flush(&mut self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+impl<J, F: FnMut(&mut dyn Iterator<Item = J>) -> bool + Send + 'static> Work<J> for F {
+    fn run(&mut self, jobs: &mut dyn Iterator<Item = J>) -> bool {
+        self(jobs)
+    }
+}
+
 /// A worker that accepts no more jobs.
 pub(crate) struct ClosedWorker<J> {
     thread: Thread,
@@ -56,24 +80,35 @@ pub(crate) struct ClosedWorker<J> {
 }
 
 impl<J: Send + 'static> Worker<J> {
-    /// Starts a thread that passes all queued jobs to `work`, again and again, until `work` returns `false`.
-    pub(crate) fn spawn(
-        name: String,
-        mut work: impl FnMut(&mut dyn Iterator<Item = J>) -> bool + Send + 'static,
-    ) -> io::Result<Self> {
+    /// Starts a thread that passes all queued jobs to `work`, again and again.
+    pub(crate) fn spawn(name: String, mut work: impl Work<J>) -> io::Result<Self> {
         let (jobs, queue) = unbounded();
         let taken = Receiver::clone(&queue);
-        let body = move || {
-            while let Ok(first) = taken.recv() {
+        let body = move || while Self::step(&mut work, &taken) {};
+        Ok(Self { thread: Thread::spawn(name, Box::new(body))?, jobs, queue })
+    }
+
+    /// Waits for jobs or for the time to flush. Returns whether the thread continues.
+    fn step(work: &mut impl Work<J>, queue: &Receiver<J>) -> bool {
+        let first = match work.flush_at().map(|due| due.saturating_duration_since(Instant::now())) {
+            None => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            // A queue that is never empty must not delay the flush.
+            Some(Duration::ZERO) => Err(RecvTimeoutError::Timeout),
+            Some(left) => queue.recv_timeout(left),
+        };
+        match first {
+            Ok(first) => {
                 // Leave out jobs that arrive during the batch. Otherwise the batch might never end, and the clients of
                 // its first jobs would wait for its last one.
-                let others = taken.len();
-                if !work(&mut iter::once(first).chain(taken.try_iter().take(others))) {
-                    break;
-                }
+                let others = queue.len();
+                work.run(&mut iter::once(first).chain(queue.try_iter().take(others)))
             }
-        };
-        Ok(Self { thread: Thread::spawn(name, Box::new(body))?, jobs, queue })
+            Err(RecvTimeoutError::Timeout) => work.flush(),
+            Err(RecvTimeoutError::Disconnected) => {
+                work.flush();
+                false
+            }
+        }
     }
 
     pub(crate) fn thread_id(&self) -> thread::ThreadId {

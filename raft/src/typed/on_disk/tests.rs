@@ -1,20 +1,34 @@
 //! Tests which state is found in the directory after the process was stopped at a certain point.
 
-use std::{fs, io::Cursor, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Cursor},
+    path::PathBuf,
+};
 
 use super::*;
-use crate::{consensus::NodeId, group::GroupId, storage::LocalFileSystem, typed::States};
+use crate::{
+    consensus::{LogIndex, NodeId},
+    group::GroupId,
+    state_machine::StateMachine as _,
+    storage::LocalFileSystem,
+    typed::{MachineOf as _, States},
+};
 
 /// A state that consists of the lines of a file. Restored lines are durable at once, and all others with the next
-/// commit.
+/// sync.
 struct Lines {
     directory: PathBuf,
     open: Vec<String>,
+    metadata: BTreeMap<u32, Vec<u8>>,
 }
 
 impl Lines {
     fn open(directory: &Path) -> Result<Self, DatabaseError> {
-        Ok(Self { directory: directory.to_owned(), open: Vec::new() })
+        let stored = fs::read(directory.join("metadata")).ok();
+        let metadata = stored.map(|bytes| crate::typed::decode(&bytes)).transpose()?.unwrap_or_default();
+        Ok(Self { directory: directory.to_owned(), open: Vec::new(), metadata })
     }
 
     fn all(&self) -> Vec<String> {
@@ -30,25 +44,40 @@ impl Lines {
 impl OnDiskStateMachine for Lines {
     type Command = String;
     type Reply = usize;
+    type View = Vec<String>;
 
     fn apply(&mut self, line: String) -> Result<usize, DatabaseError> {
         self.open.push(line);
         Ok(self.all().len())
     }
 
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<usize>, DatabaseError> {
+        self.metadata.insert(key, metadata.to_vec());
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).cloned())
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
         self.write(&self.all())?;
         self.open.clear();
-        Ok(fs::write(self.directory.join("note"), metadata)?)
+        Ok(fs::write(self.directory.join("metadata"), crate::typed::encode(&self.metadata)?)?)
     }
 
-    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(fs::read(self.directory.join("note")).ok())
+    fn view(&self) -> Result<Vec<String>, DatabaseError> {
+        Ok(self.all())
     }
 
-    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
-        let lines = self.all();
-        Ok(Box::new(move |output| output.write_all(lines.join("\n").as_bytes())))
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        let file = |name: &str| {
+            let bytes = fs::read(self.directory.join(name))?;
+            io::Result::Ok(SnapshotFile::new(name, bytes.len() as u64, move |buffer, offset| {
+                Cursor::new(&bytes[usize::try_from(offset).unwrap()..]).read_exact(buffer)
+            }))
+        };
+        Ok(DatabaseSnapshot::Files(vec![file("lines")?, file("metadata")?]))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
@@ -62,16 +91,21 @@ impl OnDiskStateMachine for Lines {
     }
 }
 
-/// Opens the state machine as a node does. Also returns the metadata that it finds.
+/// Opens the state machine as a node does. Also returns the last metadata that it finds.
 fn open(states: &Path, node: u64) -> (DurableMachine<Lines>, Option<Vec<u8>>) {
     let place = States::new(Arc::new(LocalFileSystem), states.to_owned()).place(GroupId(7), NodeId(node));
     let mut machine = DurableMachine::begin(OnDisk::new(Lines::open), place).unwrap();
-    let metadata = machine.recover().unwrap();
+    let metadata = machine.recover().unwrap().pop();
     (machine, metadata)
 }
 
 fn apply(machine: &mut DurableMachine<Lines>, line: &str) {
     machine.try_apply(LogIndex(1), &crate::typed::encode(&line.to_owned()).unwrap()).unwrap();
+}
+
+fn save(machine: &mut DurableMachine<Lines>, metadata: &[u8]) {
+    assert_eq!(machine.commit(metadata).unwrap(), Commit::Done);
+    machine.sync().unwrap();
 }
 
 #[test]
@@ -80,13 +114,13 @@ fn a_state_comes_back_as_it_was_at_its_last_commit() {
     let (mut machine, metadata) = open(directory.path(), 1);
     assert_eq!(metadata, None);
     apply(&mut machine, "committed");
-    machine.commit(b"one").unwrap();
+    save(&mut machine, b"one");
     apply(&mut machine, "not committed");
-    assert_eq!(machine.view().all(), ["committed", "not committed"]);
+    assert_eq!(machine.view().unwrap(), ["committed", "not committed"]);
     drop(machine);
     let (machine, metadata) = open(directory.path(), 1);
     assert_eq!(
-        (machine.view().all(), metadata.as_deref()),
+        (machine.view().unwrap(), metadata.as_deref()),
         (vec!["committed".to_owned()], Some(&b"one"[..]))
     );
 }
@@ -98,18 +132,18 @@ fn a_state_that_was_restored_in_part_is_begun_anew() {
     let directory = tempfile::tempdir().unwrap();
     let (mut machine, _) = open(directory.path(), 1);
     apply(&mut machine, "old");
-    machine.commit(b"old").unwrap();
+    save(&mut machine, b"old");
     machine.restore(&mut Cursor::new("\u{1}new")).unwrap();
-    assert_eq!(machine.view().all(), ["new"]);
+    assert_eq!(machine.view().unwrap(), ["new"]);
     // The process ends before the next commit.
     drop(machine);
     let (mut machine, metadata) = open(directory.path(), 1);
-    assert_eq!((machine.view().all(), metadata), (vec![], None));
+    assert_eq!((machine.view().unwrap(), metadata), (vec![], None));
     machine.restore(&mut Cursor::new("\u{1}new")).unwrap();
-    machine.commit(b"new").unwrap();
+    save(&mut machine, b"new");
     drop(machine);
     let (machine, metadata) = open(directory.path(), 1);
-    assert_eq!((machine.view().all(), metadata.as_deref()), (vec!["new".to_owned()], Some(&b"new"[..])));
+    assert_eq!((machine.view().unwrap(), metadata.as_deref()), (vec!["new".to_owned()], Some(&b"new"[..])));
 }
 
 #[test]
@@ -117,11 +151,47 @@ fn a_replica_that_comes_back_to_a_server_finds_nothing_of_the_one_before() {
     let directory = tempfile::tempdir().unwrap();
     let (mut machine, _) = open(directory.path(), 1);
     apply(&mut machine, "old");
-    machine.commit(b"old").unwrap();
+    save(&mut machine, b"old");
     drop(machine);
     let (machine, metadata) = open(directory.path(), 2);
-    assert_eq!((machine.view().all(), metadata), (vec![], None));
+    assert_eq!((machine.view().unwrap(), metadata), (vec![], None));
     let left: Vec<_> =
         fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| name.to_string_lossy().starts_with("7-2")), "{left:?}");
+}
+
+#[test]
+fn the_files_of_a_snapshot_become_the_state_and_their_metadata_are_replaced() {
+    let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (mut sender, _) = open(from.path(), 1);
+    for line in ["one", "two", "three"] {
+        apply(&mut sender, line);
+        save(&mut sender, b"of the sender");
+    }
+    let mut snapshot = Vec::new();
+    sender.snapshot()(&mut snapshot).unwrap();
+    let (mut receiver, _) = open(to.path(), 2);
+    for length in 0..snapshot.len() {
+        assert!(receiver.restore(&mut &snapshot[..length]).is_err(), "cut after {length} bytes");
+    }
+    receiver.restore(&mut &snapshot[..]).unwrap();
+    assert!(receiver.replaces_metadata());
+    save(&mut receiver, b"of the receiver");
+    drop(receiver);
+    let (mut receiver, _) = open(to.path(), 2);
+    assert_eq!(receiver.view().unwrap(), ["one", "two", "three"]);
+    assert_eq!(receiver.recover().unwrap(), [b"of the receiver"]);
+}
+
+#[test]
+fn a_snapshot_cannot_write_outside_the_directory_of_the_state() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut machine, _) = open(directory.path(), 1);
+    let outside = directory.path().join("outside");
+    for name in ["../outside", outside.to_str().unwrap(), "", ".", "..", "a/", "a/b"] {
+        let [one, length] = [1, name.len() as u64].map(u64::to_le_bytes);
+        let snapshot = [&[2][..], &one, &length, name.as_bytes(), &one, b"x"].concat();
+        let error = machine.restore(&mut &snapshot[..]).unwrap_err().to_string();
+        assert!(error.contains("is not the name of a file") && !outside.exists(), "{name:?}: {error}");
+    }
 }

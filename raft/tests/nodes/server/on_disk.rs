@@ -1,20 +1,20 @@
 //! Servers and groups whose states are durable by themselves.
 
-use std::{fs, io::Read};
+use std::{collections::BTreeMap, fs, io::Read};
 
 use quorate::{
-    Group, SnapshotWriter, backup,
+    Group, backup,
     recovery::{Plan, inspect},
-    typed::{self, DatabaseError, OnDisk, OnDiskStateMachine},
+    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 
 use super::*;
 
-/// [`Words`] in a file, which each commit replaces.
+/// [`Words`] in a file, which each sync replaces.
 struct Book {
     path: PathBuf,
     words: Words,
-    metadata: Option<Vec<u8>>,
+    metadata: BTreeMap<u32, Vec<u8>>,
 }
 
 impl Book {
@@ -29,25 +29,34 @@ impl Book {
 impl OnDiskStateMachine for Book {
     type Command = Command;
     type Reply = u64;
+    type View = Words;
 
     fn apply(&mut self, command: Command) -> Result<u64, DatabaseError> {
         Ok(self.words.apply(command))
     }
 
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
-        self.metadata = Some(metadata.to_vec());
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<u64>, DatabaseError> {
+        self.metadata.insert(key, metadata.to_vec());
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).cloned())
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
         let new = self.path.with_extension("new");
         fs::write(&new, typed::encode(&(self.words.clone(), self.metadata.clone()))?)?;
         Ok(fs::rename(&new, &self.path)?)
     }
 
-    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.metadata.clone())
+    fn view(&self) -> Result<Words, DatabaseError> {
+        Ok(self.words.clone())
     }
 
-    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
         let words = typed::encode(&self.words)?;
-        Ok(Box::new(move |output| output.write_all(&words)))
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&words))))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
@@ -58,7 +67,7 @@ impl OnDiskStateMachine for Book {
     }
 }
 
-/// A server that commits after every few commands, and then cuts its log.
+/// A server that syncs after every few commands, and then cuts its log.
 fn builder(directory: &Path, address: &str) -> ServerBuilder<OnDisk<Book>> {
     server_in(directory, address).configure(|config| {
         config.raft.max_log_bytes_in_memory = 1;
@@ -74,8 +83,8 @@ fn group(server: &Server<OnDisk<Book>>, name: &str) -> Group<OnDisk<Book>> {
     server.group(name).start(OnDisk::new(Book::open)).unwrap().with_timeout(PATIENCE)
 }
 
-fn count(book: &Book) -> u64 {
-    book.words.0["word"]
+fn count(words: &Words) -> u64 {
+    words.0["word"]
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::{fs, io::Read, time::Instant};
 
 use quorate::{
-    Consistency, Group, RoleKind, SnapshotWriter,
-    typed::{self, DatabaseError, OnDisk, OnDiskStateMachine},
+    Consistency, Group, RoleKind,
+    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 
 use super::*;
@@ -165,7 +165,7 @@ fn a_new_leader_counts_the_quiet_time_before_the_death_of_the_old_one() {
 struct Stored {
     path: PathBuf,
     tokens: Tokens,
-    metadata: Option<Vec<u8>>,
+    metadata: std::collections::BTreeMap<u32, Vec<u8>>,
 }
 
 impl Stored {
@@ -180,6 +180,7 @@ impl Stored {
 impl OnDiskStateMachine for Stored {
     type Command = Keep;
     type Reply = ();
+    type View = Tokens;
 
     fn apply(&mut self, keep: Keep) -> Result<(), DatabaseError> {
         self.tokens.apply(keep);
@@ -195,18 +196,26 @@ impl OnDiskStateMachine for Stored {
         self.tokens.next_deadline()
     }
 
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
-        self.metadata = Some(metadata.to_vec());
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<()>, DatabaseError> {
+        self.metadata.insert(key, metadata.to_vec());
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).cloned())
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
         Ok(fs::write(&self.path, typed::encode(&(self.tokens.clone(), self.metadata.clone()))?)?)
     }
 
-    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.metadata.clone())
+    fn view(&self) -> Result<Tokens, DatabaseError> {
+        Ok(self.tokens.clone())
     }
 
-    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
         let tokens = typed::encode(&self.tokens)?;
-        Ok(Box::new(move |output| output.write_all(&tokens)))
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&tokens))))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
@@ -227,13 +236,13 @@ fn a_value_on_disk_expires_although_nobody_calls_and_also_after_a_restart() {
         server.start(OnDisk::new(Stored::open)).unwrap()
     };
     let held = |server: &Server<OnDisk<Stored>>| {
-        server.with_consistency(Consistency::Local).read(|stored| stored.tokens.tokens.len()).unwrap()
+        server.with_consistency(Consistency::Local).read(|stored| stored.tokens.len()).unwrap()
     };
     let server = start();
     expires(|keep| server.call(keep).unwrap(), || held(&server), || ());
     server.call(Keep("token".to_owned(), LIFETIME)).unwrap();
     server.stop().unwrap();
     let server = start();
-    let found = |_| assert_eq!(server.read(|stored| stored.tokens.tokens.len()).unwrap(), 1);
+    let found = |_| assert_eq!(server.read(|stored| stored.tokens.len()).unwrap(), 1);
     expires(found, || held(&server), || ());
 }

@@ -1,6 +1,7 @@
-//! Keeps registers in memory, or on a disk that loses uncommitted data.
+//! Keeps registers in memory, or on a disk that loses the commits since the last sync.
 
 use std::{
+    collections::BTreeMap,
     io::Read,
     path::{Path, PathBuf},
     sync::Arc,
@@ -8,9 +9,12 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use quorate::{
-    ApplyError, LogIndex, RestoreError, SnapshotWriter, StateError, StateMachine,
+    ApplyError, Commit, LogIndex, RestoreError, SnapshotWriter, StateError, StateMachine,
     storage::{FileSystem, OpenMode},
-    typed::{self, DatabaseError, DurableMachine, MachineOf as _, OnDisk, OnDiskStateMachine, Place},
+    typed::{
+        self, DatabaseError, DatabaseSnapshot, DurableMachine, MachineOf as _, OnDisk, OnDiskStateMachine,
+        Place,
+    },
 };
 
 use super::machine::{Answer, Registers};
@@ -24,15 +28,15 @@ pub enum Kept {
     OnDisk(DurableMachine<Database>),
 }
 
-/// A database in one file, which each commit replaces.
+/// A database in one file, which each sync replaces.
 pub struct Database {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
-    /// The registers, including changes since the last commit.
+    /// The registers, including changes since the last sync.
     registers: Registers,
     /// The registers in the file. These are sent to other nodes.
-    committed: Registers,
-    metadata: Option<Vec<u8>>,
+    synced: Registers,
+    metadata: BTreeMap<u32, Bytes>,
 }
 
 impl Kept {
@@ -46,7 +50,9 @@ impl Kept {
     pub(super) fn registers(&self) -> &Registers {
         match self {
             Self::InMemory(registers) => registers,
-            Self::OnDisk(machine) => &machine.view().registers,
+            Self::OnDisk(machine) => {
+                &machine.database().expect("a node whose state is not open has stopped").registers
+            }
         }
     }
 }
@@ -89,14 +95,28 @@ impl StateMachine for Kept {
         matches!(self, Self::OnDisk(_))
     }
 
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), StateError> {
+    fn replaces_metadata(&self) -> bool {
         match self {
-            Self::InMemory(registers) => registers.commit(metadata),
-            Self::OnDisk(machine) => machine.commit(metadata),
+            Self::InMemory(registers) => registers.replaces_metadata(),
+            Self::OnDisk(machine) => machine.replaces_metadata(),
         }
     }
 
-    fn recover(&mut self) -> Result<Option<Vec<u8>>, StateError> {
+    fn commit(&mut self, metadata: &[u8]) -> Result<Commit<bool>, StateError> {
+        match self {
+            Self::InMemory(registers) => registers.commit(metadata),
+            Self::OnDisk(machine) => Ok(machine.commit(metadata)?.map(|response| response.0)),
+        }
+    }
+
+    fn sync(&mut self) -> Result<(), StateError> {
+        match self {
+            Self::InMemory(registers) => registers.sync(),
+            Self::OnDisk(machine) => machine.sync(),
+        }
+    }
+
+    fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
         match self {
             Self::InMemory(registers) => registers.recover(),
             Self::OnDisk(machine) => machine.recover(),
@@ -128,7 +148,7 @@ impl StateMachine for Kept {
 impl Database {
     fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, DatabaseError> {
         let mut registers = Registers::default();
-        let mut metadata = None;
+        let mut metadata = BTreeMap::new();
         let directory = path.parent().unwrap_or(Path::new("/"));
         if files.list(directory)?.iter().any(|name| path.ends_with(name)) {
             let file = files.open(&path, OpenMode::Read)?;
@@ -138,23 +158,32 @@ impl Database {
             let length = usize::try_from(contents.try_get_u64_le()?)?;
             let (noted, state) = contents.split_at_checked(length).ok_or("the database is cut short")?;
             registers.restore(&mut &*state)?;
-            metadata = Some(noted.to_vec());
+            metadata = typed::decode(noted)?;
         }
-        Ok(Self { files, path, committed: registers.clone(), registers, metadata })
+        Ok(Self { files, path, synced: registers.clone(), registers, metadata })
     }
 }
 
 impl OnDiskStateMachine for Database {
     type Command = (u64, Bytes);
     type Reply = bool;
+    type View = ();
+
+    const BATCH_COMMITS: bool = true;
 
     fn apply(&mut self, (index, command): (u64, Bytes)) -> Result<bool, DatabaseError> {
         Ok(self.registers.apply(LogIndex(index), &command))
     }
 
-    fn commit(&mut self, metadata: &[u8]) -> Result<(), DatabaseError> {
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<bool>, DatabaseError> {
+        self.metadata.insert(key, Bytes::copy_from_slice(metadata));
+        Ok(Commit::Done)
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        let metadata = typed::encode(&self.metadata)?;
         let mut contents = (metadata.len() as u64).to_le_bytes().to_vec();
-        contents.extend_from_slice(metadata);
+        contents.extend_from_slice(&metadata);
         self.registers.snapshot()(&mut contents)?;
         let new = self.path.with_extension("new");
         if self
@@ -171,16 +200,20 @@ impl OnDiskStateMachine for Database {
         drop(file);
         // The library makes the new name durable.
         self.files.rename(&new, &self.path)?;
-        (self.committed, self.metadata) = (self.registers.clone(), Some(metadata.to_vec()));
+        self.synced = self.registers.clone();
         Ok(())
     }
 
-    fn applied_metadata(&self) -> Result<Option<Vec<u8>>, DatabaseError> {
-        Ok(self.metadata.clone())
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).map(|metadata| metadata.to_vec()))
     }
 
-    fn snapshot(&self) -> Result<SnapshotWriter, DatabaseError> {
-        Ok(self.committed.snapshot())
+    fn view(&self) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        Ok(DatabaseSnapshot::Stream(self.synced.snapshot()))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {

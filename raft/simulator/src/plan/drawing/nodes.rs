@@ -61,6 +61,8 @@ pub(super) fn draw(profile: Profile, random: &mut Random, voters: u64) -> NodeSe
         compact_after_bytes: one_of(random, &[2_000, 10_000, 50_000]),
         keep_entries: one_of(random, &[0, 5, 100, usual.keep_entries]),
         catch_up_log_bytes: one_of(random, &[2_000, 50_000, usual.catch_up_log_bytes]),
+        sync_state_after: [Duration::from_millis(200), usual.sync_state_after, Duration::from_secs(30)]
+            [election_ticks as usize % 3],
         epoch: one_of(random, &[usual.epoch, 3]),
         priorities: draw_priorities(random, voters),
         empty_appends: one_of(random, &[0, 0, 100, 500]),

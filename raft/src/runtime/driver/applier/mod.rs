@@ -23,7 +23,7 @@ use super::{
     },
 };
 use crate::{
-    consensus::{EntryId, EntryKind, LogIndex, SnapshotData, SnapshotWriter, StorageError},
+    consensus::{Entry, EntryId, EntryKind, LogIndex, SnapshotData, SnapshotWriter, StorageError},
     env::sync::Mutex,
     runtime::{
         clock::{Clock as _, SystemClock},
@@ -35,7 +35,7 @@ use crate::{
             ticket::WakeUp,
         },
     },
-    state_machine::StateMachine,
+    state_machine::{ApplyError, Commit, StateError, StateMachine},
     util::resource_errors::wait_out,
 };
 
@@ -47,14 +47,24 @@ pub struct Applier<S: StateMachine> {
     responses: Vec<S::Response>,
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
-    /// The last entry that the state machine contained when it was restored, or at the start if it stores its state
-    /// itself. Entries up to here may still come, and are skipped.
+    /// The last entry that the state machine contains. Entries up to here may still come after a start or a rebuild,
+    /// and are skipped.
     contains: EntryId,
+    /// How much of that is safe, if the state machine stores its state itself.
+    durability: Durability,
     /// The index of the last entry that was applied. It is updated before the clients get their answers.
     reached: Arc<AtomicU64>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
     failure: Option<StopReason>,
+}
+
+/// How far the latest changes have come on their way to the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    Applied,
+    Committed,
+    Synced,
 }
 
 /// The clients of the job that is being executed. Other threads can access them, to answer them if the state machine
@@ -72,6 +82,9 @@ pub(crate) trait AnyApplier: Send {
     fn run(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason>;
 
     fn clients(&self) -> Arc<Clients>;
+
+    /// Returns whether there are commits for [`ApplyJob::Sync`] to make durable.
+    fn needs_sync(&self) -> bool;
 }
 
 impl<S: StateMachine> Applier<S> {
@@ -82,6 +95,7 @@ impl<S: StateMachine> Applier<S> {
             responses: Vec::new(),
             applying: None,
             contains: EntryId::default(),
+            durability: Durability::Synced,
             reached: Arc::default(),
             is_in_batch: false,
             failure: None,
@@ -90,7 +104,9 @@ impl<S: StateMachine> Applier<S> {
 
     /// Sets the last entry that the state machine already contains.
     pub(crate) fn containing(self, last: EntryId) -> Self {
-        Self { contains: last, ..self }
+        // The previous process may have ended between a commit and its sync.
+        let durability = if last.index > LogIndex::ZERO { Durability::Committed } else { Durability::Synced };
+        Self { contains: last, durability, ..self }
     }
 
     /// Returns the index of the last entry that the state machine has applied, even if it has failed since then.
@@ -134,7 +150,7 @@ impl<S: StateMachine> Applier<S> {
             for job in jobs {
                 self.execute(job, &mut report)?;
             }
-            self.end_batch(&mut report);
+            self.end_batch(&mut report)?;
             report.epoch = self.state_machine.epoch();
             if report.applied.is_some() {
                 (report.next_deadline, report.key_usage) =
@@ -158,7 +174,7 @@ impl<S: StateMachine> Applier<S> {
 
     fn execute(&mut self, job: ApplyJob, report: &mut ApplyReport) -> Result<(), StopReason> {
         if !matches!(job, ApplyJob::Apply(_)) {
-            self.end_batch(report);
+            self.end_batch(report)?;
         }
         debug_assert!(
             self.is_in_batch || self.responses.is_empty(),
@@ -167,7 +183,7 @@ impl<S: StateMachine> Applier<S> {
         let call = match &job {
             // The time for applying is the total time without that of the other jobs. So the usual case, in which there
             // are only entries to apply, needs no clock here.
-            ApplyJob::Apply(_) => None,
+            ApplyJob::Apply(_) | ApplyJob::Sync => None,
             ApplyJob::Answer(_) => Some(TimedCall::Query),
             ApplyJob::Restore { .. } | ApplyJob::Rebuild(_) => Some(TimedCall::Restore),
             ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => Some(TimedCall::Snapshot),
@@ -177,13 +193,17 @@ impl<S: StateMachine> Applier<S> {
             ApplyJob::Apply(batch) => self.apply(batch, report)?,
             ApplyJob::Answer(queries) => self.answer(queries, report),
             ApplyJob::Restore { last, data } => {
-                self.restore(last, &data, report)?;
+                // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
+                if last >= self.contains {
+                    self.restore(last, &data, report)?;
+                }
                 report.applied = Some(last.index);
             }
             ApplyJob::Rebuild(job) => {
                 self.restore(job.snapshot.last, &job.snapshot.data, report)?;
                 job.completion.complete(Outcome::Applied(Ok(())));
             }
+            ApplyJob::Sync => self.sync()?,
             ApplyJob::BeginSnapshot(plan) => {
                 let write = self.begin_snapshot(&plan)?;
                 report.snapshot_task = Some(Box::new(SnapshotTask::new(plan, write)));
@@ -212,17 +232,28 @@ impl<S: StateMachine> Applier<S> {
     ) -> Result<(), StopReason> {
         let mut contents = wait_out(|| data.open()).map_err(StorageError::Io)?;
         self.state_machine.restore(&mut *contents)?;
-        self.contains = last;
-        self.commit(last)?;
+        (self.contains, self.durability) = (last, Durability::Applied);
+        self.sync()?;
         self.reached.fetch_max(last.index.0, Ordering::Relaxed);
         report.restored += 1;
         Ok(())
     }
 
-    /// If the state machine stores its state itself, has it commit what was applied, which is the log up to `last`.
-    fn commit(&mut self, last: EntryId) -> Result<(), StopReason> {
-        if self.state_machine.is_durable() {
-            checkpoint::commit(&mut self.state_machine, last.max(self.contains))?;
+    /// If the state machine stores its state itself, has it commit what was applied.
+    fn commit(&mut self) -> Result<(), StateError> {
+        if self.durability == Durability::Applied && self.state_machine.is_durable() {
+            checkpoint::commit(&mut self.state_machine, self.contains)?.require_done()?;
+            self.durability = Durability::Committed;
+        }
+        Ok(())
+    }
+
+    /// If the state machine stores its state itself, has it make everything durable that was applied.
+    fn sync(&mut self) -> Result<(), StateError> {
+        self.commit()?;
+        if self.durability == Durability::Committed {
+            self.state_machine.sync()?;
+            self.durability = Durability::Synced;
         }
         Ok(())
     }
@@ -231,7 +262,7 @@ impl<S: StateMachine> Applier<S> {
     /// the log only needs a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
         if self.state_machine.is_durable() && !plan.is_copy() {
-            self.commit(plan.last)?;
+            self.sync()?;
             // If the log has lost entries, the state may be ahead of `plan.last`, and so is the data for the checkpoint
             // marker.
             let is_ahead = plan.last < self.contains;
@@ -243,10 +274,10 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores its state
-    /// itself, it commits first, because it can copy only what is committed.
+    /// itself, it syncs first, so that its files contain the whole state.
     ///
     /// # Errors
-    /// [`StopReason`] if the state machine could not commit. It must not be used after that.
+    /// [`StopReason`] if the state machine could not sync. It must not be used after that.
     pub fn copy(&mut self, last: EntryId) -> Result<SnapshotWriter, StopReason> {
         self.copy_with(last, S::snapshot)
     }
@@ -260,7 +291,7 @@ impl<S: StateMachine> Applier<S> {
             // The log has lost entries, and has not received them again yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
         }
-        self.commit(last)?;
+        self.sync()?;
         Ok(begin(&self.state_machine))
     }
 
@@ -277,11 +308,13 @@ impl<S: StateMachine> Applier<S> {
                     "commands are applied in the order of the log"
                 );
                 self.applying = Some(entry.id.index);
-                let applied = self.state_machine.try_apply(entry.id.index, entry.data());
+                let applied = self.apply_command(entry);
                 let response = applied.map_err(|error| StopReason::not_applied(entry.id.index, error))?;
                 if awaited.next_if_eq(&entry.id.index).is_some() {
                     self.responses.push(response);
                 }
+            } else if entry.id > self.contains {
+                (self.contains, self.durability) = (entry.id, Durability::Applied);
             }
             report.applied = Some(entry.id.index);
             report.entries += 1;
@@ -294,12 +327,30 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
+    /// Applies a command, and commits it at once if the state machine asks for that.
+    fn apply_command(&mut self, entry: &Entry) -> Result<S::Response, ApplyError> {
+        let mut response = self.state_machine.try_apply(entry.id.index, entry.data())?;
+        self.durability = Durability::Applied;
+        if self.state_machine.needs_commit() {
+            if let Commit::Rejected(instead) = checkpoint::commit(&mut self.state_machine, entry.id)? {
+                // The command has had no effect, but its index and its new response must still be stored.
+                response = instead;
+                checkpoint::commit(&mut self.state_machine, entry.id)?.require_done()?;
+            }
+            self.durability = Durability::Committed;
+        }
+        self.contains = entry.id;
+        Ok(response)
+    }
+
     /// Ends the batch, and then passes the responses to the clients.
-    fn end_batch(&mut self, report: &mut ApplyReport) {
+    fn end_batch(&mut self, report: &mut ApplyReport) -> Result<(), StopReason> {
         if !std::mem::take(&mut self.is_in_batch) {
-            return;
+            return Ok(());
         }
         self.state_machine.end_batch();
+        // Reads of a state on disk see only what is committed, so commit before any client is answered.
+        self.commit()?;
         report.batches += 1;
         report.responses += self.responses.len();
         // Release the lock before the clients are told, because a callback may take long.
@@ -310,6 +361,7 @@ impl<S: StateMachine> Applier<S> {
         // and does not compete with this thread for the processor after each one.
         drop(wakes.filter(WakeUp::is_due).collect::<Vec<_>>());
         self.clients.recycle(clients);
+        Ok(())
     }
 
     fn answer(&mut self, queries: Asked, report: &mut ApplyReport) {
@@ -345,6 +397,10 @@ impl<S: StateMachine> AnyApplier for Applier<S> {
 
     fn clients(&self) -> Arc<Clients> {
         self.clients()
+    }
+
+    fn needs_sync(&self) -> bool {
+        self.durability == Durability::Committed && self.failure.is_none()
     }
 }
 

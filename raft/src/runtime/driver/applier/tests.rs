@@ -192,7 +192,7 @@ fn who_is_given_up_is_told_at_once_and_not_again() {
     assert_eq!(ticket.try_take(), None, "the batch has not ended");
     clients.give_up();
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
-    applier.end_batch(&mut ApplyReport::default());
+    applier.end_batch(&mut ApplyReport::default()).unwrap();
 }
 
 /// Checks, when it is woken, whether the ticket of another client has its outcome.

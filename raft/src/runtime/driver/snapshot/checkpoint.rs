@@ -3,12 +3,16 @@
 //!
 //! Such a state machine stores metadata together with its state. The metadata says which entries of the log the state
 //! contains. When the log is compacted, the storage gets a **checkpoint marker** instead of a snapshot. The checkpoint
-//! marker records that the state machine had committed everything up to this entry. It also contains the data that the
+//! marker records that the state machine had synced everything up to this entry. It also contains the data that the
 //! library keeps besides the user's state. So a [recovery](crate::recovery) can read these without the user's program.
 //!
-//! The state machine always commits before the checkpoint marker is written. So even after a crash, the state is never
-//! behind the checkpoint marker. If it is, the data were lost or replaced by an older copy, and the node must not start
-//! with them.
+//! The state machine commits after each batch, but a crash may undo the commits since its last sync. It always syncs
+//! before the checkpoint marker is written. So even after a crash, the state is never behind the checkpoint marker. If
+//! it is, the data were lost or replaced by an older copy, and the node must not start with them.
+//!
+//! The state is not ahead of the log either, because an entry is applied only when it is committed, and durable in this
+//! node's log. The exception is a log that has lost entries through damage. Such a node skips these entries when they
+//! come again, and makes no copies of its state until then.
 
 use std::io::{self, Read};
 
@@ -17,7 +21,7 @@ use crate::{
         EntryId, LogIndex, Snapshot, SnapshotData, SnapshotWriter, Storage, StorageError, StorageWriter, Term,
     },
     runtime::error::StartError,
-    state_machine::{StateError, StateMachine},
+    state_machine::{Commit, StateError, StateMachine},
 };
 
 /// The first bytes of every checkpoint marker.
@@ -48,7 +52,10 @@ pub(crate) fn open_checkpoint_marker(data: &SnapshotData) -> io::Result<Option<B
 }
 
 /// Has the state machine commit its state, which contains the log up to `last`.
-pub(crate) fn commit(state_machine: &mut impl StateMachine, last: EntryId) -> Result<(), StateError> {
+pub(crate) fn commit<S: StateMachine>(
+    state_machine: &mut S,
+    last: EntryId,
+) -> Result<Commit<S::Response>, StateError> {
     let metadata = [last.term.0.to_le_bytes(), last.index.0.to_le_bytes()].concat();
     state_machine.commit(&metadata)
 }
@@ -83,7 +90,8 @@ pub(crate) fn recover_checkpoint(
     if !state_machine.is_durable() {
         return Ok(RecoveredState { contains, kept: last.index });
     }
-    commit(state_machine, last)?;
+    commit(state_machine, last)?.require_done()?;
+    state_machine.sync()?;
     Ok(RecoveredState { contains: last, kept: last.index })
 }
 
@@ -93,9 +101,12 @@ fn recover(
     log: &impl Storage,
     kept: Option<&Snapshot>,
 ) -> Result<EntryId, StartError> {
-    let metadata = if state_machine.is_durable() { state_machine.recover()? } else { None };
+    let metadata = if state_machine.is_durable() { state_machine.recover()?.pop() } else { None };
+    // A state machine may commit by itself before its first command. The node has given it no metadata then.
+    let metadata = metadata.filter(|metadata| !metadata.is_empty());
     let contains = metadata.as_deref().map_or(Some(EntryId::default()), decode);
-    let contains = contains.ok_or_else(|| StateError::new("its note is not one of this library"))?;
+    let contains =
+        contains.ok_or_else(|| StateError::new("its metadata were not written by this library"))?;
     let kept_last = kept.map(|kept| kept.last).unwrap_or_default();
     if contains.index < kept_last.index {
         let has_checkpoint_marker =

@@ -1,0 +1,244 @@
+//! The [ledger](super::ledger) as a state on disk, in a small database with a write-ahead log.
+//!
+//! A commit appends a record to the file, and does not sync it. A power failure may lose or damage any of these records,
+//! and the database then continues from the commit before the first one that is missing. A sync replaces the file with
+//! one record that has everything.
+//!
+//! The program for version 1 commits batches. The latest program commits each command, and rejects some commits.
+
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    io::{self, Read},
+    mem,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::{Buf as _, Bytes};
+use quorate::{
+    storage::{File, OpenMode},
+    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDiskStateMachine, SnapshotFile},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ledger::{Command, Contents, Known, View, introduced_in},
+    load::{self, Blob},
+};
+use crate::os;
+
+const FILE_NAME: &str = "ledger";
+
+/// The state on disk of a program that supports the versions up to `VERSION`.
+pub(super) struct Database<const VERSION: u32> {
+    contents: Contents,
+    metadata: BTreeMap<u32, Bytes>,
+    /// The changes since the last commit, if there are any.
+    transaction: Option<Transaction>,
+    is_synced: bool,
+    path: PathBuf,
+    log: Log,
+}
+
+#[derive(Default)]
+struct Transaction {
+    positions: BTreeMap<u64, u64>,
+    blob: Option<Blob>,
+    /// The reply with which the next commit is rejected.
+    rejection: Option<View>,
+}
+
+/// One commit. The large parts of the contents are stored only when they change.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// The contents, with only the new positions, and without the blob.
+    contents: Contents,
+    blob: Option<Blob>,
+    metadata: BTreeMap<u32, Bytes>,
+}
+
+/// A file of records, each after its length and its checksum.
+struct Log {
+    file: Box<dyn File>,
+    end: u64,
+    /// The checksum of the last record. The next one depends on it, so that leftovers of a crash are not valid.
+    checksum: u64,
+}
+
+impl Log {
+    /// Opens or creates the file, and returns the records before the first damaged one.
+    fn open(path: &Path) -> Result<(Self, Vec<Record>), DatabaseError> {
+        let file = match os::file_system().open(path, OpenMode::ReadWrite) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                os::file_system().open(path, OpenMode::CreateNew)?
+            }
+            file => file?,
+        };
+        let mut bytes = vec![0; usize::try_from(file.size()?)?];
+        file.read_exact_at(&mut bytes, 0)?;
+        let (mut log, mut records, mut rest) = (Self { file, end: 0, checksum: 0 }, Vec::new(), &bytes[..]);
+        while let (Ok(length), Ok(checksum)) = (rest.try_get_u64_le(), rest.try_get_u64_le())
+            && let Some((record, after)) = rest.split_at_checked(usize::try_from(length)?)
+            && log.checksum_of(record) == checksum
+        {
+            records.push(typed::decode(record)?);
+            (log.end, log.checksum, rest) = (log.end + 16 + length, checksum, after);
+        }
+        Ok((log, records))
+    }
+
+    fn append(&mut self, record: &Record) -> Result<(), DatabaseError> {
+        let record = typed::encode(record)?;
+        let (length, checksum) = (record.len() as u64, self.checksum_of(&record));
+        self.file
+            .write_all_at(&[&length.to_le_bytes(), &checksum.to_le_bytes(), &*record].concat(), self.end)?;
+        (self.end, self.checksum) = (self.end + 16 + length, checksum);
+        Ok(())
+    }
+
+    fn checksum_of(&self, record: &[u8]) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.checksum, record).hash(&mut hasher);
+        hasher.finish()
+    }
+}
+
+impl<const VERSION: u32> Database<VERSION> {
+    pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
+        let path = directory.join(FILE_NAME);
+        let (log, records) = Log::open(&path)?;
+        let (mut contents, mut metadata) = (Contents::default(), BTreeMap::new());
+        for mut record in records {
+            let before = mem::replace(&mut contents, record.contents);
+            let added = mem::replace(&mut contents.positions, before.positions);
+            contents.positions.extend(added);
+            contents.blob = record.blob.unwrap_or(before.blob);
+            metadata.append(&mut record.metadata);
+        }
+        Ok(Self { contents, metadata, transaction: None, is_synced: false, path, log })
+    }
+
+    /// Returns a copy of the contents. It shows a broken rule if `call` has come before the commit.
+    fn committed(&self, call: &str) -> Contents {
+        let mut contents = self.contents.clone();
+        if self.transaction.is_some() {
+            contents.view.broken_rule = Some(format!("`{call}` was called in an open transaction"));
+        }
+        contents
+    }
+}
+
+impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
+    type Command = Known<VERSION>;
+    type Reply = View;
+    type View = Contents;
+
+    const VERSION: u32 = VERSION;
+    const BATCH_COMMITS: bool = VERSION == 1;
+
+    fn apply(&mut self, Known(command): Known<VERSION>) -> Result<View, DatabaseError> {
+        if !Self::BATCH_COMMITS && self.transaction.is_some() {
+            self.contents.view.broken_rule = Some(format!("{command:?} has no transaction of its own"));
+        }
+        let (mut reply, transaction) =
+            (self.contents.apply(&command), self.transaction.get_or_insert_default());
+        let Some(number) = command.number() else { return Ok(reply) };
+        transaction.positions.extend(self.contents.positions.get_key_value(&number));
+        if let Command::Store(_, blob) = command {
+            transaction.blob = Some(blob);
+        }
+        if !Self::BATCH_COMMITS && number.is_multiple_of(5) {
+            // The history needs every command to take effect, so only the reply is replaced, and the changes stay for
+            // the next commit. The library cannot tell the difference.
+            transaction.rejection = Some(reply.clone());
+            reply.broken_rule =
+                Some("a client has got the reply that a rejected commit has replaced".to_owned());
+        }
+        Ok(reply)
+    }
+
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        self.transaction.get_or_insert_default();
+        self.contents.begin_version(version, VERSION);
+        Ok(())
+    }
+
+    fn introduced_in(Known(command): &Known<VERSION>) -> u32 {
+        introduced_in(command)
+    }
+
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.transaction.get_or_insert_default();
+        self.contents.advance_time(passed);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.contents.next_deadline()
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<View>, DatabaseError> {
+        if let Some(reply) = self.transaction.as_mut().and_then(|transaction| transaction.rejection.take()) {
+            return Ok(Commit::Rejected(reply));
+        }
+        let Transaction { positions, blob, .. } = self.transaction.take().unwrap_or_default();
+        let all = mem::replace(&mut self.contents.positions, positions);
+        let mut contents = self.contents.clone();
+        (self.contents.positions, contents.blob) = (all, Blob::default());
+        let metadata = BTreeMap::from([(key, Bytes::copy_from_slice(metadata))]);
+        self.metadata.extend(metadata.clone());
+        self.is_synced = false;
+        self.log.append(&Record { contents, blob, metadata }).map(|()| Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).map(|metadata| metadata.to_vec()))
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        let (files, new) = (os::file_system(), self.path.with_extension("new"));
+        // A crash may have left it behind.
+        let _unused = files.remove(&new);
+        let (mut log, _) = Log::open(&new)?;
+        let mut contents = self.committed("sync");
+        let blob = Some(mem::take(&mut contents.blob));
+        log.append(&Record { contents, blob, metadata: self.metadata.clone() })?;
+        log.file.sync_all()?;
+        // The library makes the new name durable.
+        files.rename(&new, &self.path)?;
+        (self.log, self.is_synced) = (log, true);
+        Ok(())
+    }
+
+    fn view(&self) -> Result<Contents, DatabaseError> {
+        Ok(self.committed("view"))
+    }
+
+    fn query(view: &Contents, Known(command): &Known<VERSION>) -> Result<Option<View>, DatabaseError> {
+        Ok(view.query(command))
+    }
+
+    /// Returns the file. If the ledger has a blob, returns a stream that is large and slow instead.
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        if self.transaction.is_some() || !(self.is_synced || self.metadata.is_empty()) {
+            return Err("`snapshot` was called before a sync".into());
+        }
+        if self.contents.blob.is_empty() {
+            let file = os::file_system().open(&self.path, OpenMode::Read)?;
+            let read_at = move |buffer: &mut [u8], offset| file.read_exact_at(buffer, offset);
+            return Ok(DatabaseSnapshot::Files(vec![SnapshotFile::new(FILE_NAME, self.log.end, read_at)]));
+        }
+        let bytes = typed::encode(&(self.contents.clone(), self.contents.blob.padding()))?;
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| load::write_slowly(&bytes, output))))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        (self.contents, _) = typed::decode::<(Contents, Blob)>(&bytes)?;
+        let (positions, blob) = (self.contents.positions.clone(), Some(self.contents.blob.clone()));
+        self.transaction = Some(Transaction { positions, blob, rejection: None });
+        Ok(())
+    }
+}

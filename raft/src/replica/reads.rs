@@ -1,0 +1,145 @@
+//! Runs reads on the state of a replica: on the thread of its state machine, or in the background on a view of the state.
+//!
+//! A read in the background is as consistent as any other. It first waits until the state is current enough, and its
+//! view is taken after that, so the view contains at least as much.
+//!
+//! A view may be expensive: it is a clone of the state, or a connection to a database. So a read that has to wait for a
+//! thread takes its view only when it has got one.
+
+use std::{
+    any::Any,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{ErasedMachine, Replica, machine::ReplicaQuery};
+use crate::{
+    runtime::{Completion, Consistency, Handle, Outcome, RefusalReason},
+    sessions::Sessions,
+    typed::DatabaseError,
+    util::blocking_pool::BlockingPool,
+};
+
+/// The maximum number of reads that a server runs in the background at the same time.
+const READ_THREADS_MAX: usize = 16;
+
+/// The maximum number of reads that run in the background or wait for a thread. Further ones are refused, and repeated
+/// by their clients.
+const BACKGROUND_READS_MAX: usize = 16_384;
+
+/// The time for which a thread waits for another read before it ends.
+const KEEP_ALIVE: Duration = Duration::from_millis(500);
+
+/// The time for which a thread waits for a view. A state machine that hangs must not keep the threads from other groups.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A user's state of any type.
+pub(super) trait Readable {
+    /// Returns the state itself, if it is in memory.
+    fn borrow_view(&self) -> Option<&dyn Any>;
+
+    /// Returns a view that does not change when further commands are applied.
+    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
+}
+
+/// How a read is served.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadOptions {
+    pub(crate) consistency: Consistency,
+    /// Whether a state in memory is cloned and read on another thread. A state on disk is always read there.
+    pub(crate) in_background: bool,
+}
+
+/// Why a read that has reached the state has no result.
+pub(crate) enum ReadFailure {
+    /// The user's code has panicked with this payload.
+    Panicked(Box<dyn Any + Send>),
+    /// The database has failed, and the text says how.
+    Database(String),
+}
+
+type View = Result<Box<dyn Any + Send>, ReadFailure>;
+
+/// Returns the threads for the reads of all replicas on a server.
+pub(crate) fn read_threads() -> Arc<BlockingPool> {
+    BlockingPool::with_keep_alive("quorate-read".to_owned(), READ_THREADS_MAX, KEEP_ALIVE)
+}
+
+impl Replica {
+    /// Passes the state to `read`. `watcher` is notified of the first change that `read` may not have seen.
+    pub(super) async fn run_read<T: Send + 'static>(
+        &self,
+        options: ReadOptions,
+        watcher: Option<Completion<Duration>>,
+        read: impl FnOnce(&dyn Any) -> T + Send + 'static,
+    ) -> Outcome<Result<T, ReadFailure>> {
+        let (completion, result) = Completion::ticket();
+        let (job, threads, node) =
+            (Job { read, completion }, Arc::clone(&self.read_threads), self.node.clone());
+        let query = ReplicaQuery(Box::new(move |state, watchers| {
+            // Register on the thread of the state machine, so that no change can happen in between.
+            watcher.into_iter().for_each(|watcher| watchers.add(watcher));
+            match state.borrow_view().filter(|_| !options.in_background) {
+                Some(state) => job.run(state),
+                None => job.spawn(state, &threads, node),
+            }
+        }));
+        match self.node.query_at(query, options.consistency).await {
+            Outcome::Applied(()) => result.await,
+            Outcome::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
+            Outcome::Unknown(reason) => Outcome::Unknown(reason),
+        }
+    }
+}
+
+/// A read, and the caller that waits for it.
+struct Job<F, T> {
+    read: F,
+    completion: Completion<Result<T, ReadFailure>>,
+}
+
+impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
+    fn run(self, state: &dyn Any) {
+        let result = catch_unwind(AssertUnwindSafe(|| (self.read)(state)));
+        self.completion.complete(Outcome::Applied(result.map_err(ReadFailure::Panicked)));
+    }
+
+    /// Passes the read to another thread. This is called on the thread of the state machine.
+    fn spawn(self, state: &dyn Readable, threads: &Arc<BlockingPool>, node: Handle<Sessions<ErasedMachine>>) {
+        let reads = threads.tasks();
+        if reads >= BACKGROUND_READS_MAX {
+            return self.completion.complete(Outcome::refused(RefusalReason::Busy, None));
+        }
+        let view = (reads < READ_THREADS_MAX).then(|| take_view(state));
+        // If no thread can be started, the job is dropped, and its caller tries again.
+        let _detached = threads.run(Box::new(move || {
+            if self.completion.is_abandoned() {
+                return;
+            }
+            match view.or_else(|| fetch_view(&node)) {
+                Some(Ok(view)) => self.run(&*view),
+                Some(Err(failure)) => self.completion.complete(Outcome::Applied(Err(failure))),
+                None => self.completion.complete(Outcome::refused(RefusalReason::Busy, None)),
+            }
+        }));
+    }
+}
+
+fn take_view(state: &dyn Readable) -> View {
+    let view = catch_unwind(AssertUnwindSafe(|| state.view())).map_err(ReadFailure::Panicked)?;
+    view.map_err(|error| ReadFailure::Database(format!("the database cannot be read: {error}")))
+}
+
+/// Has the state machine take a view, and waits for it. Returns `None` if the state machine is busy or has stopped.
+fn fetch_view(node: &Handle<Sessions<ErasedMachine>>) -> Option<View> {
+    let (completion, view) = Completion::ticket();
+    let query = ReplicaQuery(Box::new(|state, _| {
+        if !completion.is_abandoned() {
+            completion.complete(Outcome::Applied(take_view(state)));
+        }
+    }));
+    // The state was current enough when the read began to wait, and it never goes back.
+    let _answered = node.query_at(query, Consistency::Local);
+    view.wait(VIEW_TIMEOUT).ok()?.applied()
+}

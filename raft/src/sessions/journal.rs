@@ -1,0 +1,140 @@
+//! The changes of the table of sessions, for a state machine that commits often.
+//!
+//! The table may have a million keys, so a commit does not store all of it. It stores the commands since the previous
+//! commit without their payloads, and their responses. After a restart, these commands are applied to the last
+//! [complete table](super::snapshot) again, by the same code as the first time.
+//!
+//! | bytes | what |
+//! |---|---|
+//! | `0x06` | the format |
+//! | number | how many commands follow |
+//! | each command | its index, its length, the [command](SessionCommand) without its payload, 1 if it has a response and otherwise 0, length of the response, the response |
+//! | the rest | the metadata of the node |
+
+use std::io::{self, Read, Write as _};
+
+use bytes::Bytes;
+
+use super::{
+    SessionCommand, Sessions, StoredResponse,
+    format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
+    snapshot,
+    table::Table,
+};
+use crate::{
+    consensus::{LogIndex, SnapshotWriter},
+    state_machine::{ApplyError, RestoreError, StateError, StateMachine, response_of},
+};
+
+const FORMAT: u8 = 0x06;
+
+/// The commands since the last commit.
+pub(super) struct Journal<R> {
+    commands: Vec<Applied<R>>,
+    /// The metadata that the node has passed to the last commit.
+    pub(super) outer: Vec<u8>,
+}
+
+struct Applied<R> {
+    index: LogIndex,
+    /// The encoded command without its payload.
+    head: Bytes,
+    response: Option<R>,
+}
+
+impl<R: StoredResponse> Journal<R> {
+    /// Returns the empty journal after a commit with these metadata.
+    pub(super) fn after(outer: &[u8]) -> Self {
+        Self { commands: Vec::new(), outer: outer.to_vec() }
+    }
+
+    /// Adds an encoded command, whose last `payload_bytes` are for the inner state machine.
+    pub(super) fn push(
+        &mut self,
+        index: LogIndex,
+        command: &Bytes,
+        payload_bytes: usize,
+        response: Option<R>,
+    ) {
+        self.commands.push(Applied { index, head: command.slice(..command.len() - payload_bytes), response });
+    }
+
+    /// Replaces the response to the last command, and returns that command. `None` if it has no response.
+    pub(super) fn replace_response(&mut self, response: R) -> Option<SessionCommand> {
+        let last = self.commands.last_mut()?;
+        *last.response.as_mut()? = response;
+        SessionCommand::decode(&last.head).ok()
+    }
+
+    pub(super) fn write(&self, output: &mut Vec<u8>) -> io::Result<()> {
+        output.write_all(&[FORMAT])?;
+        write_number(output, self.commands.len() as u64)?;
+        let mut buffer = Vec::new();
+        for Applied { index, head, response } in &self.commands {
+            write_number(output, index.0)?;
+            write_run(output, head)?;
+            output.write_all(&[response.is_some().into()])?;
+            if let Some(response) = response {
+                snapshot::write_response(response, &mut buffer, output)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the table after the commits with these metadata, and the rest of each of them.
+pub(super) fn replay<R: StoredResponse>(
+    records: &[Vec<u8>],
+) -> Result<(Table<R>, Vec<Vec<u8>>), RestoreError> {
+    let (mut sessions, mut outer) = (Sessions::new(Recorded(None)), Vec::new());
+    for record in records {
+        let mut input = &record[..];
+        if let Some(changes) = input.strip_prefix(&[FORMAT]) {
+            input = changes;
+            for _ in 0..read_number(&mut input)? {
+                replay_command(&mut sessions, &mut input)?;
+            }
+        } else {
+            *sessions.parts_mut().1 = snapshot::read(&mut input)?;
+        }
+        outer.push(input.to_vec());
+    }
+    Ok((std::mem::replace(sessions.parts_mut().1, Table::new()), outer))
+}
+
+fn replay_command<R: StoredResponse>(
+    sessions: &mut Sessions<Recorded<R>>,
+    input: &mut dyn Read,
+) -> Result<(), RestoreError> {
+    let (index, head) = (LogIndex(read_number(input)?), read_run(input)?);
+    let response = if read_byte(input)? == 0 { None } else { Some(R::decode(read_run(input)?)?) };
+    *sessions.parts_mut().0 = Recorded(response);
+    sessions.try_apply(index, &head).map(drop).map_err(|_| RestoreError::new(FormatError::Contradiction))
+}
+
+/// Stands in for the inner state machine, which contains the command already. It returns the recorded response.
+struct Recorded<R>(Option<R>);
+
+impl<R: StoredResponse> StateMachine for Recorded<R> {
+    type Response = R;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, index: LogIndex, command: &Bytes) -> R {
+        response_of(self.try_apply(index, command))
+    }
+
+    fn try_apply(&mut self, _index: LogIndex, _command: &Bytes) -> Result<R, ApplyError> {
+        self.0.take().ok_or_else(|| StateError::new(FormatError::Contradiction).into())
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn snapshot(&self) -> SnapshotWriter {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        Ok(())
+    }
+}
