@@ -42,6 +42,8 @@ fn table(cluster: &Cluster) -> Table {
         ">disk free",
         ">up",
         "release",
+        "version",
+        "commands",
         "state",
     ]);
     for server in &cluster.0 {
@@ -50,7 +52,7 @@ fn table(cluster: &Cluster) -> Table {
     table
 }
 
-fn row(server: &ServerStatus, cluster: &Cluster) -> [String; 10] {
+fn row(server: &ServerStatus, cluster: &Cluster) -> [String; 12] {
     let id = or_unknown(server.node.map(|node| format!("n{node}")));
     let member = cluster.member(server.node);
     let behind = or_unknown(member.and_then(|member| member.behind).map(number));
@@ -70,6 +72,8 @@ fn row(server: &ServerStatus, cluster: &Cluster) -> [String; 10] {
             bytes(report.disk.free_bytes),
             age(Duration::from_millis(report.uptime_ms)),
             report.library_version.clone(),
+            version(report.state_version, report.known_state_version),
+            report.command_type.clone(),
             state,
         ],
         Err(_) => {
@@ -84,8 +88,15 @@ fn row(server: &ServerStatus, cluster: &Cluster) -> [String; 10] {
                 unknown(),
                 unknown(),
                 unknown(),
+                unknown(),
+                unknown(),
                 state,
             ]
         }
     }
+}
+
+/// Shows the active version of the state, and the latest one that the server's program supports if that is another.
+fn version(active: u32, known: u32) -> String {
+    if known == active { active.to_string() } else { format!("{active} (knows {known})") }
 }

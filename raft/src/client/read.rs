@@ -238,6 +238,9 @@ async fn send(router: &Arc<Router>, read: &Read, options: ReadOptions) -> Outcom
     let request = GroupRequest::Read { read: read.clone(), consistency, in_background };
     router.send_to_group(request, Box::new(|outcome| completion.complete(outcome)));
     response.await.and_then(|response| match response {
+        Response::Read { result: ReadResult::UnknownCommand, .. } => {
+            Outcome::refused(RefusalReason::UnknownCommand, None)
+        }
         Response::Read { result, index } => Outcome::Applied((result, index)),
         Response::Refused { reason, .. } => Outcome::NotAccepted(cluster_refusal(reason)),
         Response::Unknown => Outcome::refused(RefusalReason::NoLeader, None),

@@ -104,6 +104,10 @@ impl Route<Reply> for GroupRoute {
     }
 
     fn is_retryable(&self, reason: RefusalReason) -> bool {
+        // A client may be newer than the servers, and then waits for their update. But the program in this process stays.
+        if reason == RefusalReason::UnknownCommand {
+            return self.replica().is_none();
+        }
         if reason != RefusalReason::Stopped {
             return reason.is_retryable();
         }

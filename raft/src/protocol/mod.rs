@@ -3,6 +3,7 @@
 //! This module contains only data. The values are [encoded](codec) with postcard, so add new variants at the end.
 
 mod admin;
+mod command_types;
 mod group;
 mod report;
 mod startup;
@@ -15,6 +16,7 @@ pub use self::report::{
 };
 pub(crate) use self::{
     admin::AdminRequest,
+    command_types::CommandTypes,
     group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
     report::{hexadecimal, to_json},
     startup::{BootstrapState, SkipVote, SpareVote, VersionSupport},
@@ -80,6 +82,8 @@ pub(crate) enum Request {
     /// Begins a copy of the server's replica that contains more entries than `after`, for a replica that is rebuilt.
     /// Answered by [`Response::Download`].
     CopyReplica { group: GroupId, after: u64 },
+    /// Tells which commands the program on `server`, the sender, can decode. Answered by [`Response::CommandTypes`].
+    CommandTypes { server: u64, types: CommandTypes },
 }
 
 /// The response of a server.
@@ -138,6 +142,11 @@ pub(crate) enum Response {
     /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
     /// connection on which it has received a [request to a group](Request::Group).
     Members(Vec<String>),
+    /// The commands that the program on `server`, the responder, can decode.
+    CommandTypes {
+        server: u64,
+        types: CommandTypes,
+    },
 }
 
 /// The id of a response that belongs to no request.

@@ -5,6 +5,7 @@ mod commits;
 mod context;
 mod machine;
 mod metadata_cache;
+mod programs;
 mod reads;
 mod slot;
 mod state_type;
@@ -23,10 +24,14 @@ pub(crate) use self::{
     context::{NodeResources, ServerContext},
     machine::{ErasedMachine, SkippedCommands},
     metadata_cache::MetadataCache,
+    programs::Programs,
     reads::{ReadFailure, ReadOptions, read_threads},
     slot::{ReplicaSlot, StartReplicaError},
 };
-use self::{machine::ReplicaQuery, state_type::StateType};
+use self::{
+    machine::ReplicaQuery,
+    state_type::{StateType, user_command},
+};
 use crate::{
     consensus::{NodeId, RoleKind},
     data_dir::Versions,
@@ -47,6 +52,7 @@ pub(crate) struct Replica {
     pub(crate) node: Handle<Sessions<ErasedMachine>>,
     state_type: StateType,
     versions: Arc<Versions>,
+    programs: Arc<Programs>,
     read_threads: Arc<BlockingPool>,
 }
 
@@ -82,17 +88,34 @@ impl Replica {
         self.versions.active(self.group)
     }
 
-    /// Proposes a command of a session. Refuses a command that was introduced in a later version of the state than the
-    /// active one, because servers with older programs would stop at it.
+    /// Returns the latest version of the state that the program supports.
+    pub(crate) fn known_version(&self) -> u32 {
+        self.state_type.version
+    }
+
+    /// Proposes a command of a session, unless servers with older programs could not apply it.
     pub(crate) fn propose(&self, command: Bytes) -> Ticket<SessionResponse<Reply>> {
-        if self.state_type.version > 1 {
-            let active = self.state_version();
-            // The command must be decoded only during an upgrade.
-            if active < self.state_type.version && (self.state_type.introduced_in)(&command) > active {
-                return Ticket::refused(RefusalReason::VersionPending);
-            }
+        match self.check_supported(&command) {
+            Ok(()) => self.node.propose(command),
+            Err(reason) => Ticket::refused(reason),
         }
-        self.node.propose(command)
+    }
+
+    /// Refuses a command that was introduced in a later version of the state than the active one, or that another replica
+    /// cannot decode. The command is decoded only during an update.
+    fn check_supported(&self, command: &Bytes) -> Result<(), RefusalReason> {
+        let is_outdated = self.known_version() > 1 && self.state_version() < self.known_version();
+        if !is_outdated && self.programs.are_equal() {
+            return Ok(());
+        }
+        // A node that has stopped refuses the command with a better reason.
+        let Some(command) = user_command(command).filter(|_| self.node.stop_reason().is_none()) else {
+            return Ok(());
+        };
+        if is_outdated && (self.state_type.introduced_in)(&command) > self.state_version() {
+            return Err(RefusalReason::VersionPending);
+        }
+        self.programs.check(self.group, &self.node.status().core.membership, &command)
     }
 
     /// Waits until the replica has applied everything that was committed before this call (thesis §6.4).

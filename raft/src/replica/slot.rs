@@ -78,6 +78,7 @@ impl ReplicaSlot {
             GroupId::MAIN => context.logger.clone(),
             _ => context.logger.new(o!("group" => name.to_owned())),
         };
+        context.programs.register::<S>(group);
         let start = move |context: &ServerContext, resources: &NodeResources, spec: &ReplicaSpec| {
             initial()
                 .map(|state| start_node(context, resources, group, spec, state, &config, &logger))
@@ -144,9 +145,9 @@ impl ReplicaSlot {
             (None, _) => {}
         }
         let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
-        let read_threads = Arc::clone(&context.read_threads);
+        let (programs, read_threads) = (Arc::clone(&context.programs), Arc::clone(&context.read_threads));
         *self.replica.write() =
-            Some(Arc::new(Replica { group: self.group, node, state_type, versions, read_threads }));
+            Some(Arc::new(Replica { group: self.group, node, state_type, versions, programs, read_threads }));
         runner.stop = Some(stop);
         Ok(())
     }

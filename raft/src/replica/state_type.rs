@@ -18,8 +18,8 @@ pub(super) struct StateType {
     pub(super) name: &'static str,
     /// The latest version of the state that the program supports.
     pub(super) version: u32,
-    /// Returns the version that has introduced the command of a session, as far as this program knows it.
-    pub(super) introduced_in: fn(&Bytes) -> u32,
+    /// Returns the version that has introduced an encoded command, as far as this program knows it.
+    pub(super) introduced_in: fn(&[u8]) -> u32,
     /// Returns the state's reply to an encoded read-only command.
     pub(super) query: fn(&dyn Any, &[u8]) -> ReadResult,
     /// Encodes the whole state.
@@ -39,10 +39,14 @@ impl StateType {
     }
 }
 
-fn introduced_in<S: State>(command: &Bytes) -> u32 {
-    let Ok(command) = SessionCommand::decode(command) else { return 1 };
-    let of_user = command.payload().filter(|command| matches!(SystemCommand::decode(command), Ok(None)));
-    of_user.and_then(|command| typed::decode(command).ok()).map_or(1, |command| S::introduced_in(&command))
+/// Returns the user's command inside the command of a session, if there is one.
+pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
+    let command = SessionCommand::decode(command).ok()?;
+    command.payload().filter(|command| matches!(SystemCommand::decode(command), Ok(None))).cloned()
+}
+
+fn introduced_in<S: State>(command: &[u8]) -> u32 {
+    typed::decode(command).map_or(1, |command| S::introduced_in(&command))
 }
 
 fn query<S: State>(state: &dyn Any, command: &[u8]) -> ReadResult {

@@ -85,6 +85,7 @@ impl Service for RpcService {
             ),
             Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
             Request::PromiseVersions(versions) => cluster.promise_versions(&versions),
+            Request::CommandTypes { server, types } => cluster.exchange_command_types(server, types),
             Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
             Request::Skip(index) => Response::Skip(cluster.vote_to_skip(index)),
             Request::CanSpare(address) => {

@@ -17,7 +17,7 @@ use crate::{
     group::GroupId,
     metadata::Admission,
     replica::{
-        GroupConfig, MetadataCache, NodeResources, ReplicaSlot, ServerContext, StartReplicaError,
+        GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext, StartReplicaError,
         read_threads,
     },
     rpc::{RpcServer, RpcService},
@@ -115,6 +115,7 @@ impl Admitted {
             initial_members: self.admission.initial_members.clone(),
             metadata,
             versions: Arc::new(self.directory.versions()?),
+            programs: Programs::new(self.admission.node(), logger.clone()),
             resources: RwLock::new(Some(NodeResources { log, host })),
             transport,
             states: self.directory.states(),

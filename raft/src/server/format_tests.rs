@@ -59,6 +59,13 @@ fn admission() -> Admission {
     }
 }
 
+fn command_types() -> crate::protocol::CommandTypes {
+    let mut types = crate::protocol::CommandTypes::default();
+    types.schemas.push(crate::typed::Schema::of::<Result<Vec<u8>, (String, Option<std::time::Duration>)>>());
+    types.insert(GROUP, 0);
+    types
+}
+
 fn requests() -> Vec<Request> {
     let mut requests = vec![
         GroupRequest::Propose("command".into()).to(GROUP),
@@ -80,6 +87,7 @@ fn requests() -> Vec<Request> {
         Request::Skip(300),
         Request::CanSpare(address(1)),
         Request::JoinProgress,
+        Request::CommandTypes { server: 1, types: command_types() },
         Request::Forwarded { group: GROUP, request: GroupRequest::Propose("command".into()) },
     ];
     let reads = [
@@ -214,6 +222,7 @@ fn responses() -> Vec<Response> {
         Response::Bootstrap { state: BootstrapState::Joining { store: 1004 }, clock_ms: CLOCK_MS },
         Response::Admitted(admission()),
         Response::Removed,
+        Response::CommandTypes { server: 1, types: command_types() },
         Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
         Response::Spare(SpareVote { spared: vec![GROUP], held: Some([(GROUP, "orders".to_owned())].into()) }),

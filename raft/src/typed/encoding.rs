@@ -12,9 +12,11 @@ mod deserializer;
 mod error;
 mod fingerprint;
 mod input;
+mod schema;
 mod serializer;
 #[cfg(test)]
 mod tests;
+mod tracer;
 mod unknown_fields;
 
 use std::io::{self, BufReader, Read, Write};
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::error::EncodingError;
+pub(crate) use self::schema::Schema;
 use self::{
     deserializer::Deserializer,
     error::{Error, reason},

@@ -18,7 +18,8 @@ fn status_shows_all_servers_and_what_is_wrong() {
     assert!(
         lines[2]
             .split_whitespace()
-            .eq("server address role applied behind log disk free up release state".split(' '))
+            .eq("server address role applied behind log disk free up release version commands state"
+                .split(' '))
     );
     for (place, address) in cluster.addresses.iter().enumerate() {
         assert!(lines[3 + place].starts_with(&format!("  n{}      {address}", place + 1)), "{healthy:?}");

@@ -3,7 +3,7 @@
 //! Ten times a second it checks what is due:
 //!
 //! - On every server, it starts and deletes [replicas](replicas), and keeps the server's [registration](registration) up to
-//!   date.
+//!   date. It also finds out which commands the [programs](programs) on the other servers can decode.
 //! - For each group that this server leads, it changes the [membership](membership), and begins new
 //!   [versions](super::upgrade).
 //! - On the leader of the main group, it cancels the [joins](joins) of servers that do not answer.
@@ -15,6 +15,7 @@ mod joins;
 mod membership;
 mod periodic;
 mod plan;
+mod programs;
 mod registration;
 mod replicas;
 
@@ -34,6 +35,7 @@ use self::{
     joins::Joins,
     membership::{MembershipTask, is_main_unsettled},
     periodic::Periodic,
+    programs::Exchanges,
     registration::Registration,
     replicas::Replicas,
 };
@@ -92,6 +94,7 @@ impl ReconcilerThread {
             registration: Registration::new(cluster, directory, address, logger.clone()),
             replicas: Replicas::new(cluster),
             joins: Joins::new(cluster, join_timeout, logger.clone()),
+            exchanges: Exchanges::default(),
             changes: BTreeMap::new(),
             retries: BTreeMap::new(),
             change_alarm: Alarm::after(CHANGE_ALARM),
@@ -122,6 +125,7 @@ struct Reconciler {
     registration: Registration,
     replicas: Replicas,
     joins: Joins,
+    exchanges: Exchanges,
     /// The changes of members that are in progress.
     changes: BTreeMap<GroupId, BoxFuture<Result<(), String>>>,
     /// When to repeat the changes that have failed.
@@ -137,6 +141,8 @@ struct Reconciler {
 impl Reconciler {
     fn run(mut self, mut stopped: Ticket<()>) {
         loop {
+            // This comes first, because commands wait for it after a start.
+            self.exchanges.reconcile(&self.cluster);
             let tasks = poll_fn(|context| {
                 self.poll_tasks(context);
                 Pin::new(&mut stopped).poll(context)
@@ -155,6 +161,7 @@ impl Reconciler {
     fn poll_tasks(&mut self, context: &mut Context<'_>) {
         self.registration.poll(context);
         self.joins.poll(context);
+        self.exchanges.poll(context);
         let mut ended = Vec::new();
         self.changes.retain(|group, task| {
             task.as_mut().poll(context).map(|end| ended.push((*group, end))).is_pending()

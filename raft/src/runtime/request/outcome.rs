@@ -52,7 +52,8 @@ pub enum RefusalReason {
         max: usize,
     },
     /// This version of the state machine does not know the command
-    /// ([`StateMachine::check`](crate::StateMachine::check)).
+    /// ([`StateMachine::check`](crate::StateMachine::check)). A [`Client`](crate::Client) returns this only after its
+    /// timeout, because the servers may be updated meanwhile.
     UnknownCommand,
     /// Too many requests are waiting already. Send fewer.
     Busy,
@@ -93,7 +94,7 @@ pub enum RefusalReason {
     /// The [group](crate::Group) was removed, together with its state.
     GroupRemoved,
     /// The command belongs to a newer version of the state, which the cluster does not use yet
-    /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
+    /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)), or the program on another server cannot decode it.
     VersionPending,
 }
 
@@ -269,7 +270,8 @@ impl fmt::Display for RefusalReason {
                 write!(f, "the command has {size} bytes, more than the {max} that max_entry_bytes allows")
             }
             Self::UnknownCommand => f.write_str(
-                "this node's state machine does not know such a command: update the servers before their clients",
+                "the server's program does not know such a command: update the program on all servers, or check that the \
+                 client has the same command type",
             ),
             Self::Busy => f.write_str("too many requests are waiting already: send fewer"),
             Self::StorageFull => {
@@ -299,8 +301,8 @@ impl fmt::Display for RefusalReason {
                  addresses, or create a new client if the cluster was replaced on purpose"
             ),
             Self::VersionPending => f.write_str(
-                "the command belongs to a version of the state that is not in use yet: update the program on all \
-                 servers",
+                "not all servers support the command yet: update the program on all of them (`quorate status` shows \
+                 their versions)",
             ),
             Self::GroupRemoved => {
                 f.write_str("the group was removed, with its state: start it again to have a new one")
