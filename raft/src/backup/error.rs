@@ -1,7 +1,8 @@
 //! The errors of taking and restoring a backup.
 
-use std::{io, path::PathBuf};
+use std::{collections::BTreeMap, io, path::PathBuf};
 
+use super::summary::list_missing;
 use crate::data_dir::RestoredClusterError;
 
 /// Why a backup cannot be taken, read or restored. Each message says what to do.
@@ -30,6 +31,18 @@ pub enum BackupError {
     /// The servers did not provide their whole state.
     #[error("the backup failed: {0}")]
     NotTaken(String),
+    /// The backup was written, but some groups are missing in it. It has not replaced an earlier backup.
+    #[error(
+        "the backup {} is incomplete. Repair these groups, and take another one:{}",
+        path.display(),
+        list_missing(missing)
+    )]
+    Incomplete {
+        /// The file. If the name that was asked for was in use, `.incomplete` was appended to it.
+        path: PathBuf,
+        /// See [`Summary::missing`](super::Summary::missing).
+        missing: BTreeMap<String, String>,
+    },
     /// The directory for the restored cluster cannot be created.
     #[error(transparent)]
     RestoredCluster(#[from] RestoredClusterError),

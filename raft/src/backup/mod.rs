@@ -41,11 +41,11 @@ pub use self::{
     summary::{ClusterSummary, GroupSummary, Progress, Summary},
 };
 use self::{
-    records::{HEADER_BYTES, Kind, PREFIX_BYTES, Records},
+    records::{HEADER_BYTES, Kind, PREFIX_BYTES, RecordError, Records},
     summary::Contents,
 };
 pub(crate) use self::{
-    records::{RecordError, Records as Stream},
+    summary::Missing,
     writer::{BackupWriter, Failure, copy, save},
 };
 use crate::{
@@ -96,14 +96,18 @@ fn scan(stream: impl Read) -> Result<(Summary, Vec<Place>), RecordError> {
         offset += (HEADER_BYTES + content.len()) as u64;
         match kind {
             Kind::Group => places.push(Place { offset, chain: records.chain() }),
-            Kind::BrokenOff => drop(places.pop()),
+            Kind::Missing => drop(places.pop()),
             Kind::Cluster | Kind::State | Kind::Complete | Kind::End => {}
         }
     }
     if !records.is_at_end()? {
         return Err(RecordError::Damaged("something follows its end"));
     }
-    Ok((contents.into_summary(), places))
+    let mut summary = contents.into_summary();
+    let mut groups: Vec<_> = summary.groups.into_iter().zip(places).collect();
+    groups.sort_by_key(|(group, _)| group.group);
+    (summary.groups, places) = groups.into_iter().unzip();
+    Ok((summary, places))
 }
 
 impl Backup {
@@ -118,7 +122,8 @@ impl Backup {
     ///
     /// Start a [`Server`](crate::Server) with this directory, and let other servers with empty directories
     /// [join](crate::ServerBuilder::join) it. The servers of the old cluster cannot join the new one. If the restore
-    /// fails or is interrupted, no server can be started with the directory.
+    /// fails or is interrupted, no server can be started with the directory. Groups that are [missing](Summary::missing)
+    /// begin with the initial state of the program.
     ///
     /// # Errors
     /// Returns a [`BackupError`] if the file has changed since it was opened, or if the directory cannot be written.

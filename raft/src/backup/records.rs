@@ -32,15 +32,15 @@ pub(crate) enum Kind {
     State = 3,
     /// The state of the group is complete.
     Complete = 4,
-    /// The state of the group is incomplete and must be ignored. It starts again after this record.
-    BrokenOff = 5,
+    /// The state of the group is missing, and its pieces must be ignored. The content is the reason, as text.
+    Missing = 5,
     /// The backup is complete. No record follows.
     End = 6,
 }
 
 impl Kind {
     const ALL: [Self; 6] =
-        [Self::Cluster, Self::Group, Self::State, Self::Complete, Self::BrokenOff, Self::End];
+        [Self::Cluster, Self::Group, Self::State, Self::Complete, Self::Missing, Self::End];
 }
 
 /// Records that are written to a stream, or read from one.

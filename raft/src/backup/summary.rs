@@ -25,8 +25,7 @@ pub struct ClusterSummary {
     pub servers: BTreeMap<u64, String>,
     /// The version of this library that wrote the backup.
     pub library_version: String,
-    /// The number of groups when the backup was started, including the main group. Groups that were removed before they
-    /// were copied are not in the backup.
+    /// The number of groups, including the main group and those that are [missing](Summary::missing).
     pub groups: u64,
 }
 
@@ -71,8 +70,23 @@ pub struct GroupSummary {
 pub struct Summary {
     /// The cluster.
     pub cluster: ClusterSummary,
-    /// The groups. The first one is the main group.
+    /// The groups, ordered by id. The first one is the main group.
     pub groups: Vec<GroupSummary>,
+    /// The names of the groups whose states could not be saved, each with the reason. If the main group is among them,
+    /// with the empty name, the backup contains only its list of servers and groups.
+    pub missing: BTreeMap<String, String>,
+}
+
+/// See [`Summary::missing`].
+pub(crate) type Missing = BTreeMap<String, String>;
+
+/// Returns a line for each group that is missing. Each begins with a line break.
+pub(super) fn list_missing(missing: &Missing) -> String {
+    let line = |(name, reason): (&String, &String)| match &name[..] {
+        "" => format!("\n  ! the state of the main group is missing: {reason}"),
+        name => format!("\n  ! the group {name} is missing: {reason}"),
+    };
+    missing.iter().map(line).collect::<Vec<_>>().concat()
 }
 
 /// Collects the contents of a backup from its records, and checks their order.
@@ -113,14 +127,12 @@ impl Contents {
                 Place::InGroup
             }
             (Place::InGroup, Kind::Complete) => Place::BetweenGroups,
-            (Place::InGroup, Kind::BrokenOff) => {
-                groups.pop();
-                self.progress.groups -= 1;
+            (Place::InGroup, Kind::Missing) => {
+                let reason = String::from_utf8_lossy(content).into_owned();
+                self.summary.missing.extend(groups.pop().map(|group| (group.name, reason)));
                 Place::BetweenGroups
             }
-            (Place::BetweenGroups, Kind::End)
-                if groups.first().is_some_and(|first| first.group == GroupId::MAIN) =>
-            {
+            (Place::BetweenGroups, Kind::End) if groups.iter().any(|group| group.group == GroupId::MAIN) => {
                 Place::End
             }
             _ => return Err(RecordError::Damaged("its parts are not in the right order")),
@@ -141,7 +153,7 @@ impl Contents {
     }
 }
 
-fn read<'a, T: Deserialize<'a>>(content: &'a [u8]) -> Result<T, RecordError> {
+pub(super) fn read<'a, T: Deserialize<'a>>(content: &'a [u8]) -> Result<T, RecordError> {
     serde_json::from_slice(content).map_err(|_| RecordError::Damaged("a description in it cannot be read"))
 }
 
@@ -161,6 +173,6 @@ impl fmt::Display for Summary {
             let name = if *group == GroupId::MAIN { "(main)" } else { name };
             write!(f, "\n  {name:width$}  {index:>12}  {term:>6}  {state_version:>7}  {bytes:>15}")?;
         }
-        Ok(())
+        f.write_str(&list_missing(&self.missing))
     }
 }

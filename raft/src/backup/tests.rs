@@ -16,25 +16,39 @@ fn group(id: u32, name: &str) -> GroupSummary {
     GroupSummary { group: GroupId(id), name, index: 9, term: 2, ..GroupSummary::default() }
 }
 
-/// Returns a stream with one group, as another server writes it.
-fn stream(id: u32, state: &[u8]) -> Vec<u8> {
+/// Returns a stream of another server, with a group whose state cannot be written to its end, and with one that can.
+fn stream() -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut stream = BackupWriter::of_group(&mut bytes).unwrap();
-    stream.add_group(&group(id, "orders"), |output| output.write_all(state)).unwrap();
+    let mut stream = BackupWriter::of_groups(&mut bytes).unwrap();
+    let fail = |output: &mut dyn io::Write| {
+        output.write_all(b"the first half").and_then(|()| output.flush())?;
+        Err(io::Error::other("it cannot be encoded"))
+    };
+    stream.add_group(&group(2, "payments"), fail).unwrap();
+    stream.add_group(&group(1, "orders"), |output| output.write_all(b"paint the fence")).unwrap();
+    stream.finish().unwrap();
     bytes
 }
 
-/// Returns a small backup, in which copying a group was interrupted once.
+/// Returns a small backup, in which a group is missing.
 fn small() -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut backup = BackupWriter::begin(&mut bytes, &cluster()).unwrap();
+    backup.copy_groups(&stream()[..]).unwrap();
     backup.add_group(&group(0, ""), |output| output.write_all(b"main")).unwrap();
-    let orders = stream(1, b"paint the fence");
-    let broken_off = Stream::open(&orders[..orders.len() - 20]).unwrap();
-    assert!(matches!(backup.copy_group(broken_off), Err(Failure::Source(_))));
-    assert!(backup.copy_group(Stream::open(&orders[..]).unwrap()).is_ok());
-    backup.finish().unwrap();
+    assert_eq!(backup.finish().unwrap().keys().collect::<Vec<_>>(), ["payments"]);
     bytes
+}
+
+#[test]
+fn a_source_or_an_output_that_fails_is_an_error_and_no_missing_group() {
+    let stream = stream();
+    let copied = BackupWriter::of_groups(Vec::new()).unwrap().copy_groups(&stream[..stream.len() - 20]);
+    assert!(matches!(copied, Err(Failure::Source(_))));
+    let mut room = [0; 1000];
+    let mut backup = BackupWriter::of_groups(&mut room[..]).unwrap();
+    assert!(backup.add_group(&group(0, ""), |output| output.write_all(&[7; 1000])).is_err());
+    assert!(backup.missing().is_empty());
 }
 
 fn file(bytes: &[u8]) -> (TempDir, PathBuf) {
@@ -51,8 +65,9 @@ fn a_backup_tells_what_it_contains_and_gives_it_back() {
     let groups = &backup.summary().groups;
     let found: Vec<_> =
         groups.iter().map(|group| (group.group.0, group.name.as_str(), group.bytes)).collect();
-    assert_eq!(found, [(0, "", 4), (1, "orders", 15)], "what has broken off does not count");
+    assert_eq!(found, [(0, "", 4), (1, "orders", 15)]);
     let text = backup.to_string();
+    assert!(text.ends_with("! the group payments is missing: it cannot be encoded"), "{text}");
     assert!(text.starts_with("cluster 0000000000000007, backed up at 2023-11-14T22:13:20Z"), "{text}");
     let states =
         backup.places.iter().map(|place| io::read_to_string(State::open(&path, *place).unwrap()).unwrap());
@@ -123,7 +138,7 @@ fn a_file_has_its_name_when_it_is_complete() {
     let stopped = save(&path, |output| {
         output.write_all(&small()[..100]).unwrap();
         output.flush().unwrap();
-        assert!(matches!(save(&path, |_| Ok(())), Err(BackupError::InUse(_))), "one at a time");
+        assert!(matches!(save(&path, |_| Ok(Missing::new())), Err(BackupError::InUse(_))), "one at a time");
         Err(BackupError::NotTaken("the cluster has no leader".to_owned()))
     });
     assert!(stopped.unwrap_err().to_string().contains("no leader"));
@@ -132,13 +147,22 @@ fn a_file_has_its_name_when_it_is_complete() {
 
     // The unfinished file of a process that was killed.
     fs::write(directory.path().join("small.backup.unfinished"), vec![7; 10_000]).unwrap();
-    save(&path, |output| {
-        copy(&small()[..], output, |_| {})
-            .map_err(|_| BackupError::NotTaken("it cannot be copied".to_owned()))
-    })
-    .unwrap();
-    assert_eq!(fs::read(&path).unwrap(), small());
+    save(&path, |output| Ok(output.write_all(b"today").map(|()| Missing::new()).unwrap())).unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"today");
     assert_eq!(names(&directory), [PathBuf::from("small.backup")]);
+}
+
+#[test]
+fn a_backup_in_which_groups_are_missing_replaces_no_other() {
+    let (directory, path) = file(b"the backup of yesterday");
+    for (asked, written) in [("small.backup", "small.backup.incomplete"), ("new.backup", "new.backup")] {
+        let saved =
+            save(&directory.path().join(asked), |output| Ok(copy(&small()[..], output, |_| {}).unwrap()));
+        let error = saved.unwrap_err().to_string();
+        assert!(error.contains(&format!("{written} is incomplete")) && error.contains("payments"), "{error}");
+        assert_eq!(fs::read(directory.path().join(written)).unwrap(), small());
+    }
+    assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
 }
 
 #[cfg(target_os = "linux")]

@@ -16,17 +16,29 @@ pub struct ConnectionBuilder<T> {
     tcp: TcpOptions,
     pub(super) timeout: Duration,
     cluster_id: Option<u64>,
+    follows_restores: bool,
     connects: PhantomData<fn() -> T>,
 }
 
 impl<T> ConnectionBuilder<T> {
     pub(super) fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>, timeout: Duration) -> Self {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        Self { addresses, tcp: TcpOptions::default(), timeout, cluster_id: None, connects: PhantomData }
+        Self {
+            addresses,
+            tcp: TcpOptions::default(),
+            timeout,
+            cluster_id: None,
+            follows_restores: true,
+            connects: PhantomData,
+        }
     }
 
     pub(super) fn into_pool(self) -> Arc<ConnectionPool> {
-        ConnectionPool::new(self.tcp, ClusterPin::of_client(self.cluster_id), move || self.addresses.clone())
+        ConnectionPool::new(
+            self.tcp,
+            ClusterPin::of_client(self.cluster_id, self.follows_restores),
+            move || self.addresses.clone(),
+        )
     }
 
     /// Reads the secret of the cluster from a file. The [servers](crate::ServerBuilder::secret_file) have the same
@@ -58,6 +70,17 @@ impl<T> ConnectionBuilder<T> {
     /// guide](crate::guide::clients#a-client-knows-its-cluster).
     pub fn cluster_id(mut self, id: u64) -> Self {
         self.cluster_id = Some(id);
+        self
+    }
+
+    /// Sets whether the client continues with a cluster that was [restored or recovered](crate::guide::recovery) from its
+    /// own. Default: `true`.
+    ///
+    /// Turn this off in a program whose commands depend on the replies to earlier ones, such as a transaction across
+    /// groups. A restored cluster may lack the earlier commands. Calls then fail with
+    /// [`OtherCluster`](crate::runtime::RefusalReason::OtherCluster), and the program can begin again with a new client.
+    pub fn follow_restores(mut self, follows: bool) -> Self {
+        self.follows_restores = follows;
         self
     }
 

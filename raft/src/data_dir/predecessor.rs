@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     consensus::{Entry, EntryKind},
-    metadata::{ClusterMetadata, InitialMembers, SystemCommand, SystemSnapshot, SystemState},
+    metadata::{ClusterMetadata, SystemCommand, SystemSnapshot, SystemState},
     sessions::{SessionCommand, skip_sessions, write_no_sessions},
     state_machine::RestoreError,
 };
@@ -39,25 +39,24 @@ pub(crate) fn replay(metadata: &mut ClusterMetadata, entry: &Entry) {
     }
 }
 
-/// Writes a snapshot of a group that has not applied any command yet. It does not contain the user's state, because that
-/// is the initial state of the program. Only the main group has `initial` members.
+/// Writes a snapshot without the user's state, so that the group begins with the initial state of the program. Only the
+/// main group has the metadata of the `cluster`. If entries follow, `epoch` must be the one in which they were first applied.
 pub(crate) fn write_initial_snapshot(
-    initial: Option<&InitialMembers>,
+    epoch: u64,
+    cluster: Option<ClusterMetadata>,
     output: &mut dyn Write,
 ) -> io::Result<()> {
     write_no_sessions(output)?;
-    // A restored group begins a new epoch in any case, so the epoch of a named group does not matter.
-    let state = SystemState::new(initial.map_or(0, InitialMembers::epoch));
-    SystemSnapshot { state, cluster: initial.map(ClusterMetadata::new) }.write(output)
+    SystemSnapshot { state: SystemState::new(epoch), cluster }.write(output)
 }
 
 /// Returns a cluster with this number of servers, and with one group that has replicas on all of them.
 #[cfg(test)]
-pub(crate) fn example(servers: u64, group: &str) -> (InitialMembers, ClusterMetadata) {
+pub(crate) fn example(servers: u64, group: &str) -> (crate::metadata::InitialMembers, ClusterMetadata) {
     use crate::metadata::{GroupChange, InitialMember};
 
     let member = |number| InitialMember { address: format!("{number}:1"), store: number, created_ms: 1 };
-    let initial = InitialMembers::new((1..=servers).map(member)).unwrap();
+    let initial = crate::metadata::InitialMembers::new((1..=servers).map(member)).unwrap();
     let mut metadata = ClusterMetadata::new(&initial);
     let create = GroupChange::Create { name: group.to_owned(), servers: Vec::new(), clock_ms: 1 };
     metadata.apply(SystemCommand::Groups(create));

@@ -50,8 +50,8 @@ pub(crate) enum Request {
     /// caller chooses a random `id` for each operation, so that the server can distinguish it from an earlier one of the
     /// same kind.
     Admin { id: u64, request: AdminRequest },
-    /// Begins a backup of this group, or of the whole cluster. Answered by [`Response::Download`].
-    Backup { group: Option<GroupId> },
+    /// Begins a backup of the whole cluster. Answered by [`Response::Download`].
+    Backup,
     /// Fetches the next chunk of a download, or the same one again. The first chunk has the number 1. Answered by
     /// [`Response::Chunk`].
     FetchChunk { download: u64, chunk: u64 },
@@ -84,6 +84,16 @@ pub(crate) enum Request {
     CopyReplica { group: GroupId, after: u64 },
     /// Tells which commands the program on `server`, the sender, can decode. Answered by [`Response::CommandTypes`].
     CommandTypes { server: u64, types: CommandTypes },
+    /// Asks which of these groups the server could [export](Self::Export). Answered by [`Response::Obstacles`].
+    CanExport(Vec<GroupId>),
+    /// Has all replicas of the server hold new commands back for this time, or ends that with a time of zero. Answered by
+    /// [`Response::Committed`] when the earlier commands are decided.
+    Pause { millis: u32 },
+    /// Copies the current states of these groups, which must have replicas on the server. Answered by
+    /// [`Response::Exported`].
+    Export(Vec<GroupId>),
+    /// Ends a download, whether it is complete or not. Answered by [`Response::Done`].
+    EndDownload(u64),
 }
 
 /// The response of a server.
@@ -146,6 +156,15 @@ pub(crate) enum Response {
     CommandTypes {
         server: u64,
         types: CommandTypes,
+    },
+    /// For each group in the request, why the server cannot export it, or `None` if it can.
+    Obstacles(Vec<Option<Reason>>),
+    /// The commit index of each replica of the server.
+    Committed(Vec<(GroupId, u64)>),
+    /// The states can be fetched with the number `download`. Each contains the log of its group up to its index.
+    Exported {
+        download: u64,
+        indexes: Vec<u64>,
     },
 }
 

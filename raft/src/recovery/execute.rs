@@ -17,6 +17,7 @@ use crate::{
     data_dir::{Predecessor, RestoredCluster, write_initial_snapshot},
     env::file_system,
     group::GroupId,
+    metadata::ClusterMetadata,
     storage::{FileSystem, OfflineGroup, OfflineLog},
 };
 
@@ -108,8 +109,14 @@ impl Plan {
 
     /// Returns a snapshot of the group's initial state.
     fn beginning(&self, group: GroupId) -> SnapshotWriter {
-        let initial = (group == GroupId::MAIN).then(|| self.server.initial_members.clone());
-        Box::new(move |output| write_initial_snapshot(initial.as_ref(), output))
+        let members = &self.server.initial_members;
+        let (epoch, cluster) = if group == GroupId::MAIN {
+            (members.epoch(), Some(ClusterMetadata::new(members)))
+        } else {
+            let main = self.choices.first().and_then(|main| self.reports.get(main.from)?.cluster.as_ref());
+            (main.and_then(|main| main.groups.group(group)).map_or(0, |placement| placement.epoch), None)
+        };
+        Box::new(move |output| write_initial_snapshot(epoch, cluster.clone(), output))
     }
 }
 

@@ -59,23 +59,24 @@ impl Downloads {
         Response::Download(id)
     }
 
+    /// Ends a download whose client does not need it any more.
+    pub(super) fn end(&self, id: u64) -> Response {
+        let download = self.0.lock().as_mut().and_then(|downloads| downloads.remove(&id));
+        download.into_iter().for_each(|download| download.cancel());
+        Response::Done
+    }
+
     /// Cancels all downloads, and begins no more, because the server is stopping.
     pub(super) fn end_all(&self) {
         let downloads = self.0.lock().take();
         downloads.into_iter().flatten().for_each(|(_, download)| download.cancel());
     }
 
-    /// Responds to a client that asks for this chunk. A client that has received the last chunk asks for one more, and
-    /// this ends the download.
+    /// Responds to a client that asks for this chunk.
     pub(super) fn fetch(&self, id: u64, chunk: u64) -> Serving {
-        let mut downloads = self.0.lock();
-        let Some(download) = downloads.as_ref().and_then(|downloads| downloads.get(&id).cloned()) else {
+        let Some(download) = self.0.lock().as_ref().and_then(|downloads| downloads.get(&id).cloned()) else {
             return Serving::Ready(Response::Failed(CANCELLED.to_owned()));
         };
-        if download.is_complete(chunk) {
-            downloads.as_mut().and_then(|downloads| downloads.remove(&id));
-            return Serving::Ready(Response::Done);
-        }
         Serving::later(RequestKind::Bulk, async move {
             if let Some(written) = download.ask(chunk) {
                 timeout(RESPONSE_INTERVAL, written).await;

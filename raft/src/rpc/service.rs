@@ -30,7 +30,7 @@ pub(crate) struct RpcService {
     cluster: Arc<Cluster>,
     forwarder: Forwarder,
     operations: RemoteOperations,
-    downloads: Downloads,
+    downloads: Arc<Downloads>,
     /// The size of the largest response that a client accepts.
     max_bytes: usize,
 }
@@ -54,21 +54,31 @@ impl Service for RpcService {
                 return group_service::serve(cluster, group, request, None, self.max_bytes);
             }
             Request::FindGroup { name, must_exist } => {
-                return Serving::later(RequestKind::Command, find_group(shared(), name, must_exist));
+                return later(find_group(shared(), name, must_exist));
             }
             Request::FindServer(server) => {
-                return Serving::later(RequestKind::Command, find_server(shared(), server));
+                return later(find_server(shared(), server));
             }
             Request::Report => Response::Report(to_json(&cluster.report())),
             Request::ListGroups { after } => Response::Report(to_json(&cluster.overview(after, GROUPS_MAX))),
             Request::LedGroups => Response::LedGroups(cluster.led_groups()),
             Request::Admin { id, request } => self.operations.follow(cluster, id, request),
-            Request::Backup { group } => self.begin_backup(group),
             Request::CopyReplica { group, after } => {
                 let cluster = shared();
                 let write = move |output: &mut dyn Write| cluster.write_copy(group, LogIndex(after), output);
                 self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), write)
             }
+            Request::Backup => self.begin_backup(),
+            Request::CanExport(groups) => {
+                let cluster = shared();
+                return later(async move { Response::Obstacles(cluster.export_obstacles(&groups).await) });
+            }
+            Request::Pause { millis } => {
+                let (cluster, time) = (shared(), Duration::from_millis(millis.into()));
+                return later(async move { Response::Committed(cluster.pause_replicas(time).await) });
+            }
+            Request::Export(groups) => return later(self.begin_export(groups)),
+            Request::EndDownload(download) => self.downloads.end(download),
             Request::FetchChunk { download, chunk } => return self.downloads.fetch(download, chunk),
             Request::Bootstrap { .. } => {
                 let state = BootstrapState::Created(cluster.context.initial_members.clone());
@@ -78,7 +88,7 @@ impl Service for RpcService {
                 Response::Failed("this server belongs to another cluster".to_owned())
             }
             Request::Join { new_member, clock_ms, .. } => {
-                return Serving::later(RequestKind::Command, register(shared(), new_member, clock_ms));
+                return later(register(shared(), new_member, clock_ms));
             }
             Request::Invite(_) => Response::Failed(
                 "the server belongs to a cluster already: empty its directory first".to_owned(),
@@ -90,10 +100,7 @@ impl Service for RpcService {
             Request::Skip(index) => Response::Skip(cluster.vote_to_skip(index)),
             Request::CanSpare(address) => {
                 let cluster = shared();
-                return Serving::later(
-                    RequestKind::Command,
-                    async move { cluster.vote_to_spare(&address).await },
-                );
+                return later(async move { cluster.vote_to_spare(&address).await });
             }
         })
     }
@@ -101,7 +108,7 @@ impl Service for RpcService {
 
 impl RpcService {
     pub(crate) fn new(cluster: &Arc<Cluster>, max_bytes: usize) -> Self {
-        let (operations, downloads) = (RemoteOperations::default(), Downloads::new());
+        let (operations, downloads) = (RemoteOperations::default(), Arc::new(Downloads::new()));
         Self {
             cluster: Arc::clone(cluster),
             forwarder: Forwarder::new(&cluster.pool),
@@ -116,18 +123,37 @@ impl RpcService {
         self.downloads.end_all();
     }
 
-    /// Starts the download of a backup. It contains either the whole cluster, or one group that must have a replica on
-    /// this server.
-    fn begin_backup(&self, group: Option<GroupId>) -> Response {
-        if let Some(group) = group.filter(|group| self.cluster.replica(*group).is_none()) {
-            return self.cluster.no_replica(group);
-        }
+    /// Starts the download of a backup of the whole cluster.
+    fn begin_backup(&self) -> Response {
         let cluster = Arc::clone(&self.cluster);
-        self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), move |output| match group {
-            Some(group) => cluster.write_group_backup(group, output),
-            None => cluster.write_backup(output).map_err(|error| error.to_string()),
+        self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), move |output| {
+            cluster.write_backup(output).map(drop).map_err(|error| error.to_string())
         })
     }
+
+    /// Copies the states of some groups, and starts their download.
+    fn begin_export(&self, groups: Vec<GroupId>) -> impl Future<Output = Response> + use<> {
+        let (cluster, downloads) = (Arc::clone(&self.cluster), Arc::clone(&self.downloads));
+        let max_bytes = self.max_bytes.saturating_sub(HEAD_BYTES);
+        async move {
+            let exports = match cluster.export(&groups).await {
+                Ok(exports) => exports,
+                Err(reason) => return Response::Failed(reason),
+            };
+            let indexes = exports.indexes();
+            match downloads
+                .begin(max_bytes, move |output| exports.stream(output).map_err(|error| error.to_string()))
+            {
+                Response::Download(download) => Response::Exported { download, indexes },
+                refusal => refusal,
+            }
+        }
+    }
+}
+
+/// Serves a request that waits for the cluster.
+fn later(response: impl Future<Output = Response> + Send + 'static) -> Serving {
+    Serving::later(RequestKind::Command, response)
 }
 
 /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if the main group

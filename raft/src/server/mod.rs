@@ -239,9 +239,10 @@ impl<R: State> Server<R> {
     /// Writes the state of the whole cluster into one file, from which you can [start a new cluster](crate::backup).
     /// The cluster continues to work meanwhile.
     ///
-    /// The backup contains every command that was acknowledged before this call, in the server's own state and in each
-    /// [group](Self::group). It can be taken on any server. The file gets its final name only when all of it is
-    /// durable.
+    /// The backup shows the server's own state and all [groups](Self::group) as they were at one instant after this call.
+    /// For that, commands wait for a moment. It can be taken on any server. The file gets its final name only when all of
+    /// it is durable. If some groups cannot be saved, the others are, and the operation fails with their names: see [the
+    /// guide](crate::guide::recovery#take-a-backup-every-night).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let (cluster, path) = (Arc::clone(&self.cluster), path.as_ref().to_owned());
         spawn_operation(move |obstacle| {

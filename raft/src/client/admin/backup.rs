@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::remote::RemoteAdmin;
 use crate::{
-    backup::{self, BackupError, Failure, Progress},
+    backup::{self, BackupError, Missing, Progress},
     client::{
         connection::{Connection, ConnectionPool},
         operation::{OperationError, refused},
@@ -59,13 +59,11 @@ impl RemoteAdmin {
         address: &str,
         output: &mut dyn Write,
         progress: impl FnMut(Progress),
-    ) -> Result<(), BackupError> {
+    ) -> Result<Missing, BackupError> {
         let not_taken = |error: &dyn fmt::Display| BackupError::NotTaken(error.to_string());
-        let download = Download::begin(&self.pool, address, None).map_err(|error| not_taken(&error))?;
-        backup::copy(download, output, progress).map_err(|failure| match failure {
-            Failure::Output(error) => not_taken(&error),
-            Failure::Source(error) => not_taken(&error),
-        })
+        let download =
+            Download::of(&self.pool, address, &Request::Backup).map_err(|error| not_taken(&error))?;
+        backup::copy(download, output, progress).map_err(|failure| not_taken(&failure))
     }
 }
 
@@ -80,25 +78,38 @@ pub(crate) struct Download {
 }
 
 impl Download {
-    /// Has the server at `address` begin a backup of one group, or of the whole cluster.
-    pub(crate) fn begin(pool: &ConnectionPool, address: &str, group: Option<GroupId>) -> io::Result<Self> {
-        Self::of(pool, address, &Request::Backup { group })
-    }
-
     /// Sends a request that begins a download to the server at `address`.
     pub(crate) fn of(pool: &ConnectionPool, address: &str, begin: &Request) -> io::Result<Self> {
         let connection = pool.to(address);
-        let refusal = match request(&connection, begin)? {
-            Response::Download(id) => {
-                return Ok(Self { connection, id, number: 0, chunk: Bytes::new(), is_last: false });
-            }
-            Response::Failed(reason) => reason,
-            Response::Refused { reason: Reason::Busy, .. } => {
-                "it already serves the maximum number of downloads".to_owned()
-            }
-            _ => "it runs no replica".to_owned(),
-        };
-        Err(io::Error::other(format!("{address}: {refusal}")))
+        match request(&connection, begin)? {
+            Response::Download(id) => Ok(Self::new(connection, id)),
+            refusal => Err(refusal_of(address, refusal)),
+        }
+    }
+
+    /// Has the server at `address` copy the current states of these groups. Returns their download, and the last index
+    /// that each of them contains.
+    pub(crate) async fn of_groups(
+        pool: &ConnectionPool,
+        address: &str,
+        groups: Vec<GroupId>,
+    ) -> io::Result<(Self, Vec<u64>)> {
+        let connection = pool.to(address);
+        match connection.call(&Request::Export(groups), Duration::MAX).await {
+            Ok(Response::Exported { download, indexes }) => Ok((Self::new(connection, download), indexes)),
+            Ok(refusal) => Err(refusal_of(address, refusal)),
+            Err(error) => Err(io::Error::other(format!("{address}: {error}"))),
+        }
+    }
+
+    const fn new(connection: Arc<Connection>, id: u64) -> Self {
+        Self { connection, id, number: 0, chunk: Bytes::new(), is_last: false }
+    }
+
+    /// Returns a function that keeps the server from cancelling this download while no chunk was fetched yet.
+    pub(crate) fn keep_alive(&self) -> impl Fn() + Send + use<> {
+        let (connection, download) = (Arc::clone(&self.connection), self.id);
+        move || drop(connection.send(&Request::FetchChunk { download, chunk: 0 }))
     }
 
     fn next_request(&self) -> Request {
@@ -111,11 +122,6 @@ impl Download {
                 Response::Chunk { bytes, is_last } => {
                     (self.chunk, self.is_last) = (bytes, is_last);
                     self.number += 1;
-                    if is_last {
-                        // Tell the server that the download is complete. If this message is lost, the server deletes
-                        // the download after a while.
-                        drop(self.connection.send(&self.next_request()));
-                    }
                     return Ok(());
                 }
                 Response::InProgress(_) => {}
@@ -123,6 +129,13 @@ impl Download {
                 _ => return Err(io::Error::other(format!("{} was restarted", self.connection.address))),
             }
         }
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        // If this message is lost, the server deletes the download after a while.
+        drop(self.connection.send(&Request::EndDownload(self.id)));
     }
 }
 
@@ -138,6 +151,18 @@ impl Read for Download {
         buffer[..read].copy_from_slice(&self.chunk.split_to(read));
         Ok(read)
     }
+}
+
+/// Returns the error for a server that has not begun a download.
+fn refusal_of(address: &str, response: Response) -> io::Error {
+    let reason = match response {
+        Response::Failed(reason) => reason,
+        Response::Refused { reason: Reason::Busy, .. } => {
+            "it already serves the maximum number of downloads".to_owned()
+        }
+        _ => "it is not running yet".to_owned(),
+    };
+    io::Error::other(format!("{address}: {reason}"))
 }
 
 /// Sends a request to a server, and retries for a while if the server cannot be reached.

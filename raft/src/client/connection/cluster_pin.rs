@@ -27,20 +27,32 @@ pub(crate) struct ClusterPin {
     id: Mutex<Option<u64>>,
     /// How often the client has followed a restored cluster. It changes only while `id` is locked.
     generation: AtomicU64,
+    /// Whether the first contact sets `id`.
+    learns_id: bool,
     follows_successors: bool,
 }
 
 impl ClusterPin {
     /// Returns the pin of a program that does not run a server.
-    pub(in crate::client) fn of_client(id: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { id: Mutex::new(id), generation: AtomicU64::new(0), follows_successors: true })
+    pub(in crate::client) fn of_client(id: Option<u64>, follows_successors: bool) -> Arc<Self> {
+        Arc::new(Self {
+            id: Mutex::new(id),
+            generation: AtomicU64::new(0),
+            learns_id: true,
+            follows_successors,
+        })
     }
 
     /// Returns the pin of a server that sends requests to other servers. It does not follow a restored cluster, because
     /// its own replicas stay in the old cluster, and its program would see a mixture of both. A server that has no
     /// cluster yet talks to all servers.
     pub(crate) fn of_server(id: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { id: Mutex::new(id), generation: AtomicU64::new(0), follows_successors: false })
+        Arc::new(Self {
+            id: Mutex::new(id),
+            generation: AtomicU64::new(0),
+            learns_id: false,
+            follows_successors: false,
+        })
     }
 
     pub(in crate::client) fn id(&self) -> Option<u64> {
@@ -78,7 +90,7 @@ impl ClusterPin {
                     }
                     self.generation.fetch_add(1, Ordering::Release);
                 }
-                *id = Some(found).filter(|_| self.follows_successors);
+                *id = Some(found).filter(|_| self.learns_id);
             }
             return Ok((connection, self.generation()));
         }

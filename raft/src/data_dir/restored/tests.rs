@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     consensus::{ChangeStep, ConfChange, LogIndex, Proposal, Storage as _, Term},
     data_dir::{example, write_initial_snapshot},
+    metadata::ClusterMetadata,
     storage::LocalFileSystem,
 };
 
@@ -27,7 +28,7 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
         .add_group(
             GroupId::MAIN,
             last,
-            Box::new(move |output| write_initial_snapshot(Some(&initial), output)),
+            Box::new(move |output| write_initial_snapshot(0, Some(ClusterMetadata::new(&initial)), output)),
         )
         .unwrap();
     successor.add_group(GROUP, last, Box::new(|output| output.write_all(b"state"))).unwrap();

@@ -126,12 +126,6 @@ impl Download {
         }
     }
 
-    /// Returns whether the client has received all chunks. This is the case if it asks for the one after the last.
-    pub(crate) fn is_complete(&self, chunk: u64) -> bool {
-        let state = self.state.lock();
-        chunk == state.wanted + 1 && matches!(&state.chunk, Some(Ok(written)) if written.is_last)
-    }
-
     /// Lets so much time pass that the client is assumed to have gone.
     #[cfg(test)]
     pub(crate) fn expire(&self) {

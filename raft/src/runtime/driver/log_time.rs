@@ -149,6 +149,7 @@ impl Driver {
         let is_applied = self.applied >= clock.last_index;
         if self.raw.role() == RoleKind::Leader
             && is_applied
+            && self.pause.is_none()
             && clock.until_time_command().is_zero()
             && let Some(command) = (clock.time_command)()
         {

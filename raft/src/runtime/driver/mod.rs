@@ -32,6 +32,7 @@ use self::{
     log_time::LogClock,
     membership::{MembershipChanges, replay_changes},
     requests::{
+        pause::CommandPause,
         pending_proposals::PendingProposals,
         proposals::LeaderlessCommands,
         queries::Queries,
@@ -84,6 +85,7 @@ use memory_budget::BudgetShare;
 pub struct Driver {
     pub(super) raw: RawNode,
     pub(super) leaderless: LeaderlessCommands,
+    pub(super) pause: Option<Box<CommandPause>>,
     pub(super) pending_proposals: PendingProposals,
     pub(super) queries: Queries,
     /// `None` until the first one, to save memory in thousands of idle nodes.
@@ -210,6 +212,7 @@ impl Driver {
         Ok(Self {
             raw,
             leaderless: LeaderlessCommands::default(),
+            pause: None,
             pending_proposals: PendingProposals::new(applied),
             queries: Queries::new(),
             exports: None,
@@ -272,6 +275,7 @@ impl Driver {
         self.counters.ticks += 1;
         let now = self.counters.ticks;
         self.raw.tick();
+        self.check_pause();
         self.leaderless.on_tick(now);
         self.pending_proposals.on_tick(now, u64::from(self.options.unknown_after_ticks));
         self.tick_membership_changes();
@@ -346,6 +350,7 @@ impl Driver {
         }
         self.log_clock.iter_mut().for_each(|clock| clock.on_ready(&ready));
         self.handle_ready(ready, outbox);
+        self.check_pause();
         debug_assert!(
             self.handed_out.index <= self.raw.hard_state().commit,
             "the applier gets only committed entries"
@@ -463,6 +468,7 @@ impl Driver {
         self.guards.end();
         self.apply_jobs.clear();
         self.rebuild = None;
+        self.pause = None;
         self.leaderless.end_all();
         self.pending_proposals.end_all();
         self.queries.end_all();

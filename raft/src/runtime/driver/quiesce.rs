@@ -14,6 +14,7 @@ impl Driver {
             || !self.write_jobs.is_empty()
             || !self.apply_jobs.is_empty()
             || self.applied != self.handed_out.index
+            || self.pause.is_some()
             || self.snapshot_task.is_some()
             || self.compaction.is_in_progress();
         !is_awaited

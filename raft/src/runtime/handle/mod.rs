@@ -8,6 +8,7 @@ use std::{
     fmt,
     marker::PhantomData,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -180,6 +181,14 @@ impl<S: StateMachine> Handle<S> {
     pub fn export(&self) -> Ticket<Export> {
         let (completion, ticket) = Completion::ticket();
         self.request(Request::Export { completion });
+        ticket
+    }
+
+    /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index after the
+    /// earlier commands.
+    pub(crate) fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
+        let (completion, ticket) = Completion::ticket();
+        self.request(Request::Pause { time, completion });
         ticket
     }
 

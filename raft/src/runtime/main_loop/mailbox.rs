@@ -6,6 +6,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -71,6 +72,7 @@ pub enum Request {
     Operate { goal: MembershipGoal, completion: Completion<Membership> },
     TransferLeader { to: NodeId, completion: Completion<()> },
     Export { completion: Completion<Export> },
+    Pause { time: Duration, completion: Completion<LogIndex> },
 }
 
 impl Request {
@@ -84,7 +86,8 @@ impl Request {
             Self::ChangeMembership { .. }
             | Self::Operate { .. }
             | Self::TransferLeader { .. }
-            | Self::Export { .. } => {}
+            | Self::Export { .. }
+            | Self::Pause { .. } => {}
         }
     }
 
@@ -97,7 +100,8 @@ impl Request {
             | Self::ChangeMembership { .. }
             | Self::Operate { .. }
             | Self::TransferLeader { .. }
-            | Self::Export { .. } => true,
+            | Self::Export { .. }
+            | Self::Pause { .. } => true,
         }
     }
 
@@ -113,6 +117,7 @@ impl Request {
             }
             Self::TransferLeader { completion, .. } => completion.complete(Outcome::refused(reason, leader)),
             Self::Export { completion } => completion.complete(Outcome::refused(reason, leader)),
+            Self::Pause { completion, .. } => completion.complete(Outcome::refused(reason, leader)),
         }
     }
 }

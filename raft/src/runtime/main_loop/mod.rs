@@ -319,6 +319,7 @@ impl MainLoop {
             Request::Operate { goal, completion } => driver.operate(&goal, completion),
             Request::TransferLeader { to, completion } => driver.transfer_leader(to, completion),
             Request::Export { completion } => driver.export(completion),
+            Request::Pause { time, completion } => driver.pause_commands(time, completion),
         }
     }
 }

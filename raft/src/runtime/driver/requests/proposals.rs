@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// Commands that arrived while no leader was known, oldest first.
+/// Commands that arrived while no leader was known, or during a [pause](super::pause), oldest first.
 #[derive(Default)]
 pub(crate) struct LeaderlessCommands {
     waiting: VecDeque<LeaderlessCommand>,
@@ -87,10 +87,12 @@ impl Driver {
     }
 
     fn propose_or_wait(&mut self, commands: Commands, client: ReplySender) {
-        // If other commands are waiting, wait behind them, so that the order is kept.
-        let waits = self.raw.leader().is_none() || self.leaderless.len > 0;
-        if waits && self.options.leader_timeout_ticks > 0 && self.can_accept_command() {
-            let deadline = self.counters.ticks + u64::from(self.options.leader_timeout_ticks);
+        // The commands that have waited come first, so that the order is kept.
+        self.propose_leaderless();
+        let waits_for_leader = self.raw.leader().is_none() && self.options.leader_timeout_ticks > 0;
+        if (waits_for_leader || self.pause.is_some()) && self.can_accept_command() {
+            let begin = self.pause.as_ref().map_or(self.counters.ticks, |pause| pause.until + 1);
+            let deadline = begin + u64::from(self.options.leader_timeout_ticks);
             self.leaderless.add(LeaderlessCommand { commands, client, deadline });
         } else {
             self.propose_now(commands, client);
@@ -107,7 +109,7 @@ impl Driver {
 
     /// Returns whether commands have waited for a leader and there is one now.
     pub(crate) fn has_leader_for_commands(&self) -> bool {
-        self.leaderless.len > 0 && self.raw.leader().is_some()
+        self.leaderless.len > 0 && self.raw.leader().is_some() && self.pause.is_none()
     }
 
     /// Proposes the commands that have waited for a leader, if there is one now.

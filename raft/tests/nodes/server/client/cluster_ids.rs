@@ -110,6 +110,12 @@ fn a_client_follows_successors_but_not_their_siblings() {
     let (orders, late) = (client.group::<Words>("orders"), client.group::<Words>("late"));
     assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(1), Ok(1)));
     admin.reports().unwrap();
+    let staying = Client::<Words>::builder([&address])
+        .secret(secret())
+        .timeout(PATIENCE)
+        .follow_restores(false)
+        .connect();
+    assert_eq!(staying.query(count("a")), Ok(1));
     restore(&first, data, &["second", "sibling"]);
     // All of this is lost. The client has seen an index that the logs of the successors do not reach.
     group(&first, "late");
@@ -125,6 +131,7 @@ fn a_client_follows_successors_but_not_their_siblings() {
     group(&third, "late");
     assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(1));
     assert_eq!(watch.wait(PATIENCE), Ok(1));
+    assert_names(&staying.query(count("a")).unwrap_err(), [first.cluster_id(), third.cluster_id()]);
     assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(2), Ok(2)));
     let error = late.call(add("a")).unwrap_err();
     assert!(

@@ -1,0 +1,226 @@
+//! Copies the states of all groups as they were at one instant: a consistent cut.
+//!
+//! 1. All servers pause their commands, and report the commit index of each group.
+//! 2. Then one replica of each group copies its state, after a linearizable read.
+//! 3. The pause ends. The cut is used only if each copy ends exactly at the index from step 1.
+//!
+//! **Why this is consistent.** Take the instant between steps 1 and 2. Each copy contains only entries that were committed
+//! before it, by step 3, and all of them, by step 2. This is the double collect of Afek et al., "Atomic Snapshots of Shared
+//! Memory" (JACM 1993). The argument needs neither clocks nor the pause. So a server that is cut off, or whose pause has ended
+//! early, can only cause another attempt.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::exports::{Exports, PAUSE_MAX};
+use crate::{
+    client::Download,
+    cluster::{Cluster, RESPONSE_TIMEOUT},
+    consensus::NodeId,
+    group::{GroupId, server_of},
+    protocol::{Reason, Request, Response},
+    runtime::Refusal,
+    task::{any, timeout},
+};
+
+/// The server from which each group is copied.
+#[derive(Default)]
+pub(super) struct Sources {
+    found: BTreeMap<GroupId, NodeId>,
+    /// The groups that no server can copy now, each with the best reason.
+    pub(super) unavailable: BTreeMap<GroupId, Reason>,
+}
+
+/// The copies of the states. Those on other servers wait there until they are downloaded.
+pub(super) struct Cut {
+    pub(super) local: Exports,
+    pub(super) remote: Vec<Download>,
+}
+
+impl Sources {
+    /// Returns the number of groups, with or without a source.
+    pub(super) fn len(&self) -> usize {
+        self.found.len() + self.unavailable.len()
+    }
+
+    /// Returns a group that may be available soon, and why it is not now.
+    pub(super) fn awaited(&self) -> Option<(GroupId, Refusal)> {
+        let mut awaited = self.unavailable.iter().filter(|(_, reason)| !needs_operator(**reason));
+        awaited.next().map(|(group, reason)| (*group, (*reason).into()))
+    }
+
+    fn on(&self, server: NodeId) -> Vec<GroupId> {
+        self.found.iter().filter(|(_, source)| **source == server).map(|(group, _)| *group).collect()
+    }
+}
+
+/// Returns whether it is of no use to wait for a replica that gives this reason.
+const fn needs_operator(reason: Reason) -> bool {
+    matches!(reason, Reason::UnknownCommand)
+}
+
+impl Cluster {
+    /// Returns the main group and all named groups.
+    pub(super) fn all_groups(&self) -> BTreeSet<GroupId> {
+        self.context.metadata.read().groups.groups().map(|(group, _)| group).chain([GroupId::MAIN]).collect()
+    }
+
+    /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
+    pub(super) async fn find_sources(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        servers: &BTreeSet<NodeId>,
+    ) -> Sources {
+        let unavailable = groups.iter().map(|group| (*group, Reason::NoReplica)).collect();
+        let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.context.server);
+        for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
+            let mut groups: Vec<_> = sources.unavailable.keys().copied().collect();
+            groups.retain(|group| self.is_placed_on(*group, server));
+            let obstacles = if server == own || groups.is_empty() {
+                self.export_obstacles(&groups).await
+            } else {
+                let response = self.call(server, &Request::CanExport(groups.clone()), RESPONSE_TIMEOUT).await;
+                let Some(Response::Obstacles(obstacles)) = response else { continue };
+                obstacles
+            };
+            for (group, obstacle) in groups.into_iter().zip(obstacles) {
+                match (obstacle, sources.unavailable.get_mut(&group)) {
+                    (None, _) => {
+                        sources.unavailable.remove(&group);
+                        sources.found.insert(group, server);
+                    }
+                    (Some(Reason::NoReplica), _) | (_, None) => {}
+                    // It is worth waiting if any replica may recover by itself.
+                    (Some(new), Some(known)) if *known == Reason::NoReplica || needs_operator(*known) => {
+                        *known = new
+                    }
+                    (Some(_), Some(_)) => {}
+                }
+            }
+        }
+        sources
+    }
+
+    fn is_placed_on(&self, group: GroupId, server: NodeId) -> bool {
+        let metadata = self.context.metadata.read();
+        let placement = metadata.groups.group(group);
+        placement.is_none_or(|placement| placement.replicas().any(|replica| server_of(replica) == server))
+    }
+
+    /// Makes one attempt to copy the groups that have a source, and those that were created since these were found.
+    pub(super) async fn cut(&self, sources: &mut Sources, servers: &BTreeSet<NodeId>) -> Result<Cut, String> {
+        let is_listed_exactly = |sources: &Sources| {
+            self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
+        };
+        if sources.len() == 1 && sources.on(self.context.server).len() == 1 && is_listed_exactly(sources) {
+            // A single group needs no pause. This replica has applied what its copy contains, so the list is current then.
+            let (cut, _) = self.copy_states(sources).await?;
+            return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
+        }
+        let committed = self.pause_servers(servers, PAUSE_MAX).await;
+        let copied = async {
+            self.update_sources(sources, servers, &committed).await?;
+            self.copy_states(sources).await
+        };
+        let copied = copied.await;
+        self.pause_servers(servers, Duration::ZERO).await;
+        let (cut, indexes) = copied?;
+        match indexes.into_iter().find(|(group, index)| committed.get(group) != Some(index)) {
+            None => Ok(cut),
+            Some((group, _)) => Err(format!(
+                "{} has not paused its commands. Check that all servers can reach each other, and are not overloaded",
+                self.describe(group)
+            )),
+        }
+    }
+
+    /// Pauses the commands on these servers. Returns the greatest commit index that they know of each group.
+    async fn pause_servers(&self, servers: &BTreeSet<NodeId>, time: Duration) -> BTreeMap<GroupId, u64> {
+        let request = &Request::Pause { millis: u32::try_from(time.as_millis()).unwrap_or(u32::MAX) };
+        let pause = |server: NodeId| async move {
+            if server == self.context.server {
+                return self.pause_replicas(time).await;
+            }
+            match self.call(server, request, PAUSE_MAX * 3 / 4).await {
+                Some(Response::Committed(indexes)) => indexes,
+                _ => Vec::new(),
+            }
+        };
+        let mut committed = BTreeMap::new();
+        any(servers.iter().copied().map(pause), |indexes| {
+            for (group, index) in indexes {
+                let known = committed.entry(group).or_insert(index);
+                *known = index.max(*known);
+            }
+            false
+        })
+        .await;
+        committed
+    }
+
+    /// Adapts the sources to the groups that were created or removed before the pause.
+    async fn update_sources(
+        &self,
+        sources: &mut Sources,
+        servers: &BTreeSet<NodeId>,
+        committed: &BTreeMap<GroupId, u64>,
+    ) -> Result<(), String> {
+        if timeout(PAUSE_MAX, self.refresh()).await != Some(true) {
+            return Err("the main group has no leader".to_owned());
+        }
+        let mut groups = self.all_groups();
+        sources.found.retain(|group, _| groups.remove(group));
+        sources.unavailable.retain(|group, _| groups.remove(group));
+        // A new group that has no entry yet is left out. A program that starts it in the restored cluster creates it again.
+        let has_no_entry = |group: &GroupId| {
+            let is_asked = |server: &NodeId| servers.contains(server) || !self.is_placed_on(*group, *server);
+            committed.get(group).is_none_or(|index| *index == 0) && self.servers().iter().all(is_asked)
+        };
+        groups.retain(|group| !has_no_entry(group));
+        let new = self.find_sources(&groups, servers).await;
+        sources.found.extend(new.found);
+        new.unavailable.keys().next().map_or(Ok(()), |group| Err(format!("{} is new", self.describe(*group))))
+    }
+
+    /// Returns the ids of all servers.
+    pub(super) fn servers(&self) -> BTreeSet<NodeId> {
+        self.context.metadata.latest_addresses().into_keys().map(NodeId).collect()
+    }
+
+    /// Has all sources copy their states at the same time. Also returns the last index in each copy.
+    async fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
+        let own = self.context.server;
+        let copy = |server: NodeId| async move {
+            let groups = sources.on(server);
+            let (local, remote, indexes) = if server == own {
+                let exports = self.export(&groups).await?;
+                let indexes = exports.indexes();
+                (Some(exports), None, indexes)
+            } else {
+                let address = self.context.metadata.address_of(server).unwrap_or_default();
+                let begun = Download::of_groups(&self.pool, &address, groups.clone()).await;
+                let (download, indexes) = begun.map_err(|error| error.to_string())?;
+                (None, Some(download), indexes)
+            };
+            Ok::<_, String>((local, remote, groups.into_iter().zip(indexes)))
+        };
+        let servers: BTreeSet<_> = sources.found.values().copied().collect();
+        let (mut cut, mut indexes, mut failure) =
+            (Cut { local: Exports::default(), remote: Vec::new() }, BTreeMap::new(), None);
+        any(servers.into_iter().map(copy), |copied| {
+            match copied {
+                Ok((local, remote, of_server)) => {
+                    cut.local = local.unwrap_or_else(|| std::mem::take(&mut cut.local));
+                    cut.remote.extend(remote);
+                    indexes.extend(of_server);
+                }
+                Err(problem) => failure = Some(problem),
+            }
+            failure.is_some()
+        })
+        .await;
+        failure.map_or(Ok((cut, indexes)), Err)
+    }
+}

@@ -1,0 +1,118 @@
+//! What each server does for a backup: it pauses its replicas, and copies their states.
+
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+use super::TIMEOUT;
+use crate::{
+    backup::{BackupWriter, GroupSummary},
+    cluster::{Cluster, RESPONSE_TIMEOUT},
+    consensus::SnapshotWriter,
+    group::GroupId,
+    protocol::Reason,
+    runtime::{Export, Outcome},
+    task::{sleep, until},
+};
+
+/// The longest time for which a backup holds commands back.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// The copies of some states on this server. They stay as they are, while the groups go on.
+#[derive(Default)]
+pub(crate) struct Exports(Vec<(GroupSummary, SnapshotWriter)>);
+
+impl Cluster {
+    /// Returns for each group why this server has no current state of it, or `None` if it has.
+    pub(crate) async fn export_obstacles(&self, groups: &[GroupId]) -> Vec<Option<Reason>> {
+        let barrier = |group: &GroupId| Some(self.replica(*group)?.read_barrier());
+        let (barriers, mut end): (Vec<_>, _) =
+            (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
+        let mut obstacles = Vec::new();
+        for barrier in barriers {
+            let Some(barrier) = barrier else {
+                obstacles.push(Some(Reason::NoReplica));
+                continue;
+            };
+            obstacles.push(match until(&mut end, barrier).await {
+                Some(Outcome::Applied(())) => None,
+                Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason.into()),
+                Some(Outcome::Unknown(_)) | None => Some(Reason::ReadTimeout),
+            });
+        }
+        obstacles
+    }
+
+    /// Has all replicas on this server hold new commands back for `time`, or ends that with a time of zero. Returns their
+    /// commit indexes after the earlier commands.
+    pub(crate) async fn pause_replicas(&self, time: Duration) -> Vec<(GroupId, u64)> {
+        let time = time.min(PAUSE_MAX);
+        let replicas: Vec<_> = self.slots.read().values().filter_map(|slot| slot.replica()).collect();
+        let tickets: Vec<_> =
+            replicas.iter().map(|replica| (replica.group, replica.node.pause_commands(time))).collect();
+        // A replica answers after half of the time, unless its state machine blocks it.
+        let (mut end, mut committed) = (sleep(time * 5 / 8), Vec::new());
+        for (group, ticket) in tickets {
+            committed.extend(
+                until(&mut end, ticket).await.and_then(Outcome::applied).map(|index| (group, index.0)),
+            );
+        }
+        committed
+    }
+
+    /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
+    pub(crate) async fn export(&self, groups: &[GroupId]) -> Result<Exports, String> {
+        let begin = |group: &GroupId| Some((*group, self.replica(*group)?.node.export()));
+        let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or("it has no replica")?;
+        let (mut end, mut exports) = (sleep(TIMEOUT), Vec::new());
+        for (group, ticket) in tickets {
+            let problem = match until(&mut end, ticket).await {
+                Some(Outcome::Applied(export)) => {
+                    exports.push((self.summary_of(group, &export), export.write));
+                    continue;
+                }
+                Some(Outcome::NotAccepted(refusal)) => refusal.to_string(),
+                Some(Outcome::Unknown(reason)) => reason.to_string(),
+                None => "its state machine does not answer".to_owned(),
+            };
+            return Err(format!("{} cannot be copied: {problem}", self.describe(group)));
+        }
+        Ok(Exports(exports))
+    }
+
+    fn summary_of(&self, group: GroupId, export: &Export) -> GroupSummary {
+        GroupSummary {
+            index: export.last.index.0,
+            term: export.last.term.0,
+            state_version: self.context.versions.active(group),
+            voters: export.membership.voters.incoming.nodes().iter().map(|node| node.0).collect(),
+            ..self.empty_summary(group)
+        }
+    }
+
+    /// Returns the summary of a group with nothing but its id and its name.
+    pub(super) fn empty_summary(&self, group: GroupId) -> GroupSummary {
+        let name = self.context.metadata.read().groups.group(group).map(|placement| placement.name.clone());
+        GroupSummary { group, name: name.unwrap_or_default(), ..GroupSummary::default() }
+    }
+}
+
+impl Exports {
+    /// Returns the last index that each state contains.
+    pub(crate) fn indexes(&self) -> Vec<u64> {
+        self.0.iter().map(|(summary, _)| summary.index).collect()
+    }
+
+    /// Adds the states to a backup. The memory of each is freed when it is written.
+    pub(super) fn add_to(self, backup: &mut BackupWriter<impl Write>) -> io::Result<()> {
+        self.0.into_iter().try_for_each(|(summary, write)| backup.add_group(&summary, write))
+    }
+
+    /// Writes the states for another server.
+    pub(crate) fn stream(self, output: &mut dyn Write) -> io::Result<()> {
+        let mut stream = BackupWriter::of_groups(output)?;
+        self.add_to(&mut stream)?;
+        stream.finish().map(drop)
+    }
+}

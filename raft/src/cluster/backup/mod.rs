@@ -1,0 +1,138 @@
+//! Backups of the whole cluster.
+//!
+//! One server takes the backup. It finds a server with a current state of each group, has all of them copied [at one
+//! instant](cut), and then writes the copies one after the other. Groups that no server can copy are named as missing.
+
+mod cut;
+mod exports;
+
+use std::{
+    fmt::Display,
+    io::{self, Write},
+    path::Path,
+    time::Duration,
+};
+
+use self::cut::{Cut, Sources};
+use super::Cluster;
+use crate::{
+    backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, GroupSummary, Missing},
+    client::Download,
+    data_dir::write_initial_snapshot,
+    env::{self, Instant, thread},
+    group::GroupId,
+    runtime::Refusal,
+    task::block_on,
+    util::{backoff::Backoff, latch::LatchGuard},
+};
+
+/// How long a backup waits for a group that has no leader, and how long it tries to copy all groups at one instant.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The shortest and the longest time between two attempts.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+
+/// The interval at which other servers are told to keep their copies.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+impl Cluster {
+    /// Writes a backup into a file. The file gets its final name when all of it is durable.
+    pub(crate) fn save_backup(&self, path: &Path) -> Result<(), BackupError> {
+        let mut has_source_failed = false;
+        let saved = backup::save(path, |output| {
+            let (sources, cut) = self.take_cut()?;
+            self.write_cut(&sources, cut, output).map_err(|failure| {
+                has_source_failed = matches!(failure, Failure::Source(_));
+                not_taken(failure)
+            })
+        });
+        // No other server has a copy from the same instant, so everything is copied once more.
+        if has_source_failed { backup::save(path, |output| self.write_backup(output)) } else { saved }
+    }
+
+    /// Writes a backup, and returns the groups that are missing in it.
+    pub(crate) fn write_backup(&self, output: &mut dyn Write) -> Result<Missing, BackupError> {
+        let (sources, cut) = self.take_cut()?;
+        self.write_cut(&sources, cut, output).map_err(not_taken)
+    }
+
+    /// Copies all groups that are available, after it has waited for the others.
+    fn take_cut(&self) -> Result<(Sources, Cut), BackupError> {
+        let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, self.context.seed));
+        loop {
+            let waited = begin.elapsed();
+            let servers = block_on(self.running_servers(self.servers()));
+            let servers = servers.into_iter().chain([self.context.server]).collect();
+            let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
+            let (problem, paused) = match sources.awaited() {
+                Some((group, refusal)) if group == GroupId::MAIN || waited < TIMEOUT => (
+                    format!("no server has a current state of {}: {refusal}", self.describe(group)),
+                    Duration::ZERO,
+                ),
+                _ => {
+                    let pause = Instant::now();
+                    match block_on(self.cut(&mut sources, &servers)) {
+                        Ok(cut) => return Ok((sources, cut)),
+                        Err(problem) => (problem, pause.elapsed()),
+                    }
+                }
+            };
+            if waited >= TIMEOUT || self.main.node.stop_reason().is_some() {
+                return Err(not_taken(problem));
+            }
+            // So commands are held back for a third of the time at most.
+            thread::sleep(backoff.next().max(2 * paused.min(exports::PAUSE_MAX)));
+        }
+    }
+
+    fn write_cut(&self, sources: &Sources, cut: Cut, output: &mut dyn Write) -> Result<Missing, Failure> {
+        let Cut { local, remote } = cut;
+        let _keep_alive = keep_alive(&remote)?;
+        let cluster = ClusterSummary {
+            cluster: self.context.initial_members.cluster(),
+            clock_ms: env::unix_millis(),
+            servers: self.context.metadata.latest_addresses(),
+            library_version: env!("CARGO_PKG_VERSION").to_owned(),
+            groups: sources.len() as u64,
+        };
+        let mut backup = BackupWriter::begin(output, &cluster)?;
+        let metadata = self.context.metadata.read().clone();
+        for (group, reason) in
+            sources.unavailable.iter().filter(|(group, _)| !metadata.groups.was_removed(**group))
+        {
+            let reason = Refusal::from(*reason).to_string();
+            backup.add_group(&self.empty_summary(*group), |_| Err(io::Error::other(reason)))?;
+        }
+        local.add_to(&mut backup)?;
+        remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
+        match backup.missing().get("") {
+            None => {}
+            Some(reason) if cluster.groups == 1 => return Err(io::Error::other(reason.clone()).into()),
+            // The other groups cannot be restored without the metadata.
+            Some(_) => {
+                let main = GroupSummary { index: 1, term: 1, state_version: 1, ..GroupSummary::default() };
+                backup.add_group(&main, |output| write_initial_snapshot(0, Some(metadata), output))?;
+            }
+        }
+        Ok(backup.finish()?)
+    }
+}
+
+/// Keeps these downloads from being cancelled while others are fetched, until the result is dropped.
+fn keep_alive(downloads: &[Download]) -> io::Result<LatchGuard> {
+    let (guard, ended) = LatchGuard::new();
+    let messages: Vec<_> = downloads.iter().map(Download::keep_alive).collect();
+    if !messages.is_empty() {
+        thread::Builder::new().name("quorate-backup".to_owned()).spawn(move || {
+            while !ended.wait(KEEP_ALIVE) {
+                messages.iter().for_each(|send| send());
+            }
+        })?;
+    }
+    Ok(guard)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes errors by value")]
+fn not_taken(reason: impl Display) -> BackupError {
+    BackupError::NotTaken(reason.to_string())
+}
