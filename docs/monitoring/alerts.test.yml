@@ -62,3 +62,18 @@ tests:
             exp_annotations:
               summary: "2% of the commands to jobs fail"
               description: "Look for a full disk, a missing leader, and servers that are overloaded."
+
+  # Two servers report the same difference, until the third is rebuilt.
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_replicas_differ{job="jobs", instance="a", group="orders", servers="n1 n2 | n3", entries="5 to 9"}', values: "1 1 1 stale" }
+      - { series: 'quorate_replicas_differ{job="jobs", instance="b", group="orders", servers="n1 n2 | n3", entries="5 to 9"}', values: "1 1 1 stale" }
+    alert_rule_test:
+      - alertname: QuorateReplicasDiffer
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: jobs, group: orders, servers: "n1 n2 | n3", entries: "5 to 9", severity: page }
+            exp_annotations:
+              summary: "The replicas of the group orders in jobs differ (n1 n2 | n3) since an entry from 5 to 9"
+              description: "The state machine is not deterministic. Correct it, choose the right replica, and run `quorate rebuild` for the others."
+      - { alertname: QuorateReplicasDiffer, eval_time: 4m, exp_alerts: [] }

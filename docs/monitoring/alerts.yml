@@ -30,6 +30,13 @@ groups:
           summary: "{{ $value }} servers of {{ $labels.job }} run, and there should be more"
           description: "Start the servers that are down. If they are not to come back, remove them from the cluster."
 
+      - alert: QuorateReplicasDiffer
+        expr: max by (job, group, servers, entries) (quorate_replicas_differ) == 1
+        labels: { severity: page }
+        annotations:
+          summary: "The replicas of the group {{ $labels.group }} in {{ $labels.job }} differ ({{ $labels.servers }}) since an entry from {{ $labels.entries }}"
+          description: "The state machine is not deterministic. Correct it, choose the right replica, and run `quorate rebuild` for the others."
+
       - alert: QuorateStorageFull
         expr: quorate_storage_full == 1
         for: 1m

@@ -5,7 +5,7 @@ mod file;
 
 use std::path::Path;
 
-use quorate::typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDiskStateMachine};
+use quorate::typed::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
     WriteTransaction,
@@ -146,6 +146,19 @@ impl OnDiskStateMachine for Ledger {
             Command::Post(_) => Ok(None),
             Command::Balance(account) => view.balance(account).map(Some),
         }
+    }
+
+    fn digest(LedgerView(view): &LedgerView) -> Result<Option<Digest>, DatabaseError> {
+        let mut digest = Digest::default();
+        for row in view.open_table(POSTINGS)?.iter()? {
+            let (number, posting) = row?;
+            digest += Digest::ordered(&(number.value(), posting.value()))?;
+        }
+        for row in view.open_table(BALANCES)?.iter()? {
+            let (account, balance) = row?;
+            digest += Digest::ordered(&(account.value(), balance.value()))?;
+        }
+        Ok(Some(digest))
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {

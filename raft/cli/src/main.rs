@@ -17,6 +17,7 @@ mod recover;
 mod status;
 pub(crate) mod terminal;
 mod top;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -70,6 +71,17 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         Command::KeyBudget { connection, keys, group } => {
             operations::set_key_budget(&connection.admin()?, group.as_deref(), keys, output)
         }
+        Command::Verify { connection, group, json } => {
+            verify::run(&connection.admin()?, group.as_deref(), json, output)
+        }
+        Command::Rebuild { connection, server, from, group, choice, waiting } => verify::rebuild(
+            &connection.admin()?,
+            group.as_deref(),
+            [&server, &from],
+            &choice,
+            &waiting,
+            output,
+        ),
         Command::Inspect { path, json } if path.is_file() => backup::inspect(&path, json, output),
         Command::Inspect { path, json } => inspect::run(&path, json, output),
         Command::Backup { connection, file, waiting } => {

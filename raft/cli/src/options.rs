@@ -25,7 +25,7 @@ Exit codes:
   2  the command line is wrong, or there is no terminal to ask for confirmation
   3  no server can be reached, or none of them knows a leader
   4  not finished before the timeout; the cluster continues the operation
-  5  a problem was found (status, inspect)";
+  5  a problem was found (status, verify, inspect)";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -131,6 +131,34 @@ pub(crate) enum Command {
         /// Set the budget of this group instead
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Compare the states of the replicas of all groups now. Exits with 5 unless all of them are shown to be equal
+    Verify {
+        /// Compare only the replicas of this group
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Replace the state of a replica that differs with a copy from a server that you choose
+    Rebuild {
+        /// The server whose state is wrong: its address, or its id, such as n3
+        server: String,
+        /// The server whose state is right
+        #[arg(long, value_name = "SERVER")]
+        from: String,
+        /// Rebuild the replica of this group, and not that of the main group
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
+        #[command(flatten)]
+        choice: Confirmation,
+        #[command(flatten)]
+        waiting: Spinner,
         #[command(flatten)]
         connection: Connection,
     },

@@ -23,6 +23,9 @@ pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), 
     } else {
         output.line(format_args!("{}\n", cluster.headline()))?;
         output.line(table(&cluster))?;
+        if cluster.reports().any(|report| report.replicas_without_digest > 0) {
+            output.line("\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them")?;
+        }
         if !problems.is_empty() {
             output.line("")?;
         }

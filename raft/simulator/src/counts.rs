@@ -124,6 +124,9 @@ counts! {
     SlowQueries = "faults: queries that blocked a state machine",
     LargeCommands = "large commands on slow links",
     QuietPeriods = "periods without requests in which the log's time was checked",
+    Comparisons = "groups whose digests were compared",
+    DifferencesFound = "commands that were not deterministic, and were found",
+    Rebuilds = "wrong replicas rebuilt",
     ChangesTold = "changes told to clients that waited for them",
 }
 

@@ -19,11 +19,6 @@ use std::{fmt, ops::Deref, sync::Arc};
 
 #[cfg(feature = "dashboard")]
 pub(crate) use self::admin::report_in;
-pub(crate) use self::{
-    admin::Download,
-    connection::{ClusterPin, ConnectionPool, Forwarder, RpcError},
-    operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
-};
 use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute};
 pub use self::{
     admin::{Admin, ServerStatus},
@@ -32,6 +27,11 @@ pub use self::{
     leadership::GroupLeadership,
     operation::{Operation, OperationError},
     pending::Pending,
+};
+pub(crate) use self::{
+    admin::{Comparer, Contact, Download},
+    connection::{ClusterPin, ConnectionPool, Forwarder, RpcError},
+    operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
 };
 use crate::typed::State;
 

@@ -176,6 +176,7 @@ impl Cluster {
             return Ok(());
         };
         self.context.versions.forget(group, self.slot(group).map(|slot| slot.known_version()));
+        self.forget_comparisons(group);
         resources.log.remove_group(group, last)?;
         Ok(self.context.states.remove(group, None)?)
     }

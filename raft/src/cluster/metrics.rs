@@ -38,6 +38,7 @@ impl MetricSource for ClusterMetrics {
         let unsettled = cluster.context.metadata.read().groups.unsettled().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         page.gauge("quorate_groups_unsettled", help, unsettled as u64);
+        cluster.describe_comparisons(page);
         let disk = *cluster.disk.lock();
         let help = "Free space on the disk with the server's data, updated every few seconds";
         page.gauge("quorate_disk_free_bytes", help, disk.free_bytes);

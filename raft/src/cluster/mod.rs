@@ -7,6 +7,7 @@
 //! | [`admin`] | executes the operations of operators, by changing the [metadata](crate::metadata) |
 //! | [`reconciler`] | makes the replicas and their Raft memberships match the metadata |
 //! | [`upgrade`] | switches groups to new versions of their states |
+//! | [`verification`] | compares the states of replicas |
 //! | [`backup`], [`report`], [`metrics`], [`event_log`] | what operators can read |
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
@@ -20,6 +21,7 @@ mod reconciler;
 mod report;
 pub(crate) mod startup;
 mod upgrade;
+mod verification;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,6 +71,7 @@ pub(crate) struct Cluster {
     started: Instant,
     /// The status of the disk when it was last checked.
     disk: Mutex<DiskReport>,
+    findings: Mutex<verification::Findings>,
 }
 
 impl Cluster {
@@ -81,7 +84,17 @@ impl Cluster {
         events: EventLog,
     ) -> Self {
         let (slots, started) = (RwLock::new([(GroupId::MAIN, slot)].into()), Instant::now());
-        let cluster = Self { context, main, pool, config, slots, events, started, disk: Mutex::default() };
+        let cluster = Self {
+            context,
+            main,
+            pool,
+            config,
+            slots,
+            events,
+            started,
+            disk: Mutex::default(),
+            findings: Mutex::default(),
+        };
         cluster.check_disk();
         cluster
     }

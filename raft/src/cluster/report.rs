@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Cluster, RESPONSE_TIMEOUT};
+use super::{Cluster, RESPONSE_TIMEOUT, verification};
 use crate::{
     consensus::{NodeId, RoleKind},
     env,
@@ -51,7 +51,11 @@ impl Cluster {
             totals.bytes_sent += peer.bytes_sent;
             totals.bytes_received += peer.bytes_received;
         }
-        let core = &status.core;
+        let (core, differences) = (&status.core, self.differences());
+        let mut problems = status.problems();
+        problems.extend(
+            self.key_problem(&named).into_iter().chain(differences.iter().map(verification::problem)),
+        );
         ServerReport {
             cluster: context.initial_members.cluster(),
             node: core.id.0,
@@ -73,7 +77,9 @@ impl Cluster {
             groups: self.groups_report(&named),
             disk: DiskReport { is_full: status.is_storage_full, ..*self.disk.lock() },
             totals,
-            problems: status.problems().into_iter().chain(self.key_problem(&named)).collect(),
+            differences,
+            replicas_without_digest: context.digests.without_digest(),
+            problems,
             events: self.events.list(),
         }
     }
@@ -135,7 +141,7 @@ impl Cluster {
             committed: core.hard_state.commit.0,
             applied: core.applied.0,
             members,
-            problems: status.problems(),
+            problems: status.problems().into_iter().chain(self.difference_problem(replica.group)).collect(),
         }
     }
 

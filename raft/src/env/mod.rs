@@ -23,7 +23,8 @@ mod time;
 use std::{
     cell::Cell,
     hash::{BuildHasher as _, RandomState},
-    sync::Arc,
+    io::{self, Read as _},
+    sync::{Arc, OnceLock},
 };
 
 use rand::{TryRngCore as _, rngs::OsRng};
@@ -73,6 +74,22 @@ pub fn file_system() -> Arc<dyn FileSystem> {
     match simulated() {
         Some(env) => env.file_system(),
         None => Arc::new(descriptor_reserve::ReservingFileSystem::default()),
+    }
+}
+
+/// Returns a number that identifies the executable of this process, or a random one if that cannot be read. The first call
+/// must come early, because an update replaces the file.
+pub(crate) fn executable_id() -> u64 {
+    static ID: OnceLock<u64> = OnceLock::new();
+    // The beginning contains the id of the build, or at least the addresses of all sections.
+    let read = || -> io::Result<u64> {
+        let (file, mut beginning) = (std::fs::File::open(std::env::current_exe()?)?, Vec::new());
+        (&file).take(64 << 10).read_to_end(&mut beginning)?;
+        Ok(file.metadata()?.len().rotate_left(32) ^ u64::from(crc32fast::hash(&beginning)))
+    };
+    match simulated() {
+        Some(_) => 0,
+        None => *ID.get_or_init(|| read().unwrap_or_else(|_| random_u64())),
     }
 }
 

@@ -13,6 +13,7 @@
 //! | [`operations`] | The first five minutes of an incident, monitoring, sizes, disks, clocks, updates and backups |
 //! | [`limits`] | Every capacity: its value, the load that reaches it, what happens then, and how to raise it |
 //! | [`recovery`] | What to do when most of the servers have lost their data, and how to take and restore backups |
+//! | [`determinism`] | How servers find replicas whose states differ, what they cannot see, and how to repair a replica |
 //! | [`upgrades`] | Rolling out a new version of your program, with a complete example |
 //! | [`warnings`] | Every warning in the log: what it means, and what to do |
 //! | [`async_programs`] | Using a server from tokio, with a complete program for axum |
@@ -65,6 +66,10 @@ pub mod limits {
 
 pub mod recovery {
     #![doc = include_str!("recovery.md")]
+}
+
+pub mod determinism {
+    #![doc = include_str!("determinism.md")]
 }
 
 pub mod upgrades {

@@ -59,6 +59,8 @@ pub(crate) enum SystemCommand {
     Members(MemberChange),
     Groups(GroupChange),
     Supersede(Supersede),
+    /// Has the replicas that expect the comparison with this id compute their digests. It changes no state.
+    Digest(u64),
 }
 
 /// Turns the metadata of a cluster into those of the cluster that is restored from it.
@@ -148,7 +150,9 @@ impl ClusterMetadata {
                 self.predecessors.insert(command.predecessor);
                 (SystemReply::Done, self.groups.supersede(&command))
             }
-            SystemCommand::BeginEpoch(_) | SystemCommand::BeginVersion(_) => (SystemReply::Done, Vec::new()),
+            SystemCommand::BeginEpoch(_) | SystemCommand::BeginVersion(_) | SystemCommand::Digest(_) => {
+                (SystemReply::Done, Vec::new())
+            }
         }
     }
 }

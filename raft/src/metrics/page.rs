@@ -63,6 +63,18 @@ impl<'a> Page<'a> {
         self.write_each(name, help, MetricType::Gauge, label, values, encode);
     }
 
+    /// Writes a gauge with the value 1 for each list of labels.
+    pub(crate) fn flags(
+        &mut self,
+        name: &str,
+        help: &str,
+        flags: impl IntoIterator<Item = Vec<(&'static str, String)>>,
+    ) {
+        self.write(name, help, MetricType::Gauge, |metric| {
+            flags.into_iter().try_for_each(|labels| metric.encode_family(&labels)?.encode_gauge(&1_u64))
+        });
+    }
+
     /// Writes a duration for each value of a label, in seconds.
     pub fn durations<L: Display>(
         &mut self,

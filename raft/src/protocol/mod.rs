@@ -4,6 +4,7 @@
 
 mod admin;
 mod command_types;
+mod digest;
 mod group;
 mod report;
 mod startup;
@@ -11,12 +12,14 @@ mod startup;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub use self::digest::Comparison;
 pub use self::report::{
     DiskReport, EventReport, GroupOverview, GroupsReport, ReplicaReport, ServerLoad, ServerReport,
 };
 pub(crate) use self::{
     admin::AdminRequest,
     command_types::CommandTypes,
+    digest::{DigestRequest, DigestResponse, ReplicaDigest},
     group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
     report::{hexadecimal, to_json},
     startup::{BootstrapState, SkipVote, SpareVote, VersionSupport},
@@ -94,6 +97,9 @@ pub(crate) enum Request {
     Export(Vec<GroupId>),
     /// Ends a download, whether it is complete or not. Answered by [`Response::Done`].
     EndDownload(u64),
+    /// A step of the comparison `id` of a group's replicas, for the server with the node id `server`. Answered by
+    /// [`Response::Digest`].
+    Digest { group: GroupId, server: u64, id: u64, request: DigestRequest },
 }
 
 /// The response of a server.
@@ -166,6 +172,7 @@ pub(crate) enum Response {
         download: u64,
         indexes: Vec<u64>,
     },
+    Digest(DigestResponse),
 }
 
 /// The id of a response that belongs to no request.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::Comparison;
 use crate::{
     consensus::NodeId,
     group::GroupId,
@@ -65,6 +66,10 @@ pub struct ServerReport {
     pub disk: DiskReport,
     /// Counters since the start of the server, for all its groups together.
     pub totals: Totals,
+    /// The groups on this server whose replicas have different states, at most 20. Each is among the problems too.
+    pub differences: Vec<Comparison>,
+    /// The replicas on this server that are never compared with others, because their states supply no digest.
+    pub replicas_without_digest: u64,
     /// The current problems, each with advice on what to do.
     pub problems: Vec<String>,
     /// The latest events, in the order in which they happened.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use slog::Logger;
 
-use super::{machine::SkippedCommands, metadata_cache::MetadataCache, programs::Programs};
+use super::{digests::Digests, machine::SkippedCommands, metadata_cache::MetadataCache, programs::Programs};
 use crate::{
     consensus::{Config, Envelope, Membership, NodeId},
     data_dir::Versions,
@@ -56,6 +56,7 @@ pub(crate) struct ServerContext {
     pub(crate) transport: Option<TcpTransport>,
     /// The directory for states that store themselves on disk.
     pub(crate) states: States,
+    pub(crate) digests: Arc<Digests>,
     /// The threads for reads in the background.
     pub(crate) read_threads: Arc<BlockingPool>,
     /// The commands of the main group that are skipped.

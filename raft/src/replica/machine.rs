@@ -11,7 +11,12 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{metadata_cache::MetadataCache, reads::Readable, watchers::Watchers};
+use super::{
+    digests::{DigestType, Digests},
+    metadata_cache::MetadataCache,
+    reads::Readable,
+    watchers::Watchers,
+};
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
     data_dir::Versions,
@@ -41,6 +46,10 @@ pub(crate) struct ReplicaMachine<S: State> {
     user: S::Machine,
     system: System,
     watchers: Watchers,
+    /// Whether this batch has changed the user's state since its last digest.
+    is_changed: bool,
+    /// The comparison and the index of a digest that waits for the next commit. Boxed, because it is rare.
+    uncommitted_digest: Option<Box<(u64, LogIndex)>>,
 }
 
 /// The part of the state machine that does not depend on the user's type.
@@ -50,6 +59,7 @@ pub(super) struct System {
     /// `None` except in the main group, whose state machine changes the metadata in place.
     pub(super) metadata: Option<Arc<MetadataCache>>,
     pub(super) versions: Arc<Versions>,
+    pub(super) digests: Arc<Digests>,
     pub(super) skipped: SkippedCommands,
 }
 
@@ -93,10 +103,25 @@ impl System {
 
 impl<S: State> ReplicaMachine<S> {
     pub(super) fn new(user: S::Machine, system: System) -> Self {
-        Self { user, system, watchers: Watchers::new() }
+        system.digests.on_changed(system.group);
+        Self { user, system, watchers: Watchers::new(), is_changed: false, uncommitted_digest: None }
     }
 
-    fn apply_system(&mut self, command: SystemCommand) -> Result<SystemReply, ApplyError> {
+    /// Begins the digest for the comparison `id` at its command, if this server expects it.
+    fn begin_digest(&mut self, id: u64, index: LogIndex) {
+        if !self.system.digests.is_expected(self.system.group, id) {
+            return;
+        }
+        self.is_changed = false;
+        if self.user.is_durable() {
+            // A view of a state on disk shows only what is committed.
+            self.uncommitted_digest = Some(Box::new((id, index)));
+        } else {
+            self.system.digests.begin((self.system.group, id), index, self);
+        }
+    }
+
+    fn apply_system(&mut self, index: LogIndex, command: SystemCommand) -> Result<SystemReply, ApplyError> {
         let system = &mut self.system;
         Ok(match command {
             SystemCommand::BeginEpoch(at_least) => SystemReply::Epoch(system.state.begin_epoch(at_least)),
@@ -106,6 +131,11 @@ impl<S: State> ReplicaMachine<S> {
                     system.state.version += 1;
                     self.user.begin_version(system.state.version)?;
                 }
+                self.is_changed = true;
+                SystemReply::Done
+            }
+            SystemCommand::Digest(id) => {
+                self.begin_digest(id, index);
                 SystemReply::Done
             }
             SystemCommand::Members(_) | SystemCommand::Groups(_) | SystemCommand::Supersede(_) => {
@@ -132,6 +162,10 @@ impl<S: State> Readable for ReplicaMachine<S> {
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
         Ok(Box::new(self.user.view()?))
     }
+
+    fn digest_type(&self) -> DigestType {
+        DigestType::of::<S>()
+    }
 }
 
 impl<S: State> StateMachine for ReplicaMachine<S> {
@@ -155,8 +189,10 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
     }
 
     fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, ApplyError> {
-        match SystemCommand::decode(command)? {
-            Some(command) => self.apply_system(command).map(Reply::System),
+        let system_command = SystemCommand::decode(command)?;
+        self.is_changed |= system_command.is_none();
+        match system_command {
+            Some(command) => self.apply_system(index, command).map(Reply::System),
             None if self.system.skipped.contains(&index.0) => {
                 Ok(self.user.apply_or_skip(command)?.map_or(Reply::Skipped, encode_reply::<S>))
             }
@@ -174,6 +210,9 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
 
     fn end_batch(&mut self) {
         self.user.end_batch();
+        if std::mem::take(&mut self.is_changed) {
+            self.system.digests.on_changed(self.system.group);
+        }
         self.watchers.notify();
     }
 
@@ -190,7 +229,7 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
     }
 
     fn needs_commit(&self) -> bool {
-        self.user.needs_commit()
+        self.user.needs_commit() || self.uncommitted_digest.is_some()
     }
 
     fn replaces_metadata(&self) -> bool {
@@ -201,6 +240,9 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
         let commit = self.user.commit(&self.system.record(self.user.replaces_metadata(), metadata))?;
         if matches!(commit, Commit::Done) {
             self.system.on_committed();
+            if let Some((id, index)) = self.uncommitted_digest.take().map(|digest| *digest) {
+                self.system.digests.begin((self.system.group, id), index, self);
+            }
         }
         Ok(commit.map(encode_reply::<S>))
     }
@@ -233,6 +275,7 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
             self.user.restore(&mut *state)?;
         }
         self.system.restore(system);
+        self.system.digests.on_changed(self.system.group);
         self.watchers.notify();
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 mod commits;
 mod context;
+mod digests;
 mod machine;
 mod metadata_cache;
 mod programs;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 pub use self::context::GroupConfig;
 pub(crate) use self::{
     context::{NodeResources, ServerContext},
+    digests::Digests,
     machine::{ErasedMachine, SkippedCommands},
     metadata_cache::MetadataCache,
     programs::Programs,

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use super::{ErasedMachine, Replica, machine::ReplicaQuery};
+use super::{ErasedMachine, Replica, digests::DigestType, machine::ReplicaQuery};
 use crate::{
     runtime::{Completion, Consistency, Handle, Outcome, RefusalReason},
     sessions::Sessions,
@@ -41,6 +41,8 @@ pub(super) trait Readable {
 
     /// Returns a view that does not change when further commands are applied.
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
+
+    fn digest_type(&self) -> DigestType;
 }
 
 /// How a read is served.

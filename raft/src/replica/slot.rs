@@ -194,6 +194,7 @@ fn start_node<S: State>(
         state: SystemState::new(spec.epoch),
         metadata: is_main.then(|| Arc::clone(&context.metadata)),
         versions: Arc::clone(&context.versions),
+        digests: Arc::clone(&context.digests),
         skipped: if is_main { context.skipped.clone() } else { [].into() },
     };
     let machine = Sessions::new(ReplicaMachine::<S>::new(user, system));

@@ -79,6 +79,9 @@ impl Service for RpcService {
             }
             Request::Export(groups) => return later(self.begin_export(groups)),
             Request::EndDownload(download) => self.downloads.end(download),
+            Request::Digest { group, server, id, request } => {
+                Response::Digest(cluster.serve_digest(group, server, id, request))
+            }
             Request::FetchChunk { download, chunk } => return self.downloads.fetch(download, chunk),
             Request::Bootstrap { .. } => {
                 let state = BootstrapState::Created(cluster.context.initial_members.clone());

@@ -17,8 +17,8 @@ use crate::{
     group::GroupId,
     metadata::Admission,
     replica::{
-        GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext, StartReplicaError,
-        read_threads,
+        Digests, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
+        StartReplicaError, read_threads,
     },
     rpc::{RpcServer, RpcService},
     runtime::{Host, StopReason, Workers, free_descriptors},
@@ -120,6 +120,7 @@ impl Admitted {
             transport,
             states: self.directory.states(),
             read_threads: read_threads(),
+            digests: Digests::new(self.settings.config.verify_interval),
             skipped: self.settings.skipped.clone(),
             seed: env::random_u64(),
             logger,

@@ -77,6 +77,12 @@ pub struct ServerConfig {
     /// If this is too small, a new server whose machine is rebooted before it has caught up must begin again. If it is
     /// too large, a server that is lost stays listed for longer, which delays nothing else.
     pub join_timeout: Duration,
+    /// The time after a command at which the replicas of its group are [compared](crate::guide::determinism). With `None`,
+    /// this server begins no comparisons. Default: 10 seconds.
+    ///
+    /// The server waits longer if digests take long, so that they need only a small part of its processor time. If this is
+    /// too large, a difference is found late, and more commands may have caused it.
+    pub verify_interval: Option<Duration>,
 }
 
 /// How a new server becomes a member of a cluster.
@@ -109,6 +115,7 @@ impl Settings {
             tcp: TcpOptions { max_snapshot_bytes: u64::MAX, ..TcpOptions::default() },
             max_clients: None,
             join_timeout: Duration::from_secs(180),
+            verify_interval: Some(Duration::from_secs(10)),
         };
         Self {
             directory: directory.to_owned(),

@@ -100,7 +100,8 @@ pub use crate::{
     data_dir::RestoredClusterError,
     error::{GroupError, JoinError, ProgramTooOld, ServerError},
     protocol::{
-        DiskReport, EventReport, GroupOverview, GroupsReport, ReplicaReport, ServerLoad, ServerReport,
+        Comparison, DiskReport, EventReport, GroupOverview, GroupsReport, ReplicaReport, ServerLoad,
+        ServerReport,
     },
     replica::GroupConfig,
 };

@@ -9,6 +9,7 @@
 
 mod depth;
 mod deserializer;
+mod digest;
 mod error;
 mod fingerprint;
 mod input;
@@ -24,7 +25,6 @@ use std::io::{self, BufReader, Read, Write};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::error::EncodingError;
 pub(crate) use self::schema::Schema;
 use self::{
     deserializer::Deserializer,
@@ -33,6 +33,7 @@ use self::{
     input::{Input, Lent},
     serializer::serialize,
 };
+pub use self::{digest::Digest, error::EncodingError};
 use super::verify::write_and_verify;
 
 const FORMAT: u8 = 0x02;

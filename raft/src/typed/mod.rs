@@ -129,7 +129,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 #[doc(no_inline)]
 pub use crate::state_machine::Commit;
-pub use encoding::{EncodingError, decode, decode_command, encode};
+pub use encoding::{Digest, EncodingError, decode, decode_command, encode};
 pub(crate) use encoding::{Schema, decode_new_command, encode_to_vec};
 pub use handle::{CallError, TypedHandle};
 pub use on_disk::{DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile};
@@ -256,6 +256,16 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// and only the reply is sent to a program in another process.
     fn query(&self, _command: &Self::Command) -> Option<Self::Reply> {
         None
+    }
+
+    /// Returns the digest by which servers [compare their replicas](crate::guide::determinism). It is called on another
+    /// thread, with a clone of the state. With `None`, the replicas are reported as unchecked.
+    ///
+    /// The default covers everything that serde shows of the state, except for the order in lists. If the state has no
+    /// `HashSet` and no `BinaryHeap`, return the stricter [`Digest::ordered`]. Equal states must have equal digests in
+    /// all programs with the same [`VERSION`](Self::VERSION).
+    fn digest(&self) -> Option<Digest> {
+        Digest::of(self).ok()
     }
 }
 

@@ -12,6 +12,7 @@ pub use self::{
     machine::DurableMachine,
     snapshot::{DatabaseSnapshot, SnapshotFile},
 };
+use super::Digest;
 use super::state::State;
 use crate::state_machine::Commit;
 
@@ -153,6 +154,19 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         Ok(None)
     }
 
+    /// Returns the digest by which servers [compare their replicas](crate::guide::determinism). It is called on another
+    /// thread, and may take long. By default there is none, and the replicas are reported as **unchecked**.
+    ///
+    /// The digest must be logical: [add up](Digest) the digests of all rows, without the metadata of the library. The files
+    /// of equal databases usually differ. Equal states must have equal digests in all programs with the same
+    /// [`VERSION`](Self::VERSION).
+    ///
+    /// # Errors
+    /// If the database has failed. The replica is then left out of this comparison.
+    fn digest(_view: &Self::View) -> Result<Option<Digest>, DatabaseError> {
+        Ok(None)
+    }
+
     /// Returns a consistent copy of the state, for another server or a backup. It may contain the metadata, but need
     /// not. Everything is committed and synced when this is called.
     ///
@@ -238,6 +252,10 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
 
     fn query(view: &D::View, command: &D::Command) -> Result<Option<D::Reply>, DatabaseError> {
         D::query(view, command)
+    }
+
+    fn digest(view: &D::View) -> Result<Option<Digest>, DatabaseError> {
+        D::digest(view)
     }
 }
 

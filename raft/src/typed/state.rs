@@ -5,7 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     DatabaseError, Replicated,
-    encoding::{EncodingError, decode, encode},
+    encoding::{Digest, EncodingError, decode, encode},
     place::Place,
     state_machine::{Query, Stored, Typed},
 };
@@ -42,6 +42,12 @@ pub trait State: Send + Sized + 'static {
     /// # Errors
     /// If the database of a state on disk has failed.
     fn query(view: &Self::View, command: &Self::Command) -> Result<Option<Self::Reply>, DatabaseError>;
+
+    /// Returns the digest by which replicas are compared: see [`Replicated::digest`].
+    ///
+    /// # Errors
+    /// If the database of a state on disk has failed.
+    fn digest(view: &Self::View) -> Result<Option<Digest>, DatabaseError>;
 }
 
 /// The state machine that contains a [`State`].
@@ -87,6 +93,10 @@ impl<R: Replicated> State for R {
 
     fn query(view: &R, command: &R::Command) -> Result<Option<R::Reply>, DatabaseError> {
         Ok(Replicated::query(view, command))
+    }
+
+    fn digest(view: &R) -> Result<Option<Digest>, DatabaseError> {
+        Ok(Replicated::digest(view))
     }
 }
 

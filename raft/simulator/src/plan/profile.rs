@@ -45,6 +45,8 @@ pub enum Profile {
     Disasters,
     /// Servers with named groups, which are created, removed and moved while servers come and go.
     Sharded,
+    /// The state machine has bugs, which servers must notice and operators must be able to repair.
+    Bugs,
 }
 
 /// The error for a name that no profile has.
@@ -80,7 +82,7 @@ impl Profile {
     /// The profiles for whole [`Server`](quorate::Server)s. They run the state of a [typed](crate::typed)
     /// workload, and ignore any other [`Workload`](crate::Workload).
     pub const SERVERS: &[Self] =
-        &[Self::Bootstrap, Self::Servers, Self::Clients, Self::Disasters, Self::Sharded];
+        &[Self::Bootstrap, Self::Servers, Self::Clients, Self::Disasters, Self::Sharded, Self::Bugs];
 
     /// Returns its name, as on a command line.
     #[must_use]
@@ -103,6 +105,7 @@ impl Profile {
             Self::Clients => "clients",
             Self::Disasters => "disasters",
             Self::Sharded => "sharded",
+            Self::Bugs => "bugs",
         }
     }
 
@@ -131,6 +134,7 @@ impl Profile {
                 "any number of disks is lost at once, and a new cluster continues with the rest"
             }
             Self::Sharded => "groups are created, removed and moved while servers come and go",
+            Self::Bugs => "the state machine has bugs, which are noticed and repaired",
         }
     }
 

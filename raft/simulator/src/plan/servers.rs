@@ -110,6 +110,22 @@ pub enum ServerAction {
         /// cluster. As many connect to the new one.
         is_fresh: bool,
     },
+    /// All faults end, and then a command has another effect on one server than on the others. The servers must find that,
+    /// and a rebuild must repair it for good.
+    Diverge {
+        /// The server.
+        target: Target,
+        /// Whether an operator compares the replicas at once. Otherwise the servers must do so by themselves.
+        verifies: bool,
+        /// The power of the server fails this long after the first rebuild has begun. Zero means that it does not.
+        #[serde(with = "serde_micros")]
+        interrupt: Duration,
+    },
+    /// An operator rebuilds a replica that is right, while the other faults continue. No client may notice it.
+    Rebuild {
+        /// The server of the replica.
+        target: Target,
+    },
     /// The machine of the remote clients loses its power, so their connections are not closed. They start again.
     RestartClients,
     /// No client sends anything.
@@ -262,6 +278,7 @@ impl ServerAction {
         match self {
             Self::Machine { lasts: time, .. }
             | Self::Admin { interrupt: time, .. }
+            | Self::Diverge { interrupt: time, .. }
             | Self::FailJoin { after: time, .. }
             | Self::Quiet { lasts: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
@@ -269,6 +286,7 @@ impl ServerAction {
             Self::Outage { .. }
             | Self::Migrate { .. }
             | Self::SlowQuery { .. }
+            | Self::Rebuild { .. }
             | Self::LargeCommand
             | Self::Disaster { .. }
             | Self::RestoreBackup { .. }
@@ -318,6 +336,8 @@ impl fmt::Display for ServerAction {
                 if *is_fresh { "fresh " } else { "" },
                 machine(*target)
             ),
+            Self::Diverge { target, .. } => write!(f, "a command has another effect on {}", machine(*target)),
+            Self::Rebuild { target } => write!(f, "rebuild the replica on {}", machine(*target)),
             Self::RestartClients => f.write_str("the machine of the clients loses its power"),
             Self::Idle { lasts } => write!(f, "all clients are idle for {lasts:?}"),
         }

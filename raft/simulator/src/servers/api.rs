@@ -6,7 +6,7 @@ use quorate::{
     Client, Config, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     client::{Admin, GroupLeadership, OperationError},
     runtime::{NodeStatus, StopReason},
-    server::{GroupError, GroupOverview, ServerError},
+    server::{Comparison, GroupError, GroupOverview, ServerError},
     typed::{CallError, OnDisk, State},
 };
 use slog::Logger;
@@ -16,6 +16,7 @@ use super::{
     ledger::{Command, Contents, LATEST, Ledger, View},
     shared::{Context, group_name},
 };
+use crate::random::Random;
 
 /// The data directory of every server.
 pub(super) const DIRECTORY: &str = "/data";
@@ -25,6 +26,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time after which the cluster gives up a join that makes no progress.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The seed chooses one of these for all servers. The last is the default.
+const VERIFY_INTERVALS: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
 /// The number of keys that operators let a group remember. It is more than any simulation uses.
 const KEY_BUDGET: u64 = 100_000;
@@ -121,6 +126,7 @@ pub(super) trait AnyServer: Send + Sync {
     fn cluster_id(&self) -> u64;
     fn addresses(&self) -> Vec<(NodeId, String)>;
     fn groups(&self) -> Vec<GroupOverview>;
+    fn differences(&self) -> Vec<Comparison>;
     fn stop(&self) -> Result<(), StopReason>;
 
     /// Executes an operation on the whole cluster. Returns `None` for an operation on one group.
@@ -189,6 +195,7 @@ fn builder<S: State>(context: &Context, directory: &str, address: &str) -> Serve
     Server::open(directory).listen(address).insecure().configure(|config| {
         (config.raft, config.node) = (Config { priority: 0, ..nodes.config(NodeId(1), 0) }, nodes.options());
         config.join_timeout = JOIN_TIMEOUT;
+        config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
         config.disk.segment_bytes = nodes.segment_bytes;
     })
 }
@@ -273,6 +280,10 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
 
     fn groups(&self) -> Vec<GroupOverview> {
         self.server.groups()
+    }
+
+    fn differences(&self) -> Vec<Comparison> {
+        self.server.report().differences
     }
 
     fn stop(&self) -> Result<(), StopReason> {

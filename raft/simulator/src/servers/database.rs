@@ -18,7 +18,7 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use quorate::{
     storage::{File, OpenMode},
-    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDiskStateMachine, SnapshotFile},
+    typed::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile},
 };
 use serde::{Deserialize, Serialize};
 
@@ -156,6 +156,10 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
                 Some("a client has got the reply that a rejected commit has replaced".to_owned());
         }
         Ok(reply)
+    }
+
+    fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
+        Ok(Some(Digest::ordered(view)?))
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {

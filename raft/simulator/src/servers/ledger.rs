@@ -10,6 +10,7 @@ use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    faults::divergence,
     load::{self, Blob},
     workload::UserState,
 };
@@ -30,6 +31,8 @@ pub(super) struct Contents {
     pub(super) view: View,
     /// The position of each command, by its number.
     pub(super) positions: BTreeMap<u64, u64>,
+    /// Whether a command that [is not deterministic](divergence) has had its other effect here. No reply shows this.
+    pub(super) is_marked: bool,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
     pub(super) blob: Blob,
@@ -125,6 +128,7 @@ impl Contents {
         if introduced_in(command) > view.upgrades + 1 {
             view.broken_rule = Some(format!("{command:?} was applied before its version began"));
         }
+        self.is_marked |= divergence::is_planted(number);
         view.origin.get_or_insert(number);
         (view.position, view.time) = (view.position + 1, self.clock);
         for word in [number, view.upgrades.into(), self.clock.subsec_millis().into()] {

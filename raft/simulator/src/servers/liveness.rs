@@ -39,6 +39,7 @@ impl ServerCluster {
             self.probe(ProbeKind::Notification, group.into_iter().collect())?;
         }
         self.converge()?;
+        self.check_digests()?;
         self.check_workloads()
     }
 

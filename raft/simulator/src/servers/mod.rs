@@ -48,7 +48,10 @@ use quorate::NodeId;
 
 use self::{
     admin::Operators,
-    faults::network::Network,
+    faults::{
+        divergence::{self, AdminTask},
+        network::Network,
+    },
     hosts::Host,
     shared::{Context, GroupState, Shared},
 };
@@ -72,6 +75,8 @@ enum Abort {
     Skipped(&'static str),
     /// A guarantee is violated, which ends the simulation. The violation is in [`Shared`].
     Violated,
+    /// Nothing more can be checked, which ends the simulation.
+    Ended,
 }
 
 type Step<T = ()> = Result<T, Abort>;
@@ -106,6 +111,8 @@ struct ServerCluster {
     last_action: Duration,
     /// The number of the latest probe.
     probes: u64,
+    /// The rebuilds that run beside the other actions.
+    rebuilds: Vec<AdminTask<()>>,
 }
 
 /// Executes a plan on whole servers, with the user's workloads for the first groups, or without any.
@@ -119,6 +126,7 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, kee
     let shared = Arc::new(Mutex::new(shared));
     let config =
         os::Config { time_limit: Duration::MAX, keep_trace: keeps_records, ..os::Config::new(plan.seed) };
+    divergence::correct_program();
     let of_cluster = Arc::clone(&shared);
     let outcome = os::run(config, move |os| {
         let context = Context { os, plan: Arc::new(plan), shared: of_cluster };
@@ -175,6 +183,7 @@ impl ServerCluster {
             last_moved: None,
             last_action: Duration::ZERO,
             probes: 0,
+            rebuilds: Vec::new(),
         }
     }
 

@@ -12,12 +12,13 @@ use quorate::{
     FencingToken, GroupId, NodeId,
     client::OperationError,
     runtime::StopReason,
-    server::{GroupError, GroupOverview, ServerError},
+    server::{Comparison, GroupError, GroupOverview, ServerError},
 };
 
 use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
     clients,
+    faults::divergence::check_alarms,
     history::check_rules,
     ledger::Contents,
     shared::{Context, group_name},
@@ -73,6 +74,7 @@ pub(super) struct Status {
     pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) groups: Vec<GroupOverview>,
+    pub(super) differences: Vec<Comparison>,
     /// The incarnation of each group that the program has started.
     pub(super) started: BTreeMap<usize, u64>,
 }
@@ -238,8 +240,10 @@ impl Program {
                 is_changing,
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
+                differences: self.server.differences(),
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
+            check_alarms(context, &status.differences);
             // A new server is a learner only for a moment, which the main thread must not miss.
             let is_joining =
                 status.leader == Some(status.node) && status.addresses.len() > status.voters.len();

@@ -52,6 +52,8 @@ pub(super) struct Shared {
     pub(super) is_idle: bool,
     /// The host whose state machine is blocked by a slow query.
     pub(super) blocked: Option<usize>,
+    /// The group in which a command that is not deterministic was planted, until it is repaired.
+    pub(super) diverged: Option<usize>,
     /// The host whose program does not start the named groups yet.
     pub(super) without_groups: Option<usize>,
     /// How long the user's state takes for each command, by the address of its machine.

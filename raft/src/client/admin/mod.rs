@@ -1,12 +1,15 @@
 //! The administration of a cluster by programs that do not run one of its servers.
 
 mod backup;
+mod comparer;
 mod remote;
 mod reports;
+mod verify;
 
 use std::{fmt, path::Path, sync::Arc, time::Duration};
 
 pub(crate) use self::backup::Download;
+pub(crate) use self::comparer::{Comparer, Contact};
 pub(super) use self::remote::RemoteAdmin;
 pub use self::reports::ServerStatus;
 #[cfg(feature = "dashboard")]
@@ -21,7 +24,7 @@ use super::{
 use crate::{
     backup::Progress,
     group::GroupId,
-    protocol::{GroupOverview, ReplicaReport},
+    protocol::{Comparison, GroupOverview, ReplicaReport},
     typed::CallError,
 };
 
@@ -153,13 +156,33 @@ impl Admin {
         self.operations.balance_leaders()
     }
 
+    /// Compares the states of the replicas of every group now, and waits for the results. The main group comes first.
+    /// Servers also do this [by themselves](crate::guide::determinism), from time to time.
+    ///
+    /// This takes as long as the servers need to hash their states. It wakes no group that is quiesced. The servers
+    /// [report](crate::server::ServerReport::differences) the differences that were found, until they have ended.
+    ///
+    /// # Errors
+    /// [`OperationError`] if no server could answer. A server that is down is [unchecked](Comparison::unchecked).
+    pub fn verify(&self) -> Result<Vec<Comparison>, OperationError> {
+        self.remote.verify_all()
+    }
+
+    /// Like [`verify`](Self::verify), but only for the group with this name.
+    ///
+    /// # Errors
+    /// [`OperationError`] if there is no such group, or no server could answer.
+    pub fn verify_group(&self, name: &str) -> Result<Comparison, OperationError> {
+        self.remote.verify_group(name)
+    }
+
     /// Replaces the state of the main group's replica on `server` with that of the replica on the server `from`. With
     /// the name of a `group`, rebuilds a replica of that group instead. Servers are given by their addresses or their ids
     /// (`n3`).
     ///
     /// **The old state of the replica is lost.** When the operation has finished, the new one is durable. Meanwhile the
     /// replica still votes and stores the log, but applies nothing and answers no clients. If the copy fails, the replica
-    /// continues with its old state.
+    /// continues with its old state. [The guide](crate::guide::determinism) says how to choose `from`.
     pub fn rebuild(
         &self,
         group: Option<&str>,

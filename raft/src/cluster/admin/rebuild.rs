@@ -107,6 +107,9 @@ impl Cluster {
             _ => return Err(OperationError::Aborted),
         }
         info!(self.context.logger, # "resolved", "the replica of {what} on this server was rebuilt from {from}");
+        // The servers report a difference until a comparison shows that it has ended.
+        obstacle.set("the replicas are being compared");
+        block_on(self.compare(group));
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 //!   date. It also finds out which commands the [programs](programs) on the other servers can decode.
 //! - For each group that this server leads, it changes the [membership](membership), and begins new
 //!   [versions](super::upgrade).
+//! - It has the replicas of one group after the other [compared](super::verification), if they have changed.
 //! - On the leader of the main group, it cancels the [joins](joins) of servers that do not answer.
 //!
 //! **It never waits for another server.** Whatever needs a response or a commit is a task, and the thread polls all tasks
@@ -101,6 +102,7 @@ impl ReconcilerThread {
             drain_alarm: Alarm::after(DRAIN_ALARM),
             upgrade: Periodic::new(UPGRADE_PAUSE, cluster.context.seed),
             upgrade_alarm: Alarm::after(UPGRADE_ALARM),
+            comparison: None,
             cluster: Arc::clone(cluster),
             logger,
         };
@@ -135,6 +137,8 @@ struct Reconciler {
     /// Returns what prevents a new version, if anything does.
     upgrade: Periodic<Option<String>>,
     upgrade_alarm: Alarm,
+    /// The comparison of replicas that this server has begun.
+    comparison: Option<BoxFuture<()>>,
     logger: Logger,
 }
 
@@ -155,6 +159,7 @@ impl Reconciler {
             self.begin_changes();
             self.check_leaving();
             self.begin_upgrade();
+            self.begin_comparison();
         }
     }
 
@@ -162,6 +167,7 @@ impl Reconciler {
         self.registration.poll(context);
         self.joins.poll(context);
         self.exchanges.poll(context);
+        self.comparison.take_if(|comparison| comparison.as_mut().poll(context).is_ready());
         let mut ended = Vec::new();
         self.changes.retain(|group, task| {
             task.as_mut().poll(context).map(|end| ended.push((*group, end))).is_pending()
@@ -236,6 +242,15 @@ impl Reconciler {
             }
             Some(_) => {}
             None => drop(self.drain_alarm.clear(now)),
+        }
+    }
+
+    fn begin_comparison(&mut self) {
+        if self.comparison.is_none()
+            && let Some(group) = self.cluster.take_due_group()
+        {
+            let cluster = Arc::clone(&self.cluster);
+            self.comparison = Some(Box::pin(async move { cluster.compare(group).await }));
         }
     }
 

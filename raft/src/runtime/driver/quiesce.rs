@@ -6,9 +6,13 @@ use crate::consensus::{LogIndex, NodeId, RoleKind, Term};
 impl Driver {
     /// Returns whether the node is idle: it has no work, and no client or operator waits for it.
     pub(crate) fn can_quiesce(&self) -> bool {
-        let is_awaited =
-            self.waiting_proposals() + self.queries.len() + self.unanswered.queries + self.waiting_exports()
-                > 0;
+        self.unanswered.queries == 0 && self.can_stay_quiesced()
+    }
+
+    /// Like [`can_quiesce`](Self::can_quiesce), but ignores the queries that the applier has. It answers them without the
+    /// loop, so they need not wake the node.
+    pub(crate) fn can_stay_quiesced(&self) -> bool {
+        let is_awaited = self.waiting_proposals() + self.queries.len() + self.waiting_exports() > 0;
         let is_working = self.has_work()
             || self.pending_writes.len() > 0
             || !self.write_jobs.is_empty()

@@ -87,7 +87,7 @@ impl MainLoop {
         let must_wake = std::mem::take(&mut self.quiesce.must_wake);
         let may_quiesce = std::mem::take(&mut self.quiesce.may_quiesce);
         if let Some(position) = self.quiesce.quiesced_at {
-            if !must_wake && !may_quiesce && self.driver.position() == position && self.can_quiesce() {
+            if !must_wake && !may_quiesce && self.driver.position() == position && self.can_stay_quiesced() {
                 return false;
             }
             self.wake_up(effects);
@@ -106,8 +106,12 @@ impl MainLoop {
     }
 
     fn can_quiesce(&self) -> bool {
+        self.can_stay_quiesced() && self.driver.can_quiesce()
+    }
+
+    fn can_stay_quiesced(&self) -> bool {
         let keeps_guard = self.mailbox.shared.wants_guard() && self.driver.raw().role() == RoleKind::Leader;
-        !keeps_guard && !self.holds_notices() && self.driver.can_quiesce()
+        !keeps_guard && !self.holds_notices() && self.driver.can_stay_quiesced()
     }
 
     fn quiesce_as_leader<E: Effects>(&mut self, effects: &mut E) {

@@ -5,6 +5,7 @@ mod backup;
 mod bootstrap;
 mod client;
 mod data_dirs;
+mod digests;
 mod groups;
 mod leadership;
 mod log_messages;

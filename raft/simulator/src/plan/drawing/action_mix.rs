@@ -168,7 +168,8 @@ impl ActionMix {
             | Profile::Servers
             | Profile::Clients
             | Profile::Disasters
-            | Profile::Sharded => (seconds(1, 1), (0, 0), &[]),
+            | Profile::Sharded
+            | Profile::Bugs => (seconds(1, 1), (0, 0), &[]),
         };
         let weighed = families
             .iter()
@@ -201,9 +202,12 @@ const fn effects(profile: Profile) -> &'static [Count] {
     };
     match profile {
         Profile::Baseline => &[Leaders, Guards],
-        Profile::Bootstrap | Profile::Servers | Profile::Clients | Profile::Disasters | Profile::Sharded => {
-            &[]
-        }
+        Profile::Bootstrap
+        | Profile::Servers
+        | Profile::Clients
+        | Profile::Disasters
+        | Profile::Sharded
+        | Profile::Bugs => &[],
         Profile::Clocks => &[Leaders, GuardedWritesRefused],
         Profile::Mixed => &[MessagesLost, MessagesCut, CommandsUnknown, CommandsRefused, SnapshotsMade],
         Profile::Network => {

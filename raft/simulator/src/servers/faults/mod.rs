@@ -8,11 +8,13 @@
 //! | `outage` | a minority or a new server stops, and the others must continue |
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `idleness` | time passes and servers change while no client sends anything |
+//! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
 //! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
 
 mod common;
 mod directories;
 pub(super) mod disaster;
+pub(super) mod divergence;
 mod idleness;
 pub(super) mod network;
 mod outage;
@@ -64,6 +66,10 @@ impl ServerCluster {
             }
             ServerAction::RestoreBackup { target, is_fresh: true } => self.restore_fresh_backup(*target),
             ServerAction::RestoreBackup { target, is_fresh: false } => self.restore_backup(*target),
+            ServerAction::Diverge { target, verifies, interrupt } => {
+                self.diverge(group, *target, *verifies, *interrupt)
+            }
+            ServerAction::Rebuild { target } => self.rebuild_meanwhile(group, *target),
             ServerAction::RestartClients => {
                 self.start_clients();
                 Ok(())

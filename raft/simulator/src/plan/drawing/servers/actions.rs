@@ -37,6 +37,8 @@ pub(super) enum Kind {
     Disaster,
     RestoreBackup,
     Clients,
+    Diverge,
+    Rebuild,
 }
 
 /// Draws one action at one time.
@@ -104,6 +106,13 @@ impl Drawing<'_> {
             Kind::Quiet => self.quiet(),
             Kind::Disaster => self.disaster(target),
             Kind::RestoreBackup => self.restore_backup(target),
+            Kind::Diverge => {
+                let interrupt = self.random.duration(Duration::ZERO, 50 * self.plan.network.delay_max);
+                let (verifies, interrupt) =
+                    (self.pick(&[true, false]), self.pick(&[interrupt, Duration::ZERO]));
+                self.add(at, ServerAction::Diverge { target, verifies, interrupt });
+            }
+            Kind::Rebuild => self.add(at, ServerAction::Rebuild { target }),
             Kind::Clients => {
                 let idle = ServerAction::Idle { lasts: around(self.random, Duration::from_secs(6)) };
                 let action = if self.random.per_mille(500) { idle } else { ServerAction::RestartClients };

@@ -25,8 +25,8 @@ const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 #[rustfmt::skip]
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
-        Clients, Damage, Disaster, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
-        Network, OmitInitialMember, Outage, Process, Quiet, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
+        Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
+        Network, OmitInitialMember, Outage, Process, Quiet, Rebuild, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
     };
     match profile {
         Profile::Bootstrap => {
@@ -43,6 +43,9 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         Profile::Sharded => &[
             (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
             (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1),
+        ],
+        Profile::Bugs => &[
+            (Diverge, 6), (Rebuild, 6), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
         ],
         _ => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
@@ -72,6 +75,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::Outages,
             Count::QuietPeriods,
         ],
+        Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds],
         _ => &[
             Count::ServersJoined,
             Count::ServersRemoved,
@@ -86,7 +90,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::ProgramsInstalled,
         ],
     };
-    [&[Count::ClustersCreated, Count::Commands, Count::CommandsWithKeys], own].concat()
+    [&[Count::ClustersCreated, Count::Commands, Count::CommandsWithKeys, Count::Comparisons], own].concat()
 }
 
 /// Returns the plan of a profile for this seed.

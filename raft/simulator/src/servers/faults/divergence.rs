@@ -1,0 +1,288 @@
+//! A command that is not deterministic must be found, and a rebuild must repair it. Without one, no server may report a
+//! difference.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
+
+use quorate::{
+    client::{Admin, OperationError},
+    server::Comparison,
+};
+
+use crate::{
+    counts::Count,
+    os::{Process, Task},
+    plan::{PowerLoss, Target},
+    servers::{
+        Abort, ServerCluster, Step,
+        api::Request,
+        hosts::RESTART_AFTER,
+        ledger::Command,
+        require,
+        shared::{Context, group_name},
+        workload,
+    },
+    violation::ensure,
+};
+
+const NO_FALSE_ALARMS: &str = "absence of false alarms";
+const DETECTION: &str = "detection of different states";
+const REBUILD: &str = "effect of a rebuild";
+
+/// How often an operator tries a rebuild, or a comparison, while nothing fails.
+const ATTEMPTS: usize = 3;
+
+thread_local! {
+    /// The number of the command that is not deterministic, and the machine on which it has another effect. All simulated
+    /// threads run on this real thread.
+    static PLANTED: Cell<Option<(u64, IpAddr)>> = const { Cell::new(None) };
+}
+
+/// Returns whether the command with this number has another effect on this machine than on the others.
+pub(in crate::servers) fn is_planted(number: u64) -> bool {
+    PLANTED
+        .get()
+        .is_some_and(|(planted, host)| planted == number && Process::current().machine().host() == host)
+}
+
+/// Corrects the program, so that the command has the same effect everywhere if it is applied again.
+pub(in crate::servers) fn correct_program() {
+    PLANTED.set(None);
+}
+
+/// Checks the differences that a server reports, or that an operator has found.
+pub(in crate::servers) fn check_alarms(context: &Context, comparisons: &[Comparison]) {
+    let planted = context.lock().diverged.map(|group| group_name(group).unwrap_or_default());
+    for comparison in comparisons.iter().filter(|comparison| comparison.differs()) {
+        let is_planted = planted.as_ref() == Some(&comparison.group);
+        context.report(0, ensure(is_planted, NO_FALSE_ALARMS, || comparison.to_string()));
+    }
+}
+
+/// An operator's program, while it runs.
+pub(in crate::servers) type AdminTask<T> = (Process, Task<Result<T, OperationError>>);
+
+/// Whether the state on each host with a replica shows the planted command.
+type Marks = BTreeMap<usize, bool>;
+
+impl ServerCluster {
+    /// Lets a command have another effect on one server, waits until that is found, and repairs it.
+    pub(super) fn diverge(
+        &mut self,
+        group: usize,
+        target: Target,
+        verifies: bool,
+        interrupt: Duration,
+    ) -> Step {
+        self.heal()?;
+        self.expect(|cluster| {
+            let is_rebuilding = cluster.rebuilds.iter().any(|(_, task)| !task.is_finished());
+            is_rebuilding.then(|| "a rebuild has not ended".to_owned())
+        })?;
+        let (at, replicas) = (self.resolve(group, target)?, self.replica_hosts(group));
+        let group = if replicas.len() > 1 && replicas.contains(&at) { group } else { 0 };
+        require(self.wanted().len() > 1, "a single replica cannot differ")?;
+        self.context.lock().diverged = Some(group);
+        let host = self.hosts[at].machine.host();
+        self.run_one_shot(group, "a command that is not deterministic", move |caller| {
+            let number = caller.next_number();
+            PLANTED.set(Some((number, host)));
+            caller.send(Request::Call(Command::Append(number)))
+        })?;
+        // A snapshot may have spread the difference, or ended it.
+        let marks = self.marks(group)?;
+        let wrong: Vec<_> = marks.iter().filter_map(|(at, is_marked)| is_marked.then_some(*at)).collect();
+        // Without a replica that is right, nothing differs, but a new replica might. So further alarms prove nothing.
+        let from = marks.keys().copied().find(|at| !wrong.contains(at)).ok_or(Abort::Ended)?;
+        if !wrong.is_empty() {
+            self.expect_difference(group, &marks, verifies)?;
+            self.repair(group, &wrong, from, interrupt)?;
+        }
+        correct_program();
+        self.expect(|cluster| {
+            let difference = cluster.statuses().find_map(|status| status.differences.first().cloned());
+            difference.map(|difference| format!("a server still reports that {difference}"))
+        })?;
+        self.context.lock().diverged = None;
+        self.network.is_unreliable = true;
+        Ok(())
+    }
+
+    /// Checks that every server of the group reports which servers have which state.
+    fn expect_difference(&mut self, group: usize, marks: &Marks, verifies: bool) -> Step {
+        let servers = |mark: bool| {
+            let hosts = marks.iter().filter(|(_, is_marked)| **is_marked == mark);
+            hosts.filter_map(|(at, _)| Some(self.hosts[*at].status()?.node.0)).collect::<BTreeSet<_>>()
+        };
+        let (name, expected) =
+            (group_name(group).unwrap_or_default(), BTreeSet::from([servers(true), servers(false)]));
+        let is_right = |it: &Comparison| {
+            it.group == name
+                && it.states.iter().map(|servers| servers.iter().copied().collect()).collect::<BTreeSet<_>>()
+                    == expected
+        };
+        if verifies && !self.verify()?.iter().any(is_right) {
+            return Err(self.violate(
+                group,
+                DETECTION,
+                format!("`verify` does not show the states {expected:?}"),
+            ));
+        }
+        let unaware = |cluster: &Self| {
+            let knows = |at: &usize| {
+                cluster.hosts[*at].status().is_some_and(|it| it.differences.iter().any(is_right))
+            };
+            marks.keys().copied().find(|at| !knows(at))
+        };
+        self.run_until(self.context.plan.liveness_phase, |cluster| unaware(cluster).is_none())?;
+        if let Some(at) = unaware(self) {
+            return Err(self.violate(
+                group,
+                DETECTION,
+                format!("m{} does not report the states {expected:?}", at + 1),
+            ));
+        }
+        self.context.count(Count::DifferencesFound);
+        Ok(())
+    }
+
+    /// Rebuilds the replicas with the wrong state while clients use them. Their power fails as soon as that is reported as
+    /// done, and the program still has its bug, so neither the log nor an old snapshot may be used again.
+    fn repair(&mut self, group: usize, wrong: &[usize], from: usize, interrupt: Duration) -> Step {
+        for at in wrong.iter().copied() {
+            if !interrupt.is_zero() {
+                let task = self.start_rebuild(group, at, from);
+                self.run_for(interrupt)?;
+                self.crash(at, PowerLoss::Whole, RESTART_AFTER);
+                self.disturb();
+                let _interrupted = self.await_admin(task, "a rebuild")?;
+            }
+            for attempt in 1.. {
+                self.expect(Self::why_unsettled)?;
+                let task = self.start_rebuild(group, at, from);
+                match self.await_admin(task, "a rebuild")? {
+                    Ok(()) => break,
+                    Err(_) if attempt < ATTEMPTS => {}
+                    Err(error) => {
+                        return Err(self.violate(
+                            group,
+                            REBUILD,
+                            format!("it fails again and again: {error}"),
+                        ));
+                    }
+                }
+            }
+            self.context.count(Count::Rebuilds);
+            // Another wrong replica could lead, and send its snapshot to a server that was down.
+            if wrong.len() == 1 {
+                self.crash(at, PowerLoss::Whole, RESTART_AFTER);
+                self.disturb();
+            }
+        }
+        match self.marks(group)?.into_iter().find(|(_, is_marked)| *is_marked) {
+            Some((at, _)) => {
+                Err(self.violate(group, REBUILD, format!("m{} has the wrong state after it", at + 1)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Begins to rebuild a replica that is right. The faults of the plan continue meanwhile, so it may fail.
+    pub(super) fn rebuild_meanwhile(&mut self, group: usize, target: Target) -> Step {
+        let (at, mut others) = (self.resolve(group, target)?, self.replica_hosts(group));
+        others.retain(|other| *other != at);
+        let from = *self.random.pick(&others).ok_or(Abort::Skipped("there is no other replica"))?;
+        let task = self.start_rebuild(group, at, from);
+        self.rebuilds.push(task);
+        self.disturb();
+        Ok(())
+    }
+
+    /// Checks that a comparison shows all replicas to be equal. They must have converged.
+    pub(in crate::servers) fn check_digests(&mut self) -> Step {
+        for comparison in self.verify()? {
+            let is_alone = comparison.states.is_empty() && comparison.unchecked.len() == 1;
+            // A user's state need not have a digest, and a plan for it may have a network that is too slow.
+            if !comparison.unchecked.is_empty() && !is_alone && !workload::exists() {
+                return Err(self.violate(0, DETECTION, format!("although nothing fails, {comparison}")));
+            }
+            self.context.lock().counts.add(Count::Comparisons, comparison.states.len() as u64);
+        }
+        self.tick()
+    }
+
+    /// Compares the replicas of all groups. Repeats that if a server was left out.
+    fn verify(&mut self) -> Step<Vec<Comparison>> {
+        let mut comparisons = Vec::new();
+        for _ in 0..ATTEMPTS {
+            let task = self.start_admin(|admin| admin.verify());
+            comparisons = self.await_admin(task, "a comparison")?.unwrap_or_default();
+            check_alarms(&self.context, &comparisons);
+            let is_complete = |it: &Comparison| it.unchecked.len() <= usize::from(it.states.is_empty());
+            if !comparisons.is_empty() && comparisons.iter().all(is_complete) {
+                break;
+            }
+        }
+        Ok(comparisons)
+    }
+
+    /// Waits until the replicas have applied the same commands, and looks at their states.
+    fn marks(&mut self, group: usize) -> Step<Marks> {
+        self.hosts
+            .iter()
+            .filter_map(|host| host.running.as_ref())
+            .for_each(|it| it.output.lock().samples.clear());
+        self.converge()?;
+        let mark = |at: usize| {
+            let output = self.hosts[at].running.as_ref()?.output.lock();
+            Some((at, output.samples.get(&group)?.front()?.contents.is_marked))
+        };
+        Ok(self.wanted().into_iter().filter_map(mark).collect())
+    }
+
+    fn replica_hosts(&self, group: usize) -> Vec<usize> {
+        let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
+        let has_replica =
+            |at: &usize| group == 0 || servers.iter().flatten().any(|it| *it == self.hosts[*at].address());
+        self.wanted().into_iter().filter(has_replica).collect()
+    }
+
+    fn start_rebuild(&self, group: usize, at: usize, from: usize) -> AdminTask<()> {
+        let [server, from] = [at, from].map(|at| self.hosts[at].address());
+        self.context.note(format!("rebuild group {group} on {server} from {from}"));
+        self.start_admin(move |admin| {
+            admin.rebuild(group_name(group).as_deref(), server, from).wait(Duration::MAX)
+        })
+    }
+
+    fn start_admin<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(Admin) -> Result<T, OperationError> + Send + 'static,
+    ) -> AdminTask<T> {
+        let (addresses, cluster) = (self.contact_addresses(), self.context.lock().cluster);
+        let process = self.operators.machine.start_process("admin");
+        let task = process.spawn("operator", move || {
+            run(Admin::builder(addresses).cluster_id(cluster.ok_or(OperationError::Aborted)?).connect())
+        });
+        (process, task)
+    }
+
+    fn await_admin<T: Send + 'static>(
+        &mut self,
+        (process, task): AdminTask<T>,
+        what: &str,
+    ) -> Step<Result<T, OperationError>> {
+        self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not ended")))?;
+        let result = task.join().unwrap_or(Err(OperationError::Aborted));
+        process.kill();
+        self.context.note(format!(
+            "{what}: {}",
+            result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned())
+        ));
+        Ok(result)
+    }
+}

@@ -1,0 +1,382 @@
+//! A hash of a state, with which replicas find out whether they differ.
+//!
+//! Unlike a [fingerprint](super::fingerprint), a digest is compared between programs. So its value depends on nothing that
+//! may change without changing the state: not on the names of types, the widths of integers, or the order of fields.
+
+use std::{any::type_name, collections::BTreeSet, mem, ops::AddAssign};
+
+use serde::ser::{self, Serialize};
+
+use super::{
+    depth::{Depth, Level},
+    error::{EncodingError, Error},
+};
+
+/// A hash of a state with 64 bits, which replicas [compare](crate::guide::determinism). It detects mistakes, and is not
+/// meant to resist an attacker.
+///
+/// Digests can be added up, and the order in which they are added does not matter. So the digest of a database is the sum
+/// of those of its rows:
+///
+/// ```
+/// # use quorate::typed::Digest;
+/// # fn main() -> Result<(), quorate::typed::EncodingError> {
+/// let mut digest = Digest::default();
+/// for (account, balance) in [("ann", 70), ("bob", 30)] {
+///     digest += Digest::ordered(&("balances", account, balance))?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[must_use]
+pub struct Digest {
+    value: u64,
+    /// The hashes of the names and types of all fields that were seen.
+    layout: BTreeSet<u64>,
+}
+
+impl Digest {
+    /// Returns the digest of what `value` shows to serde, **without the order of the elements in its sequences** and maps.
+    /// Serde shows a `HashSet` like a `Vec`, and equal sets must have equal digests. The order in tuples and arrays counts.
+    ///
+    /// # Errors
+    /// [`EncodingError`] if the value is nested too deeply, or its implementation of `Serialize` fails.
+    pub fn of<T: Serialize + ?Sized>(value: &T) -> Result<Self, EncodingError> {
+        Self::new(value, false)
+    }
+
+    /// Like [`of`](Self::of), but the order in sequences counts. The order in maps still does not. Do not use this for a
+    /// value that contains a `HashSet` or a `BinaryHeap`, because equal replicas would be reported as different.
+    ///
+    /// # Errors
+    /// The same as [`of`](Self::of).
+    pub fn ordered<T: Serialize + ?Sized>(value: &T) -> Result<Self, EncodingError> {
+        Self::new(value, true)
+    }
+
+    fn new<T: Serialize + ?Sized>(value: &T, is_ordered: bool) -> Result<Self, EncodingError> {
+        let layout = BTreeSet::from([u64::from(is_ordered)]);
+        let mut hasher = Hasher { hash: START, is_ordered, depth: Depth::new(), layout };
+        Ok(Self { value: hasher.hash_of(START, value)?, layout: hasher.layout })
+    }
+
+    pub(crate) const fn value(&self) -> u64 {
+        self.value
+    }
+
+    /// Returns a hash of the names and types of the fields. If it differs between two programs, their states may differ
+    /// only because one of them has a new field.
+    pub(crate) fn layout(&self) -> u64 {
+        self.layout.iter().fold(START, |hash, field| mix(hash, *field))
+    }
+}
+
+impl AddAssign for Digest {
+    fn add_assign(&mut self, other: Self) {
+        self.value = self.value.wrapping_add(other.value);
+        self.layout.extend(other.layout);
+    }
+}
+
+/// Digits of π. Any number without a pattern would do.
+const START: u64 = 0x243f_6a88_85a3_08d3;
+
+/// Adds a word to a hash, with the finalizer of SplitMix64. Each bit affects all others, so sums of hashes are as good as
+/// the hashes themselves.
+const fn mix(hash: u64, word: u64) -> u64 {
+    let hash = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    hash ^ (hash >> 31)
+}
+
+fn mix_bytes(hash: u64, bytes: impl AsRef<[u8]>) -> u64 {
+    let (words, rest) = bytes.as_ref().as_chunks();
+    let hash = mix(hash, bytes.as_ref().len() as u64);
+    let hash = words.iter().fold(hash, |hash, word| mix(hash, u64::from_le_bytes(*word)));
+    mix(hash, rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
+}
+
+/// The kinds of values. Their numbers are part of the digest, so add new ones at the end.
+#[derive(Clone, Copy)]
+enum Kind {
+    Bool,
+    Natural,
+    Negative,
+    Float,
+    Text,
+    Bytes,
+    None,
+    Some,
+    Unit,
+    Variant,
+    List,
+    Map,
+}
+
+/// A serializer that adds a value to its hash.
+struct Hasher {
+    hash: u64,
+    /// Whether the order in sequences counts.
+    is_ordered: bool,
+    depth: Depth,
+    layout: BTreeSet<u64>,
+}
+
+/// A sequence, tuple, map or struct whose parts are being added.
+struct Parts<'a> {
+    hasher: &'a mut Hasher,
+    /// The combined hashes of the parts so far.
+    parts: u64,
+    /// The hash of the last key of a map.
+    key: u64,
+}
+
+impl Hasher {
+    /// Returns the hash of `value` alone, beginning with `start`.
+    fn hash_of<T: Serialize + ?Sized>(&mut self, start: u64, value: &T) -> Result<u64, Error> {
+        let outer = mem::replace(&mut self.hash, start);
+        value.serialize(&mut *self)?;
+        Ok(mem::replace(&mut self.hash, outer))
+    }
+
+    fn word(&mut self, kind: Kind, word: u64) -> &mut Self {
+        self.hash = mix(mix(self.hash, kind as u64), word);
+        self
+    }
+
+    fn bytes(&mut self, kind: Kind, bytes: impl AsRef<[u8]>) -> &mut Self {
+        self.hash = mix_bytes(mix(self.hash, kind as u64), bytes);
+        self
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
+    fn integer(&mut self, kind: Kind, magnitude: u128) {
+        self.word(kind, magnitude as u64);
+        if let high @ 1.. = (magnitude >> 64) as u64 {
+            self.word(kind, high);
+        }
+    }
+
+    /// Records that the value has a field of the type `T`. `name` is the hash of its name.
+    fn note_field<T: ?Sized>(&mut self, name: u64) {
+        self.layout.insert(mix_bytes(name, type_name::<T>()));
+    }
+
+    fn wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.depth.enter(Level::Wrapper)?;
+        value.serialize(&mut *self)?;
+        self.depth.leave(Level::Wrapper);
+        Ok(())
+    }
+
+    fn begin(&mut self) -> Result<Parts<'_>, Error> {
+        self.depth.enter(Level::Container)?;
+        Ok(Parts { hasher: self, parts: 0, key: START })
+    }
+}
+
+impl Parts<'_> {
+    fn add_ordered<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.parts = self.hasher.hash_of(mix(START, self.parts), value)?;
+        Ok(())
+    }
+
+    fn add_unordered<T: Serialize + ?Sized>(&mut self, key: u64, value: &T) -> Result<(), Error> {
+        self.parts = self.parts.wrapping_add(self.hasher.hash_of(key, value)?);
+        Ok(())
+    }
+
+    fn add_unnamed<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.hasher.note_field::<T>(START);
+        self.add_ordered(value)
+    }
+
+    fn add_named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
+        let name = mix_bytes(START, name);
+        self.hasher.note_field::<T>(name);
+        self.add_unordered(name, value)
+    }
+
+    fn finish(self, kind: Kind) {
+        self.hasher.depth.leave(Level::Container);
+        self.hasher.word(kind, self.parts);
+    }
+}
+
+/// Implements methods of the serializer that cannot fail.
+macro_rules! scalars {
+    ($($method:ident($($name:ident: $type:ty),*) => |$hasher:ident| $add:expr;)*) => {$(
+        fn $method(self, $($name: $type),*) -> Result<(), Error> {
+            let $hasher = self;
+            $add;
+            Ok(())
+        }
+    )*};
+}
+
+/// Implements methods of the serializer that pass a number on to the method for the widest type of its kind.
+macro_rules! widened {
+    ($($wide:ident: $($method:ident($type:ty))*;)*) => {$($(
+        fn $method(self, value: $type) -> Result<(), Error> {
+            self.$wide(value.into())
+        }
+    )*)*};
+}
+
+impl<'a> ser::Serializer for &'a mut Hasher {
+    type Ok = ();
+    type Error = Error;
+    type SerializeSeq = Parts<'a>;
+    type SerializeTuple = Parts<'a>;
+    type SerializeTupleStruct = Parts<'a>;
+    type SerializeTupleVariant = Parts<'a>;
+    type SerializeMap = Parts<'a>;
+    type SerializeStruct = Parts<'a>;
+    type SerializeStructVariant = Parts<'a>;
+
+    widened! {
+        serialize_i128: serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64);
+        serialize_u128: serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64);
+        serialize_f64: serialize_f32(f32);
+    }
+
+    scalars! {
+        serialize_bool(value: bool) => |it| it.word(Kind::Bool, value.into());
+        serialize_u128(value: u128) => |it| it.integer(Kind::Natural, value);
+        serialize_i128(value: i128) =>
+            |it| it.integer(if value < 0 { Kind::Negative } else { Kind::Natural }, value.unsigned_abs());
+        // Processors differ in the bits of the NaN that a calculation returns.
+        serialize_f64(value: f64) => |it| it.word(Kind::Float, if value.is_nan() { u64::MAX } else { value.to_bits() });
+        serialize_char(value: char) => |it| it.bytes(Kind::Text, value.encode_utf8(&mut [0; 4]));
+        serialize_str(value: &str) => |it| it.bytes(Kind::Text, value);
+        serialize_bytes(value: &[u8]) => |it| it.bytes(Kind::Bytes, value);
+        serialize_none() => |it| it.word(Kind::None, 0);
+        serialize_unit() => |it| it.word(Kind::Unit, 0);
+        serialize_unit_struct(_name: &str) => |it| it.word(Kind::Unit, 0);
+        serialize_unit_variant(_name: &str, _index: u32, variant: &str) => |it| it.bytes(Kind::Variant, variant);
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
+        self.word(Kind::Some, 0).wrapped(value)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _name: &str, value: &T) -> Result<(), Error> {
+        self.note_field::<T>(START);
+        self.wrapped(value)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _name: &str,
+        _index: u32,
+        variant: &str,
+        value: &T,
+    ) -> Result<(), Error> {
+        let mut parts = self.bytes(Kind::Variant, variant).begin()?;
+        parts.add_unnamed(value)?;
+        parts.finish(Kind::List);
+        Ok(())
+    }
+
+    fn serialize_seq(self, _length: Option<usize>) -> Result<Parts<'a>, Error> {
+        self.begin()
+    }
+
+    fn serialize_tuple(self, _length: usize) -> Result<Parts<'a>, Error> {
+        self.begin()
+    }
+
+    fn serialize_tuple_struct(self, _name: &str, _length: usize) -> Result<Parts<'a>, Error> {
+        self.begin()
+    }
+
+    fn serialize_tuple_variant(self, _: &str, _: u32, variant: &str, _: usize) -> Result<Parts<'a>, Error> {
+        self.bytes(Kind::Variant, variant).begin()
+    }
+
+    fn serialize_map(self, _length: Option<usize>) -> Result<Parts<'a>, Error> {
+        self.begin()
+    }
+
+    fn serialize_struct(self, _name: &str, _length: usize) -> Result<Parts<'a>, Error> {
+        self.begin()
+    }
+
+    fn serialize_struct_variant(self, _: &str, _: u32, variant: &str, _: usize) -> Result<Parts<'a>, Error> {
+        self.bytes(Kind::Variant, variant).begin()
+    }
+
+    /// Like the encoding, so that a type shows the same here as in a snapshot.
+    fn is_human_readable(&self) -> bool {
+        true
+    }
+}
+
+/// Implements serde's traits for tuples and structs, which differ only in their names.
+macro_rules! fields {
+    ($($trait:ident::$method:ident($($name:ident)?) => $add:ident, $kind:ident;)*) => {$(
+        impl ser::$trait for Parts<'_> {
+            type Ok = ();
+            type Error = Error;
+
+            fn $method<T: Serialize + ?Sized>(&mut self, $($name: &str,)? value: &T) -> Result<(), Error> {
+                self.$add($($name,)? value)
+            }
+
+            fn end(self) -> Result<(), Error> {
+                self.finish(Kind::$kind);
+                Ok(())
+            }
+        }
+    )*};
+}
+
+fields! {
+    SerializeTuple::serialize_element() => add_unnamed, List;
+    SerializeTupleStruct::serialize_field() => add_unnamed, List;
+    SerializeTupleVariant::serialize_field() => add_unnamed, List;
+    SerializeStruct::serialize_field(name) => add_named, Map;
+    SerializeStructVariant::serialize_field(name) => add_named, Map;
+}
+
+impl ser::SerializeSeq for Parts<'_> {
+    type Ok = ();
+    type Error = Error;
+
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        if self.hasher.is_ordered { self.add_ordered(value) } else { self.add_unordered(START, value) }
+    }
+
+    fn end(self) -> Result<(), Error> {
+        self.finish(Kind::List);
+        Ok(())
+    }
+}
+
+impl ser::SerializeMap for Parts<'_> {
+    type Ok = ();
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.key = self.hasher.hash_of(START, key)?;
+        // Serde shows a struct with `flatten` as a map, whose keys have this type. Those of collections are owned.
+        if type_name::<T>() == type_name::<str>() {
+            self.hasher.layout.insert(self.key);
+        }
+        Ok(())
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add_unordered(self.key, value)
+    }
+
+    fn end(self) -> Result<(), Error> {
+        self.finish(Kind::Map);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,143 @@
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use serde::Serialize;
+
+use super::*;
+
+fn of(value: &impl Serialize) -> u64 {
+    Digest::of(value).unwrap().value()
+}
+
+fn ordered(value: &impl Serialize) -> u64 {
+    Digest::ordered(value).unwrap().value()
+}
+
+#[test]
+fn equal_hash_maps_and_sets_are_equal_in_any_order_and_at_any_depth() {
+    type Nested = Vec<Option<HashMap<(u8, String), HashMap<u32, HashSet<u32>>>>>;
+    let nested = || -> Nested {
+        let inner = |count: u32| (0..count).map(|key| (key, (0..key).collect())).collect();
+        vec![Some((0..9).map(|key| ((key, key.to_string()), inner(key.into()))).collect())]
+    };
+    let (one, mut other) = (nested(), nested());
+    assert_ne!(format!("{one:?}"), format!("{other:?}"), "each map has its own order");
+    assert_eq!(Digest::of(&one), Digest::of(&other));
+    other[0].as_mut().unwrap().get_mut(&(8, "8".into())).unwrap().get_mut(&7).unwrap().remove(&3);
+    assert_ne!(of(&one), of(&other));
+}
+
+#[test]
+fn values_that_differ_have_different_digests() {
+    #[derive(Serialize)]
+    enum Shape {
+        Dot,
+        Line(u8),
+        Box(u8, u8),
+        Ring { inner: u8, outer: u8 },
+    }
+    let map = |pairs: &[(u8, u8)]| of(&pairs.iter().copied().collect::<BTreeMap<_, _>>());
+    let digests = [
+        [of(&0), of(&1), of(&-1), of(&(1_u128 << 64)), of(&1.0), of(&true), of(&"1"), of(&"")],
+        [
+            of(&()),
+            of(&None::<u8>),
+            of(&Some(None::<u8>)),
+            of(&Some(0)),
+            of(&(1, 2)),
+            of(&(2, 1)),
+            of(&("a", "")),
+            of(&("", "a")),
+        ],
+        [
+            of(&vec![0; 0]),
+            of(&vec![0]),
+            of(&vec![0, 0]),
+            of(&vec![1, 4]),
+            of(&vec![2, 3]),
+            of(&vec![vec![1], vec![4]]),
+            of(&vec![vec![1, 4], vec![]]),
+            map(&[]),
+        ],
+        [
+            map(&[(1, 2)]),
+            map(&[(2, 1)]),
+            map(&[(1, 1), (2, 2)]),
+            map(&[(1, 2), (2, 1)]),
+            of(&Shape::Dot),
+            of(&Shape::Line(1)),
+            of(&Shape::Box(1, 2)),
+            of(&Shape::Box(2, 1)),
+        ],
+    ];
+    let rings = [(1, 2), (2, 1)].map(|(inner, outer)| of(&Shape::Ring { inner, outer }));
+    let all = [digests.as_flattened(), &rings].concat();
+    assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len(), "{all:x?}");
+}
+
+#[test]
+fn only_the_ordered_digest_sees_the_order_of_a_list() {
+    assert_eq!(of(&vec![1, 2]), of(&vec![2, 1]));
+    assert_ne!(ordered(&vec![1, 2]), ordered(&vec![2, 1]));
+    let map = || (0..50).map(|key| (key, vec![key, 0])).collect::<HashMap<_, _>>();
+    assert_eq!(ordered(&map()), ordered(&map()));
+}
+
+#[test]
+fn a_sum_of_digests_does_not_depend_on_the_order() {
+    let sum = |rows: &[(&str, u8)]| {
+        let mut digest = Digest::default();
+        rows.iter().for_each(|row| digest += Digest::ordered(row).unwrap());
+        digest
+    };
+    assert_eq!(sum(&[("a", 1), ("b", 2)]), sum(&[("b", 2), ("a", 1)]));
+    assert_ne!(sum(&[("a", 1), ("b", 2)]), sum(&[("a", 2), ("b", 1)]));
+}
+
+#[test]
+fn a_new_field_changes_the_layout_but_a_new_name_or_order_does_not_change_the_value() {
+    #[derive(Serialize)]
+    struct Old {
+        a: u8,
+        b: u8,
+    }
+    #[derive(Serialize)]
+    struct Renamed {
+        b: u64,
+        a: i32,
+    }
+    #[derive(Serialize)]
+    struct New {
+        a: u8,
+        b: u8,
+        c: u8,
+    }
+    #[derive(Serialize)]
+    struct Flat<T> {
+        #[serde(flatten)]
+        all: T,
+    }
+    fn layout(value: &impl Serialize) -> u64 {
+        Digest::of(value).unwrap().layout()
+    }
+    let (old, new) = (Old { a: 1, b: 2 }, New { a: 1, b: 2, c: 0 });
+    assert_eq!(of(&old), of(&Renamed { b: 2, a: 1 }));
+    assert_eq!(layout(&old), layout(&Old { a: 3, b: 4 }));
+    assert_ne!(layout(&vec![&old]), layout(&vec![&new]));
+    assert_ne!(layout(&old), Digest::ordered(&old).unwrap().layout());
+    assert_ne!(layout(&Flat { all: old }), layout(&Flat { all: new }));
+}
+
+#[test]
+fn a_value_that_is_too_deep_is_refused() {
+    #[derive(Serialize)]
+    struct Chain(Vec<Chain>);
+    let chain = (0..200).fold(Chain(Vec::new()), |chain, _| Chain(vec![chain]));
+    assert_eq!(Digest::of(&chain), Err(EncodingError::TooDeep));
+}
+
+/// Servers with different releases of the library compare their digests.
+#[test]
+fn the_digest_of_a_value_never_changes() {
+    let value = (1_u8, -2_i64, "three", Some(4.0), vec![5, 6], BTreeMap::from([('7', true)]));
+    assert_eq!(of(&value), 0x3ff0_4531_90d8_abbe);
+}
