@@ -12,6 +12,15 @@ fn a_sound_bank_keeps_its_money() {
 }
 
 #[test]
+fn it_also_does_so_with_restores_and_extreme_arguments() {
+    Simulation::check(
+        1..=2,
+        |simulation| small(simulation).restores().extreme_arguments(),
+        || workload(None),
+    );
+}
+
+#[test]
 fn a_planted_bug_is_found_and_explained() {
     let failure = check(50, Some(Bug::Retry)).expect_err("it is wrong");
     assert_eq!(failure.violation.guarantee, "the workload's invariant", "{failure}");

@@ -50,6 +50,10 @@ impl<S: Replicated<Command = Command, Reply = Reply>> TypedWorkload for Keys<S> 
         Step::Call(Command::Put { key, value: own.puts.to_string(), expires })
     }
 
+    fn on_restore(&mut self, _taken: Duration) {
+        self.clients.iter_mut().for_each(|own| (own.number, own.value) = (own.number + 1, None));
+    }
+
     fn on_done(&mut self, done: Done<S>) {
         let own = &mut self.clients[done.client];
         match (done.command, done.result) {
@@ -80,6 +84,11 @@ fn keys<S: Replicated<Command = Command, Reply = Reply> + Default>(expired: &Rc<
 fn keys_expire_and_no_deadline_deletes_a_later_value() {
     let expired = Rc::default();
     Simulation::check(1..=3, short, || keys::<Store>(&expired));
+    Simulation::check(
+        4..=4,
+        |simulation| short(simulation).restores().extreme_arguments(),
+        || keys::<Store>(&expired),
+    );
     let expired = expired.get();
     assert!(expired > 2, "only {expired} reads of keys that had expired");
 }
@@ -154,6 +163,11 @@ impl TypedWorkload for Counting {
         Step::Call(Command::Swap { key, value: (self.count + 1).to_string(), old })
     }
 
+    /// The counter must keep the increments from before the backup.
+    fn on_restore(&mut self, taken: Duration) {
+        self.answered.retain(|(answered, _)| *answered < taken);
+    }
+
     fn on_done(&mut self, done: Done<Store>) {
         match done.result {
             Ok(Reply::Done) => self.count += 1,
@@ -181,7 +195,11 @@ fn count_with(reads: Consistency) -> Typed {
 
 #[test]
 fn linearizable_reads_are_never_out_of_date_and_local_ones_are() {
-    Simulation::check(1..=3, short, || count_with(Consistency::Linearizable));
+    Simulation::check(
+        1..=3,
+        |simulation| short(simulation).restores(),
+        || count_with(Consistency::Linearizable),
+    );
     let workload = || count_with(Consistency::Local);
     let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();
     println!("seed {seed}: {violation}");

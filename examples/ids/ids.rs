@@ -5,6 +5,9 @@
 //! it generates the same ids again. Here, a worker leases a range of **timestamps** together with its number, and no
 //! other worker ever gets the same ones. So the ids are unique even if the clock is wrong. If the clock leaves the
 //! leased range, the worker only has to lease another one.
+//!
+//! A cluster that is restored from a backup does not know the latest leases. So only timestamps in the past are leased, and
+//! each epoch begins with the time of the server's clock. Only for this, that clock must not be behind.
 
 use std::{
     ops::Range,
@@ -20,10 +23,15 @@ use serde::{Deserialize, Serialize};
 const WORKER_BITS: u32 = 10;
 const COUNTER_BITS: u32 = 12;
 
+/// The timestamps count from the beginning of 2026, which is this many milliseconds after 1970.
+const ORIGIN_MS: u64 = 1_767_225_600_000;
+
 /// The replicated state: which timestamps were leased.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Ids {
     now: Duration,
+    /// No earlier timestamps are leased.
+    epoch_began: Duration,
     lease: Duration,
     /// For each worker's number, the end of the timestamps that were leased.
     leased_ms: Vec<u64>,
@@ -35,13 +43,13 @@ pub(crate) enum Command {
     /// Leases a worker's number with a range of timestamps.
     Lease,
     /// Returns this many consecutive numbers, for example for invoices. If the caller does not use all of them, there
-    /// are gaps.
-    Numbers(u64),
+    /// are gaps. After a restore, they continue from the backup.
+    Numbers(u32),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// `None` if all workers' numbers are in use. A number is free again when its lease has ended.
+    /// `None` if no timestamps are free at the moment.
     Lease(Option<Lease>),
     Numbers(Range<u64>),
 }
@@ -56,7 +64,8 @@ pub(crate) struct Lease {
 impl Ids {
     /// A worker needs a new lease after about this time. If it crashes, its number stays unused for as long.
     pub(crate) fn new(lease: Duration) -> Self {
-        Self { now: Duration::ZERO, lease, leased_ms: vec![0; 1 << WORKER_BITS], next_number: 1 }
+        let (now, epoch_began) = Default::default();
+        Self { now, epoch_began, lease, leased_ms: vec![0; 1 << WORKER_BITS], next_number: 1 }
     }
 }
 
@@ -67,8 +76,10 @@ impl Replicated for Ids {
     fn apply(&mut self, command: Command) -> Reply {
         match command {
             Command::Lease => {
-                let (from, until) = (milliseconds(self.now), milliseconds(self.now + self.lease));
-                let free = (0..).zip(&mut self.leased_ms).find(|(_, leased)| **leased <= from);
+                let from = milliseconds(self.now.saturating_sub(self.lease).max(self.epoch_began));
+                let until = milliseconds(self.now);
+                let free =
+                    (0..).zip(&mut self.leased_ms).find(|(_, leased)| **leased <= from && from < until);
                 Reply::Lease(free.map(|(worker, leased)| {
                     *leased = until;
                     Lease { worker, stamps_ms: from..until }
@@ -76,10 +87,16 @@ impl Replicated for Ids {
             }
             Command::Numbers(count) => {
                 let first = self.next_number;
-                self.next_number = first.saturating_add(count);
+                self.next_number = first.saturating_add(count.into());
                 Reply::Numbers(first..self.next_number)
             }
         }
+    }
+
+    /// An epoch is the time in milliseconds at which the cluster was created or restored, or greater.
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.now = self.now.max(Duration::from_millis(epoch.saturating_sub(ORIGIN_MS)));
+        self.epoch_began = self.now;
     }
 
     /// The ids contain the time of the log. It never goes back, and does not depend on correct clocks. It stands
@@ -87,13 +104,6 @@ impl Replicated for Ids {
     /// length of a lease.
     fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
-    }
-
-    /// Time passes even if nobody needs a lease for hours, so later leases begin after all ids that were generated
-    /// before.
-    fn next_deadline(&self) -> Option<Duration> {
-        let last = Duration::from_millis(*self.leased_ms.iter().max()?);
-        last.checked_sub(self.now).filter(|left| !left.is_zero())
     }
 }
 
@@ -151,7 +161,7 @@ impl Worker {
             if let Reply::Lease(Some(lease)) = self.client.call(Command::Lease)? {
                 self.leased = Some((Generator::new(lease), since));
             } else {
-                // All workers' numbers are in use.
+                // The cluster is new, or all workers' numbers are in use.
                 thread::sleep(Duration::from_millis(100));
             }
         }

@@ -22,9 +22,6 @@ const LEASE: Duration = Duration::from_secs(10);
 fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = ThreeServers::start(7440, || Ids::new(LEASE))?;
     let client = Client::connect(cluster.addresses());
-    // The first call waits until a leader is elected. This must not be the call for a lease, because the time in the ids
-    // would then be ahead.
-    client.call(Command::Numbers(0))?;
 
     println!("Three workers generate ids in turn:");
     let mut workers = [1, 2, 3].map(|_| Worker::new(&client));

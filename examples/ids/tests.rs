@@ -125,7 +125,7 @@ where
             worker.behind = random.duration(Duration::ZERO, JUMP);
         }
         if random.per_mille(50) {
-            return Step::Call(Command::Numbers(random.below(5)));
+            return Step::Call(Command::Numbers(random.below(5).try_into().unwrap()));
         }
         // Several at the same moment.
         for _ in 0..random.below(5) {
@@ -146,6 +146,11 @@ where
             Ok(Reply::Numbers(numbers)) => self.numbers.push(numbers),
             Ok(Reply::Lease(None)) | Err(_) => {}
         }
+    }
+
+    /// The workers go on with their leases.
+    fn on_restore(&mut self, _taken: Duration) {
+        self.numbers.clear();
     }
 
     fn check(&self, _state: &S) -> Result<(), String> {
@@ -171,6 +176,18 @@ fn no_id_is_made_twice_although_clocks_jump_and_workers_crash() {
     println!("{} ids\n{checked}", total.get());
     // The simulations must have caused enough faults and requests.
     assert!(checked.counts.faults() > 3 && total.get() > 500, "{checked}");
+}
+
+/// With a restore, the clocks of the servers must be right.
+fn restoring(simulation: Simulation) -> Simulation {
+    short(simulation).faults(Faults { clocks: false, ..Faults::all() }).restores().extreme_arguments()
+}
+
+#[test]
+fn no_id_is_made_again_after_a_restore() {
+    Simulation::check(1..=2, restoring, || {
+        typed(Workers::<_, Generator>::new(Ids::new(LEASE), &Rc::default()))
+    });
 }
 
 #[test]
@@ -223,10 +240,27 @@ impl Replicated for Hasty {
     }
 }
 
+/// A state with a bug: its time goes back when a backup is restored.
+#[derive(Clone, Serialize, Deserialize)]
+struct IgnoresEpochs(Ids);
+
+impl Replicated for IgnoresEpochs {
+    type Command = Command;
+    type Reply = Reply;
+
+    fn apply(&mut self, command: Command) -> Reply {
+        self.0.apply(command)
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.0.advance_time(passed);
+    }
+}
+
 #[test]
 fn planted_bugs_are_found() {
     let find = |what: &str, workload: &dyn Fn() -> Typed| {
-        let (seed, violation) = Simulation::first_violation(1..=200, short, workload).expect(what);
+        let (seed, violation) = Simulation::first_violation(1..=200, restoring, workload).expect(what);
         println!("{what}: seed {seed}: {violation}");
         assert!(violation.message.contains("was made twice"), "{violation}");
     };
@@ -235,4 +269,6 @@ fn planted_bugs_are_found() {
     let hasty =
         || typed(Workers::<_, Generator>::new(Hasty(Ids::new(LEASE), Duration::ZERO), &Rc::default()));
     find("a number is given away at once", &hasty);
+    let ignores = || typed(Workers::<_, Generator>::new(IgnoresEpochs(Ids::new(LEASE)), &Rc::default()));
+    find("the time goes back with a restore", &ignores);
 }

@@ -12,8 +12,8 @@ use quorate::{Replicated, Server, typed::CallError};
 use serde::{Deserialize, Serialize};
 
 /// A place in the queue for a lock. The first process in the queue holds the lock, so each holder has a greater token
-/// than the one before.
-pub(crate) type Token = u64;
+/// than the one before. It is the epoch and a counter, because the counter alone goes back when a backup is restored.
+pub(crate) type Token = (u64, u64);
 
 /// All locks, by their names. A lock without holder takes no memory.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub(crate) enum Command {
 impl Locks {
     /// Returns the token of the process that holds the lock.
     pub(crate) fn holder(&self, lock: &str) -> Option<Token> {
-        let line = (lock.to_owned(), 0)..=(lock.to_owned(), Token::MAX);
+        let line = (lock.to_owned(), (0, 0))..=(lock.to_owned(), (u64::MAX, u64::MAX));
         self.places.range(line).next().map(|((_, token), _)| *token)
     }
 }
@@ -58,13 +58,13 @@ impl Replicated for Locks {
     fn apply(&mut self, command: Command) -> Option<Token> {
         match command {
             Command::Queue { lock, lease } => {
-                self.last += 1;
-                self.places.insert((lock, self.last), Place { lease, ends: self.now + lease });
+                self.last.1 += 1;
+                self.places.insert((lock, self.last), Place { lease, ends: self.now.saturating_add(lease) });
                 Some(self.last)
             }
             Command::Renew { lock, token } => {
                 let place = self.places.get_mut(&(lock, token))?;
-                place.ends = self.now + place.lease;
+                place.ends = self.now.saturating_add(place.lease);
                 Some(token)
             }
             Command::Leave { lock, token } => self.places.remove(&(lock, token)).map(|_| token),
@@ -79,6 +79,10 @@ impl Replicated for Locks {
         }
     }
 
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.last = (epoch, 0);
+    }
+
     fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
         self.places.retain(|_, place| place.ends > self.now);
@@ -87,7 +91,7 @@ impl Replicated for Locks {
     /// With this, a lease ends on time even if nobody sends a command.
     fn next_deadline(&self) -> Option<Duration> {
         let next = self.places.values().map(|place| place.ends).min()?;
-        Some(next - self.now)
+        Some(next.saturating_sub(self.now))
     }
 }
 

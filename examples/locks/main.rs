@@ -25,10 +25,10 @@ struct Report {
 impl Report {
     fn write(&mut self, token: Token, line: &str) {
         if self.fence.admits(token) {
-            println!("  {line} (written with token {token})");
+            println!("  {line} (written with token {token:?})");
             self.lines.push(line.to_owned());
         } else {
-            println!("  refused, because token {token} is that of an earlier holder: {line}");
+            println!("  refused, because token {token:?} is that of an earlier holder: {line}");
         }
     }
 }

@@ -1,11 +1,12 @@
-//! Tests that no change of the protected file is lost, even if holders of the lock are suspended, or crash and restart.
+//! Tests that no change of the protected file is lost, even if holders of the lock are suspended, crash and restart,
+//! or outlive their cluster.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use quorate::{Consistency, Replicated};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{Done, Step, Typed, TypedWorkload, typed},
+    typed::{Done, Step, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -150,7 +151,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
         match (done.command, done.result) {
             (Command::Queue { .. }, Ok(token)) => {
                 let before = process.greatest_before;
-                assert!(token > Some(before), "the new token {token:?} is not greater than {before}");
+                assert!(token > Some(before), "the new token {token:?} is not greater than {before:?}");
                 process.place = token;
             }
             (Command::Holder { .. }, Ok(holder)) => process.has_lock = holder == process.place,
@@ -166,7 +167,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
 }
 
 fn processes<S>(state: S, fencing: Fencing, totals: &Rc<Totals>) -> Processes<S> {
-    let file = File { fence: Fence::default(), fencing, greatest: 0, number: 0, writes: 0 };
+    let file = File { fence: Fence::default(), fencing, greatest: Token::default(), number: 0, writes: 0 };
     Processes { file, processes: Vec::new(), totals: Rc::clone(totals), state }
 }
 
@@ -177,31 +178,52 @@ fn short(simulation: Simulation) -> Simulation {
 #[test]
 fn no_change_is_lost_although_holders_pause_and_crash() {
     let totals = Rc::default();
-    let checked =
-        Simulation::check(1..=6, short, || typed(processes(Locks::default(), Fencing::Always, &totals)));
+    let checked = Simulation::check(
+        1..=6,
+        |simulation| short(simulation).restores().extreme_arguments(),
+        || typed(processes(Locks::default(), Fencing::Always, &totals)),
+    );
     // The simulations must have caused enough faults and requests.
     let Totals { writes, refused } = &*totals;
     println!("{} writes, {} refused accesses\n{checked}", writes.get(), refused.get());
     assert!(checked.counts.faults() > 3 && writes.get() > 10 && refused.get() > 0, "{checked}");
 }
 
-/// A state with a bug: it deletes a lock without holder, and forgets which tokens were used.
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct Forgetful(Locks);
+/// A bug of the state.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+enum Bug {
+    /// It deletes a lock without holder, and forgets which tokens were used.
+    Forgets,
+    /// Its tokens do not contain the epoch.
+    IgnoresEpochs,
+    /// It adds the lease to the time without a check.
+    Overflows,
+}
 
-impl Replicated for Forgetful {
+#[derive(Clone, Serialize, Deserialize)]
+struct Flawed(Locks, Bug);
+
+impl Replicated for Flawed {
     type Command = Command;
     type Reply = Option<Token>;
 
     fn apply(&mut self, command: Command) -> Option<Token> {
-        if self.0.holder(&lock()).is_none() {
-            self.0 = Locks::default();
+        match (self.1, &command) {
+            (Bug::Forgets, _) if self.0.holder(&lock()).is_none() => self.0 = Locks::default(),
+            (Bug::Overflows, Command::Queue { lease, .. }) => _ = *lease + Duration::from_secs(1),
+            _ => {}
         }
         self.0.apply(command)
     }
 
     fn query(&self, command: &Command) -> Option<Option<Token>> {
         self.0.query(command)
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) {
+        if self.1 != Bug::IgnoresEpochs {
+            self.0.begin_epoch(epoch);
+        }
     }
 
     fn advance_time(&mut self, passed: Duration) {
@@ -214,18 +236,23 @@ impl Replicated for Forgetful {
 }
 
 #[test]
-fn planted_bugs_are_found() {
-    let find = |what: &str, workload: &dyn Fn() -> Typed| {
-        let (seed, violation) = Simulation::first_violation(1..=200, short, workload).expect(what);
-        println!("{what}: seed {seed}: {violation}");
-    };
-    for (what, fencing) in [
-        ("the file refuses nobody", Fencing::Never),
-        ("the file refuses writes of earlier holders, but no reads", Fencing::OnlyForWrites),
-    ] {
+fn a_file_that_does_not_check_every_access_is_found_out() {
+    for fencing in [Fencing::Never, Fencing::OnlyForWrites] {
         let workload = || typed(processes(Locks::default(), fencing, &Rc::default()));
-        find(what, &workload);
+        let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();
+        assert!(violation.message.contains("writes have counted to"), "seed {seed}: {violation}");
     }
-    let workload = || typed(processes(Forgetful::default(), Fencing::Always, &Rc::default()));
-    find("tokens begin anew", &workload);
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    let find = |bug, settings: fn(Simulation) -> Simulation, message| {
+        let workload = || typed(processes(Flawed(Locks::default(), bug), Fencing::Always, &Rc::default()));
+        let (seed, violation) =
+            Simulation::first_violation(1..=200, |plain| settings(short(plain)), workload).unwrap();
+        assert!(violation.message.contains(message), "seed {seed}: {violation}");
+    };
+    find(Bug::Forgets, |plain| plain, "is not greater");
+    find(Bug::IgnoresEpochs, Simulation::restores, "is not greater");
+    find(Bug::Overflows, Simulation::extreme_arguments, "overflow");
 }

@@ -4,6 +4,9 @@
 //! still write to the old group after the keys were copied, so the write is lost. Another one is that the program that
 //! moves the keys crashes halfway, and no group has them. Here, a group refuses requests for keys that have moved, and
 //! a client that needs such a key finishes the move. Clients of other keys are not affected.
+//!
+//! A move must not continue in a restored cluster, which may lack its earlier steps. So connect with
+//! `follow_restores(false)`.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -87,7 +90,10 @@ impl<A: Fn(usize, Request) -> Result<(Option<Reply>, Slot), CallError>> Router<A
     /// Moves a slot to another group. If others move it at the same time, only one move succeeds.
     pub(crate) fn move_to(&self, slot: usize, group: usize) -> Result<Slot, CallError> {
         let Slot { step: (last, _), group: old, .. } = self.find(slot)?;
-        (self.ask)(old, Request::Update(slot, Slot { step: (last + 1, false), group, data: None }))?;
+        (self.ask)(
+            old,
+            Request::Update(slot, Slot { step: (last.saturating_add(1), false), group, data: None }),
+        )?;
         self.find(slot)
     }
 

@@ -152,6 +152,20 @@ impl Programs {
         self.running.insert(self.started, program);
     }
 
+    fn end_all(&mut self) {
+        let running: Vec<_> = self.running.keys().copied().collect();
+        running.into_iter().for_each(|number| self.end(number, Duration::ZERO, Err(CallError::TimedOut)));
+    }
+
+    /// A backup from the time `taken` is restored. It may lack the writes that had not ended then.
+    fn restore(&mut self, taken: Duration) {
+        self.end_all();
+        for operation in &mut self.history {
+            operation.answer = operation.answer.filter(|answered| *answered < taken);
+        }
+        self.history.retain(|operation| operation.answer.is_some() || !Register::is_read(&operation.action));
+    }
+
     /// A program has ended, or crashed.
     fn end(&mut self, number: usize, now: Duration, result: Result<Option<Reply>, CallError>) {
         let Some(program) = self.running.remove(&number) else { return };
@@ -231,10 +245,16 @@ impl TypedWorkload for Couriers {
         }
     }
 
+    fn on_restore(&mut self, taken: Duration) {
+        self.running.clear();
+        if self.group == 0 {
+            self.programs.borrow_mut().restore(taken);
+        }
+    }
+
     fn check_end(&mut self, _state: &Planted) -> Result<(), String> {
         let mut programs = self.programs.borrow_mut();
-        let running: Vec<_> = programs.running.keys().copied().collect();
-        running.into_iter().for_each(|number| programs.end(number, Duration::ZERO, Err(CallError::TimedOut)));
+        programs.end_all();
         for (key, history) in by_key(programs.history.iter().cloned(), Action::key) {
             check::<Register>(&history, &None).map_err(|error| format!("key {key}: {error}"))?;
         }
@@ -298,7 +318,11 @@ fn programs(bug: Option<Bug>, refusals: &Rc<Cell<usize>>) -> Typed {
 #[test]
 fn no_write_is_lost_while_slots_move() {
     let refusals = Rc::default();
-    let checked = Simulation::check(1..=3, short, || programs(None, &refusals));
+    let checked = Simulation::check(
+        1..=3,
+        |simulation| short(simulation).restores().extreme_arguments(),
+        || programs(None, &refusals),
+    );
     let refusals = refusals.get();
     println!("{checked}; {refusals} commands came to a group that did not have the key");
     // The simulations must have caused enough faults and requests.

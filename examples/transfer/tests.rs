@@ -35,6 +35,8 @@ enum Bug {
     ForgetsEarly,
     /// A transfer that the group does not know counts as committed.
     AssumesCommitted,
+    /// Programs continue their transfers in a restored cluster.
+    OutlivesRestore,
 }
 
 /// One of the two groups, perhaps with a bug.
@@ -54,7 +56,7 @@ impl Replicated for Tested {
         match (self.bug, decided) {
             (Some(Bug::ForgetsEarly), Some(number)) => _ = self.bank.apply(Command::Forget { number }),
             (Some(Bug::AssumesCommitted), Some(number)) => return Some(number),
-            (Some(_), None) | (None, _) => {}
+            _ => {}
         }
         reply
     }
@@ -179,8 +181,9 @@ struct Shared {
     programs: BTreeMap<usize, (Program, bool)>,
     /// The unfinished transfers of each group, as read from one of its servers, which may be behind.
     under_way: [Vec<u64>; 2],
-    /// The amount that was certainly paid, and the amount that may have been paid in addition.
-    paid: u64,
+    /// The amounts that were certainly paid, each with the time since which that is known.
+    paid: Vec<(Duration, u64)>,
+    /// The amount that may have been paid in addition.
     in_doubt: u64,
     /// The final state of the payer's group.
     payer: Option<Tested>,
@@ -210,7 +213,7 @@ impl TypedWorkload for Clients {
         banks(self.bug)[self.side].clone()
     }
 
-    fn next(&mut self, client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
+    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Command> {
         let mut shared = self.shared.borrow_mut();
         if shared.programs.get(&client).is_some_and(|(_, is_waiting)| *is_waiting) {
             return Step::Pause;
@@ -235,7 +238,7 @@ impl TypedWorkload for Clients {
             Err(_) => return Step::Pause,
             Ok(is_paid) => {
                 match program.task {
-                    Task::Transfer(amount) if is_paid => shared.paid += u64::from(amount),
+                    Task::Transfer(amount) if is_paid => shared.paid.push((now, amount.into())),
                     Task::Settle(_) if is_paid => self.rescued.update(|count| count + 1),
                     Task::Transfer(_) | Task::Settle(_) => {}
                 }
@@ -257,6 +260,21 @@ impl TypedWorkload for Clients {
         }
     }
 
+    fn on_restore(&mut self, taken: Duration) {
+        let shared = &mut *self.shared.borrow_mut();
+        shared.in_doubt +=
+            shared.paid.extract_if(.., |(known, _)| *known >= taken).map(|(_, amount)| amount).sum::<u64>();
+        shared.under_way = Default::default();
+        if self.bug == Some(Bug::OutlivesRestore) {
+            shared.programs.values_mut().for_each(|(_, is_waiting)| *is_waiting = false);
+        } else {
+            shared.in_doubt += std::mem::take(&mut shared.programs)
+                .values()
+                .map(|(program, _)| program.amount())
+                .sum::<u64>();
+        }
+    }
+
     fn check(&self, state: &Tested) -> Result<(), String> {
         self.shared.borrow_mut().under_way[self.side] = under_way(self.side, &state.bank);
         Ok(())
@@ -271,7 +289,8 @@ impl TypedWorkload for Clients {
         let payer = shared.payer.take().ok_or("the payer's group has no state")?;
         let paid = end([payer, state.clone()])?;
         let running: u64 = shared.programs.values().map(|(program, _)| program.amount()).sum();
-        let possible = shared.paid..=shared.paid + shared.in_doubt + running;
+        let least: u64 = shared.paid.iter().map(|(_, amount)| amount).sum();
+        let possible = least..=least + shared.in_doubt + running;
         if possible.contains(&paid) { Ok(()) } else { Err(format!("{paid} were paid, and not {possible:?}")) }
     }
 
@@ -282,7 +301,13 @@ impl TypedWorkload for Clients {
 
 /// Two groups of three servers, with programs that move money between them.
 fn two_groups(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).groups(1).clients(3).fault_phase(Duration::from_secs(3))
+    simulation
+        .nodes(3)
+        .groups(1)
+        .clients(3)
+        .fault_phase(Duration::from_secs(3))
+        .restores()
+        .extreme_arguments()
 }
 
 #[test]
@@ -299,7 +324,7 @@ fn no_money_is_lost_between_two_groups() {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::ForgetsEarly, Bug::AssumesCommitted] {
+    for bug in [Bug::ForgetsEarly, Bug::AssumesCommitted, Bug::OutlivesRestore] {
         let workload =
             || typed(Clients { side: PAYER, bug: Some(bug), shared: Rc::default(), rescued: Rc::default() });
         let found = Simulation::first_violation(1..=200, two_groups, workload);

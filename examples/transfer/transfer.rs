@@ -5,6 +5,10 @@
 //! first promise to do their part, and then one command decides (two-phase commit). The decision is replicated, so any
 //! other program can read it, and finish the transfer of a program that has crashed. The payer's group stores the
 //! decision, because a third group would need one more command for each transfer.
+//!
+//! A backup shows both groups at one instant, so [`sweep`] also ends the transfers in a restored cluster. But a program must
+//! not continue its transfer there, because the decision that it knows may be lost. So use the handles of a server, or a
+//! client with `follow_restores(false)`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,10 @@
-//! Tests watchers in simulated clusters, and two stores with the usual mistakes.
+//! Tests watchers in simulated clusters, and three stores with the usual mistakes.
 
-use std::{cell::RefCell, collections::BTreeMap, marker::PhantomData};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    marker::PhantomData,
+};
 
 use quorate::{Consistency, Replicated};
 use quorate_simulator::{
@@ -9,13 +13,16 @@ use quorate_simulator::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{watch::Change, *};
+use super::{
+    watch::{Change, Position},
+    *,
+};
 
 /// The number of stored changes. It is so small that watchers sometimes miss some, and have to read all values again.
 const KEPT: usize = 20;
 const CLIENTS: usize = 4;
 
-type Reply = Option<(u64, News)>;
+type Reply = Option<(Position, News)>;
 
 /// The store, or a version of it with a bug.
 trait Variant: Replicated<Command = Command, Reply = Reply> {
@@ -41,7 +48,7 @@ impl Variant for Store {
 #[derive(Clone, Serialize, Deserialize)]
 struct Remembers {
     store: Store,
-    told: BTreeMap<String, u64>,
+    told: BTreeMap<String, Position>,
 }
 
 impl Variant for Remembers {
@@ -95,7 +102,34 @@ impl Replicated for Conceals {
     fn query(&self, command: &Command) -> Option<Reply> {
         let Command::Watch(prefix, after) = command else { return None };
         let kept = self.0.changes.front().map_or(0, |first| first.number - 1);
-        Some(self.0.news(prefix, after.map(|after| after.max(kept))))
+        Some(self.0.news(prefix, after.map(|(epoch, last)| (epoch, last.max(kept)))))
+    }
+}
+
+/// A store with a bug: its positions do not contain the epoch.
+#[derive(Clone, Serialize, Deserialize)]
+struct IgnoresEpochs(Store);
+
+impl Variant for IgnoresEpochs {
+    fn of(store: Store) -> Self {
+        Self(store)
+    }
+
+    fn store(&self) -> &Store {
+        &self.0
+    }
+}
+
+impl Replicated for IgnoresEpochs {
+    type Command = Command;
+    type Reply = Reply;
+
+    fn apply(&mut self, command: Command) -> Reply {
+        self.0.apply(command)
+    }
+
+    fn query(&self, command: &Command) -> Option<Reply> {
+        self.0.query(command)
     }
 }
 
@@ -103,8 +137,10 @@ impl Replicated for Conceals {
 struct Watching<V> {
     /// Every change that any server has ever made, by its number.
     changes: RefCell<BTreeMap<u64, Change>>,
-    /// For each watcher, the number of the last change that it has seen, and the values of its keys.
-    watchers: BTreeMap<usize, (Option<u64>, BTreeMap<String, String>)>,
+    /// For each watcher, its position, and the values of its keys.
+    watchers: BTreeMap<usize, (Option<Position>, BTreeMap<String, String>)>,
+    /// The watchers that have not read all values since the restore.
+    outdated: BTreeSet<usize>,
     written: u64,
     wrong: Option<String>,
     variant: PhantomData<V>,
@@ -113,7 +149,7 @@ struct Watching<V> {
 impl<V> Watching<V> {
     fn new() -> Self {
         let (changes, watchers) = (RefCell::default(), BTreeMap::new());
-        Self { changes, watchers, written: 0, wrong: None, variant: PhantomData }
+        Self { changes, watchers, outdated: BTreeSet::new(), written: 0, wrong: None, variant: PhantomData }
     }
 
     /// The keys that a watcher watches.
@@ -121,14 +157,19 @@ impl<V> Watching<V> {
         if client == 2 { "" } else { "a/" }
     }
 
-    fn hear(&mut self, client: usize, news: (u64, News)) {
+    fn hear(&mut self, client: usize, (last, news): (Position, News)) {
         let (after, values) = self.watchers.entry(client).or_default();
-        let (last, news) = news;
         match news {
-            News::All(all) => *values = all,
+            News::All(all) => {
+                *values = all;
+                self.outdated.remove(&client);
+            }
+            News::Changes(_) if self.outdated.contains(&client) => {
+                self.wrong = Some(format!("client {client} is told of changes of another history"));
+            }
             News::Changes(changes) => {
                 let all = self.changes.borrow();
-                let range = after.unwrap_or_default() + 1..=last;
+                let range = after.unwrap_or_default().1 + 1..=last.1;
                 let expected = all.range(range).map(|(_, change)| change);
                 let expected = expected.filter(|change| change.key.starts_with(Self::prefix(client)));
                 if !expected.eq(&changes) {
@@ -177,6 +218,19 @@ impl<V: Variant> TypedWorkload for Watching<V> {
         }
     }
 
+    /// The watchers keep their positions.
+    fn on_restore(&mut self, _taken: Duration) {
+        self.changes.get_mut().clear();
+        let has_seen_changes =
+            |(position, _): &(Option<Position>, _)| position.is_some_and(|(_, last)| last > 0);
+        self.outdated = self
+            .watchers
+            .iter()
+            .filter(|(_, watcher)| has_seen_changes(watcher))
+            .map(|(client, _)| *client)
+            .collect();
+    }
+
     fn check(&self, state: &V) -> Result<(), String> {
         let mut known = self.changes.borrow_mut();
         for change in state.store().changes.iter().rev() {
@@ -211,7 +265,11 @@ fn short(simulation: Simulation) -> Simulation {
 
 #[test]
 fn watchers_miss_nothing_and_see_nothing_twice() {
-    let checked = Simulation::check(1..=4, short, || typed(Watching::<Store>::new()));
+    let checked = Simulation::check(
+        1..=4,
+        |simulation| short(simulation).restores().extreme_arguments(),
+        || typed(Watching::<Store>::new()),
+    );
     // The simulations must have caused enough faults and requests.
     assert!(checked.counts.faults() > 3 && checked.counts.of(Count::ReadsLocal) > 40, "{checked}");
 }
@@ -230,4 +288,12 @@ fn servers_that_remember_their_watchers_are_convicted() {
 #[test]
 fn a_store_that_does_not_say_that_changes_are_gone_is_convicted() {
     find(|| typed(Watching::<Conceals>::new()));
+}
+
+#[test]
+fn a_store_whose_positions_do_not_contain_the_epoch_is_convicted() {
+    let restoring = |simulation| short(simulation).restores();
+    let found = Simulation::first_violation(1..=200, restoring, || typed(Watching::<IgnoresEpochs>::new()));
+    let (seed, violation) = found.unwrap();
+    assert!(violation.message.contains("of another history"), "seed {seed}: {violation}");
 }

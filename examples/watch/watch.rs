@@ -3,7 +3,8 @@
 //! **The hard part:** if a server pushes changes to its subscribers, some changes are lost or sent twice when a
 //! connection breaks or another server takes over. Here, the servers do not remember their subscribers. The replicated
 //! state numbers all changes, and stores the latest ones. A watcher requests the changes after the last one that it has
-//! seen, and every server can answer that.
+//! seen, and every server can answer that. After a restore, the same numbers stand for other changes. So a position also
+//! contains the epoch.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,8 +18,12 @@ pub(crate) struct Store {
     pub(crate) changes: VecDeque<Change>,
     /// The number of the last change. They are counted from 1.
     last: u64,
+    epoch: u64,
     kept: usize,
 }
+
+/// How far a watcher is: the epoch, and the number of the last change that it has seen.
+pub(crate) type Position = (u64, u64);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Change {
@@ -31,41 +36,44 @@ pub(crate) struct Change {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     Put(String, Option<String>),
-    /// Returns the changes of the keys with this prefix after the change with this number.
-    Watch(String, Option<u64>),
+    /// Returns the changes of the keys with this prefix after this position.
+    Watch(String, Option<Position>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum News {
     Changes(Vec<Change>),
-    /// All values. This is for a new watcher, and for one that was disconnected for so long that the changes which it
-    /// has missed are no longer stored.
+    /// All values. This is for a new watcher, for one that was disconnected for so long that the changes which it has
+    /// missed are no longer stored, and after a restore.
     All(BTreeMap<String, String>),
 }
 
 impl Store {
     /// Creates a store that keeps this number of changes. With more changes, a watcher can be disconnected for longer.
     pub(crate) fn keeping(kept: usize) -> Self {
-        Self { values: BTreeMap::new(), changes: VecDeque::new(), last: 0, kept }
+        Self { values: BTreeMap::new(), changes: VecDeque::new(), last: 0, epoch: 0, kept }
     }
 
-    /// Returns the news after a change, and the number of the last change in them. `None` if there are none.
-    pub(crate) fn news(&self, prefix: &str, after: Option<u64>) -> Option<(u64, News)> {
-        let forgotten = self.last - self.changes.len() as u64;
-        let Some(after) = after.filter(|after| *after >= forgotten) else {
+    /// Returns the news after a position, and the position after them. `None` if there are none.
+    pub(crate) fn news(&self, prefix: &str, after: Option<Position>) -> Option<(Position, News)> {
+        let (now, forgotten) = ((self.epoch, self.last), self.last - self.changes.len() as u64);
+        // Before the first change, the store is empty in every epoch.
+        let is_known = |(epoch, last): &Position| (*epoch >= self.epoch || *last == 0) && *last >= forgotten;
+        let Some(after) = after.filter(is_known).map(|(epoch, last)| (epoch.max(self.epoch), last)) else {
             let values = self.values.iter().filter(|(key, _)| key.starts_with(prefix));
             let values = values.map(|(key, value)| (key.clone(), value.clone())).collect();
-            return Some((self.last, News::All(values)));
+            return Some((now, News::All(values)));
         };
-        let is_news = |change: &&Change| change.number > after && change.key.starts_with(prefix);
+        let is_news =
+            |change: &&Change| (self.epoch, change.number) > after && change.key.starts_with(prefix);
         let changes: Vec<_> = self.changes.iter().filter(is_news).cloned().collect();
-        (!changes.is_empty()).then_some((self.last, News::Changes(changes)))
+        (!changes.is_empty()).then_some((now, News::Changes(changes)))
     }
 }
 
 impl Replicated for Store {
     type Command = Command;
-    type Reply = Option<(u64, News)>;
+    type Reply = Option<(Position, News)>;
 
     fn apply(&mut self, command: Command) -> Self::Reply {
         let Command::Put(key, value) = command else { return self.query(&command).flatten() };
@@ -81,18 +89,22 @@ impl Replicated for Store {
         None
     }
 
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.epoch = epoch;
+    }
+
     fn query(&self, command: &Command) -> Option<Self::Reply> {
         let Command::Watch(prefix, after) = command else { return None };
         Some(self.news(prefix, *after))
     }
 }
 
-/// Waits for news about the keys with this prefix. `known` is the number of the last change that the caller has seen.
-/// If a program stores this number, it can continue from there after a restart.
+/// Waits for news about the keys with this prefix. `known` says how far the caller is. If a program stores it, it
+/// can continue from there after a restart.
 pub(crate) fn next_news(
     client: &Client<Store>,
     prefix: &str,
-    known: &mut Option<u64>,
+    known: &mut Option<Position>,
 ) -> Result<News, CallError> {
     loop {
         let command = Command::Watch(prefix.to_owned(), *known);

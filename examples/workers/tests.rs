@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     supervisor::{Supervisor, Worker},
-    workers::{Command, Tasks, Turn},
+    workers::{Command, Number, Tasks, Turn},
 };
 
 const TASKS: [&str; 2] = ["letters", "invoices"];
@@ -96,7 +96,7 @@ struct Office<S> {
     trees: [Option<(NodeId, Supervisor)>; SERVERS],
     lines: [[Rc<RefCell<Line>>; TASKS.len()]; SERVERS],
     /// The leader that has started the worker with this number.
-    started: BTreeMap<(String, u64), FencingToken>,
+    started: BTreeMap<(String, Number), FencingToken>,
     /// The number of calls that were refused, because their worker had been replaced.
     refused: Rc<Cell<u64>>,
     finished: u64,
@@ -156,6 +156,11 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
         line.under_way.as_ref().map_or(Step::Pause, |call| Step::Call(call.command.clone()))
     }
 
+    /// The workers have ended with their servers.
+    fn on_restore(&mut self, _taken: Duration) {
+        (self.trees, self.lines) = Default::default();
+    }
+
     fn on_done(&mut self, done: Done<S>) {
         let mut line = self.lines[done.client / TASKS.len()][done.client % TASKS.len()].borrow_mut();
         let Some(call) = line.under_way.take() else { return };
@@ -163,14 +168,14 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
             (Ok(Some(turn)), Command::Start { task, token }) => {
                 // Replies may arrive in any order, so compare with the workers before and after this one.
                 let (first, own, last) =
-                    ((task.clone(), 0), (task.clone(), turn.number), (task.clone(), u64::MAX));
+                    ((task.clone(), (0, 0)), (task.clone(), turn.number), (task.clone(), (u64::MAX, 0)));
                 if let Some((_, earlier)) = self.started.range(&first..&own).next_back() {
                     assert!(*earlier <= token, "{token} starts {task} after {earlier}");
                 }
                 if let Some((_, later)) = self.started.range(&own..&last).next() {
                     assert!(token <= *later, "{later} starts {task} after {token}");
                 }
-                self.started.insert(own, token);
+                assert_eq!(self.started.insert(own, token), None, "two workers have the same number");
                 Ok(turn)
             }
             (Ok(Some(turn)), Command::Finish { task, .. }) => {
@@ -205,7 +210,11 @@ fn short(simulation: Simulation) -> Simulation {
 #[test]
 fn no_two_workers_do_the_same_task() {
     let refused = Rc::default();
-    let checked = Simulation::check(1..=4, short, || typed(Office::<Tasks>::new(&refused)));
+    let checked = Simulation::check(
+        1..=4,
+        |simulation| short(simulation.restores().extreme_arguments()),
+        || typed(Office::<Tasks>::new(&refused)),
+    );
     let refused = refused.get();
     println!("{checked}; {refused} calls of workers that had been replaced");
     assert!(refused > 0, "only {refused} calls of workers that had been replaced");
@@ -213,7 +222,7 @@ fn no_two_workers_do_the_same_task() {
 
 /// A state with a bug: it accepts the steps of replaced workers.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct IgnoresNumbers(Tasks, BTreeMap<String, u64>);
+struct IgnoresNumbers(Tasks, BTreeMap<String, Number>);
 
 impl Replicated for IgnoresNumbers {
     type Command = Command;

@@ -19,12 +19,15 @@ pub(crate) struct Tasks {
     turns: BTreeMap<String, Turn>,
 }
 
+/// The number of a worker. It is the epoch and a counter, because the counter alone goes back when a backup is restored.
+pub(crate) type Number = (u64, u64);
+
 /// The number of a task's latest worker, and the progress of the task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Turn {
     /// This number grows with each worker. Send it with every write to another resource, and let that resource refuse
     /// smaller numbers than it has seen.
-    pub(crate) number: u64,
+    pub(crate) number: Number,
     /// The number of completed steps.
     pub(crate) done: u64,
 }
@@ -34,7 +37,7 @@ pub(crate) enum Command {
     /// A worker starts on the leader with this token.
     Start { task: String, token: FencingToken },
     /// The worker with this number has completed a step.
-    Finish { task: String, number: u64 },
+    Finish { task: String, number: Number },
 }
 
 impl Replicated for Tasks {
@@ -48,7 +51,7 @@ impl Replicated for Tasks {
             Command::Start { task, token } => {
                 self.leader = Some(token);
                 let turn = self.turns.entry(task).or_default();
-                turn.number += 1;
+                turn.number = (token.epoch, turn.number.1 + 1);
                 Some(*turn)
             }
             Command::Finish { task, number } => {

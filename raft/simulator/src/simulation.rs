@@ -36,6 +36,8 @@ pub struct Simulation {
     fault_phase: Option<Duration>,
     clients: Option<usize>,
     groups: Option<usize>,
+    restores: bool,
+    extreme_arguments: bool,
     plan: Option<Plan>,
 }
 
@@ -50,6 +52,8 @@ impl Simulation {
             fault_phase: None,
             clients: None,
             groups: None,
+            restores: false,
+            extreme_arguments: false,
             plan: None,
         }
     }
@@ -96,6 +100,21 @@ impl Simulation {
         self
     }
 
+    /// Has operators take a backup under load, and restore it a little later. Only for [typed](crate::typed) workloads,
+    /// which [are told](crate::typed::TypedWorkload::on_restore) that acknowledged commands may be lost.
+    pub fn restores(mut self) -> Self {
+        self.restores = true;
+        self
+    }
+
+    /// Also tries some commands of a [typed](crate::typed) workload with extreme arguments: numbers at the limits of
+    /// their types, and empty or odd texts and lists. A panic is a violation, because such a command would halt all
+    /// replicas. They are applied to a copy of the state, so the workload sees nothing of them.
+    pub fn extreme_arguments(mut self) -> Self {
+        self.extreme_arguments = true;
+        self
+    }
+
     /// Executes this plan instead, and ignores all other settings. It may be the plan of a failure, or one that you
     /// have written.
     pub fn plan(mut self, plan: Plan) -> Self {
@@ -121,6 +140,10 @@ impl Simulation {
         if let Some(groups) = self.groups {
             plan.set_groups(groups);
         }
+        if self.restores {
+            plan.add_restore();
+        }
+        plan.clients.extreme_arguments = self.extreme_arguments;
         plan
     }
 

@@ -28,6 +28,8 @@ const SYSTEM_COMMAND: u8 = 0xd1;
 pub(crate) struct SystemState {
     /// The epoch of the group's [fencing tokens](crate::FencingToken).
     pub(crate) epoch: u64,
+    /// Whether the user's state [was told](crate::Replicated::begin_epoch) of that epoch.
+    pub(crate) is_epoch_told: bool,
     /// The active [version](crate::Replicated::VERSION) of the user's state.
     pub(crate) version: u32,
 }
@@ -111,12 +113,13 @@ impl SystemCommand {
 impl SystemState {
     /// Returns the state of a new group, whose fencing tokens begin with `epoch`.
     pub(crate) const fn new(epoch: u64) -> Self {
-        Self { epoch, version: 1 }
+        Self { epoch, is_epoch_told: false, version: 1 }
     }
 
     /// Begins a new epoch, and returns its number.
     pub(crate) fn begin_epoch(&mut self, at_least: u64) -> u64 {
         self.epoch = self.epoch.saturating_add(1).max(at_least);
+        self.is_epoch_told = false;
         self.epoch
     }
 }
@@ -195,7 +198,8 @@ mod tests {
         let create = GroupChange::Create { name: "orders".to_owned(), servers: vec![1], clock_ms: 1_000 };
         assert_eq!(cluster.apply(SystemCommand::Groups(create)).1, [GroupId(1)]);
         for cluster in [Some(cluster), None] {
-            let snapshot = SystemSnapshot { state: SystemState { epoch: 300, version: 2 }, cluster };
+            let snapshot =
+                SystemSnapshot { state: SystemState { version: 2, ..SystemState::new(300) }, cluster };
             let mut bytes = Vec::new();
             snapshot.write(&mut bytes).unwrap();
             bytes.extend_from_slice(b"user");

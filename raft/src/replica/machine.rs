@@ -121,10 +121,28 @@ impl<S: State> ReplicaMachine<S> {
         }
     }
 
+    /// Tells the user's state of the epoch, unless it knows it. Called before anything else changes that state.
+    fn tell_epoch(&mut self) {
+        if !std::mem::replace(&mut self.system.state.is_epoch_told, true) {
+            self.user.begin_epoch(self.system.state.epoch);
+        }
+    }
+
+    /// Tells a state on disk of the epoch after it was opened, because it does not store it.
+    fn remind_of_epoch(&mut self) {
+        if self.user.is_durable() {
+            self.user.begin_epoch(self.system.state.epoch);
+        }
+    }
+
     fn apply_system(&mut self, index: LogIndex, command: SystemCommand) -> Result<SystemReply, ApplyError> {
         let system = &mut self.system;
         Ok(match command {
-            SystemCommand::BeginEpoch(at_least) => SystemReply::Epoch(system.state.begin_epoch(at_least)),
+            SystemCommand::BeginEpoch(at_least) => {
+                let epoch = system.state.begin_epoch(at_least);
+                self.tell_epoch();
+                SystemReply::Epoch(epoch)
+            }
             SystemCommand::BeginVersion(version) => {
                 system.versions.activate(system.group, version).map_err(UnknownCommand::new)?;
                 while system.state.version < version {
@@ -190,6 +208,7 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
 
     fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, ApplyError> {
         let system_command = SystemCommand::decode(command)?;
+        self.tell_epoch();
         self.is_changed |= system_command.is_none();
         match system_command {
             Some(command) => self.apply_system(index, command).map(Reply::System),
@@ -201,6 +220,7 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
+        self.tell_epoch();
         self.user.advance_time(passed)
     }
 
@@ -252,7 +272,9 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
     }
 
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
-        self.system.recover(&self.user.recover()?).map_err(StateError::new)
+        let records = self.system.recover(&self.user.recover()?).map_err(StateError::new)?;
+        self.remind_of_epoch();
+        Ok(records)
     }
 
     fn checkpoint_marker(&self) -> SnapshotWriter {
@@ -276,6 +298,7 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
         }
         self.system.restore(system);
         self.system.digests.on_changed(self.system.group);
+        self.remind_of_epoch();
         self.watchers.notify();
         Ok(())
     }

@@ -331,6 +331,6 @@ fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     ] {
         cluster.groups.apply(change, &servers);
     }
-    let state = SystemState { epoch: CLOCK_MS, version: 2 };
+    let state = SystemState { version: 2, ..SystemState::new(CLOCK_MS) };
     check(&SYSTEM_SNAPSHOTS, &[Some(cluster), None].map(|cluster| SystemSnapshot { state, cluster }));
 }

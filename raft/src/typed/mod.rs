@@ -242,6 +242,16 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// continue. Only a [`Server`](crate::Server) calls this method.
     fn begin_version(&mut self, _version: u32) {}
 
+    /// Tells the state the [epoch](crate::FencingToken::epoch): before its first command, when its cluster was [restored or
+    /// recovered](crate::guide::recovery), and after [`Group::begin_epoch`](crate::Group::begin_epoch). Every replica is
+    /// told between the same two commands.
+    ///
+    /// A restore takes the state back in time, so its counters give out the same numbers again. The epoch still grows,
+    /// because it is at least the time of the restore, in milliseconds since 1970. So store it, and put it in front of
+    /// tokens and ids that leave the cluster. This assumes that the clock of the restoring machine is later than the
+    /// earlier epoch. Only a [`Server`](crate::Server) calls this method.
+    fn begin_epoch(&mut self, _epoch: u64) {}
+
     /// Returns the version of the state that introduced this command. Until that version is in use, servers refuse the
     /// command ([`RefusalReason::VersionPending`](crate::runtime::RefusalReason::VersionPending)), because older
     /// programs would stop when they have to apply it.

@@ -105,6 +105,11 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         None
     }
 
+    /// Tells the state the current epoch: see [`Replicated::begin_epoch`](super::Replicated::begin_epoch). The library
+    /// stores it, and calls this again whenever it has opened the state. So keep it in a field, and do not change the
+    /// database here.
+    fn set_epoch(&mut self, _epoch: u64) {}
+
     /// Returns the version of the state that introduced this command: see
     /// [`Replicated::introduced_in`](super::Replicated::introduced_in).
     fn introduced_in(_command: &Self::Command) -> u32 {

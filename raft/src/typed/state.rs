@@ -66,6 +66,9 @@ pub trait MachineOf<R: State>:
     /// Returns the state itself, if it is in memory.
     fn borrow_view(&self) -> Option<&R::View>;
 
+    /// See [`Replicated::begin_epoch`].
+    fn begin_epoch(&mut self, epoch: u64);
+
     /// Switches to a new version of the state: see [`Replicated::begin_version`].
     fn begin_version(&mut self, version: u32) -> Result<(), StateError>;
 
@@ -112,6 +115,10 @@ impl<R: Replicated> MachineOf<R> for Typed<R> {
 
     fn borrow_view(&self) -> Option<&R> {
         Some(self.state())
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.begin_epoch(epoch);
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), StateError> {

@@ -71,6 +71,10 @@ impl<R: Replicated> Typed<R> {
         &self.state
     }
 
+    pub(super) fn begin_epoch(&mut self, epoch: u64) {
+        self.state.begin_epoch(epoch);
+    }
+
     pub(super) fn begin_version(&mut self, version: u32) {
         self.state.begin_version(version);
     }

@@ -104,6 +104,12 @@ pub struct ClientSettings {
     /// In addition to these clients, every leader gets a request for a linearizable read in each tick, until the end.
     #[serde(default)]
     pub steady_reads: bool,
+    /// Whether a [typed](crate::typed) workload expects that backups are restored. Otherwise such actions are left out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expect_restores: bool,
+    /// See [`Simulation::extreme_arguments`](crate::Simulation::extreme_arguments).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub extreme_arguments: bool,
 }
 
 impl NetworkConditions {

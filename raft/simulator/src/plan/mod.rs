@@ -32,6 +32,8 @@ pub use validate::PlanError;
 
 use quorate::{Membership, NodeId};
 
+use crate::random::Random;
+
 /// One simulation: a cluster, the conditions in which it runs, and the faults that happen to it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Plan {
@@ -93,6 +95,22 @@ impl Plan {
             matches!(action, Action::ClockRate { .. } | Action::ClockJump { .. } | Action::ClockStop { .. })
         };
         self.clock_rates.is_empty() && !self.actions.iter().any(|planned| is_of_clock(&planned.action))
+    }
+
+    /// Adds a backup in the second quarter of the fault phase, and its restore in the third.
+    pub(crate) fn add_restore(&mut self) {
+        let (mut random, quarter) = (Random::new(self.seed, "restore"), self.fault_phase / 4);
+        let via = if random.per_mille(500) { Via::Server } else { Via::Admin };
+        let actions = [
+            (1, ServerAction::Admin { op: AdminOp::Backup, via, interrupt: Duration::ZERO }),
+            (2, ServerAction::RestoreBackup { target: Target::Node(NodeId(1)), is_fresh: false }),
+        ];
+        for (quarters, action) in actions {
+            let at = random.duration(quarters * quarter, (quarters + 1) * quarter);
+            self.actions.push(Planned::new(at, Action::Server(action)));
+        }
+        self.actions.sort_by_key(|planned| planned.at);
+        self.clients.expect_restores = true;
     }
 
     /// Returns the membership that the cluster begins with. Nodes that join later need it too, because their log only

@@ -36,6 +36,8 @@ pub(super) struct Contents {
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
     pub(super) blob: Blob,
+    /// Only a state in memory stores this.
+    epoch: u64,
     clock: Duration,
     lease_end: Duration,
 }
@@ -164,6 +166,13 @@ impl Contents {
         Some(View { user_reply, ..self.view.clone() })
     }
 
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.user.iter_mut().for_each(|user| user.begin_epoch(epoch));
+        if epoch <= std::mem::replace(&mut self.epoch, epoch) {
+            self.view.broken_rule = Some(format!("the epoch {epoch} is not greater than the one before"));
+        }
+    }
+
     pub(super) fn begin_version(&mut self, version: u32, supported: u32) {
         self.view.upgrades += 1;
         self.user.iter_mut().for_each(|user| user.begin_version(version));
@@ -233,6 +242,10 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
 
     fn query(&self, Known(command): &Known<VERSION>) -> Option<View> {
         self.contents.query(command)
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.contents.begin_epoch(epoch);
     }
 
     fn begin_version(&mut self, version: u32) {

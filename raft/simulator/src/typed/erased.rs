@@ -9,7 +9,7 @@ use quorate::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Done, Step, TypedWorkload};
+use super::{Done, Step, TypedWorkload, extreme};
 use crate::{AnyWorkload, Leadership, Random, Report, plan::Plan, servers, simulation::fail};
 
 /// The maximum number of characters of a command or a reply in a trace.
@@ -49,6 +49,7 @@ pub(crate) trait AnyState: Send {
     fn advance_time(&mut self, passed: Duration);
     fn next_deadline(&self) -> Option<Duration>;
     fn begin_version(&mut self, version: u32);
+    fn begin_epoch(&mut self, epoch: u64);
     fn encode(&self) -> Bytes;
     fn restore(&mut self, snapshot: &Bytes);
     fn as_any(&self) -> &dyn Any;
@@ -62,6 +63,8 @@ pub(crate) trait AnyTypedWorkload {
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes>;
     fn on_done(&mut self, ended: Ended);
     fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random);
+    fn on_restore(&mut self, taken: Duration);
+    fn extreme_variant(&self, command: &Bytes, random: &mut Random) -> Option<Bytes>;
     fn check(&self, state: &dyn Any) -> Result<(), String>;
     fn check_end(&mut self, state: &dyn Any) -> Result<(), String>;
     fn for_another_group(&self, number: usize) -> Option<Typed>;
@@ -94,6 +97,10 @@ impl<R: Replicated> AnyState for State<R> {
 
     fn begin_version(&mut self, version: u32) {
         self.0.begin_version(version);
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.0.begin_epoch(epoch);
     }
 
     fn encode(&self) -> Bytes {
@@ -140,6 +147,15 @@ impl<W: TypedWorkload> AnyTypedWorkload for Erased<W> {
 
     fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         self.0.on_leadership(node, now, leadership, random);
+    }
+
+    fn on_restore(&mut self, taken: Duration) {
+        self.0.on_restore(taken);
+    }
+
+    fn extreme_variant(&self, command: &Bytes, random: &mut Random) -> Option<Bytes> {
+        let command: <W::State as Replicated>::Command = decoded(command);
+        typed::encode(&extreme::variant(&command, random)?).ok()
     }
 
     fn check(&self, state: &dyn Any) -> Result<(), String> {

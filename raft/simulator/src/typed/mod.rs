@@ -56,6 +56,7 @@
 //! earlier programs. Neither does it cover states in a database ([`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine)).
 
 mod erased;
+mod extreme;
 #[cfg(test)]
 mod tests;
 
@@ -97,6 +98,12 @@ pub trait TypedWorkload: 'static {
     /// [`Leadership`].
     fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let _ = (node, now, leadership, random);
+    }
+
+    /// Is called when a backup [is restored](crate::Simulation::restores). The backup contains every step that has ended
+    /// before the time `taken`, and perhaps later ones. All clients start again, so the steps in progress never end.
+    fn on_restore(&mut self, taken: Duration) {
+        let _ = taken;
     }
 
     /// Checks the state of a replica. It is called after each command, and whenever time has passed or a version has begun.

@@ -86,6 +86,10 @@ impl<D: OnDiskStateMachine> MachineOf<OnDisk<D>> for DurableMachine<D> {
         None
     }
 
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.state.iter_mut().for_each(|state| state.set_epoch(epoch));
+    }
+
     fn begin_version(&mut self, version: u32) -> Result<(), StateError> {
         self.state()?.begin_version(version).map_err(StateError::new)
     }

@@ -23,6 +23,8 @@ fn plan() -> Plan {
         lost: 0,
         requests: 5_000,
         steady_reads: false,
+        expect_restores: false,
+        extreme_arguments: false,
     };
     Plan {
         learners: 0,

@@ -149,5 +149,7 @@ fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
         lost: if is_impatient { 100 } else { [0, 0, 10, 50][random.index(4)] },
         requests: if profile == Profile::Leases { 10_000 } else { 2_000 },
         steady_reads: random.per_mille(STEADY_READS),
+        expect_restores: false,
+        extreme_arguments: false,
     }
 }

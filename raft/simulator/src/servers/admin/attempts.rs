@@ -129,7 +129,7 @@ impl ServerCluster {
 
     /// Handles the end of an attempt. Returns the job if it must be repeated.
     fn end_attempt(&mut self, mut job: Job, attempt: Attempt) -> Option<Job> {
-        let Attempt { task, process, host, backup, .. } = attempt;
+        let Attempt { task, process, host, began, backup } = attempt;
         let result = task.join().unwrap_or(Err(OperationError::Aborted));
         if host.is_none() {
             process.kill();
@@ -149,7 +149,7 @@ impl ServerCluster {
         }
         if result.is_ok() || (is_refused && self.was_done_before(&job)) {
             if let Some((path, histories)) = backup {
-                self.keep_backup(&process.machine(), &path, histories);
+                self.keep_backup(&process.machine(), &path, began, histories);
             }
             self.on_done(&job);
             return None;

@@ -1,6 +1,6 @@
 //! Records and checks the effect of an operation that was reported as done.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use super::{Goal, Job};
 use crate::{
@@ -41,7 +41,13 @@ impl ServerCluster {
     }
 
     /// Copies the file of a backup, as a power failure would leave it.
-    pub(super) fn keep_backup(&mut self, machine: &Machine, path: &str, histories: Vec<(u64, History)>) {
+    pub(super) fn keep_backup(
+        &mut self,
+        machine: &Machine,
+        path: &str,
+        began: Duration,
+        histories: Vec<(u64, History)>,
+    ) {
         let disk = machine.disk().fork(0);
         disk.stop_failing();
         disk.restart_with(Unsynced::Lost);
@@ -54,7 +60,7 @@ impl ServerCluster {
             if state.is_wanted && state.incarnation == incarnation { history } else { History::default() }
         });
         let clusters: BTreeSet<_> = shared.predecessors.iter().copied().chain(shared.cluster).collect();
-        self.operators.backups.push(Backup { file, histories: histories.collect(), clusters });
+        self.operators.backups.push(Backup { file, began, histories: histories.collect(), clusters });
     }
 
     /// Checks that the servers show the effect of the last operation.

@@ -30,6 +30,7 @@ use crate::{
         require,
         shared::Context,
         shared::ProbeKind,
+        workload,
     },
 };
 
@@ -51,6 +52,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(in crate::servers) struct Backup {
     pub(in crate::servers) file: Vec<u8>,
+    pub(in crate::servers) began: Duration,
     /// What clients had seen of each group when it began.
     pub(in crate::servers) histories: Vec<History>,
     /// Its cluster, and the predecessors of that.
@@ -135,7 +137,7 @@ impl ServerCluster {
         self.run_until(Duration::from_secs(5), |cluster| !cluster.operators.backups.is_empty())?;
         let backup =
             self.random.pick(&self.operators.backups).cloned().ok_or(Abort::Skipped("there is no backup"))?;
-        if self.random.per_mille(800) {
+        if workload::exists() || self.random.per_mille(800) {
             return self.restore(target, backup);
         }
         // The clients only read. They have seen more than the new cluster contains, and must not wait for that.
@@ -181,7 +183,14 @@ impl ServerCluster {
     fn restore(&mut self, target: Target, backup: Backup) -> Step {
         let (first, mut members) = (self.resolve(0, target)?, self.wanted());
         members.retain(|at| self.hosts[*at].is_established);
-        let old = self.stop_all(&members);
+        let mut old = self.stop_all(&members);
+        if workload::exists() {
+            // A user's checks may assume that the operators have stopped the old servers for good.
+            old.clear();
+            self.start_clients();
+            self.context.lock().cluster = None;
+            workload::on_restore(backup.began);
+        }
         let disk = SimulatedFileSystem::new(self.random.number());
         let restored =
             write(&disk, Path::new(BACKUP), &backup.file).map_err(|error| error.to_string()).and_then(|()| {

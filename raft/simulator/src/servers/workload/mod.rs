@@ -3,6 +3,7 @@
 //! The user's state is a part of the [ledger](super::ledger). So the servers are not compiled again for each type, and
 //! the replies to the user's clients are checked like all others.
 
+mod extreme_arguments;
 pub(super) mod leadership;
 
 use std::{cell::RefCell, time::Duration};
@@ -43,6 +44,12 @@ pub(super) fn with<T>(group: usize, call: impl FnOnce(&mut dyn AnyTypedWorkload)
     WORKLOADS.with_borrow_mut(|workloads| Some(call(&mut **workloads.get_mut(group)?)))
 }
 
+/// Tells all workloads that a backup from the time `taken` is restored.
+pub(super) fn on_restore(taken: Duration) {
+    WORKLOADS
+        .with_borrow_mut(|workloads| workloads.iter_mut().for_each(|workload| workload.on_restore(taken)));
+}
+
 /// Adapts a plan of any profile to workloads for the main group and for `named` further ones.
 pub(super) fn adapt(plan: &mut Plan, named: usize) {
     if plan.groups.iter().skip(named).any(|group| group.is_needed) {
@@ -67,7 +74,8 @@ pub(super) fn adapt(plan: &mut Plan, named: usize) {
                 Action::AddVoter { .. } | Action::Remove { .. } | Action::Replace { .. }
             );
         planned.group = if planned.group <= named { planned.group } else { 0 };
-        is_kept && keeps_commands(&mut planned.action)
+        let is_restore = matches!(planned.action, Action::Server(ServerAction::RestoreBackup { .. }));
+        is_kept && (keeps_commands(&mut planned.action) || is_restore && plan.clients.expect_restores)
     });
 }
 
@@ -125,6 +133,7 @@ impl UserState {
         if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
             os::sleep(delay);
         }
+        self.try_extreme_arguments(command);
         let reply = self.state.apply(command);
         self.check(|workload| {
             Some(format!("applies {}: {}", workload.command_text(command), workload.reply_text(&reply)))
@@ -142,6 +151,10 @@ impl UserState {
             self.state.begin_version(version);
             self.check(|_| Some(format!("begins version {version}")));
         }
+    }
+
+    pub(super) fn begin_epoch(&mut self, epoch: u64) {
+        self.state.begin_epoch(epoch);
     }
 
     pub(super) fn advance_time(&mut self, passed: Duration) {

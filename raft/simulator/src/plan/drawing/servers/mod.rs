@@ -171,6 +171,8 @@ fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
         lost: [0, 10, 50, 100][random.index(4)],
         requests: 400,
         steady_reads: false,
+        expect_restores: false,
+        extreme_arguments: false,
     }
 }
 

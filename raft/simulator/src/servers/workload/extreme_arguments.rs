@@ -1,0 +1,53 @@
+//! Tries commands with [extreme arguments](crate::Simulation::extreme_arguments) on a copy of a replica's state.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{CONTEXT, UserState, with};
+use crate::{
+    Random, panics,
+    violation::{BrokenGuarantee, Violation},
+};
+
+/// Of a thousand commands that a replica applies, this many are also tried with extreme arguments.
+const SHARE: u32 = 100;
+
+/// The time that passes in the copy afterwards.
+const LATER: Duration = Duration::from_secs(3600);
+
+impl UserState {
+    /// Sometimes applies two extreme variants of `command` to a copy, and then the command itself. Reports a panic.
+    pub(super) fn try_extreme_arguments(&self, command: &Bytes) {
+        let context = CONTEXT.with_borrow(Clone::clone);
+        let Some(context) = context.filter(|context| context.plan.clients.extreme_arguments) else { return };
+        let mut random = Random::new(context.plan.seed, &format!("arguments at {:?}", context.now()));
+        if !random.per_mille(SHARE) {
+            return;
+        }
+        let mut commands: Vec<_> = (0..2)
+            .filter_map(|_| with(self.group, |workload| workload.extreme_variant(command, &mut random))?)
+            .collect();
+        commands.push(command.clone());
+        let mut copy = self.state.boxed_clone();
+        let tried = catch_unwind(AssertUnwindSafe(|| {
+            for command in &commands {
+                copy.query(command);
+                copy.apply(command);
+                copy.next_deadline();
+            }
+            copy.advance_time(LATER);
+            copy.next_deadline();
+        }));
+        if tried.is_err() {
+            let text = |command| with(self.group, |workload| workload.command_text(command));
+            let texts: Vec<_> = commands.iter().filter_map(text).collect();
+            let message =
+                format!("{}, with the commands {}", panics::take().unwrap_or_default(), texts.join(", "));
+            context.report(self.group, Err(BrokenGuarantee::new(Violation::NO_PANIC, message)));
+        }
+    }
+}

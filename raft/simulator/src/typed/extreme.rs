@@ -1,0 +1,77 @@
+//! Variants of a command with extreme arguments, such as a lease that never ends.
+
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use crate::Random;
+
+/// The limits of the usual integer types.
+const NUMBERS: [i128; 9] = [
+    0,
+    u8::MAX as i128,
+    u16::MAX as i128,
+    i32::MIN as i128,
+    i32::MAX as i128,
+    u32::MAX as i128,
+    i64::MIN as i128,
+    i64::MAX as i128,
+    u64::MAX as i128,
+];
+
+/// How many changes are tried for one variant. Many give a value that the type does not allow.
+const ATTEMPTS: usize = 8;
+
+/// Returns `command` with some numbers at the limits of their types, and some texts and lists empty or odd. Returns `None`
+/// if JSON cannot express the command.
+pub(super) fn variant<T: Serialize + DeserializeOwned>(command: &T, random: &mut Random) -> Option<T> {
+    let mut json = serde_json::to_value(command).ok()?;
+    for _ in 0..ATTEMPTS {
+        let mut changed = json.clone();
+        change_one(&mut changed, random);
+        if T::deserialize(&changed).is_ok() {
+            json = changed;
+        }
+    }
+    T::deserialize(json).ok()
+}
+
+fn change_one(value: &mut Value, random: &mut Random) {
+    let part = match value {
+        Value::Array(items) if random.per_mille(100) => return items.clear(),
+        Value::Array(items) => random.pick(&(0..items.len()).collect::<Vec<_>>()).map(|at| &mut items[*at]),
+        Value::Object(fields) if !fields.is_empty() => {
+            let at = random.index(fields.len());
+            fields.values_mut().nth(at)
+        }
+        Value::Number(_) | Value::Null => {
+            // The greatest number is the one that breaks most often.
+            let number = NUMBERS[random.index(2 * NUMBERS.len()).min(NUMBERS.len() - 1)];
+            return *value = serde_json::to_value(number).unwrap_or_default();
+        }
+        // Mostly keep the text, because it is often the key of what the numbers act on.
+        Value::String(text) if random.per_mille(200) => {
+            return *text = ["", "\0", "ß€𝄞"][random.index(3)].to_owned();
+        }
+        Value::String(_) | Value::Object(_) | Value::Bool(_) => None,
+    };
+    part.into_iter().for_each(|part| change_one(part, random));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn numbers_reach_the_limits_of_their_types() {
+        type Command = (String, u32, i64, Duration, Option<u64>);
+        let (command, mut random): (Command, _) =
+            (("key".to_owned(), 7, 7, Duration::from_secs(7), None), Random::new(1, "test"));
+        let all: Vec<_> = (0..500).map(|_| variant(&command, &mut random).unwrap()).collect();
+        let is_found = |test: fn(&Command) -> bool| all.iter().any(test);
+        assert!(is_found(|found| found.0.is_empty()) && is_found(|found| found.1 == u32::MAX));
+        assert!(is_found(|found| found.2 == i64::MIN) && is_found(|found| found.4 == Some(u64::MAX)));
+        assert!(is_found(|found| found.0 == "key" && found.3.as_secs() == u64::MAX));
+    }
+}
