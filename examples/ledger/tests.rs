@@ -6,13 +6,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{ServerBuilder, server::ServerError};
+use quorate::{
+    ServerBuilder, backup,
+    server::ServerError,
+    typed::{Commit, DatabaseSnapshot, OnDiskStateMachine as _},
+};
 
 use super::*;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Returns a server that commits the database, and compacts its log, after every few postings.
+/// Returns a server that syncs the database, and compacts its log, after every few postings.
 fn builder(directory: &Path) -> ServerBuilder<OnDisk<Ledger>> {
     Server::open(directory).timeout(PATIENCE).configure(|config| {
         config.disk.segment_bytes = 1 << 20;
@@ -81,4 +85,41 @@ fn a_ledger_that_was_lost_is_not_begun_anew_in_silence() {
     std::fs::remove_dir_all(directory.path().join("states")).unwrap();
     let error = start(builder(directory.path())).unwrap_err().to_string();
     assert!(error.contains("the state machine has lost data"), "{error}");
+}
+
+/// The snapshot is read only after the database has overwritten much of its file.
+#[test]
+fn a_copy_of_the_file_is_the_ledger_as_it_was_when_the_copy_began() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut ledger = Ledger::open(directory.path()).unwrap();
+    let write = |ledger: &mut Ledger| {
+        for _ in 0..20 {
+            let posting = Posting { account: "ada".into(), amount: 1, purpose: "x".repeat(30_000) };
+            ledger.apply(Command::Post(posting)).unwrap();
+            assert_eq!(ledger.commit(0, b"metadata").unwrap(), Commit::Done);
+        }
+        ledger.sync().unwrap();
+    };
+    write(&mut ledger);
+    let path = directory.path().join("ledger.redb");
+    let before = std::fs::read(&path).unwrap();
+    let DatabaseSnapshot::Files(files) = ledger.snapshot().unwrap() else { panic!("it has files") };
+    (0..3).for_each(|_| write(&mut ledger));
+    assert!(std::fs::read(&path).unwrap()[..before.len()] != before);
+    let mut copy = vec![0; before.len()];
+    for (number, piece) in copy.chunks_mut(10_000).enumerate() {
+        files[0].read_at(piece, number as u64 * 10_000).unwrap();
+    }
+    assert!(copy == before);
+}
+
+#[test]
+fn a_backup_of_the_ledger_is_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let [old, file, new] = ["old", "backup", "new"].map(|name| directory.path().join(name));
+    let server = start(builder(&old)).unwrap();
+    post(&server, 7);
+    server.backup(&file).wait(PATIENCE).unwrap();
+    backup::open(&file).unwrap().restore(&new, |_| {}).unwrap();
+    assert_eq!(post(&start(builder(&new)).unwrap(), 1), 8);
 }

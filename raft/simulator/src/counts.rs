@@ -121,7 +121,7 @@ counts! {
     CommandsWithKeys = "commands with keys of their callers' own",
     ConnectionsBroken = "connections of clients broken",
     Migrations = "clusters whose servers were all replaced while clients were idle",
-    SlowQueries = "faults: queries that blocked a state machine",
+    SlowQueries = "faults: queries that blocked a state machine or a thread for reads",
     LargeCommands = "large commands on slow links",
     QuietPeriods = "periods without requests in which the log's time was checked",
     Comparisons = "groups whose digests were compared",

@@ -51,7 +51,7 @@
 //! that has failed.
 
 pub(crate) mod clock;
-mod driver;
+pub(crate) mod driver;
 mod error;
 pub(crate) mod guard;
 pub(crate) mod handle;

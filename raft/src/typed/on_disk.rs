@@ -265,4 +265,6 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
 }
 
 #[cfg(test)]
+mod commit_tests;
+#[cfg(test)]
 mod tests;

@@ -7,9 +7,12 @@ mod ledger;
 
 use std::{
     collections::VecDeque,
-    fs,
+    fs, io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{
+        atomic::{AtomicBool, AtomicU64, Ordering},
+        mpsc::{self, TryRecvError},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -28,7 +31,8 @@ use ledger::{Command, Ledger, Posting};
 const OUTSTANDING: usize = 256;
 const PATIENCE: Duration = Duration::from_secs(3_600);
 
-/// Fills a ledger on disk, restarts its server, and lets another server join while writes continue
+/// Fills a ledger on disk, restarts its server, writes beside a slow read, and lets another server join while writes
+/// continue
 #[derive(Parser)]
 struct Arguments {
     /// The size of the ledger on disk, in MiB
@@ -40,8 +44,11 @@ struct Arguments {
     /// The size of a posting, in bytes
     #[arg(long, default_value_t = 1_024)]
     bytes: usize,
+    /// How long the slow read takes, in seconds
+    #[arg(long, default_value_t = 15)]
+    read_seconds: u64,
     /// The data directory of the servers. It should be on the disk that you want to measure, with four times as much
-    /// free space as the ledger needs
+    /// free space as the ledger's file needs
     #[arg(long, default_value = "target/disk_state")]
     directory: PathBuf,
 }
@@ -91,11 +98,36 @@ impl Arguments {
             begin.elapsed().as_secs_f64()
         );
 
-        self.join(&server, &purpose)
+        self.read_slowly(&server, &purpose)?;
+        let copy = copy_and_sync(&first.join("states/0-1/ledger.redb"), &self.directory.join("copy"))?;
+        self.join(&server, &purpose, copy)
     }
 
-    /// Lets another server join while a client writes.
-    fn join(&self, server: &Server<OnDisk<Ledger>>, purpose: &str) -> Result<(), Failure> {
+    /// Writes one command at a time while a read keeps its view open.
+    fn read_slowly(&self, server: &Server<OnDisk<Ledger>>, purpose: &str) -> Result<(), Failure> {
+        let (lasts, (begun, has_begun)) = (Duration::from_secs(self.read_seconds), mpsc::channel());
+        let mut read = server.read_async(move |ledger| {
+            let before = (begun.send(()), ledger.balance("ada").ok()).1;
+            thread::sleep(lasts);
+            before == ledger.balance("ada").ok()
+        });
+        has_begun.recv()?;
+        let (mut writes, mut longest) = (0, Duration::ZERO);
+        // The closure drops its sender when it ends.
+        while has_begun.try_recv() == Err(TryRecvError::Empty) {
+            let begin = Instant::now();
+            server.call(post(purpose))?;
+            (writes, longest) = (writes + 1, longest.max(begin.elapsed()));
+        }
+        let view = if read.wait(PATIENCE)? { "did not change" } else { "HAS CHANGED" };
+        println!(
+            "read of {lasts:?}: its view {view}; {writes} writes meanwhile, the slowest took {longest:.1?}"
+        );
+        Ok(())
+    }
+
+    /// Lets another server join while a client writes. `copy` is the time that copying the file takes.
+    fn join(&self, server: &Server<OnDisk<Ledger>>, purpose: &str, copy: Duration) -> Result<(), Failure> {
         let (is_over, written) = (AtomicBool::new(false), AtomicU64::new(0));
         let address = address_of(server);
         thread::scope(|scope| {
@@ -115,7 +147,9 @@ impl Arguments {
             writer.join().map_err(|_| "the writer has panicked")?;
             let (_joined, balance) = joined?;
             println!(
-                "join with {balance} postings: {seconds:.1} s until the first read, with {rate:.0} writes/s meanwhile"
+                "join with {balance} postings: {seconds:.1} s until the first read ({:.1} times the copy), with {rate:.0} \
+                 writes/s meanwhile",
+                seconds / copy.as_secs_f64()
             );
             Ok(())
         })
@@ -127,6 +161,20 @@ impl Arguments {
         let balance = joined.read(|ledger| ledger.balance("ada"))??;
         Ok((joined, balance))
     }
+}
+
+/// Measures how long it takes to copy a file, and to make the copy durable.
+fn copy_and_sync(from: &Path, to: &Path) -> Result<Duration, Failure> {
+    let (begin, mut copy) = (Instant::now(), fs::File::create(to)?);
+    // With a buffer in between, the file system cannot share the blocks of the two files.
+    let mut source =
+        io::BufReader::with_capacity(1 << 20, Box::new(fs::File::open(from)?) as Box<dyn io::Read>);
+    let bytes = io::copy(&mut source, &mut copy)?;
+    copy.sync_all()?;
+    let took = begin.elapsed();
+    fs::remove_file(to)?;
+    println!("copy and sync of the ledger's file of {} MiB: {:.1} s", bytes >> 20, took.as_secs_f64());
+    Ok(took)
 }
 
 fn builder<R: State>(directory: &Path) -> ServerBuilder<R> {

@@ -322,7 +322,14 @@ fn view(ledger: &impl AsRef<Contents>) -> View {
 
 impl<S: AnyLedger> Handle for Group<S> {
     fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
+        let in_background = match &request {
+            Request::Query(_, command) => *command == Command::BackgroundGet,
+            Request::Read => true,
+            Request::WaitUntil(position) | Request::Watch(View { position, .. }) => position % 2 == 0,
+            Request::Call(_) | Request::CallOnce(_) => false,
+        };
         let group = self.with_timeout(timeout);
+        let group = if in_background { group.with_background_reads() } else { group };
         match request {
             Request::Call(command) => group.call(known::<S>(command)?),
             Request::CallOnce(number) => {

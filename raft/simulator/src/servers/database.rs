@@ -183,6 +183,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<View>, DatabaseError> {
+        self.contents.lock.wait();
         if let Some(reply) = self.transaction.as_mut().and_then(|transaction| transaction.rejection.take()) {
             return Ok(Commit::Rejected(reply));
         }

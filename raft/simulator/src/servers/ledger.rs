@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     faults::divergence,
-    load::{self, Blob},
+    load::{self, Blob, DatabaseLock},
     workload::UserState,
 };
 
@@ -40,6 +40,8 @@ pub(super) struct Contents {
     epoch: u64,
     clock: Duration,
     lease_end: Duration,
+    #[serde(skip)]
+    pub(super) lock: DatabaseLock,
 }
 
 /// The reply to every command: a summary of the state after it.
@@ -77,8 +79,11 @@ pub(super) enum Command {
     /// Does the same as `Append`, and applies a command that needs this version to the user's state.
     User(u64, u32, Bytes),
     Get,
-    /// Does the same as `Get`, but [blocks](load::block_query) the state machine first.
+    /// Does the same as `Get`, but [blocks](load::block_query) the state machine first. On disk, it holds a lock that
+    /// commits need.
     SlowGet,
+    /// Does the same as `Get`, but blocks only its own thread first. It is read in the background.
+    BackgroundGet,
     /// Does the same as `Get`, and queries the user's state.
     GetUser(u32, Bytes),
 }
@@ -92,7 +97,7 @@ impl Command {
             | Self::Lease(number, _)
             | Self::Store(number, _)
             | Self::User(number, ..) => Some(*number),
-            Self::Get | Self::SlowGet | Self::GetUser(..) => None,
+            Self::Get | Self::SlowGet | Self::BackgroundGet | Self::GetUser(..) => None,
         }
     }
 }
@@ -157,6 +162,10 @@ impl Contents {
         let user_reply = match (command, &self.user) {
             (Command::Get, _) => None,
             (Command::SlowGet, _) => {
+                self.lock.hold(load::block_query);
+                None
+            }
+            (Command::BackgroundGet, _) => {
                 load::block_query();
                 None
             }

@@ -4,6 +4,10 @@ use std::{
     cell::Cell,
     fmt,
     io::{self, Write},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -42,6 +46,25 @@ pub(super) fn block_query() {
     SLOW_QUERY_RUNS.set(SLOW_QUERY_RUNS.get().map(|runs| runs + 1));
     while SLOW_QUERY_RUNS.get().is_some() {
         os::sleep(Duration::from_millis(100));
+    }
+}
+
+/// A lock that a database shares with its views.
+#[derive(Clone, Default)]
+pub(super) struct DatabaseLock(Arc<AtomicBool>);
+
+impl DatabaseLock {
+    pub(super) fn hold(&self, work: impl FnOnce()) {
+        self.0.store(true, Ordering::Relaxed);
+        work();
+        self.0.store(false, Ordering::Relaxed);
+    }
+
+    /// Blocks the current thread while the lock is held.
+    pub(super) fn wait(&self) {
+        while self.0.load(Ordering::Relaxed) {
+            os::sleep(Duration::from_millis(100));
+        }
     }
 }
 

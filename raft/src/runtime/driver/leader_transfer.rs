@@ -1,6 +1,11 @@
-//! Transfers leadership: when an operator asks for it, and before a leader stops (thesis §3.10).
+//! Transfers leadership: when an operator asks for it, before a leader stops, and when its state on disk hangs (thesis
+//! §3.10).
 
-use slog::{debug, info};
+use std::sync::atomic::Ordering;
+
+use rand::{SeedableRng as _, seq::IndexedRandom as _};
+use rand_pcg::Pcg64;
+use slog::{debug, info, warn};
 
 use super::Driver;
 use crate::{
@@ -11,7 +16,50 @@ use crate::{
     },
 };
 
+/// The time, in election timeouts, for which a leader's state machine may make no progress although it has work.
+const STALL_TIMEOUTS: u64 = 5;
+
+/// A leader's state machine that has work, and has not finished any of it for some ticks.
+pub(crate) struct ApplyStall {
+    /// The tick in which this began.
+    since: u64,
+    /// The last entry that was applied then.
+    reached: u64,
+}
+
 impl Driver {
+    /// Transfers leadership if a state on disk hangs. It has a thread of its own, so the heartbeats go on. No other
+    /// node would start an election, although this one can answer no client.
+    pub(super) fn tick_apply_stall(&mut self) {
+        let (now, reached) = (self.counters.ticks, self.reached.load(Ordering::Relaxed));
+        let has_work = reached < self.handed_out.index.0 || self.unanswered.queries > 0;
+        if !self.is_durable || !has_work || self.raw.role() != RoleKind::Leader {
+            self.apply_stall = None;
+            return;
+        }
+        let stall = self.apply_stall.take().filter(|stall| stall.reached == reached);
+        let since = self
+            .apply_stall
+            .insert(stall.unwrap_or_else(|| Box::new(ApplyStall { since: now, reached })))
+            .since;
+        let (ticks, timeout) = (now - since, STALL_TIMEOUTS * self.election_ticks());
+        if ticks == 0 || !ticks.is_multiple_of(timeout) {
+            return;
+        }
+        // The state machine of the successor may hang too, so do not choose the same one each time.
+        let successors = self.successors();
+        let mut chance = Pcg64::seed_from_u64(self.raw.hard_state().term.0.rotate_left(32) ^ now);
+        if let Some(&(to, _)) = successors.choose(&mut chance)
+            && self.raw.transfer_leader(to).is_ok()
+        {
+            warn!(
+                self.logger,
+                "the state machine has made no progress for {ticks} ticks -> transfer leadership to {to}; check its disk, \
+                 and whether a command takes this long"
+            );
+        }
+    }
+
     /// Transfers leadership to `to` for a client: see
     /// [`Handle::transfer_leader`](crate::runtime::Handle::transfer_leader).
     pub fn transfer_leader(&mut self, to: NodeId, mut completion: Completion<()>) {

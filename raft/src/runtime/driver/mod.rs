@@ -28,6 +28,7 @@ use self::{
     applier::Applier,
     jobs::{ApplyJob, ApplyReport, WriteJob, WriteReport},
     last_contact::LastContact,
+    leader_transfer::ApplyStall,
     leadership_guard::GuardIssuer,
     log_time::LogClock,
     membership::{MembershipChanges, replay_changes},
@@ -111,6 +112,7 @@ pub struct Driver {
     pub(super) guards: GuardIssuer,
     pub(super) last_contact: LastContact,
     alarms: Alarms,
+    apply_stall: Option<Box<ApplyStall>>,
     /// `None` unless the state machine [measures time](StateMachine::time_command).
     log_clock: Option<Box<LogClock>>,
     /// See [`StateMachine::key_usage`].
@@ -233,6 +235,7 @@ impl Driver {
             guards,
             last_contact,
             alarms,
+            apply_stall: None,
             log_clock: machine.log_clock,
             key_usage: machine.key_usage,
             handed_out: applied,
@@ -287,6 +290,7 @@ impl Driver {
         }
         self.tick_disk_full();
         self.tick_alarms();
+        self.tick_apply_stall();
         self.tick_log_time();
         self.copies.on_tick();
         self.begin_copy_if_wanted();
@@ -393,6 +397,7 @@ impl Driver {
 
     /// Processes a report of the applier.
     pub fn on_applied(&mut self, report: ApplyReport) {
+        self.apply_stall = None;
         self.counters.entries_applied += report.entries;
         self.counters.batches_applied += report.batches;
         self.counters.snapshots_restored += report.restored;

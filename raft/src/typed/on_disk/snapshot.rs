@@ -23,7 +23,7 @@ const STREAM: u8 = 0x01;
 const FILES: u8 = 0x02;
 
 /// The size of the pieces in which files are read and written.
-const PIECE_BYTES: u64 = 256 << 10;
+const PIECE_BYTES: usize = 256 << 10;
 
 /// No common file system allows longer names.
 const NAME_BYTES: u64 = 255;
@@ -60,13 +60,21 @@ impl SnapshotFile {
         Self { name: name.into(), size, read_at: Box::new(read_at) }
     }
 
+    /// Fills `buffer` with the bytes at `offset`. With this, a test can check that they do not change.
+    ///
+    /// # Errors
+    /// The error of the function that this was created with.
+    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        (self.read_at)(buffer, offset)
+    }
+
     fn write(&self, output: &mut dyn Write) -> io::Result<()> {
         check_name(&self.name)?;
         output.write_all(&(self.name.len() as u64).to_le_bytes())?;
         output.write_all(self.name.as_bytes())?;
         output.write_all(&self.size.to_le_bytes())?;
         for_each_piece(self.size, |piece, offset| {
-            (self.read_at)(piece, offset)?;
+            self.read_at(piece, offset)?;
             output.write_all(piece)
         })
     }
@@ -146,12 +154,11 @@ fn check_name(name: &str) -> io::Result<()> {
 
 /// Calls `copy` with a buffer for each piece of a file of `size` bytes, and with the offset of that piece.
 fn for_each_piece(size: u64, mut copy: impl FnMut(&mut [u8], u64) -> io::Result<()>) -> io::Result<()> {
-    let (mut buffer, mut offset) = (Vec::new(), 0);
+    let (mut buffer, mut offset) = (vec![0; PIECE_BYTES], 0);
     while offset < size {
-        let bytes = PIECE_BYTES.min(size - offset);
-        buffer.resize(usize::try_from(bytes).map_err(io::Error::other)?, 0);
-        copy(&mut buffer, offset)?;
-        offset += bytes;
+        let bytes = usize::try_from(size - offset).map_or(PIECE_BYTES, |left| left.min(PIECE_BYTES));
+        copy(&mut buffer[..bytes], offset)?;
+        offset += bytes as u64;
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Servers and groups whose states are durable by themselves.
 
+mod reads;
+
 use std::{collections::BTreeMap, fs, io::Read};
 
 use quorate::{
@@ -52,6 +54,10 @@ impl OnDiskStateMachine for Book {
 
     fn view(&self) -> Result<Words, DatabaseError> {
         Ok(self.words.clone())
+    }
+
+    fn query(words: &Words, command: &Command) -> Result<Option<u64>, DatabaseError> {
+        Ok(words.query(command))
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
@@ -176,4 +182,40 @@ fn a_state_on_disk_that_cannot_be_restored_gets_no_backup() {
     assert!(!file.exists());
     assert_eq!(fs::read_dir(path.join("states")).unwrap().count(), 1, "the restored copy was removed");
     assert_eq!(server.call(add("illegible")), Ok(2));
+}
+
+/// Returns how often the word is in the file of the main state, as a power failure would leave it.
+fn synced(directory: &Path) -> Option<u64> {
+    Book::open(&directory.join("states/0-1")).unwrap().words.0.get("word").copied()
+}
+
+#[test]
+fn a_state_on_disk_is_synced_some_time_after_a_command_and_then_left_alone() {
+    let data = tempfile::tempdir().unwrap();
+    let interval = Duration::from_millis(20);
+    let server = start(Server::open(data.path()).configure(|config| config.node.sync_state_after = interval));
+    for count in 1..=2 {
+        assert_eq!(server.call(add("word")), Ok(count));
+        wait_until("the state is synced", || synced(data.path()) == Some(count));
+    }
+    let file = data.path().join("states/0-1/words");
+    wait_until("reads cause no sync", || {
+        let _removed = fs::remove_file(&file);
+        server.read(count).unwrap();
+        thread::sleep(10 * interval);
+        !file.exists()
+    });
+}
+
+#[test]
+fn a_state_on_disk_is_synced_when_its_server_stops() {
+    let data = tempfile::tempdir().unwrap();
+    let start =
+        || start(Server::open(data.path()).configure(|config| config.node.sync_state_after = Duration::MAX));
+    let server = start();
+    assert_eq!(server.call_once("order 7", add("word")), Ok(1));
+    assert_eq!(synced(data.path()), None);
+    server.stop().unwrap();
+    assert_eq!(synced(data.path()), Some(1));
+    assert_eq!(start().call_once("order 7", add("word")), Ok(1));
 }

@@ -25,7 +25,8 @@ const LARGE_BYTES: usize = 250_000;
 const UNTIL_ENDED: Duration = Duration::from_secs(3600);
 
 impl ServerCluster {
-    /// Blocks a state machine with a query, and checks that the other servers continue.
+    /// Blocks a state machine with a query, and checks that the other servers continue. Or runs the query in the
+    /// background, and checks that all servers continue.
     pub(super) fn slow_query(&mut self, group: usize, target: Target) -> Step {
         self.heal()?;
         let at = self.resolve(group, target)?;
@@ -36,19 +37,17 @@ impl ServerCluster {
         let group = if has_replica { group } else { 0 };
         self.probe(ProbeKind::Connect(at), vec![group])?;
         load::hold_queries();
-        let query = Request::Query(Consistency::Local, Command::SlowGet);
+        let blocked = self.random.per_mille(500).then_some(at);
+        let command = if blocked.is_some() { Command::SlowGet } else { Command::BackgroundGet };
+        let query = Request::Query(Consistency::Local, command);
         let program = self.start_one_shot(group, vec![address], |caller| caller.send(query));
         self.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
         self.context.count(Count::SlowQueries);
         self.run_for(SLOW)?;
-        if self.wanted().len() >= 3 {
+        if blocked.is_none() || self.wanted().len() >= 3 {
             // Other groups may share the thread that is blocked.
-            let mut groups = self.groups_with_majority(&[at]);
-            if self.context.is_on_disk() && self.leader_of(group) == Some(at) {
-                // A state on disk has a thread of its own. So its server goes on leading, and only that can reply.
-                groups.retain(|other| *other != group);
-            }
-            self.context.lock().blocked = Some(at);
+            let groups = self.groups_with_majority(blocked.as_slice());
+            self.context.lock().blocked = blocked;
             self.probe(ProbeKind::Call, groups.clone())?;
             self.check_service(&groups)?;
             self.context.lock().blocked = None;

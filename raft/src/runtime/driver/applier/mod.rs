@@ -338,6 +338,8 @@ impl<S: StateMachine> Applier<S> {
                 checkpoint::commit(&mut self.state_machine, entry.id)?.require_done()?;
             }
             self.durability = Durability::Committed;
+            // A batch of such commits takes long, and must not be taken for a state machine that hangs.
+            self.reached.fetch_max(entry.id.index.0, Ordering::Relaxed);
         }
         self.contains = entry.id;
         Ok(response)

@@ -22,11 +22,11 @@ pub(in crate::server) fn hold_up(word: &str) {
     }
 }
 
-fn runs(word: &str) -> u32 {
+pub(in crate::server) fn runs(word: &str) -> u32 {
     HELD.lock().get(word).map_or(0, |held| held.0)
 }
 
-fn release(word: &str) {
+pub(in crate::server) fn release(word: &str) {
     HELD.lock().entry(word.to_owned()).or_default().1 = true;
 }
 

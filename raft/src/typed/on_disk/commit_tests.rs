@@ -1,0 +1,254 @@
+//! A state on disk with sessions continues correctly from each of its commits, and these stay small.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::{Rng as _, SeedableRng as _};
+use rand_pcg::Pcg64;
+use serde::Deserialize;
+
+use super::*;
+use crate::{
+    consensus::{Entry, EntryId, LogIndex, NodeId, Term},
+    group::GroupId,
+    runtime::driver::{
+        applier::Applier,
+        jobs::{ApplyJob, CommittedEntries},
+    },
+    sessions::{SessionCommand, SessionId, SessionOptions, SessionResponse, Sessions},
+    state_machine::{StateMachine as _, Timestamp},
+    storage::LocalFileSystem,
+    typed::{self, MachineOf as _, States, Stored},
+};
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Command {
+    Insert(u64),
+    /// Rolls the transaction back, like `INSERT OR ROLLBACK`.
+    RollBack,
+    /// Fails only in `commit`, like a deferred foreign key.
+    InsertOrphan,
+}
+
+/// The row of [`Command::InsertOrphan`].
+const ORPHAN: u64 = u64::MAX;
+
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+struct Tables {
+    rows: Vec<u64>,
+    clock: Duration,
+}
+
+#[derive(Clone, Default)]
+struct Committed {
+    tables: Tables,
+    metadata: BTreeMap<u32, Arc<[u8]>>,
+}
+
+/// A database in memory, which shows each of its commits to the test.
+struct Database<const BATCHES: bool> {
+    open: Tables,
+    committed: Committed,
+    on_commit: Arc<OnCommit>,
+}
+
+type OnCommit = dyn Fn(&Committed, u32) + Send + Sync;
+
+impl<const BATCHES: bool> OnDiskStateMachine for Database<BATCHES> {
+    type Command = Command;
+    type Reply = Option<usize>;
+    type View = Tables;
+
+    const BATCH_COMMITS: bool = BATCHES;
+
+    fn apply(&mut self, command: Command) -> Result<Option<usize>, DatabaseError> {
+        match command {
+            Command::Insert(row) => self.open.rows.push(row),
+            Command::InsertOrphan => self.open.rows.push(ORPHAN),
+            Command::RollBack => self.open = self.committed.tables.clone(),
+        }
+        Ok(Some(self.open.rows.len()))
+    }
+
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.open.clock += passed;
+        Ok(())
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<Option<usize>>, DatabaseError> {
+        if self.open.rows.contains(&ORPHAN) {
+            self.open = self.committed.tables.clone();
+            return Ok(Commit::Rejected(None));
+        }
+        self.committed.tables = self.open.clone();
+        self.committed.metadata.insert(key, metadata.into());
+        (self.on_commit)(&self.committed, key);
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.committed.metadata.get(&key).map(|metadata| metadata.to_vec()))
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    fn view(&self) -> Result<Tables, DatabaseError> {
+        Ok(self.committed.tables.clone())
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        let tables = typed::encode(&self.committed.tables)?;
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&tables))))
+    }
+}
+
+type Machine<const BATCHES: bool> = Sessions<DurableMachine<Database<BATCHES>>>;
+
+/// Opens the database as it was at `commit`. Also returns how many entries it contains.
+fn recovered<const BATCHES: bool>(
+    directory: &Path,
+    commit: Committed,
+    on_commit: Arc<OnCommit>,
+) -> (Machine<BATCHES>, usize) {
+    let open = OnDisk::new(move |_| {
+        let (open, committed, on_commit) = (commit.tables.clone(), commit.clone(), Arc::clone(&on_commit));
+        Ok::<_, DatabaseError>(Database { open, committed, on_commit })
+    });
+    let place = States::new(Arc::new(LocalFileSystem), directory.to_owned()).place(GroupId(1), NodeId(1));
+    let mut machine = Sessions::new(DurableMachine::begin(open, place).unwrap());
+    let metadata = machine.recover().unwrap().pop().unwrap_or_default();
+    let applied = metadata.last_chunk().map_or(0, |index| u64::from_le_bytes(*index));
+    (machine, applied.try_into().unwrap())
+}
+
+/// Starts with the database as it was at `commit`, and applies the rest of `log` in batches of three entries.
+fn run<const BATCHES: bool>(
+    directory: &Path,
+    commit: Committed,
+    log: &[Entry],
+    on_commit: impl Fn(&Committed, u32) + Send + Sync + 'static,
+) -> Result<Applier<Machine<BATCHES>>, String> {
+    let (machine, applied) = recovered(directory, commit, Arc::new(on_commit));
+    let mut applier = Applier::new(machine);
+    for batch in log[applied..].chunks(3) {
+        let batch =
+            CommittedEntries { runs: vec![batch.to_vec().try_into().unwrap()], ..CommittedEntries::EMPTY };
+        applier.run([ApplyJob::Apply(batch)]).map_err(|reason| reason.to_string())?;
+    }
+    applier.run([ApplyJob::Sync]).unwrap();
+    Ok(applier)
+}
+
+/// Returns the sessions, their replies and the tables, encoded.
+fn everything<const BATCHES: bool>(applier: &Applier<Machine<BATCHES>>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    applier.state_machine().snapshot()(&mut bytes).unwrap();
+    bytes
+}
+
+/// Returns a log with these commands. Two milliseconds pass before every second one.
+fn log_of(commands: impl IntoIterator<Item = SessionCommand>) -> Vec<Entry> {
+    let entry = |(index, command): (u64, SessionCommand)| {
+        let timestamp = Timestamp { term: Term(1), elapsed_ms: index / 2 * 2 };
+        Entry::command(EntryId::new(1, index), Machine::<false>::stamp(command.encode(), timestamp))
+    };
+    (1..).zip(commands).map(entry).collect()
+}
+
+fn once(key: u64, lifetime: Duration, command: Command) -> SessionCommand {
+    SessionCommand::Once {
+        lifetime,
+        key: Bytes::from(key.to_string()),
+        command: typed::encode(&command).unwrap(),
+    }
+}
+
+/// Returns a log in which many commands come more than once, and keys expire.
+fn random_log(may_fail: bool) -> Vec<Entry> {
+    let mut random = Pcg64::seed_from_u64(1);
+    let session = SessionId { index: LogIndex(1), nonce: 7 };
+    let draw = |number: u64| {
+        let command = match random.random_range(0..6) {
+            0 if may_fail => Command::RollBack,
+            1 if may_fail => Command::InsertOrphan,
+            _ => Command::Insert(number),
+        };
+        let (sequence, first_outstanding) = (number / 4 + random.random_range(0..4), number / 8);
+        match random.random_range(0..5) {
+            0 => SessionCommand::Open { nonce: number, options: SessionOptions::default() },
+            1 | 2 => once(random.random_range(0..12), Duration::from_millis(40), command),
+            _ => SessionCommand::Apply {
+                session,
+                sequence,
+                first_outstanding,
+                command: typed::encode(&command).unwrap(),
+            },
+        }
+    };
+    let open = SessionCommand::Open { nonce: 7, options: SessionOptions::default() };
+    log_of([open].into_iter().chain((0..160).map(draw)))
+}
+
+fn continues_from_each_commit<const BATCHES: bool>() {
+    let (directory, log) = (tempfile::tempdir().unwrap(), random_log(!BATCHES));
+    let commits = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&commits);
+    let on_commit = move |commit: &Committed, key| seen.lock().push((commit.clone(), key));
+    let whole = run::<BATCHES>(directory.path(), Committed::default(), &log, on_commit).unwrap();
+    let tables = whole.state_machine().state_machine().view().unwrap();
+    assert_eq!(tables.clock, Duration::from_millis(160), "no rollback has undone the time");
+    assert!(commits.lock().iter().filter(|(_, key)| *key == 0).count() > 1, "the journal has begun again");
+    for (number, (commit, _)) in commits.lock().drain(..).enumerate() {
+        let restarted = run::<BATCHES>(directory.path(), commit, &log, |_, _| {}).unwrap();
+        assert!(everything(&restarted) == everything(&whole), "after a restart from commit {number}");
+    }
+}
+
+#[test]
+fn a_restart_from_the_commit_of_any_command_leads_to_the_same_sessions_replies_and_tables() {
+    continues_from_each_commit::<false>();
+}
+
+#[test]
+fn a_restart_from_the_commit_of_any_batch_leads_to_the_same_sessions_replies_and_tables() {
+    continues_from_each_commit::<true>();
+}
+
+#[test]
+fn a_command_that_comes_again_after_a_restart_gets_the_reply_of_its_rejected_commit() {
+    let directory = tempfile::tempdir().unwrap();
+    let order = |command| once(7, Duration::MAX, command);
+    let last = Arc::new(Mutex::new(Committed::default()));
+    let seen = Arc::clone(&last);
+    let log = log_of([order(Command::InsertOrphan)]);
+    let on_commit = move |commit: &Committed, _| *seen.lock() = commit.clone();
+    run::<false>(directory.path(), Committed::default(), &log, on_commit).unwrap();
+    let mut machine = recovered::<false>(directory.path(), last.lock().clone(), Arc::new(|_, _| {})).0;
+    let again = machine.try_apply(LogIndex(2), &order(Command::Insert(1)).encode()).unwrap();
+    assert_eq!(again, SessionResponse::Applied(Stored(None)));
+}
+
+#[test]
+fn a_batch_must_not_be_rejected() {
+    let (directory, log) =
+        (tempfile::tempdir().unwrap(), log_of([once(7, Duration::MAX, Command::InsertOrphan)]));
+    let error = run::<true>(directory.path(), Committed::default(), &log, |_, _| {}).err().unwrap();
+    assert!(error.contains("only without `BATCH_COMMITS`"), "{error}");
+}
+
+#[test]
+fn the_metadata_of_a_commit_do_not_grow_with_the_number_of_keys() {
+    const KEYS: u64 = 5_000;
+    let directory = tempfile::tempdir().unwrap();
+    let log = log_of((0..KEYS).map(|key| once(key, Duration::MAX, Command::RollBack)));
+    let written = Arc::new(Mutex::new(0));
+    let total = Arc::clone(&written);
+    let on_commit = move |commit: &Committed, key| *total.lock() += commit.metadata[&key].len() as u64;
+    run::<false>(directory.path(), Committed::default(), &log, on_commit).unwrap();
+    // The complete table ends up with 80,000 bytes.
+    let per_command = *written.lock() / KEYS;
+    assert!(per_command < 300, "{per_command} bytes for each command");
+}
