@@ -117,6 +117,22 @@ groups:
           summary: "{{ $labels.instance }} cannot make snapshots, so its log keeps growing"
           description: "Its log says why. Usually the disk has no room for another copy of the state."
 
+      - alert: QuorateStateMachineFailed
+        expr: quorate_groups_failed > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have stopped applying commands"
+          description: "`quorate status` shows the command and the error. Correct the cause and restart the server, or use `quorate skip`."
+
+      - alert: QuorateMethodSuspended
+        expr: quorate_groups_suspended > 0
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: "Timers or migrations of {{ $value }} replicas on {{ $labels.instance }} are suspended"
+          description: "Such a call has failed and was skipped. Correct the cause, and then run `quorate resume`."
+
       - alert: QuorateGroupStopped
         expr: quorate_group_replicas{state="stopped"} > 0
         for: 5m

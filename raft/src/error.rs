@@ -111,17 +111,6 @@ pub enum ServerError {
     /// The timeout has expired before the other servers were ready.
     #[error("the server did not start in time: {0}")]
     TimedOut(String),
-    /// This server is configured to [skip](crate::ServerBuilder::skip_command) a command that another one has applied.
-    #[error(
-        "{address} has applied the command at index {index} of the log, so no server may skip it. Start this server without \
-         `skip_command`. If the command makes only this one panic, run the same version on all servers"
-    )]
-    AppliedElsewhere {
-        /// The index of the command in the log.
-        index: u64,
-        /// The address of the server that has applied it.
-        address: String,
-    },
     /// The server was removed from its cluster.
     #[error(
         "this server was removed from its cluster: to make it a new member, empty its directory and start it with `join`"

@@ -357,6 +357,10 @@ impl UnknownCommand {
     pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { reason: reason.into() }
     }
+
+    pub(crate) fn reason(&self) -> &(dyn Error + Send + Sync) {
+        &*self.reason
+    }
 }
 
 /// The error of a state machine that is durable by itself, and could not read or write its data. The data of the last
@@ -380,6 +384,10 @@ impl StateError {
 
     pub(crate) fn unexpected_rejection() -> Self {
         Self::new("`commit` may return `Rejected` only right after `apply`, and only without `BATCH_COMMITS`")
+    }
+
+    pub(crate) fn reason(&self) -> &(dyn Error + Send + Sync) {
+        &*self.reason
     }
 }
 

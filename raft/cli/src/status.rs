@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::{
     cluster::Cluster,
     failure::Failure,
+    skip::failed_commands,
     terminal::{
         output::Output,
         table::{Table, UNKNOWN, age, bytes, number, or_unknown},
@@ -30,6 +31,7 @@ pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), 
             output.line("")?;
         }
         problems.iter().try_for_each(|problem| output.line(format_args!("! {problem}")))?;
+        failed_commands(&cluster).iter().try_for_each(|command| output.line(format_args!("  {command}")))?;
     }
     if problems.is_empty() { Ok(()) } else { Err(Failure::Wrong) }
 }

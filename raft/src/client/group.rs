@@ -366,6 +366,17 @@ impl<S: State> Group<S> {
         self.operations.move_replica(Arc::clone(&self.route.target), old.into(), new.into())
     }
 
+    /// Skips the command at `index` of the group's log, at which all replicas have [failed](NodeStatus::failure): see
+    /// [`Admin::skip`](super::Admin::skip).
+    pub fn skip(&self, index: u64, without: &[&str]) -> Operation {
+        self.operations.skip(Arc::clone(&self.route.target), index, without)
+    }
+
+    /// Resumes the methods that a [skip](Self::skip) has suspended: see [`Admin::resume`](super::Admin::resume).
+    pub fn resume(&self) -> Operation {
+        self.operations.resume(Arc::clone(&self.route.target))
+    }
+
     /// Returns the name of the group. It is empty for the main group.
     #[must_use]
     pub fn name(&self) -> &str {

@@ -82,6 +82,9 @@ pub(super) fn error_of(error: SessionError, route: &GroupRoute) -> CallError {
             reason: RefusalReason::OtherCluster { expected, found },
             ..
         }) => CallError::Unknown(UnknownReason::OtherCluster { expected, found }),
+        SessionError::RefusedInDoubt(Refusal {
+            reason: RefusalReason::StateMachineFailed { index }, ..
+        }) => CallError::Unknown(UnknownReason::StateMachineFailed { index }),
         SessionError::InDoubt | SessionError::RefusedInDoubt(_) => {
             CallError::Unknown(UnknownReason::Undecided)
         }

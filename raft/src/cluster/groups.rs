@@ -102,15 +102,14 @@ impl Cluster {
     }
 
     /// Starts an existing group. If this program has already started it, returns the same slot.
-    pub(crate) fn open_group<S: State + Clone>(
+    pub(crate) fn open_group<S: State>(
         &self,
         group: GroupId,
         name: &str,
         config: GroupConfig,
         state: S,
     ) -> Result<Arc<ReplicaSlot>, GroupError> {
-        let new =
-            || Arc::new(ReplicaSlot::new(&self.context, group, name, config, move || Some(state.clone())));
+        let new = || Arc::new(ReplicaSlot::new(&self.context, group, name, config, state));
         let slot = Arc::clone(self.slots.write().entry(group).or_insert_with(new));
         if let Some(running) = slot.other_type_than::<S>() {
             return Err(GroupError::OtherType { name: name.to_owned(), running, given: type_name::<S>() });

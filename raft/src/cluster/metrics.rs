@@ -35,6 +35,12 @@ impl MetricSource for ClusterMetrics {
         page.counter("quorate_group_entries_applied", help, applied);
         let help = "The largest share of its budget for keys of `call_once` that a group on this server uses";
         page.gauge("quorate_group_keys_used_percent", help, keys_used);
+        let failures = &cluster.context.failures;
+        let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
+        page.gauge("quorate_groups_failed", help, failures.halted().len() as u64);
+        let help =
+            "Replicas on this server in which timers or migrations are suspended until `quorate resume`";
+        page.gauge("quorate_groups_suspended", help, failures.suspended().len() as u64);
         let unsettled = cluster.context.metadata.read().groups.unsettled().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         page.gauge("quorate_groups_unsettled", help, unsettled as u64);

@@ -17,6 +17,9 @@ use crate::{
     task::{any, block_on},
 };
 
+/// A report describes at most this many named groups that have failed, and as many in which a method is suspended.
+const FAILURES_MAX: usize = 20;
+
 /// The groups that a server leads, each with the number of entries that it has applied since its start.
 type LedGroups = Vec<(GroupId, u64)>;
 
@@ -51,11 +54,13 @@ impl Cluster {
             totals.bytes_sent += peer.bytes_sent;
             totals.bytes_received += peer.bytes_received;
         }
-        let (core, differences) = (&status.core, self.differences());
+        let failed = named.iter().filter_map(|(_, status)| status.failure.as_deref()).take(FAILURES_MAX);
         let mut problems = status.problems();
-        problems.extend(
-            self.key_problem(&named).into_iter().chain(differences.iter().map(verification::problem)),
-        );
+        problems.extend(failed.clone().map(ToString::to_string));
+        let suspended = context.failures.suspended().into_iter().take(FAILURES_MAX);
+        problems.extend(suspended.filter_map(|group| self.suspension(group)).chain(self.key_problem(&named)));
+        let (core, differences) = (&status.core, self.differences());
+        problems.extend(differences.iter().map(verification::problem));
         ServerReport {
             cluster: context.initial_members.cluster(),
             node: core.id.0,
@@ -72,13 +77,14 @@ impl Cluster {
             last: core.last_index.0,
             durable: core.durable.0,
             committed: core.hard_state.commit.0,
-            applied: core.applied.0,
+            applied: status.applied(),
             members: status.members().into_iter().chain(self.not_yet_members(&status)).collect(),
             groups: self.groups_report(&named),
             disk: DiskReport { is_full: status.is_storage_full, ..*self.disk.lock() },
             totals,
             differences,
             replicas_without_digest: context.digests.without_digest(),
+            failures: status.failure.as_deref().into_iter().chain(failed).cloned().collect(),
             problems,
             events: self.events.list(),
         }
@@ -98,6 +104,24 @@ impl Cluster {
         reports.collect()
     }
 
+    /// Describes the methods of the group's state that a skip has suspended, if there are any.
+    fn suspension(&self, group: GroupId) -> Option<String> {
+        let suspended = self.context.failures.suspended_in(group);
+        let effect = match (suspended.advance_time, suspended.begin_version) {
+            (true, true) => "no time passes and no new version begins",
+            (true, false) => "no time passes",
+            (false, true) => "no new version begins",
+            (false, false) => return None,
+        };
+        let option =
+            self.context.metadata.read().groups.group(group).map(|group| format!(" --group {}", group.name));
+        Some(format!(
+            "{effect} in {}, because such a call has failed and was skipped: correct the cause, then run `quorate resume{}`",
+            self.describe(group),
+            option.unwrap_or_default()
+        ))
+    }
+
     /// Describes the first named group on this server whose budget of keys is nearly exhausted.
     fn key_problem(&self, named: &[(GroupId, NodeStatus)]) -> Option<String> {
         let (group, _) = named.iter().find(|(_, status)| status.key_usage.is_some_and(KeyUsage::is_high))?;
@@ -113,6 +137,7 @@ impl Cluster {
             report.replicas += 1;
             report.led += u64::from(status.stopped.is_none() && status.core.role == RoleKind::Leader);
             report.quiesced += u64::from(status.is_quiesced);
+            report.failed += u64::from(status.failure.is_some());
             report.stopped += u64::from(status.stopped.is_some());
         }
         report.unsettled = self.context.metadata.read().groups.unsettled().count() as u64;
@@ -139,9 +164,15 @@ impl Cluster {
             command_type: self.context.programs.checksum(replica.group),
             last: core.last_index.0,
             committed: core.hard_state.commit.0,
-            applied: core.applied.0,
+            applied: status.applied(),
             members,
-            problems: status.problems().into_iter().chain(self.difference_problem(replica.group)).collect(),
+            failure: status.failure.as_deref().cloned(),
+            problems: status
+                .problems()
+                .into_iter()
+                .chain(self.suspension(replica.group))
+                .chain(self.difference_problem(replica.group))
+                .collect(),
         }
     }
 

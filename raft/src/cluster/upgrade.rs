@@ -31,10 +31,13 @@ use crate::{
 
 impl Cluster {
     /// Returns the groups that this server leads, and whose state its program supports in a later version than the active
-    /// one.
+    /// one. Leaves out those that cannot begin a version because of a failure.
     pub(super) fn outdated_groups(&self) -> Vec<GroupId> {
         let mut outdated = self.context.versions.outdated();
-        outdated.retain(|group| self.replica(*group).is_some_and(|replica| replica.leads()));
+        outdated.retain(|group| {
+            self.replica(*group).is_some_and(|replica| replica.leads() && replica.failed_at().is_none())
+                && !self.context.failures.suspended_in(*group).begin_version
+        });
         outdated
     }
 

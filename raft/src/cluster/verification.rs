@@ -93,6 +93,9 @@ impl Cluster {
         let Some(replica) = self.running_replica(group).filter(|_| server == self.context.server.0) else {
             return unavailable("it runs no replica");
         };
+        if replica.failed_at().is_some() && !matches!(request, DigestRequest::Record(_)) {
+            return unavailable("its state machine has failed");
+        }
         let (digests, status) = (&self.context.digests, replica.node.status());
         let leads = status.core.role == RoleKind::Leader;
         match request {

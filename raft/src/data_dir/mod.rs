@@ -4,7 +4,8 @@
 //! lock            held by the process that runs the server
 //! identity        which server of which cluster this is
 //! versions        which versions of the states the program has to support
-//! skipped         commands that are skipped because they panic
+//! skips           which calls to the states are skipped, and which such decisions the server awaits
+//! applying        what the replicas do while they apply their logs after a start
 //! rejoining       exists while the server replaces its damaged data
 //! incarnations    the stores that the other servers are known by
 //! arriving/       snapshots that are being received
@@ -12,10 +13,12 @@
 //! log/            the log of all groups
 //! ```
 
+mod aborts;
 mod identity;
 pub(crate) mod meta_file;
 mod predecessor;
 mod restored;
+mod skips;
 mod versions;
 
 use std::{
@@ -28,9 +31,11 @@ use std::{
 pub(crate) use self::predecessor::example;
 pub use self::restored::RestoredClusterError;
 pub(crate) use self::{
+    aborts::{AbortTracker, Aborts},
     identity::{Identity, IdentityFile, Stage, read_identity},
     predecessor::{Predecessor, read_metadata, replay, write_initial_snapshot},
     restored::RestoredCluster,
+    skips::{GroupSkips, Skips},
     versions::Versions,
 };
 use crate::{
@@ -102,6 +107,16 @@ impl DataDir {
     /// Returns the versions of the states that the server has promised to know.
     pub(crate) fn versions(&self) -> Result<Versions, ServerError> {
         Versions::open(Arc::clone(&self.files), self.join("versions"))
+    }
+
+    /// Returns the calls to the states that are skipped, and the promises to await such decisions.
+    pub(crate) fn skips(&self) -> Result<Skips, ServerError> {
+        Skips::open(Arc::clone(&self.files), self.join("skips"))
+    }
+
+    /// Returns what the replicas were doing when the process ended last time.
+    pub(crate) fn aborts(&self) -> Aborts {
+        Aborts::open(Arc::clone(&self.files), self.join("applying"))
     }
 
     /// Returns the error for a failed write to the directory.

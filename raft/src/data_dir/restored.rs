@@ -144,18 +144,16 @@ impl RestoredCluster {
         }
     }
 
-    /// Copies the agreements of the server in `directory`: the commands that are skipped because they panic, and the
-    /// versions that the program must support. A damaged file is left out, because the new server could not start with
-    /// it. The server finds the versions in its log again, and an operator can skip a command again.
-    pub(crate) fn copy_agreements(&self, directory: &Path) -> Result<(), RestoredClusterError> {
-        for name in ["skipped", "versions"] {
-            match atomic_file::read(&*self.files, &directory.join(name)) {
-                Ok(_) if !super::meta_file::is_intact(&*self.files, &directory.join(name)) => {}
-                Ok(agreed) => atomic_file::write(&*self.files, &self.path.join(name), &agreed)
-                    .map_err(|source| failed(&self.path, source))?,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(source) => return Err(failed(directory, source)),
-            }
+    /// Copies the versions that the program of the server in `directory` must support. A damaged file is left out, because
+    /// the new server could not start with it. The server finds the versions in its log again.
+    pub(crate) fn copy_versions(&self, directory: &Path) -> Result<(), RestoredClusterError> {
+        let path = directory.join("versions");
+        match atomic_file::read(&*self.files, &path) {
+            Ok(_) if !super::meta_file::is_intact(&*self.files, &path) => {}
+            Ok(versions) => atomic_file::write(&*self.files, &self.path.join("versions"), &versions)
+                .map_err(|source| failed(&self.path, source))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(source) => return Err(failed(directory, source)),
         }
         Ok(())
     }

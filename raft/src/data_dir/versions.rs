@@ -85,16 +85,20 @@ impl Versions {
         ProgramTooOld::check(version.support)
     }
 
-    /// Records that this version is active, according to the group's log or a snapshot.
-    pub(crate) fn activate(&self, group: GroupId, version: u32) -> Result<(), ProgramTooOld> {
+    /// Checks that the program supports a version that the group's log or a snapshot needs.
+    pub(crate) fn require(&self, group: GroupId, version: u32) -> Result<(), ProgramTooOld> {
         if version == 1 {
             return Ok(());
         }
         let mut groups = self.groups.lock();
         let known = groups.entry(group).or_default();
         known.support.needed = known.support.needed.max(version);
-        known.active = known.active.max(version);
         ProgramTooOld::check(known.support)
+    }
+
+    /// Records that the replica's state has this version, which was [required](Self::require) before.
+    pub(crate) fn activate(&self, group: GroupId, version: u32) {
+        self.groups.lock().entry(group).and_modify(|known| known.active = version);
     }
 
     /// Returns all groups for which the program supports a later version than the active one.
@@ -176,10 +180,10 @@ mod tests {
         versions.begin_replica(GroupId::MAIN, 1).unwrap();
         versions.begin_replica(GROUP, 3).unwrap();
         assert_eq!(versions.outdated(), [GROUP]);
-        versions.activate(GROUP, 2).unwrap();
+        versions.activate(GROUP, 2);
         assert_eq!((versions.active(GROUP), versions.outdated()), (2, vec![GROUP]));
-        versions.activate(GROUP, 3).unwrap();
+        versions.activate(GROUP, 3);
         assert_eq!((versions.active(GROUP), versions.outdated()), (3, vec![]));
-        assert_eq!(versions.activate(GROUP, 4), Err(ProgramTooOld { needed: 4, known: 3 }));
+        assert_eq!(versions.require(GROUP, 4), Err(ProgramTooOld { needed: 4, known: 3 }));
     }
 }

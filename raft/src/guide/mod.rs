@@ -14,6 +14,7 @@
 //! | [`limits`] | Every capacity: its value, the load that reaches it, what happens then, and how to raise it |
 //! | [`recovery`] | What to do when most of the servers have lost their data, and how to take and restore backups |
 //! | [`determinism`] | How servers find replicas whose states differ, what they cannot see, and how to repair a replica |
+//! | [`failures`] | What happens when your state panics or returns an error, and how to skip such a command |
 //! | [`upgrades`] | Rolling out a new version of your program, with a complete example |
 //! | [`warnings`] | Every warning in the log: what it means, and what to do |
 //! | [`async_programs`] | Using a server from tokio, with a complete program for axum |
@@ -70,6 +71,10 @@ pub mod recovery {
 
 pub mod determinism {
     #![doc = include_str!("determinism.md")]
+}
+
+pub mod failures {
+    #![doc = include_str!("failures.md")]
 }
 
 pub mod upgrades {

@@ -9,11 +9,13 @@ pub(crate) mod codec;
 mod initial_members;
 mod members;
 mod placement;
+mod skip;
 mod system;
 
 pub(crate) use self::{
     initial_members::{Admission, InitialMember, InitialMembers},
     members::{MemberChange, MemberReply, MemberState, MemberTable, NewMember},
     placement::{GroupChange, GroupReply, Placement},
+    skip::{Call, Method, Skip, Suspended},
     system::{ClusterMetadata, Supersede, SystemCommand, SystemReply, SystemSnapshot, SystemState},
 };

@@ -13,6 +13,7 @@ use super::{
     initial_members::InitialMembers,
     members::{MemberChange, MemberReply, MemberTable},
     placement::{GroupChange, GroupReply, PlacementTable},
+    skip::{Call, Skip, Suspended},
 };
 use crate::{
     group::GroupId,
@@ -24,7 +25,7 @@ use crate::{
 const SYSTEM_COMMAND: u8 = 0xd1;
 
 /// What every group replicates besides the user's state.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct SystemState {
     /// The epoch of the group's [fencing tokens](crate::FencingToken).
     pub(crate) epoch: u64,
@@ -32,6 +33,9 @@ pub(crate) struct SystemState {
     pub(crate) is_epoch_told: bool,
     /// The active [version](crate::Replicated::VERSION) of the user's state.
     pub(crate) version: u32,
+    /// The calls to the user's state that were skipped, in the order of the log.
+    pub(crate) skipped: Vec<Call>,
+    pub(crate) suspended: Suspended,
 }
 
 /// What only the main group replicates.
@@ -63,6 +67,10 @@ pub(crate) enum SystemCommand {
     Supersede(Supersede),
     /// Has the replicas that expect the comparison with this id compute their digests. It changes no state.
     Digest(u64),
+    /// Skips a call that has failed. The replica handles this before its state machine sees it.
+    Skip(Skip),
+    /// Resumes the methods that are [suspended](Suspended).
+    Resume,
 }
 
 /// Turns the metadata of a cluster into those of the cluster that is restored from it.
@@ -103,6 +111,11 @@ impl SystemCommand {
         SessionCommand::Plain(self.encode()).encode()
     }
 
+    /// Returns whether the command concerns only the [`ClusterMetadata`].
+    pub(crate) const fn changes_metadata(&self) -> bool {
+        matches!(self, Self::Members(_) | Self::Groups(_) | Self::Supersede(_))
+    }
+
     /// Decodes a command. Returns `None` if it is one of the user.
     pub(crate) fn decode(command: &[u8]) -> Result<Option<Self>, UnknownCommand> {
         let Some((&SYSTEM_COMMAND, command)) = command.split_first() else { return Ok(None) };
@@ -112,8 +125,14 @@ impl SystemCommand {
 
 impl SystemState {
     /// Returns the state of a new group, whose fencing tokens begin with `epoch`.
-    pub(crate) const fn new(epoch: u64) -> Self {
-        Self { epoch, is_epoch_told: false, version: 1 }
+    pub(crate) fn new(epoch: u64) -> Self {
+        Self { epoch, is_epoch_told: false, version: 1, skipped: Vec::new(), suspended: Suspended::default() }
+    }
+
+    /// Records that `call` was skipped.
+    pub(crate) fn skip(&mut self, call: Call) {
+        self.skipped.push(call);
+        self.suspended.on_skipped(call.method);
     }
 
     /// Begins a new epoch, and returns its number.
@@ -153,9 +172,11 @@ impl ClusterMetadata {
                 self.predecessors.insert(command.predecessor);
                 (SystemReply::Done, self.groups.supersede(&command))
             }
-            SystemCommand::BeginEpoch(_) | SystemCommand::BeginVersion(_) | SystemCommand::Digest(_) => {
-                (SystemReply::Done, Vec::new())
-            }
+            SystemCommand::BeginEpoch(_)
+            | SystemCommand::BeginVersion(_)
+            | SystemCommand::Digest(_)
+            | SystemCommand::Skip(_)
+            | SystemCommand::Resume => (SystemReply::Done, Vec::new()),
         }
     }
 }
@@ -163,7 +184,7 @@ impl ClusterMetadata {
 impl SystemSnapshot {
     /// Returns the bytes for a snapshot: their number (8 bytes, little-endian), and then the [encoded](codec) value.
     /// The arguments are borrowed, because the metadata may be large.
-    pub(crate) fn encode(state: SystemState, cluster: Option<&ClusterMetadata>) -> Vec<u8> {
+    pub(crate) fn encode(state: &SystemState, cluster: Option<&ClusterMetadata>) -> Vec<u8> {
         let mut bytes = vec![0; 8];
         codec::append(&(state, cluster), &mut bytes);
         let length = bytes.len() as u64 - 8;
@@ -172,7 +193,7 @@ impl SystemSnapshot {
     }
 
     pub(crate) fn write(&self, output: &mut dyn Write) -> io::Result<()> {
-        output.write_all(&Self::encode(self.state, self.cluster.as_ref()))
+        output.write_all(&Self::encode(&self.state, self.cluster.as_ref()))
     }
 
     /// Reads the library's part. The rest of `snapshot` is the user's state.

@@ -30,6 +30,9 @@ pub(crate) enum GroupRequest {
     TransferLeader { to: u64 },
     /// Returns a [`ReplicaReport`](super::ReplicaReport).
     Report,
+    /// Makes one attempt to skip the call that has failed at `index`. Only the leader can do this. The servers in `without` need
+    /// not promise. Answered like [`VoteOnSkip`](Request::VoteOnSkip).
+    Skip { index: u64, without: Vec<u64> },
 }
 
 /// The kinds of reads.
@@ -64,7 +67,7 @@ pub(crate) enum Reply {
     /// The encoded reply of the user's state.
     User(SmallBytes),
     System(SystemReply),
-    /// The servers have skipped the command, because it makes them panic.
+    /// An operator has skipped the command, because the state has failed at it.
     Skipped,
     /// The command was applied, but its reply cannot be encoded or sent, for this reason.
     NotEncoded(String),
@@ -109,6 +112,9 @@ pub(crate) enum Reason {
     GroupRemoved,
     /// The server runs no replica of the group, and cannot forward the request to one.
     NoReplica,
+    StateMachineFailed {
+        index: u64,
+    },
 }
 
 impl GroupRequest {
@@ -153,6 +159,7 @@ impl From<RefusalReason> for Reason {
             RefusalReason::Stopped => Self::Stopped,
             RefusalReason::VersionPending => Self::VersionPending,
             RefusalReason::GroupRemoved => Self::GroupRemoved,
+            RefusalReason::StateMachineFailed { index } => Self::StateMachineFailed { index },
             _ => Self::RefusedByLeader,
         }
     }
@@ -177,6 +184,7 @@ impl From<Reason> for Refusal {
             Reason::Stopped => RefusalReason::Stopped,
             Reason::VersionPending => RefusalReason::VersionPending,
             Reason::GroupRemoved => RefusalReason::GroupRemoved,
+            Reason::StateMachineFailed { index } => RefusalReason::StateMachineFailed { index },
         };
         Self { reason, leader: None }
     }

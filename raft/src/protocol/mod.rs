@@ -22,11 +22,11 @@ pub(crate) use self::{
     digest::{DigestRequest, DigestResponse, ReplicaDigest},
     group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
     report::{hexadecimal, to_json},
-    startup::{BootstrapState, SkipVote, SpareVote, VersionSupport},
+    startup::{BootstrapState, SpareVote, VersionSupport},
 };
 use crate::{
     group::GroupId,
-    metadata::{Admission, NewMember, codec},
+    metadata::{Admission, NewMember, Skip, codec},
     sessions::SessionResponse,
 };
 
@@ -72,8 +72,10 @@ pub(crate) enum Request {
     /// Asks the server to promise that it will never again run a program that does not support these versions of the
     /// groups' states. Answered by [`Response::Done`] when the promise is durable.
     PromiseVersions(Vec<(GroupId, u32)>),
-    /// Asks whether the server skips the command at this index of the log. Answered by [`Response::Skip`].
-    Skip(u64),
+    /// Asks whether the server's replica has failed at the call that `skip` names. If it `promises`, it then durably promises to
+    /// await that decision. Answered by [`Response::Done`], by [`Response::Failed`] if it has made the call, or else by
+    /// [`Response::InProgress`].
+    VoteOnSkip { group: GroupId, skip: Skip, promises: bool },
     /// Asks whether the groups that the server leads can continue without the server at this address, whose data are
     /// damaged. Answered by [`Response::Spare`].
     CanSpare(String),
@@ -153,7 +155,6 @@ pub(crate) enum Response {
     Removed,
     /// The versions of each group in the request.
     Versions(Vec<VersionSupport>),
-    Skip(SkipVote),
     Spare(SpareVote),
     /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
     /// connection on which it has received a [request to a group](Request::Group).

@@ -12,7 +12,7 @@ use super::Comparison;
 use crate::{
     consensus::NodeId,
     group::GroupId,
-    runtime::{MemberReport, Totals},
+    runtime::{Failure, MemberReport, Totals},
 };
 
 /// The status of a server at one moment. [`Server::report`](crate::Server::report) returns it for the local server, and
@@ -70,6 +70,9 @@ pub struct ServerReport {
     pub differences: Vec<Comparison>,
     /// The replicas on this server that are never compared with others, because their states supply no digest.
     pub replicas_without_digest: u64,
+    /// The replicas on this server whose states have failed: that of the main group, and those of at most 20 other groups. Each is
+    /// also one of the problems.
+    pub failures: Vec<Failure>,
     /// The current problems, each with advice on what to do.
     pub problems: Vec<String>,
     /// The latest events, in the order in which they happened.
@@ -89,6 +92,8 @@ pub struct GroupsReport {
     pub quiesced: u64,
     /// Replicas that have stopped because of an error, and need an operator.
     pub stopped: u64,
+    /// Replicas that no longer apply commands, because their states have failed.
+    pub failed: u64,
     /// Groups of the cluster whose replicas are being moved, added or removed.
     pub unsettled: u64,
 }
@@ -147,6 +152,8 @@ pub struct ReplicaReport {
     pub applied: u64,
     /// All replicas of the group, as far as this one knows. The ids are those of their servers.
     pub members: Vec<MemberReport>,
+    /// Why the replica no longer applies commands, if its state has failed.
+    pub failure: Option<Failure>,
     /// The current problems, each with advice on what to do.
     pub problems: Vec<String>,
 }

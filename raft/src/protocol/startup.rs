@@ -38,17 +38,6 @@ impl Default for VersionSupport {
     }
 }
 
-/// The vote of a server on a command that another one wants to skip.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum SkipVote {
-    /// It was configured to skip the command too.
-    Skips,
-    /// It was not configured to skip the command, and has not applied it.
-    NotConfigured,
-    /// It has applied the command, so no server may skip it.
-    HasApplied,
-}
-
 /// The response of a server to another one whose data are damaged.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct SpareVote {

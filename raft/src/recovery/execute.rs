@@ -54,7 +54,7 @@ impl Plan {
         }
         on_progress(self.choices.len(), self.choices.len());
         if let Some(main) = self.choices.first().and_then(|main| self.reports.get(main.from)) {
-            successor.copy_agreements(&main.directory)?;
+            successor.copy_versions(&main.directory)?;
         }
         successor.finish()?;
         Ok(())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use slog::Logger;
 
-use super::{digests::Digests, machine::SkippedCommands, metadata_cache::MetadataCache, programs::Programs};
+use super::{digests::Digests, failure::Failures, metadata_cache::MetadataCache, programs::Programs};
 use crate::{
     consensus::{Config, Envelope, Membership, NodeId},
     data_dir::Versions,
@@ -59,8 +59,7 @@ pub(crate) struct ServerContext {
     pub(crate) digests: Arc<Digests>,
     /// The threads for reads in the background.
     pub(crate) read_threads: Arc<BlockingPool>,
-    /// The commands of the main group that are skipped.
-    pub(crate) skipped: SkippedCommands,
+    pub(crate) failures: Arc<Failures>,
     pub(crate) seed: u64,
     pub(crate) logger: Logger,
 }

@@ -2,7 +2,6 @@
 
 use std::{
     any::Any,
-    collections::BTreeSet,
     io::{self, Read},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
@@ -13,6 +12,7 @@ use bytes::Bytes;
 
 use super::{
     digests::{DigestType, Digests},
+    failure::Calls,
     metadata_cache::MetadataCache,
     reads::Readable,
     watchers::Watchers,
@@ -22,7 +22,7 @@ use crate::{
     data_dir::Versions,
     error::ProgramTooOld,
     group::GroupId,
-    metadata::{SystemCommand, SystemReply, SystemSnapshot, SystemState},
+    metadata::{Method, Suspended, SystemCommand, SystemReply, SystemSnapshot, SystemState},
     protocol::{Reply, VersionSupport},
     state_machine::{
         ApplyError, Commit, RestoreError, StateError, StateMachine, UnknownCommand, response_of,
@@ -33,8 +33,8 @@ use crate::{
 /// Stands for the state machine of any group. All of them have the same types of responses and queries.
 pub(crate) type ErasedMachine = ReplicaMachine<()>;
 
-/// The indexes of the commands that are skipped if they panic.
-pub(crate) type SkippedCommands = BTreeSet<u64>;
+/// When the leader lets time pass for a state whose `next_deadline` has panicked.
+const UNKNOWN_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Reads the user's state, and can register for its next change.
 pub(crate) struct ReplicaQuery(pub(super) Box<QueryFn>);
@@ -44,7 +44,7 @@ type QueryFn = dyn FnOnce(&dyn Readable, &Watchers) + Send;
 /// The user's state and the library's own data.
 pub(crate) struct ReplicaMachine<S: State> {
     user: S::Machine,
-    system: System,
+    pub(super) system: System,
     watchers: Watchers,
     /// Whether this batch has changed the user's state since its last digest.
     is_changed: bool,
@@ -60,14 +60,14 @@ pub(super) struct System {
     pub(super) metadata: Option<Arc<MetadataCache>>,
     pub(super) versions: Arc<Versions>,
     pub(super) digests: Arc<Digests>,
-    pub(super) skipped: SkippedCommands,
+    pub(super) calls: Calls,
 }
 
 impl System {
     /// Returns the library's part of a snapshot.
     fn encode(&self) -> Vec<u8> {
         let cluster = self.metadata.as_ref().map(|metadata| metadata.read());
-        SystemSnapshot::encode(self.state, cluster.as_deref())
+        SystemSnapshot::encode(&self.state, cluster.as_deref())
     }
 
     /// Returns a function that writes the library's part of a snapshot, and then calls `write_user`.
@@ -89,12 +89,13 @@ impl System {
         if system.cluster.is_some() != self.metadata.is_some() {
             return Err(RestoreError::new("the snapshot belongs to another group"));
         }
-        self.versions.activate(self.group, system.state.version).map_err(RestoreError::new)?;
+        self.versions.require(self.group, system.state.version).map_err(RestoreError::new)?;
         Ok(system)
     }
 
     pub(super) fn restore(&mut self, snapshot: SystemSnapshot) {
         self.state = snapshot.state;
+        self.versions.activate(self.group, self.state.version);
         if let (Some(metadata), Some(cluster)) = (&self.metadata, snapshot.cluster) {
             metadata.restore(cluster);
         }
@@ -105,6 +106,44 @@ impl<S: State> ReplicaMachine<S> {
     pub(super) fn new(user: S::Machine, system: System) -> Self {
         system.digests.on_changed(system.group);
         Self { user, system, watchers: Watchers::new(), is_changed: false, uncommitted_digest: None }
+    }
+
+    /// Makes the state machine what it was before its node loaded it: the state is `initial`, and the epoch `epoch`.
+    pub(super) fn reset(&mut self, initial: S, epoch: u64) -> Result<(), StateError> {
+        self.system.restore(SystemSnapshot { state: SystemState::new(epoch), cluster: None });
+        self.uncommitted_digest = None;
+        self.user.reset(initial)
+    }
+
+    /// Has all waiting reads check the state again.
+    pub(super) fn wake_watchers(&mut self) {
+        self.watchers.notify();
+    }
+
+    /// Calls a method that changes the user's state. Returns `None` if the call is skipped. If it fails, the replica halts.
+    fn call<T, E: From<StateError>>(
+        &mut self,
+        method: Method,
+        call: impl FnOnce(&mut S::Machine) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        if !self.system.calls.begin(method, &mut self.system.state)? {
+            return Ok(None);
+        }
+        let result = call(&mut self.user)?;
+        self.system.calls.end();
+        Ok(Some(result))
+    }
+
+    fn begin_version(&mut self, version: u32) -> Result<(), ApplyError> {
+        let (group, active) = (self.system.group, self.system.state.version);
+        self.system.versions.require(group, version).map_err(UnknownCommand::new)?;
+        let migrate =
+            |user: &mut S::Machine| (active..version).try_for_each(|old| user.begin_version(old + 1));
+        if active < version && self.call(Method::BeginVersion, migrate)?.is_some() {
+            self.system.state.version = version;
+            self.system.versions.activate(group, version);
+        }
+        Ok(())
     }
 
     /// Begins the digest for the comparison `id` at its command, if this server expects it.
@@ -122,10 +161,17 @@ impl<S: State> ReplicaMachine<S> {
     }
 
     /// Tells the user's state of the epoch, unless it knows it. Called before anything else changes that state.
-    fn tell_epoch(&mut self) {
+    fn tell_epoch(&mut self) -> Result<(), StateError> {
         if !std::mem::replace(&mut self.system.state.is_epoch_told, true) {
-            self.user.begin_epoch(self.system.state.epoch);
+            let epoch = self.system.state.epoch;
+            self.call(Method::BeginEpoch, |user| {
+                user.begin_epoch(epoch);
+                Ok::<(), StateError>(())
+            })?;
+            // This method leaves nothing to commit.
+            self.system.calls.end_commit();
         }
+        Ok(())
     }
 
     /// Tells a state on disk of the epoch after it was opened, because it does not store it.
@@ -140,20 +186,21 @@ impl<S: State> ReplicaMachine<S> {
         Ok(match command {
             SystemCommand::BeginEpoch(at_least) => {
                 let epoch = system.state.begin_epoch(at_least);
-                self.tell_epoch();
+                self.tell_epoch()?;
                 SystemReply::Epoch(epoch)
             }
             SystemCommand::BeginVersion(version) => {
-                system.versions.activate(system.group, version).map_err(UnknownCommand::new)?;
-                while system.state.version < version {
-                    system.state.version += 1;
-                    self.user.begin_version(system.state.version)?;
-                }
+                self.begin_version(version)?;
                 self.is_changed = true;
                 SystemReply::Done
             }
             SystemCommand::Digest(id) => {
                 self.begin_digest(id, index);
+                SystemReply::Done
+            }
+            SystemCommand::Skip(_) => SystemReply::Done,
+            SystemCommand::Resume => {
+                system.state.suspended = Suspended::default();
                 SystemReply::Done
             }
             SystemCommand::Members(_) | SystemCommand::Groups(_) | SystemCommand::Supersede(_) => {
@@ -208,24 +255,28 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
 
     fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, ApplyError> {
         let system_command = SystemCommand::decode(command)?;
-        self.tell_epoch();
+        self.tell_epoch()?;
         self.is_changed |= system_command.is_none();
         match system_command {
             Some(command) => self.apply_system(index, command).map(Reply::System),
-            None if self.system.skipped.contains(&index.0) => {
-                Ok(self.user.apply_or_skip(command)?.map_or(Reply::Skipped, encode_reply::<S>))
+            None => {
+                let reply = self.call(Method::Apply, |user| user.try_apply(index, command))?;
+                Ok(reply.map_or(Reply::Skipped, encode_reply::<S>))
             }
-            None => self.user.try_apply(index, command).map(encode_reply::<S>),
         }
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.tell_epoch();
-        self.user.advance_time(passed)
+        self.tell_epoch()?;
+        self.call(Method::AdvanceTime, |user| user.advance_time(passed)).map(drop)
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.user.next_deadline()
+        if self.system.state.suspended.advance_time {
+            return None;
+        }
+        // This method cannot damage the state, and its result only says when to look again.
+        catch_unwind(AssertUnwindSafe(|| self.user.next_deadline())).unwrap_or(Some(UNKNOWN_DEADLINE))
     }
 
     fn end_batch(&mut self) {
@@ -237,7 +288,9 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
     }
 
     fn query(&self, query: ReplicaQuery) {
-        (query.0)(self, &self.watchers);
+        if !self.system.calls.is_halted {
+            (query.0)(self, &self.watchers);
+        }
     }
 
     fn epoch(&self) -> u64 {
@@ -257,7 +310,10 @@ impl<S: State> StateMachine for ReplicaMachine<S> {
     }
 
     fn commit(&mut self, metadata: &[u8]) -> Result<Commit<Reply>, StateError> {
-        let commit = self.user.commit(&self.system.record(self.user.replaces_metadata(), metadata))?;
+        let record = self.system.record(self.user.replaces_metadata(), metadata);
+        self.system.calls.begin_commit();
+        let commit = self.user.commit(&record)?;
+        self.system.calls.end_commit();
         if matches!(commit, Commit::Done) {
             self.system.on_committed();
             if let Some((id, index)) = self.uncommitted_digest.take().map(|digest| *digest) {

@@ -4,6 +4,7 @@
 mod commits;
 mod context;
 mod digests;
+pub(crate) mod failure;
 mod machine;
 mod metadata_cache;
 mod programs;
@@ -24,7 +25,8 @@ pub use self::context::GroupConfig;
 pub(crate) use self::{
     context::{NodeResources, ServerContext},
     digests::Digests,
-    machine::{ErasedMachine, SkippedCommands},
+    failure::Failures,
+    machine::ErasedMachine,
     metadata_cache::MetadataCache,
     programs::Programs,
     reads::{ReadFailure, ReadOptions, read_threads},
@@ -56,6 +58,7 @@ pub(crate) struct Replica {
     versions: Arc<Versions>,
     programs: Arc<Programs>,
     read_threads: Arc<BlockingPool>,
+    failures: Arc<Failures>,
 }
 
 /// Decides the race between a read that begins and a caller that cancels it.
@@ -85,6 +88,11 @@ impl Replica {
         status.core.role == RoleKind::Leader && status.stopped.is_none()
     }
 
+    /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).
+    pub(crate) fn failed_at(&self) -> Option<u64> {
+        self.failures.failed_at(self.group)
+    }
+
     /// Returns the version of the state that is active.
     pub(crate) fn state_version(&self) -> u32 {
         self.versions.active(self.group)
@@ -97,6 +105,9 @@ impl Replica {
 
     /// Proposes a command of a session, unless servers with older programs could not apply it.
     pub(crate) fn propose(&self, command: Bytes) -> Ticket<SessionResponse<Reply>> {
+        if let Some(index) = self.failed_at() {
+            return Ticket::refused(RefusalReason::StateMachineFailed { index });
+        }
         match self.check_supported(&command) {
             Ok(()) => self.node.propose(command),
             Err(reason) => Ticket::refused(reason),
@@ -120,7 +131,8 @@ impl Replica {
         self.programs.check(self.group, &self.node.status().core.membership, &command)
     }
 
-    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4).
+    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4). A replica
+    /// that is halted has then applied only the metadata.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
         self.node.query(ReplicaQuery(Box::new(|_, _| {})))
     }

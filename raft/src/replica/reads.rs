@@ -76,6 +76,12 @@ impl Replica {
         watcher: Option<Completion<Duration>>,
         read: impl FnOnce(&dyn Any) -> T + Send + 'static,
     ) -> Outcome<Result<T, ReadFailure>> {
+        let refusal = || {
+            self.failed_at().map(|index| Outcome::refused(RefusalReason::StateMachineFailed { index }, None))
+        };
+        if let Some(refusal) = refusal() {
+            return refusal;
+        }
         let (completion, result) = Completion::ticket();
         let (job, threads, node) =
             (Job { read, completion }, Arc::clone(&self.read_threads), self.node.clone());
@@ -88,7 +94,11 @@ impl Replica {
             }
         }));
         match self.node.query_at(query, options.consistency).await {
-            Outcome::Applied(()) => result.await,
+            Outcome::Applied(()) => match result.await {
+                // A replica that has halted meanwhile drops the read.
+                dropped @ Outcome::NotAccepted(_) => refusal().unwrap_or(dropped),
+                outcome @ (Outcome::Applied(_) | Outcome::Unknown(_)) => outcome,
+            },
             Outcome::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
             Outcome::Unknown(reason) => Outcome::Unknown(reason),
         }

@@ -10,11 +10,12 @@ use slog::{Logger, o};
 use super::{
     Replica,
     context::{GroupConfig, NodeResources, ReplicaSpec, ServerContext},
+    failure::{Calls, ReplicaSupervisor},
     machine::{ErasedMachine, ReplicaMachine, System},
     state_type::StateType,
 };
 use crate::{
-    consensus::Membership,
+    consensus::{Membership, StorageWriter as _},
     env::sync::{Mutex, RwLock},
     error::ProgramTooOld,
     group::GroupId,
@@ -56,8 +57,8 @@ struct Runner {
     stop: Option<Box<StopNode>>,
 }
 
-type StartNode = dyn FnMut(&ServerContext, &NodeResources, &ReplicaSpec) -> Result<Option<StartedNode>, StartReplicaError>
-    + Send;
+type StartNode =
+    dyn FnMut(&ServerContext, &NodeResources, &ReplicaSpec) -> Result<StartedNode, StartReplicaError> + Send;
 
 /// Stops a node, and waits until it has ended.
 type StopNode = dyn FnOnce() -> Result<(), StopReason> + Send;
@@ -65,24 +66,22 @@ type StopNode = dyn FnOnce() -> Result<(), StopReason> + Send;
 type StartedNode = (Handle<Sessions<ErasedMachine>>, Box<StopNode>);
 
 impl ReplicaSlot {
-    /// Returns an empty slot. `initial` returns the initial state for each replica, or `None` if there can be no further
-    /// one.
+    /// Returns an empty slot. Each of its replicas begins with the state `initial`.
     pub(crate) fn new<S: State>(
         context: &ServerContext,
         group: GroupId,
         name: &str,
         config: GroupConfig,
-        mut initial: impl FnMut() -> Option<S> + Send + 'static,
+        initial: S,
     ) -> Self {
         let logger = match group {
             GroupId::MAIN => context.logger.clone(),
             _ => context.logger.new(o!("group" => name.to_owned())),
         };
         context.programs.register::<S>(group);
+        let initial = Arc::new(Mutex::new(initial));
         let start = move |context: &ServerContext, resources: &NodeResources, spec: &ReplicaSpec| {
-            initial()
-                .map(|state| start_node(context, resources, group, spec, state, &config, &logger))
-                .transpose()
+            start_node(context, resources, group, spec, &initial, &config, &logger)
         };
         Self {
             group,
@@ -127,9 +126,9 @@ impl ReplicaSlot {
         let (Some(spec), Some(resources)) = (spec, context.resources()) else { return Ok(()) };
         context.versions.begin_replica(self.group, self.known_version())?;
         let (node, stop) = match (runner.start)(context, &resources, &spec) {
-            Ok(Some(started)) => started,
-            // In the second case, the metadata on this server are outdated: this replica was already removed.
-            Ok(None) | Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
+            Ok(started) => started,
+            // The metadata on this server are outdated: this replica was already removed.
+            Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
             Err(error) => return Err(error),
         };
         let core = node.status().core;
@@ -145,9 +144,17 @@ impl ReplicaSlot {
             (None, _) => {}
         }
         let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
+        let failures = Arc::clone(&context.failures);
         let (programs, read_threads) = (Arc::clone(&context.programs), Arc::clone(&context.read_threads));
-        *self.replica.write() =
-            Some(Arc::new(Replica { group: self.group, node, state_type, versions, programs, read_threads }));
+        *self.replica.write() = Some(Arc::new(Replica {
+            group: self.group,
+            node,
+            state_type,
+            versions,
+            programs,
+            read_threads,
+            failures,
+        }));
         runner.stop = Some(stop);
         Ok(())
     }
@@ -183,27 +190,36 @@ fn start_node<S: State>(
     resources: &NodeResources,
     group: GroupId,
     spec: &ReplicaSpec,
-    state: S,
+    initial: &Arc<Mutex<S>>,
     config: &GroupConfig,
     logger: &Logger,
 ) -> Result<StartedNode, StartReplicaError> {
+    let state = initial.lock().clone();
     let user = S::Machine::begin(state, context.states.place(group, spec.node)).map_err(StartError::from)?;
     let is_main = group == GroupId::MAIN;
-    let system = System {
+    let mut system = System {
         group,
         state: SystemState::new(spec.epoch),
         metadata: is_main.then(|| Arc::clone(&context.metadata)),
         versions: Arc::clone(&context.versions),
         digests: Arc::clone(&context.digests),
-        skipped: if is_main { context.skipped.clone() } else { [].into() },
+        calls: Calls::default(),
     };
-    let machine = Sessions::new(ReplicaMachine::<S>::new(user, system));
     let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
+    let supervisor =
+        ReplicaSupervisor::new(&context.failures, &mut system, Arc::clone(initial), storage.reader());
+    let machine = Sessions::new(ReplicaMachine::<S>::new(user, system));
     let GroupConfig { mut raft, node: options } = config.clone();
     (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
     // Every server changes the metadata through its own replica. Without this, an operation on a follower never ends.
     raft.forward_proposals |= is_main;
-    let node =
-        resources.host.start(raft, options, machine, storage, context.network(group), logger.clone())?;
+    let node = resources.host.start_supervised(
+        raft,
+        options,
+        (machine, Some(Box::new(supervisor))),
+        storage,
+        context.network(group),
+        logger,
+    )?;
     Ok((node.handle().cast(), Box::new(|| node.stop())))
 }

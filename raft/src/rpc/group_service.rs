@@ -42,6 +42,7 @@ pub(super) fn serve(
         GroupRequest::Propose(_)
         | GroupRequest::Routing
         | GroupRequest::TransferLeader { .. }
+        | GroupRequest::Skip { .. }
         | GroupRequest::Report => RequestKind::Command,
     };
     match (request, cluster.replica(group)) {
@@ -62,6 +63,10 @@ pub(super) fn serve(
         (GroupRequest::TransferLeader { to }, Some(replica)) => {
             let cluster = Arc::clone(cluster);
             Serving::later(kind, async move { cluster.transfer_from(replica, NodeId(to)).await })
+        }
+        (GroupRequest::Skip { index, without }, Some(replica)) => {
+            let cluster = Arc::clone(cluster);
+            Serving::later(kind, async move { cluster.decide_skip(replica, index, without).await })
         }
         (GroupRequest::Report, Some(replica)) => {
             Serving::Ready(Response::Report(to_json(&cluster.replica_report(&replica))))

@@ -100,7 +100,7 @@ impl Service for RpcService {
             Request::PromiseVersions(versions) => cluster.promise_versions(&versions),
             Request::CommandTypes { server, types } => cluster.exchange_command_types(server, types),
             Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
-            Request::Skip(index) => Response::Skip(cluster.vote_to_skip(index)),
+            Request::VoteOnSkip { group, skip, promises } => cluster.vote_on_skip(group, skip, promises),
             Request::CanSpare(address) => {
                 let cluster = shared();
                 return later(async move { cluster.vote_to_spare(&address).await });

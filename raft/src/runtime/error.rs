@@ -114,11 +114,11 @@ pub enum StopReason {
         error: Arc<UnknownCommand>,
     },
     /// The state machine panicked while it applied a committed command. It will panic again when the node is started
-    /// again, and on every other node that applies the command.
+    /// again, and on every other node that applies the command. The replicas on a [`Server`](crate::Server)
+    /// [do not stop](crate::guide::failures) for this.
     #[error(
         "stopped: the state machine panicked while it applied the command at index {index} of the log: {message}. The \
-         command is committed, so this happens again on every start: correct the state machine, or have all servers skip \
-         the command (`ServerBuilder::skip_command`)"
+         command is committed, so this happens again on every start: correct the state machine"
     )]
     CommandPanicked {
         /// The index of the command in the log.
@@ -181,6 +181,22 @@ impl StopReason {
         match error {
             ApplyError::UnknownCommand(error) => Self::UnknownCommand { index, error: Arc::new(error) },
             ApplyError::State(error) => error.into(),
+        }
+    }
+}
+
+/// A state machine that is reloaded can fail as it can at the start.
+impl From<StartError> for StopReason {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other errors say that the stored state does not fit the log"
+    )]
+    fn from(error: StartError) -> Self {
+        match error {
+            StartError::Storage(error) => error.into(),
+            StartError::Restore(error) => error.into(),
+            StartError::State(error) => error.into(),
+            other => StateError::new(other.to_string()).into(),
         }
     }
 }

@@ -69,8 +69,12 @@ mod status;
 mod test_state_machine;
 
 pub(crate) use clock::{Clock, SystemClock};
-pub(crate) use driver::snapshot::checkpoint::open_checkpoint_marker;
+pub(crate) use driver::{
+    applier::supervisor::Supervisor,
+    snapshot::checkpoint::{apply_and_commit, open_checkpoint_marker},
+};
 pub use driver::{membership::goal::MembershipGoal, requests::exports::Export};
+pub(crate) use error::panic_message;
 pub use error::{Part, StartError, StopReason};
 pub use handle::{Handle, status_changes::StatusChanges};
 pub use host::Host;
@@ -86,7 +90,7 @@ pub use request::{
     ticket::{StillPending, Ticket},
 };
 pub use scheduler::Workers;
-pub use status::{Counters, MemberReport, NodeStatus};
+pub use status::{Counters, MemberReport, NodeStatus, failure::Failure};
 
 /// The parts of a node that the simulator runs itself.
 pub(crate) mod simulated {

@@ -17,7 +17,7 @@ use crate::{
     group::GroupId,
     metadata::Admission,
     replica::{
-        Digests, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
+        Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
         StartReplicaError, read_threads,
     },
     rpc::{RpcServer, RpcService},
@@ -80,9 +80,7 @@ impl Admitted {
     /// Starts the server. `state` is the initial state of the main group.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
         let context = self.open_context()?;
-        let mut state = Some(state);
-        let slot =
-            Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, "", self.main_config(), move || state.take()));
+        let slot = Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, "", self.main_config(), state));
         let threads = self.run(context, &slot)?;
         let cluster = Arc::clone(&threads.cluster);
         let main = Group::local(slot, &cluster.pool, Operations(Arc::clone(&cluster) as _));
@@ -110,6 +108,7 @@ impl Admitted {
         let metadata = Arc::new(MetadataCache::new(&self.admission, peers));
         addresses.set_source(&metadata);
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
+        let failures = Arc::new(Failures::open(&self.directory, &self.admission, &metadata, &logger)?);
         Ok(ServerContext {
             server: self.admission.node(),
             initial_members: self.admission.initial_members.clone(),
@@ -121,7 +120,7 @@ impl Admitted {
             states: self.directory.states(),
             read_threads: read_threads(),
             digests: Digests::new(self.settings.config.verify_interval),
-            skipped: self.settings.skipped.clone(),
+            failures,
             seed: env::random_u64(),
             logger,
         })

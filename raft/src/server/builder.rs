@@ -16,7 +16,6 @@ use crate::{
     env,
     error::ServerError,
     logging::default_logger,
-    replica::SkippedCommands,
     runtime::Options,
     storage::{DiskOptions, FileSystem},
     transport::{
@@ -43,7 +42,6 @@ pub(super) struct Settings {
     pub(super) mode: BootstrapMode,
     pub(super) takes_over: bool,
     pub(super) rejoins: bool,
-    pub(super) skipped: SkippedCommands,
     pub(super) timeout: Option<Duration>,
     pub(super) config: ServerConfig,
     #[cfg(feature = "dashboard")]
@@ -125,7 +123,6 @@ impl Settings {
             mode: BootstrapMode::Alone,
             takes_over: false,
             rejoins: false,
-            skipped: SkippedCommands::new(),
             timeout: None,
             config,
             #[cfg(feature = "dashboard")]
@@ -250,27 +247,6 @@ impl<R: State> ServerBuilder<R> {
     /// damages the data again and again.
     pub fn rejoin_if_damaged(mut self) -> Self {
         self.settings.rejoins = true;
-        self
-    }
-
-    /// Skips the command at `index` of the log, which makes the state machine panic. You can call this several times to
-    /// skip several commands.
-    ///
-    /// If a state machine panics while it applies a committed command, its server stops
-    /// ([`StopReason::CommandPanicked`](crate::runtime::StopReason::CommandPanicked) contains the index), and it stops
-    /// again after each restart. This happens on all servers, because they apply the same commands. There are two
-    /// solutions:
-    ///
-    /// - Fix the state machine so that it can apply the command, and start the new version on all servers.
-    /// - Start **all servers** with `skip_command`, and with the same version of the program as before. The command
-    ///   then has no effect, and its caller gets [`CallError::Skipped`](crate::typed::CallError::Skipped).
-    ///
-    /// [`start`](Self::start) waits until a majority of the servers has been started with the same `skip_command`, and
-    /// fails if another server has applied the command. This way, a single server that skips a command by mistake
-    /// cannot diverge from the others. The servers store what they have agreed on, so they do not need the option after
-    /// that. Use it for a new server too if that stops at the same command.
-    pub fn skip_command(mut self, index: u64) -> Self {
-        self.settings.skipped.insert(index);
         self
     }
 

@@ -13,13 +13,14 @@ use crate::{
     data_dir::{IdentityFile, Stage},
     group::GroupId,
     metadata::{
-        Admission, ClusterMetadata, GroupChange, GroupReply, InitialMember, InitialMembers, MemberChange,
-        MemberReply, NewMember, Supersede, SystemCommand, SystemReply, SystemSnapshot, SystemState,
+        Admission, Call, ClusterMetadata, GroupChange, GroupReply, InitialMember, InitialMembers,
+        MemberChange, MemberReply, Method, NewMember, Skip, Supersede, SystemCommand, SystemReply,
+        SystemSnapshot, SystemState,
         codec::{decode, encode},
     },
     protocol::{
         AdminRequest, BootstrapState, GroupRequest, Read, ReadResult, Reason, Reply, Request, Response,
-        Routing, SkipVote, SpareVote, VersionSupport,
+        Routing, SpareVote, VersionSupport,
     },
     runtime::Consistency,
     sessions::{SessionId, SessionRefusal, SessionResponse},
@@ -33,6 +34,7 @@ const SYSTEM_COMMANDS: [&str; 1] = ["server-system-commands-1"];
 const SYSTEM_SNAPSHOTS: [&str; 1] = ["server-system-snapshots-1"];
 
 const GROUP: GroupId = GroupId(300);
+const SKIP: Skip = Skip { call: Call { index: 300, method: Method::AdvanceTime }, at: 305 };
 const CLOCK_MS: u64 = 1_800_000_000_000;
 
 fn address(number: u64) -> String {
@@ -87,7 +89,10 @@ fn requests() -> Vec<Request> {
         Request::Invite(admission()),
         Request::Versions(vec![GROUP]),
         Request::PromiseVersions(vec![(GROUP, 2)]),
-        Request::Skip(300),
+        Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
+        GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
+        Request::Admin { id: 7, request: AdminRequest::Skip { group: GROUP, index: 300, without: vec![3] } },
+        Request::Admin { id: 7, request: AdminRequest::Resume(GROUP) },
         Request::CanSpare(address(1)),
         Request::JoinProgress,
         Request::CommandTypes { server: 1, types: command_types() },
@@ -191,6 +196,7 @@ fn group_responses() -> Vec<Response> {
         Reason::VersionPending,
         Reason::GroupRemoved,
         Reason::NoReplica,
+        Reason::StateMachineFailed { index: 300 },
     ];
     let mut responses = vec![Response::Routing(Routing {
         members: vec![address(1), address(2)],
@@ -233,7 +239,6 @@ fn responses() -> Vec<Response> {
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
         Response::Spare(SpareVote { spared: vec![GROUP], held: Some([(GROUP, "orders".to_owned())].into()) }),
     ];
-    responses.extend([SkipVote::Skips, SkipVote::NotConfigured, SkipVote::HasApplied].map(Response::Skip));
     responses.extend(group_responses());
     responses
 }
@@ -267,6 +272,8 @@ fn system_commands() -> Vec<SystemCommand> {
     let groups = vec![(GroupId(1), GROUP)];
     let mut commands = vec![
         SystemCommand::BeginEpoch(CLOCK_MS),
+        SystemCommand::Skip(SKIP),
+        SystemCommand::Resume,
         SystemCommand::BeginVersion(2),
         SystemCommand::Supersede(Supersede {
             predecessor: 7,
@@ -331,6 +338,10 @@ fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     ] {
         cluster.groups.apply(change, &servers);
     }
-    let state = SystemState { version: 2, ..SystemState::new(CLOCK_MS) };
-    check(&SYSTEM_SNAPSHOTS, &[Some(cluster), None].map(|cluster| SystemSnapshot { state, cluster }));
+    let mut state = SystemState { version: 2, ..SystemState::new(CLOCK_MS) };
+    state.skip(SKIP.call);
+    check(
+        &SYSTEM_SNAPSHOTS,
+        &[Some(cluster), None].map(|cluster| SystemSnapshot { state: state.clone(), cluster }),
+    );
 }

@@ -77,13 +77,12 @@ impl GroupBuilder {
     /// If this program has already started the group, this returns the same group, and `state` has no effect.
     /// In any case, it first waits until the main group's leader has confirmed that the group still exists.
     ///
-    /// If the state panics while it applies a command, the group stops on all servers that apply the command. Other
-    /// groups continue. [`Group::status`] tells the reason. Fix the state, and restart the programs.
-    /// ([`skip_command`](super::ServerBuilder::skip_command) works only for the server's own state.)
+    /// If the state panics while it applies a command, its replica [stops applying](crate::guide::failures). Other groups
+    /// continue. [`Group::status`] tells the reason.
     ///
     /// # Errors
     /// [`GroupError`], whose message says what to do.
-    pub fn start<R: State + Clone>(self, state: R) -> Result<Group<R>, GroupError> {
+    pub fn start<R: State>(self, state: R) -> Result<Group<R>, GroupError> {
         self.start_all(move |_| state.clone())?.into_iter().next().ok_or(GroupError::NoName)
     }
 
@@ -93,10 +92,7 @@ impl GroupBuilder {
     /// # Errors
     /// The same as [`start`](Self::start). Some of the groups may have been started in this case. It is safe to start
     /// them again.
-    pub fn start_all<R: State + Clone>(
-        self,
-        mut state: impl FnMut(&str) -> R,
-    ) -> Result<Vec<Group<R>>, GroupError> {
+    pub fn start_all<R: State>(self, mut state: impl FnMut(&str) -> R) -> Result<Vec<Group<R>>, GroupError> {
         let groups = self.cluster.find_or_create(&self.names, &self.on, self.timeout)?;
         let open = |(name, group): (&String, GroupId)| {
             let slot = self.cluster.open_group(group, name, self.config.clone(), state(name))?;

@@ -11,14 +11,11 @@ use super::{
 use crate::{
     cluster::{
         EventLog,
-        startup::{
-            Join, JoinService, Rejoin, Startup, agree_on_skipped, read_skipped, respond_while_skipping,
-        },
+        startup::{Join, JoinService, Rejoin, Startup},
     },
     data_dir::{DataDir, Identity, Stage, read_identity},
     error::ServerError,
     metadata::Admission,
-    replica::SkippedCommands,
     rpc::{RpcServer, Service},
     transport::TcpTransport,
 };
@@ -53,7 +50,6 @@ impl Settings {
         if rejoins {
             self.rejoin(&address, &startup).finish()?;
         }
-        self.skipped = self.agree_on_skipped(&admission, &address, &directory)?;
         Ok(Admitted { settings: self, directory, admission, address, events })
     }
 
@@ -89,27 +85,6 @@ impl Settings {
                 Ok(admission)
             }
         }
-    }
-
-    /// Returns the commands that this server skips, when a majority of the servers has agreed to skip them.
-    fn agree_on_skipped(
-        &self,
-        admission: &Admission,
-        address: &str,
-        directory: &DataDir,
-    ) -> Result<SkippedCommands, ServerError> {
-        let agreed = read_skipped(directory)?;
-        let (new, all) = (&self.skipped - &agreed, &self.skipped | &agreed);
-        if new.is_empty() {
-            return Ok(all);
-        }
-        // The first server of a restored cluster is listed without an address until it is running.
-        let is_other = |other: &&String| !other.is_empty() && **other != address;
-        let (others, skipped) =
-            (admission.addresses.values().filter(is_other).cloned().collect(), all.clone());
-        let _port = self.listen_with(move |request| respond_while_skipping(&skipped, &request))?;
-        agree_on_skipped(&self.startup(Some(admission.cluster())), directory, &others, &new)?;
-        Ok(all)
     }
 
     /// Has `service` respond to other servers until the result is dropped, if this server listens.

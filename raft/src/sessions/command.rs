@@ -165,6 +165,11 @@ impl SessionCommand {
         }
     }
 
+    /// Returns the command for the inner state machine if `bytes` are a [plain](Self::Plain) command.
+    pub(crate) fn plain_payload(bytes: &[u8]) -> Option<&[u8]> {
+        bytes.strip_prefix(&[PLAIN])?.get(TIMESTAMP_BYTES..)
+    }
+
     /// Encodes the command, with an empty timestamp.
     #[must_use]
     pub fn encode(&self) -> Bytes {

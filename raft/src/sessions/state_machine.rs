@@ -55,6 +55,16 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
         &self.state_machine
     }
 
+    pub(crate) fn state_machine_mut(&mut self) -> &mut S {
+        &mut self.state_machine
+    }
+
+    /// Forgets all sessions and keys, and the time. Returns the inner state machine, which the caller must reset too.
+    pub(crate) fn reset(&mut self) -> &mut S {
+        (self.table, self.journal) = (Table::new(), None);
+        &mut self.state_machine
+    }
+
     fn apply_command(
         &mut self,
         index: LogIndex,

@@ -37,6 +37,11 @@ impl DiskReader {
     pub fn hard_state(&self) -> HardState {
         self.group.state.read().hard_state
     }
+
+    /// Returns the latest snapshot, if there is one.
+    pub(crate) fn current_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        snapshot::current(&self.shared, &self.group)
+    }
 }
 
 impl Storage for DiskReader {
@@ -69,7 +74,7 @@ impl Storage for DiskReader {
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        match snapshot::current(&self.shared, &self.group) {
+        match self.current_snapshot() {
             // The process has no file descriptor left to open the snapshot with. The core will ask again later.
             Err(StorageError::Full(_)) | Ok(None) => Err(StorageError::SnapshotTemporarilyUnavailable),
             Ok(Some(snapshot)) => Ok(snapshot),

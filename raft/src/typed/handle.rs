@@ -73,10 +73,10 @@ pub enum CallError {
     /// The server could not answer the read. The text says why.
     #[error("{0}")]
     ReadFailed(Arc<str>),
-    /// The command made the servers panic, and an operator has [skipped](crate::ServerBuilder::skip_command) it. It has
+    /// The state has failed at the command, and an operator has [skipped](crate::client::Admin::skip) it. It has
     /// not taken effect, and never will.
     #[error(
-        "the command made the servers panic, and was skipped by an operator's decision: do not send it again"
+        "the state machine has failed at this command, and an operator has skipped it: do not send it again"
     )]
     Skipped,
     /// The key of [`Group::call_once`](crate::Group::call_once) cannot be used. The command was not applied.

@@ -174,9 +174,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// replies on every node. So do not read clocks or files, draw random numbers, or depend on the order in which a
     /// hash map iterates. If a command needs the time, keep a clock in the state: see [`advance_time`](Self::advance_time).
     ///
-    /// An invalid command is committed like any other. Report the error in the reply. A panic stops every server that
-    /// applies the command, and stops it again after each restart. If that has happened, see
-    /// [`ServerBuilder::skip_command`](crate::ServerBuilder::skip_command).
+    /// An invalid command is committed like any other. Report the error in the reply. After a panic, a replica
+    /// [stops applying](crate::guide::failures) until the program is corrected, or an operator skips the command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
     /// Tells the state that `passed` has gone by since the last call. Use this for leases, locks and values that
@@ -238,8 +237,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// once for each version above 1, in ascending order. This also happens in a new cluster.
     ///
     /// Either change the state here, or store the version in it, so that [`apply`](Self::apply) can check it. Like
-    /// `apply`, this method must be deterministic. If it panics, the server stops. Start a corrected program to
-    /// continue. Only a [`Server`](crate::Server) calls this method.
+    /// `apply`, this method must be deterministic. If it panics, the replica
+    /// [stops applying](crate::guide::failures#timers-and-migrations). Only a [`Server`](crate::Server) calls this method.
     fn begin_version(&mut self, _version: u32) {}
 
     /// Tells the state the [epoch](crate::FencingToken::epoch): before its first command, when its cluster was [restored or

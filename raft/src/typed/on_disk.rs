@@ -44,7 +44,8 @@ pub type DatabaseError = Box<dyn Error + Send + Sync>;
 /// Reads use a [`View`](Self::View) on other threads. So a slow read delays no command, and no read can change the state.
 ///
 /// # Errors
-/// If a method returns an error, the server or the group stops with
+/// If a command, a timer or a migration returns an error, or the commit that follows it, the replica
+/// [stops applying](crate::guide::failures) and names the index. After any other error, the server or the group stops with
 /// [`StopReason::State`](crate::runtime::StopReason::State). Nothing is lost: after a restart, the state continues from
 /// the last commit, and the log has all later commands. So return only errors of the disk and the database this way.
 /// Report invalid commands in the reply.

@@ -9,7 +9,7 @@ use super::{
     place::Place,
     state_machine::{Query, Stored, Typed},
 };
-use crate::state_machine::{ApplyError, StateError, StateMachine};
+use crate::state_machine::{StateError, StateMachine};
 
 /// The state of a [`Server`](crate::Server), a [`Group`](crate::Group) or a [`Client`](crate::Client):
 /// a [`Replicated`] type, or [`OnDisk`](super::OnDisk).
@@ -20,7 +20,7 @@ use crate::state_machine::{ApplyError, StateError, StateMachine};
     label = "this type does not implement `Replicated`",
     note = "implement `quorate::Replicated` for `{Self}`"
 )]
-pub trait State: Send + Sized + 'static {
+pub trait State: Clone + Send + 'static {
     /// The commands that change the state.
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
@@ -72,9 +72,9 @@ pub trait MachineOf<R: State>:
     /// Switches to a new version of the state: see [`Replicated::begin_version`].
     fn begin_version(&mut self, version: u32) -> Result<(), StateError>;
 
-    /// Applies a command that an operator has marked to be skipped if it panics. If it is skipped, returns `None`, and
-    /// the state does not change.
-    fn apply_or_skip(&mut self, command: &Bytes) -> Result<Option<Stored<R::Reply>>, ApplyError>;
+    /// Drops the state, which may be half changed, and begins again with `state`. A durable state is opened again, and is
+    /// then that of its last commit.
+    fn reset(&mut self, state: R) -> Result<(), StateError>;
 
     /// Encodes the whole state, for a server that has no replica and wants to read it.
     fn encode_view(view: &R::View) -> Result<Bytes, EncodingError>;
@@ -126,8 +126,9 @@ impl<R: Replicated> MachineOf<R> for Typed<R> {
         Ok(())
     }
 
-    fn apply_or_skip(&mut self, command: &Bytes) -> Result<Option<Stored<R::Reply>>, ApplyError> {
-        self.apply_unless_it_panics(command)
+    fn reset(&mut self, state: R) -> Result<(), StateError> {
+        *self = Self::new(state);
+        Ok(())
     }
 
     fn encode_view(view: &R) -> Result<Bytes, EncodingError> {

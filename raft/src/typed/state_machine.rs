@@ -3,7 +3,6 @@
 use std::{
     any::type_name,
     io::{self, Read},
-    panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
 
@@ -77,20 +76,6 @@ impl<R: Replicated> Typed<R> {
 
     pub(super) fn begin_version(&mut self, version: u32) {
         self.state.begin_version(version);
-    }
-
-    /// Applies a command. If it panics, returns `None`, and the state does not change.
-    pub(crate) fn apply_unless_it_panics(
-        &mut self,
-        command: &Bytes,
-    ) -> Result<Option<Stored<R::Reply>>, ApplyError> {
-        let command = decode_command(command).map_err(UnknownCommand::new)?;
-        let mut state = self.state.clone();
-        let applied = catch_unwind(AssertUnwindSafe(|| state.apply(command)));
-        Ok(applied.ok().map(|reply| {
-            self.state = state;
-            Stored(reply)
-        }))
     }
 }
 

@@ -13,6 +13,7 @@
 
 mod dashboard;
 mod executor;
+mod failures;
 mod log;
 mod metrics;
 mod program_versions;

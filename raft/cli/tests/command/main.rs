@@ -6,6 +6,7 @@ mod certificates;
 mod directories;
 mod errors;
 mod operations;
+mod skip;
 mod status;
 
 use std::{

@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate::{
-    FencingToken, GroupId, NodeId,
+    FencingToken, GroupId, NodeId, StateError,
     client::OperationError,
     runtime::StopReason,
     server::{Comparison, GroupError, GroupOverview, ServerError},
@@ -220,6 +220,10 @@ impl Program {
                 stopped.find(|reason| !matches!(reason, StopReason::Requested | StopReason::Removed))
             {
                 return reason;
+            }
+            if let Some(failure) = groups.values().find_map(|(_, handle)| handle.status()?.failure) {
+                // An operator restarts the server. The main thread checks that its disk has really failed.
+                return StateError::new(failure.to_string()).into();
             }
             let (core, members) = (&status.core, &status.core.membership);
             let now = (core.hard_state.term, core.role, core.leader);

@@ -150,6 +150,27 @@ impl Admin {
         self.operations.remove_group(name.into())
     }
 
+    /// Skips the command at `index` of the log, at which all replicas of a group have [failed](crate::guide::failures).
+    /// `group` is the name of the group, or `None` for the main group. The decision is permanent: the command never takes effect,
+    /// even with a corrected program. The replicas continue without a restart.
+    ///
+    /// If `advance_time` or `begin_version` has failed at `index`, that call is skipped instead, and the method is suspended until
+    /// you [`resume`](Self::resume) it.
+    ///
+    /// Every replica must first confirm that it has failed at exactly this index. The operation is refused if a replica has applied
+    /// the entry, or does not answer. To go on without servers that do not answer, name their addresses or ids (`n3`) in
+    /// `without`. If such a server has applied the command, it is rebuilt when it returns, and **the replies that it has given since
+    /// that command are void**. A majority of the replicas is needed in any case.
+    pub fn skip(&self, group: Option<&str>, index: u64, without: &[&str]) -> Operation {
+        self.operations.skip(target(group), index, without)
+    }
+
+    /// Lets time pass and new versions begin in a group again, after [`skip`](Self::skip) has suspended `advance_time` or
+    /// `begin_version`. `group` is the name of the group, or `None` for the main group.
+    pub fn resume(&self, group: Option<&str>) -> Operation {
+        self.operations.resume(target(group))
+    }
+
     /// Transfers the leadership of groups until all servers lead about the same number: see
     /// [`Server::balance_leaders`](crate::Server::balance_leaders).
     pub fn balance_leaders(&self) -> Operation {
@@ -226,6 +247,11 @@ impl Admin {
             error => OperationError::Refused(error.to_string()),
         })
     }
+}
+
+/// Returns the group with this name, or else the main group.
+fn target(group: Option<&str>) -> Arc<Target> {
+    group.map_or_else(Target::main, |name| Target::new(name, None))
 }
 
 impl fmt::Debug for Admin {

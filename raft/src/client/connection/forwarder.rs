@@ -47,7 +47,9 @@ impl Forwarder {
             match router.send(&Request::Forwarded { group, request }).await {
                 Outcome::Applied(response) => response,
                 Outcome::NotAccepted(refusal) => Response::refused(match refusal.reason {
-                    RefusalReason::Busy | RefusalReason::TooLarge { .. } => refusal.reason.into(),
+                    RefusalReason::Busy
+                    | RefusalReason::TooLarge { .. }
+                    | RefusalReason::StateMachineFailed { .. } => refusal.reason.into(),
                     _ => Reason::NoReplica,
                 }),
                 Outcome::Unknown(_) => Response::Unknown,

@@ -293,8 +293,12 @@ impl Router {
 }
 
 /// Returns why no server could be reached. The client gives up only if all of them belong to other clusters, because a
-/// server that is down may come back with its own.
+/// server that is down may come back with its own. It also gives up if the state has failed on all servers that answer.
 fn reason_of(skipped: &Skipped) -> RefusalReason {
+    let mut reasons = skipped.iter().map(|(_, reason)| *reason);
+    if let Some(failed) = reasons.find(|reason| matches!(reason, RefusalReason::StateMachineFailed { .. })) {
+        return failed;
+    }
     match skipped.first() {
         Some((_, first)) if skipped.iter().all(|(_, reason)| *reason != RefusalReason::Unreachable) => *first,
         _ => RefusalReason::Unreachable,

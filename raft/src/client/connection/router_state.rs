@@ -154,6 +154,7 @@ fn error_in(response: &Response) -> Option<&'static str> {
             "it knows no leader, or its state machine is busy"
         }
         Response::Refused { reason: Reason::Stopped, .. } => "it has stopped",
+        Response::Refused { reason: Reason::StateMachineFailed { .. }, .. } => "its state machine has failed",
         Response::Unknown => "it could not reach a majority of the servers",
         Response::NoMember => "it does not belong to a cluster yet",
         Response::NoGroup => NO_GROUP,
@@ -172,6 +173,9 @@ pub(super) fn reason_to_skip(outcome: &Outcome<Response>) -> Option<RefusalReaso
             | Response::NoMember
             | Response::NoGroup,
         ) => Some(RefusalReason::Unreachable),
+        &Outcome::Applied(Response::Refused { reason: Reason::StateMachineFailed { index }, .. }) => {
+            Some(RefusalReason::StateMachineFailed { index })
+        }
         Outcome::Applied(_) | Outcome::Unknown(_) => None,
     }
 }

@@ -8,6 +8,7 @@ mod balance;
 mod groups;
 mod rebuild;
 mod servers;
+mod skip;
 
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ impl AdminBackend for Cluster {
             AdminRequest::TransferLeader { group, to } => self.transfer_leader(group, NodeId(to)),
             AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new, obstacle),
             AdminRequest::RemoveGroup(group) => self.remove_group(group),
+            AdminRequest::Skip { group, index, without } => self.skip(group, index, &without, obstacle),
+            AdminRequest::Resume(group) => self.resume(group, obstacle),
             AdminRequest::BalanceLeaders => self.balance_leaders(),
             AdminRequest::Rebuild { group, server, from } => {
                 self.rebuild(group, NodeId(server), NodeId(from), obstacle)

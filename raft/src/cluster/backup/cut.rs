@@ -58,7 +58,7 @@ impl Sources {
 
 /// Returns whether it is of no use to wait for a replica that gives this reason.
 const fn needs_operator(reason: Reason) -> bool {
-    matches!(reason, Reason::UnknownCommand)
+    matches!(reason, Reason::StateMachineFailed { .. })
 }
 
 impl Cluster {

@@ -4,6 +4,7 @@
 //!
 //! - On every server, it starts and deletes [replicas](replicas), and keeps the server's [registration](registration) up to
 //!   date. It also finds out which commands the [programs](programs) on the other servers can decode.
+//! - It helps the replicas whose states have [failed](failures).
 //! - For each group that this server leads, it changes the [membership](membership), and begins new
 //!   [versions](super::upgrade).
 //! - It has the replicas of one group after the other [compared](super::verification), if they have changed.
@@ -12,6 +13,7 @@
 //! **It never waits for another server.** Whatever needs a response or a commit is a task, and the thread polls all tasks
 //! together. So one group or server that is stuck delays no other. Only this server's own disk can block the thread.
 
+mod failures;
 mod joins;
 mod membership;
 mod periodic;
@@ -33,6 +35,7 @@ use std::{
 use slog::{Logger, info, o, warn};
 
 use self::{
+    failures::HaltedReplicas,
     joins::Joins,
     membership::{MembershipTask, is_main_unsettled},
     periodic::Periodic,
@@ -94,6 +97,7 @@ impl ReconcilerThread {
         let reconciler = Reconciler {
             registration: Registration::new(cluster, directory, address, logger.clone()),
             replicas: Replicas::new(cluster),
+            halted: HaltedReplicas::new(cluster),
             joins: Joins::new(cluster, join_timeout, logger.clone()),
             exchanges: Exchanges::default(),
             changes: BTreeMap::new(),
@@ -126,6 +130,7 @@ struct Reconciler {
     cluster: Arc<Cluster>,
     registration: Registration,
     replicas: Replicas,
+    halted: HaltedReplicas,
     joins: Joins,
     exchanges: Exchanges,
     /// The changes of members that are in progress.
@@ -155,6 +160,7 @@ impl Reconciler {
                 return;
             }
             self.replicas.reconcile();
+            self.halted.reconcile();
             self.joins.reconcile();
             self.begin_changes();
             self.check_leaving();
@@ -165,6 +171,7 @@ impl Reconciler {
 
     fn poll_tasks(&mut self, context: &mut Context<'_>) {
         self.registration.poll(context);
+        self.halted.poll(context);
         self.joins.poll(context);
         self.exchanges.poll(context);
         self.comparison.take_if(|comparison| comparison.as_mut().poll(context).is_ready());

@@ -3,7 +3,6 @@
 mod bootstrap;
 mod join;
 mod rejoin;
-mod skip;
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +11,6 @@ use slog::{Logger, warn};
 pub(crate) use self::{
     join::{Join, JoinService, check_clocks},
     rejoin::Rejoin,
-    skip::{agree_on_skipped, read_skipped, respond_while_skipping},
 };
 use crate::{
     client::{ClusterPin, ConnectionPool, RpcError},

@@ -108,7 +108,7 @@ impl Rejoin<'_> {
     /// Returns what is damaged in the directory, if anything is.
     fn damage(&self) -> Result<Option<String>, ServerError> {
         let Ok(names) = self.files.list(self.path) else { return Ok(None) };
-        if let Some(name) = ["skipped", "versions", "rejoining"]
+        if let Some(name) = ["skips", "versions", "rejoining"]
             .into_iter()
             .find(|name| !meta_file::is_intact(&**self.files, &self.path.join(name)))
         {
@@ -234,9 +234,7 @@ impl Rejoin<'_> {
         for name in self.files.list(self.path)? {
             let stays = match name.to_str() {
                 Some("lock" | "rejoining") => true,
-                Some(name @ ("skipped" | "versions")) => {
-                    meta_file::is_intact(&**self.files, &self.path.join(name))
-                }
+                Some(name @ "versions") => meta_file::is_intact(&**self.files, &self.path.join(name)),
                 Some(name) => name.starts_with(ASIDE),
                 None => false,
             };

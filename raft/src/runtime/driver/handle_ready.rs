@@ -191,7 +191,8 @@ impl Driver {
 
     /// Begins a snapshot if the log has grown enough since the last one.
     fn begin_snapshot_if_due(&mut self) {
-        if !self.knows_members() || !self.compaction.take_due(self.handed_out.index) {
+        if self.failure.is_some() || !self.knows_members() || !self.compaction.take_due(self.handed_out.index)
+        {
             return;
         }
         let last = self.handed_out;
@@ -210,7 +211,7 @@ impl Driver {
 
     /// Begins a copy of the state if a follower needs a snapshot and the storage has none to send.
     pub(crate) fn begin_copy_if_wanted(&mut self) {
-        if self.compaction.is_in_progress() || !self.copies.take_wanted() {
+        if self.failure.is_some() || self.compaction.is_in_progress() || !self.copies.take_wanted() {
             return;
         }
         let (last, membership) = (self.handed_out, self.raw.status().membership);

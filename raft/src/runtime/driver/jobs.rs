@@ -1,6 +1,6 @@
 //! The jobs that the [`Driver`](super::Driver) gives to the writer and to the applier, and their reports.
 
-use std::{any::Any, ops::Range, time::Duration};
+use std::{any::Any, ops::Range, sync::Arc, time::Duration};
 
 use super::{
     requests::{exports::ExportPlan, queries::Asked},
@@ -14,6 +14,7 @@ use crate::{
             completion::ReplySender,
             outcome::{Outcome, UnknownReason},
         },
+        status::failure::Failure,
     },
     state_machine::KeyUsage,
 };
@@ -193,6 +194,8 @@ pub struct ApplyReport {
     pub(crate) next_deadline: Option<Duration>,
     /// See [`StateMachine::key_usage`](crate::StateMachine::key_usage).
     pub(crate) key_usage: Option<KeyUsage>,
+    /// Why the applier is halted, if it is.
+    pub(crate) failure: Option<Arc<Failure>>,
     pub(crate) entries: u64,
     pub(crate) batches: u64,
     pub(crate) restored: u64,

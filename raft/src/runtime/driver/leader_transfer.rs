@@ -33,7 +33,8 @@ impl Driver {
     pub(super) fn tick_apply_stall(&mut self) {
         let (now, reached) = (self.counters.ticks, self.reached.load(Ordering::Relaxed));
         let has_work = reached < self.handed_out.index.0 || self.unanswered.queries > 0;
-        if !self.is_durable || !has_work || self.raw.role() != RoleKind::Leader {
+        // A state machine that has failed does not hang, and its server finds a successor that has not failed.
+        if !self.is_durable || self.failure.is_some() || !has_work || self.raw.role() != RoleKind::Leader {
             self.apply_stall = None;
             return;
         }

@@ -51,7 +51,7 @@ use self::{
 use super::{
     error::{StartError, StopReason},
     options::Options,
-    status::{Counters, NodeStatus},
+    status::{Counters, NodeStatus, failure::Failure},
 };
 use crate::{
     consensus::{
@@ -117,6 +117,8 @@ pub struct Driver {
     log_clock: Option<Box<LogClock>>,
     /// See [`StateMachine::key_usage`].
     key_usage: Option<KeyUsage>,
+    /// Why the applier is [halted](applier::supervisor), if it is.
+    pub(super) failure: Option<Arc<Failure>>,
     /// The last entry that was given to the applier, either by itself or as part of a snapshot.
     pub(super) handed_out: EntryId,
     /// The index of the last entry that the state machine contains.
@@ -175,8 +177,12 @@ impl Driver {
     ) -> Result<(Self, Writer<W>, Applier<S>), StartError> {
         let options = options.into();
         options.validate()?;
-        let RecoveredState { contains, kept } =
-            recover_checkpoint(&mut state_machine, &storage, &mut config.applied)?;
+        let RecoveredState { contains, kept } = recover_checkpoint(
+            &mut state_machine,
+            &storage.reader(),
+            storage.snapshot()?,
+            &mut config.applied,
+        )?;
         let machine = Machine {
             epoch: state_machine.epoch(),
             is_durable: state_machine.is_durable(),
@@ -238,6 +244,7 @@ impl Driver {
             apply_stall: None,
             log_clock: machine.log_clock,
             key_usage: machine.key_usage,
+            failure: None,
             handed_out: applied,
             applied: index,
             reached: Arc::new(AtomicU64::new(index.0)),
@@ -416,6 +423,10 @@ impl Driver {
             // soon.
             self.compaction.hurry();
         }
+        if std::mem::replace(&mut self.failure, report.failure).is_some() && self.failure.is_none() {
+            // With a new snapshot, neither a restart nor a new member has to go through the failed entry again.
+            self.compaction.hurry();
+        }
         self.guards.learn_epoch(report.epoch);
         if let Some(index) = report.applied {
             debug_assert!(index >= self.applied, "the applied index never decreases");
@@ -463,6 +474,7 @@ impl Driver {
             silent_members: self.silent_members(),
             addresses: BTreeMap::new(),
             guard: self.guard().cloned(),
+            failure: self.failure.clone(),
             stopped: None,
         }
     }

@@ -48,6 +48,7 @@ impl ApplyReport {
             epoch,
             next_deadline,
             key_usage,
+            failure,
             entries,
             batches,
             restored,
@@ -60,6 +61,7 @@ impl ApplyReport {
             (self.applied, self.next_deadline, self.key_usage) = (applied, next_deadline, key_usage);
         }
         self.epoch = self.epoch.max(epoch);
+        self.failure = failure;
         self.entries += entries;
         self.batches += batches;
         self.restored += restored;

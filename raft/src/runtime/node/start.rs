@@ -18,7 +18,11 @@ use crate::{
     group::GroupId,
     runtime::{
         clock::{Clock as _, SystemClock},
-        driver::{Driver, applier::AnyApplier, writer::Writer},
+        driver::{
+            Driver,
+            applier::{AnyApplier, supervisor::Supervisor},
+            writer::Writer,
+        },
         error::StartError,
         handle::Handle,
         host::Host,
@@ -35,12 +39,15 @@ use crate::{
     util::latch::{Ended, LatchGuard},
 };
 
+/// A state machine, and what handles its failures. Without a supervisor, a failure stops the node.
+type Supervised<S> = (S, Option<Box<dyn Supervisor<S>>>);
+
 /// See [`Host::start`].
 fn start<S: StateMachine>(
     host: &Host,
     config: Config,
     options: &Arc<Options>,
-    state_machine: S,
+    (state_machine, supervisor): Supervised<S>,
     storage: impl StorageWriter + 'static,
     transport: impl Transport + 'static,
     logger: &Logger,
@@ -51,8 +58,11 @@ fn start<S: StateMachine>(
     check_descriptors(&transport, &logger);
     let heartbeat = options.tick.saturating_mul(config.heartbeat_ticks);
     let stall_detector = StallDetector::new(heartbeat, logger.clone());
-    let (driver, writer, applier) =
+    let (mut driver, writer, mut applier) =
         Driver::open(config, Arc::clone(options), state_machine, storage, logger)?;
+    if let Some(supervisor) = supervisor {
+        applier.supervise(supervisor, &mut driver);
+    }
     // A durable state machine waits for its disk, so it must not run on the loop's thread.
     let apply_on = if applier.state_machine().is_durable() { ApplyOn::OwnThread } else { options.apply_on };
     let (senders, applier, end) =
@@ -161,6 +171,19 @@ impl Host {
         transport: impl Transport + 'static,
         logger: Logger,
     ) -> Result<Node<S>, StartError> {
-        start(self, config, &self.share(options), state_machine, storage, transport, &logger)
+        self.start_supervised(config, options, (state_machine, None), storage, transport, &logger)
+    }
+
+    /// Like [`start`](Self::start), for a state machine that may have a supervisor.
+    pub(crate) fn start_supervised<S: StateMachine>(
+        &self,
+        config: Config,
+        options: Options,
+        state_machine: Supervised<S>,
+        storage: impl StorageWriter + 'static,
+        transport: impl Transport + 'static,
+        logger: &Logger,
+    ) -> Result<Node<S>, StartError> {
+        start(self, config, &self.share(options), state_machine, storage, transport, logger)
     }
 }

@@ -96,6 +96,11 @@ pub enum RefusalReason {
     /// The command belongs to a newer version of the state, which the cluster does not use yet
     /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)), or the program on another server cannot decode it.
     VersionPending,
+    /// The replica no longer applies commands, because its state has [failed](crate::guide::failures).
+    StateMachineFailed {
+        /// The index of the log entry at which it has failed.
+        index: u64,
+    },
 }
 
 /// The reason why it is not known whether a command took effect.
@@ -122,6 +127,12 @@ pub enum UnknownReason {
     ForwardUnanswered,
     /// The node stopped while the command was in its log.
     Stopped,
+    /// The command is committed, but the state has [failed](crate::guide::failures) at this command or at an earlier one. The
+    /// command takes effect when the group continues, unless it is skipped.
+    StateMachineFailed {
+        /// The index of the log entry at which the state has failed.
+        index: u64,
+    },
     /// This process runs no node itself, and lost its connection to a server before the server had answered.
     Disconnected,
     /// The client sent the command to its cluster and got no answer. Now all servers that it knows belong to another
@@ -233,6 +244,7 @@ impl RefusalReason {
             | Self::UnknownCommand
             | Self::Stopped
             | Self::GroupRemoved
+            | Self::StateMachineFailed { .. }
             | Self::OtherCluster { .. }
             // Neither commands nor queries are refused with these reasons.
             | Self::ConfChange(_)
@@ -304,6 +316,9 @@ impl fmt::Display for RefusalReason {
                 "not all servers support the command yet: update the program on all of them (`quorate status` shows \
                  their versions)",
             ),
+            Self::StateMachineFailed { index } => {
+                write!(f, "the state machine has failed at index {index} of the log: see `quorate status`")
+            }
             Self::GroupRemoved => {
                 f.write_str("the group was removed, with its state: start it again to have a new one")
             }
@@ -327,6 +342,7 @@ impl fmt::Display for UnknownReason {
                     RefusalReason::OtherCluster { expected, found }
                 );
             }
+            &Self::StateMachineFailed { index } => return RefusalReason::StateMachineFailed { index }.fmt(f),
             Self::Undecided => "the outcome was not decided in time: the command may be applied or not",
             Self::PassedBySnapshot => {
                 "a snapshot has replaced its part of the log: the command was applied or not"

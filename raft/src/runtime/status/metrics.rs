@@ -16,6 +16,7 @@ impl NodeStatus {
         );
         describe_role(&self.core, page);
         describe_log(&self.core, page);
+        page.gauge("quorate_applied_index", "The last entry that was applied", self.applied());
         self.describe_queues(page);
         if let Some(usage) = self.key_usage {
             page.gauge("quorate_keys", "Keys of `call_once` that are remembered", usage.keys);
@@ -77,7 +78,6 @@ fn describe_log(core: &Status, page: &mut Page<'_>) {
         "The last entry that is known to be committed",
         core.hard_state.commit.0,
     );
-    page.gauge("quorate_applied_index", "The last entry that was applied", core.applied.0);
     let help = "On the leader: the size of its uncommitted entries in bytes";
     page.gauge("quorate_uncommitted_bytes", help, core.uncommitted_bytes as u64);
     let lag = |(node, progress): &(_, crate::Progress)| {

@@ -1,5 +1,6 @@
 //! The status of a running node.
 
+pub(crate) mod failure;
 pub(crate) mod metrics;
 pub(crate) mod table;
 
@@ -7,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+use self::failure::Failure;
 use super::{error::StopReason, guard::SharedGuard};
 use crate::{
     consensus::{Membership, NodeId, RoleKind, Status},
@@ -64,6 +66,9 @@ pub struct NodeStatus {
     pub addresses: BTreeMap<NodeId, String>,
     /// The latest leadership guard of this node. It may have expired.
     pub(crate) guard: Option<Arc<SharedGuard>>,
+    /// Why this replica of a [`Server`](crate::Server) no longer applies commands. `core.applied` then also counts the entries
+    /// that it has passed over. At most a tick old.
+    pub failure: Option<Arc<Failure>>,
     /// The reason why the node has stopped, or `None` while it is running.
     pub stopped: Option<StopReason>,
 }
@@ -134,7 +139,12 @@ impl NodeStatus {
     /// Returns whether anything has changed since `before` that
     /// [`Handle::status_changes`](super::Handle::status_changes) reports.
     pub(super) fn differs_from(&self, before: &Self) -> bool {
-        self.watched() != before.watched()
+        self.watched() != before.watched() || self.failure != before.failure
+    }
+
+    /// Returns the index of the last entry that the state machine has applied.
+    pub(crate) fn applied(&self) -> u64 {
+        self.failure.as_ref().map_or(self.core.applied.0, |failure| failure.index.saturating_sub(1))
     }
 
     fn watched(&self) -> (Option<NodeId>, RoleKind, &Membership, &[NodeId], bool, bool) {

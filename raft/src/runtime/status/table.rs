@@ -25,7 +25,7 @@ impl fmt::Display for NodeStatus {
             // The node's information about the other members is out of date.
             return write!(f, "{} {reason}", core.id);
         }
-        let (last, committed, applied) = (core.last_index, core.hard_state.commit, core.applied);
+        let (last, committed, applied) = (core.last_index, core.hard_state.commit, self.applied());
         let quiesced = if self.is_quiesced { ", quiesced" } else { "" };
         write!(f, "{} ({}, term {}{quiesced}): ", core.id, core.role, core.hard_state.term)?;
         write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
@@ -104,7 +104,7 @@ impl NodeStatus {
         if let Some(reason) = &self.stopped {
             return vec![reason.to_string()];
         }
-        let mut problems = Vec::new();
+        let mut problems = Vec::from_iter(self.failure.as_ref().map(ToString::to_string));
         if self.core.leader.is_none() {
             problems.push(
                 "no leader is known: a majority of the voters must be running and able to reach each other"

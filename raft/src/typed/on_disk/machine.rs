@@ -94,9 +94,11 @@ impl<D: OnDiskStateMachine> MachineOf<OnDisk<D>> for DurableMachine<D> {
         self.state()?.begin_version(version).map_err(StateError::new)
     }
 
-    /// Always skips the command. If it panicked in the middle, there would be no earlier state to return to.
-    fn apply_or_skip(&mut self, _command: &Bytes) -> Result<Option<Stored<D::Reply>>, ApplyError> {
-        Ok(None)
+    fn reset(&mut self, open: OnDisk<D>) -> Result<(), StateError> {
+        // Drop the state first, so that it closes its files.
+        self.state = None;
+        *self = Self::begin(open, self.place.clone())?;
+        Ok(())
     }
 
     fn encode_view(_view: &D::View) -> Result<Bytes, EncodingError> {

@@ -13,7 +13,6 @@ mod members;
 mod on_disk;
 mod recovery;
 mod rejoin;
-mod skip;
 mod time;
 
 use std::{
@@ -74,7 +73,7 @@ pub(crate) fn add(word: &str) -> Command {
     Command::Add(word.to_owned())
 }
 
-fn secret() -> Secret {
+pub(crate) fn secret() -> Secret {
     Secret::from_bytes("0123456789abcdef").unwrap()
 }
 
@@ -107,7 +106,7 @@ pub(crate) fn server(data: &Path, address: &str) -> ServerBuilder<Words> {
     server_in(&directory(data, address), address)
 }
 
-fn server_in<R: State>(directory: &Path, address: &str) -> ServerBuilder<R> {
+pub(crate) fn server_in<R: State>(directory: &Path, address: &str) -> ServerBuilder<R> {
     let builder = Server::open(directory).listen(address).secret(secret()).timeout(PATIENCE);
     builder.configure(|config| {
         // Initial members wait a little longer than this before they create a cluster.

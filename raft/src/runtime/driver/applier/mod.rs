@@ -1,5 +1,7 @@
 //! Executes jobs with the state machine: applies batches, answers queries, and begins snapshots.
 
+pub(crate) mod supervisor;
+
 use std::{
     any::Any,
     collections::VecDeque,
@@ -11,6 +13,7 @@ use std::{
     },
 };
 
+use self::supervisor::Supervisor;
 use super::{
     jobs::{ApplyJob, ApplyReport, CommittedEntries, TypedQuestions},
     requests::{
@@ -23,7 +26,7 @@ use super::{
     },
 };
 use crate::{
-    consensus::{Entry, EntryId, EntryKind, LogIndex, SnapshotData, SnapshotWriter, StorageError},
+    consensus::{EntryId, LogIndex, SnapshotData, SnapshotWriter, StorageError},
     env::sync::Mutex,
     runtime::{
         clock::{Clock as _, SystemClock},
@@ -31,11 +34,11 @@ use crate::{
         error::{Part, StopReason},
         request::{
             completion::{Completion, ReplySender},
-            outcome::Outcome,
+            outcome::{Outcome, RefusalReason},
             ticket::WakeUp,
         },
     },
-    state_machine::{ApplyError, Commit, StateError, StateMachine},
+    state_machine::{StateError, StateMachine},
     util::resource_errors::wait_out,
 };
 
@@ -57,6 +60,7 @@ pub struct Applier<S: StateMachine> {
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
     failure: Option<StopReason>,
+    supervisor: Option<Box<dyn Supervisor<S>>>,
 }
 
 /// How far the latest changes have come on their way to the disk.
@@ -99,6 +103,7 @@ impl<S: StateMachine> Applier<S> {
             reached: Arc::default(),
             is_in_batch: false,
             failure: None,
+            supervisor: None,
         }
     }
 
@@ -152,7 +157,8 @@ impl<S: StateMachine> Applier<S> {
             }
             self.end_batch(&mut report)?;
             report.epoch = self.state_machine.epoch();
-            if report.applied.is_some() {
+            report.failure = self.halt().cloned();
+            if report.applied.is_some() && report.failure.is_none() {
                 (report.next_deadline, report.key_usage) =
                     (self.state_machine.next_deadline(), self.state_machine.key_usage());
             }
@@ -209,6 +215,11 @@ impl<S: StateMachine> Applier<S> {
                 report.snapshot_task = Some(Box::new(SnapshotTask::new(plan, write)));
             }
             ApplyJob::Export(ExportPlan { last, membership, completion }) => {
+                if let Some(failure) = self.halt() {
+                    let reason = RefusalReason::StateMachineFailed { index: failure.index };
+                    completion.complete(Outcome::refused(reason, None));
+                    return Ok(());
+                }
                 *self.clients.export.lock() = Some(completion);
                 let export = Export { last, membership, write: self.copy_with(last, S::export)? };
                 let completion = self.clients.export.lock().take();
@@ -233,6 +244,7 @@ impl<S: StateMachine> Applier<S> {
         let mut contents = wait_out(|| data.open()).map_err(StorageError::Io)?;
         self.state_machine.restore(&mut *contents)?;
         (self.contains, self.durability) = (last, Durability::Applied);
+        self.on_loaded(last.index);
         self.sync()?;
         self.reached.fetch_max(last.index.0, Ordering::Relaxed);
         report.restored += 1;
@@ -241,7 +253,8 @@ impl<S: StateMachine> Applier<S> {
 
     /// If the state machine stores its state itself, has it commit what was applied.
     fn commit(&mut self) -> Result<(), StateError> {
-        if self.durability == Durability::Applied && self.state_machine.is_durable() {
+        if self.durability == Durability::Applied && self.state_machine.is_durable() && self.halt().is_none()
+        {
             checkpoint::commit(&mut self.state_machine, self.contains)?.require_done()?;
             self.durability = Durability::Committed;
         }
@@ -251,7 +264,7 @@ impl<S: StateMachine> Applier<S> {
     /// If the state machine stores its state itself, has it make everything durable that was applied.
     fn sync(&mut self) -> Result<(), StateError> {
         self.commit()?;
-        if self.durability == Durability::Committed {
+        if self.durability == Durability::Committed && self.halt().is_none() {
             self.state_machine.sync()?;
             self.durability = Durability::Synced;
         }
@@ -261,6 +274,10 @@ impl<S: StateMachine> Applier<S> {
     /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
     /// the log only needs a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
+        if self.halt().is_some() {
+            // The driver did not know of the failure yet.
+            return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
+        }
         if self.state_machine.is_durable() && !plan.is_copy() {
             self.sync()?;
             // If the log has lost entries, the state may be ahead of `plan.last`, and so is the data for the checkpoint
@@ -302,47 +319,20 @@ impl<S: StateMachine> Applier<S> {
         let awaited = batch.awaited.into_iter().flat_map(|range| range.start.0..range.end.0);
         let mut awaited = awaited.map(LogIndex).peekable();
         for entry in batch.runs.iter().flat_map(|run| run.iter()) {
-            if entry.kind() == EntryKind::Normal && entry.id > self.contains {
-                debug_assert!(
-                    self.applying < Some(entry.id.index),
-                    "commands are applied in the order of the log"
-                );
-                self.applying = Some(entry.id.index);
-                let applied = self.apply_command(entry);
-                let response = applied.map_err(|error| StopReason::not_applied(entry.id.index, error))?;
+            if entry.id > self.contains {
+                let response = self.apply_entry(entry)?;
                 if awaited.next_if_eq(&entry.id.index).is_some() {
-                    self.responses.push(response);
+                    match response {
+                        Some(response) => self.responses.push(response),
+                        None => self.leave_unanswered(report),
+                    }
                 }
-            } else if entry.id > self.contains {
-                (self.contains, self.durability) = (entry.id, Durability::Applied);
             }
             report.applied = Some(entry.id.index);
             report.entries += 1;
         }
         self.applying = None;
-        if let Some(LogIndex(index)) = report.applied {
-            // Before anybody is answered.
-            self.reached.fetch_max(index, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    /// Applies a command, and commits it at once if the state machine asks for that.
-    fn apply_command(&mut self, entry: &Entry) -> Result<S::Response, ApplyError> {
-        let mut response = self.state_machine.try_apply(entry.id.index, entry.data())?;
-        self.durability = Durability::Applied;
-        if self.state_machine.needs_commit() {
-            if let Commit::Rejected(instead) = checkpoint::commit(&mut self.state_machine, entry.id)? {
-                // The command has had no effect, but its index and its new response must still be stored.
-                response = instead;
-                checkpoint::commit(&mut self.state_machine, entry.id)?.require_done()?;
-            }
-            self.durability = Durability::Committed;
-            // A batch of such commits takes long, and must not be taken for a state machine that hangs.
-            self.reached.fetch_max(entry.id.index.0, Ordering::Relaxed);
-        }
-        self.contains = entry.id;
-        Ok(response)
+        report.applied.map_or(Ok(()), |last| self.end_entries(last))
     }
 
     /// Ends the batch, and then passes the responses to the clients.
@@ -350,7 +340,9 @@ impl<S: StateMachine> Applier<S> {
         if !std::mem::take(&mut self.is_in_batch) {
             return Ok(());
         }
-        self.state_machine.end_batch();
+        if self.halt().is_none() {
+            self.state_machine.end_batch();
+        }
         // Reads of a state on disk see only what is committed, so commit before any client is answered.
         self.commit()?;
         report.batches += 1;

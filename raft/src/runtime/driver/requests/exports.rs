@@ -52,6 +52,10 @@ impl Driver {
 
     /// Has the state copied for a client, including every command that was acknowledged before this call.
     pub fn export(&mut self, completion: Completion<Export>) {
+        if let Some(failure) = &self.failure {
+            let reason = RefusalReason::StateMachineFailed { index: failure.index };
+            return completion.complete(Outcome::refused(reason, self.raw.leader()));
+        }
         if self.waiting_exports() >= self.options.max_pending_requests {
             self.counters.requests_refused += 1;
             return completion.complete(Outcome::refused(RefusalReason::Busy, self.raw.leader()));

@@ -18,10 +18,10 @@ use std::io::{self, Read};
 
 use crate::{
     consensus::{
-        EntryId, LogIndex, Snapshot, SnapshotData, SnapshotWriter, Storage, StorageError, StorageWriter, Term,
+        Entry, EntryId, LogIndex, Snapshot, SnapshotData, SnapshotWriter, Storage, StorageError, Term,
     },
     runtime::error::StartError,
-    state_machine::{Commit, StateError, StateMachine},
+    state_machine::{ApplyError, Commit, StateError, StateMachine},
 };
 
 /// The first bytes of every checkpoint marker.
@@ -60,6 +60,22 @@ pub(crate) fn commit<S: StateMachine>(
     state_machine.commit(&metadata)
 }
 
+/// Applies a command, and commits it at once if the state machine asks for that.
+pub(crate) fn apply_and_commit<S: StateMachine>(
+    machine: &mut S,
+    entry: &Entry,
+) -> Result<S::Response, ApplyError> {
+    let mut response = machine.try_apply(entry.id.index, entry.data())?;
+    if machine.needs_commit()
+        && let Commit::Rejected(instead) = commit(machine, entry.id)?
+    {
+        // The command has had no effect, but its index and its new response must still be stored.
+        response = instead;
+        commit(machine, entry.id)?.require_done()?;
+    }
+    Ok(response)
+}
+
 /// The state that a node finds when it starts.
 pub(crate) struct RecoveredState {
     /// The last entry that the stored state of the state machine contains. Index 0 if the state machine does not store
@@ -69,15 +85,15 @@ pub(crate) struct RecoveredState {
     pub(crate) kept: LogIndex,
 }
 
-/// Prepares the state machine for the start. It begins with its own stored state, or with the snapshot in `storage` if
+/// Prepares the state machine for the start. It begins with its own stored state, or with `snapshot` if
 /// that contains more. Sets `applied` to the last entry that need not be applied again.
 pub(crate) fn recover_checkpoint(
     state_machine: &mut impl StateMachine,
-    storage: &impl StorageWriter,
+    log: &dyn Storage,
+    snapshot: Option<Snapshot>,
     applied: &mut LogIndex,
 ) -> Result<RecoveredState, StartError> {
-    let (log, snapshot) = (storage.reader(), storage.snapshot()?);
-    let contains = recover(state_machine, &log, snapshot.as_ref())?;
+    let contains = recover(state_machine, log, snapshot.as_ref())?;
     *applied = (*applied).max(contains.index.min(log.last_index()?));
     let Some(Snapshot { last, data, .. }) = snapshot else {
         return Ok(RecoveredState { contains, kept: LogIndex::ZERO });
@@ -98,7 +114,7 @@ pub(crate) fn recover_checkpoint(
 /// Returns the last entry that the state machine's own stored state contains, and checks that it fits the log.
 fn recover(
     state_machine: &mut impl StateMachine,
-    log: &impl Storage,
+    log: &dyn Storage,
     kept: Option<&Snapshot>,
 ) -> Result<EntryId, StartError> {
     let metadata = if state_machine.is_durable() { state_machine.recover()?.pop() } else { None };

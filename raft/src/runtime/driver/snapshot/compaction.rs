@@ -142,7 +142,7 @@ impl Compaction {
         // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than clients
         // write, the entries that it lacks after a snapshot are never more than the size of that snapshot. The factor
         // of 2 leaves time to install it.
-        let worth_keeping = 2 * largest.max(self.after_bytes);
+        let worth_keeping = largest.max(self.after_bytes).saturating_mul(2);
         let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
         while self.cuts.len() > 1 && self.bytes_since(&self.cuts[0]) > max_bytes {
             self.cuts.pop_front();

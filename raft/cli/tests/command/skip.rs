@@ -1,0 +1,57 @@
+//! Tests what an operator sees and does when a command fails.
+
+use quorate::Replicated;
+use serde::{Deserialize, Serialize};
+
+use super::*;
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Shares(u64);
+
+#[derive(Serialize, Deserialize)]
+struct Divide {
+    among: u64,
+}
+
+impl Replicated for Shares {
+    type Command = Divide;
+    type Reply = u64;
+
+    fn apply(&mut self, command: Divide) -> u64 {
+        self.0 /= command.among;
+        self.0
+    }
+}
+
+#[test]
+fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
+    let cluster = Cluster::of(1);
+    let group = cluster.servers[0].group("shares").start(Shares(100)).unwrap().with_timeout(PATIENCE);
+    group.call(Divide { among: 0 }).unwrap_err();
+    wait_until("the status has the failure", || group.status().unwrap().failure.is_some());
+    let index = group.status().unwrap().failure.unwrap().index;
+
+    let status = cluster.run(&["status"]);
+    assert_eq!(status.code, 5, "{status:?}");
+    for expected in [
+        &format!("the group shares has stopped applying at index {index} of the log: `apply` has failed"),
+        "attempt to divide by zero",
+        &format!("`quorate skip {index} --group shares`"),
+        &format!("the command at index {index} of the group shares: {{\"among\":0}}"),
+    ] {
+        assert!(status.output.contains(expected), "{expected} is missing in {status:?}");
+    }
+
+    let skip = |index: u64, more: &[&str]| cluster.run(&[&["skip", &index.to_string()], more].concat());
+    let unasked = skip(index, &["--group", "shares"]);
+    assert!(unasked.code == 2 && unasked.errors.contains("{\"among\":0}"), "{unasked:?}");
+    let earlier = skip(index - 1, &["--group", "shares", "--yes"]);
+    assert!(earlier.code == 1 && earlier.errors.contains("n1 has applied index"), "{earlier:?}");
+    for _ in 0..2 {
+        let ran = skip(index, &["--group", "shares", "--yes"]);
+        assert_eq!(ran.code, 0, "{ran:?}");
+    }
+    assert_eq!(group.call(Divide { among: 4 }), Ok(25));
+    assert_eq!(cluster.run(&["resume", "--group", "shares"]).code, 0);
+    cluster.wait_until_all_is_well();
+}

@@ -1,0 +1,174 @@
+//! The file `applying`, with which a server finds the call to a state that ends the process again and again, for example by
+//! a stack overflow, or by a panic with `panic = "abort"`.
+//!
+//! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
+//! its start. Only during that time does a replica write its [`Mark`] into the file. It does not sync the file, because the
+//! operating system keeps what a process has written. Each start that finds a mark looks more closely than the last one.
+//! A single end of the process proves nothing, because somebody may have killed it.
+//!
+//! The file only helps. So errors and damaged records are ignored.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    env::sync::Mutex,
+    group::GroupId,
+    metadata::{Call, codec},
+    storage::{FileSystem, OpenMode},
+    util::atomic_file,
+};
+
+/// The size of a record: a checksum, the length of the value, and the encoded group and mark, followed by zeros.
+const RECORD_BYTES: usize = 32;
+
+/// What a replica is doing. If a start finds a mark, the process has ended during that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum Mark {
+    /// It applies a batch. This costs two writes for each batch.
+    Batch,
+    /// It makes this call. This costs a write for each call.
+    Call(Call),
+    /// It makes this call, during which the process has ended last time.
+    CallAgain(Call),
+}
+
+/// The file `applying`.
+pub(crate) struct Aborts {
+    files: Arc<dyn FileSystem>,
+    path: PathBuf,
+    /// The position of each group's record, and the mark that it had when the server started, until a replica takes that.
+    records: Mutex<BTreeMap<GroupId, (u64, Option<Mark>)>>,
+    /// The position for the next group that has no record.
+    free: AtomicU64,
+}
+
+/// Writes the marks of one replica.
+pub(crate) struct AbortTracker {
+    aborts: Arc<Aborts>,
+    group: GroupId,
+    position: u64,
+    /// The last entry that the log had at the start.
+    pub(crate) until: u64,
+    /// What the replica was doing when the process ended last time.
+    found: Option<Mark>,
+    /// What the file says now.
+    written: Option<Mark>,
+}
+
+impl Aborts {
+    pub(super) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
+        let bytes = atomic_file::read(&*files, &path).unwrap_or_default();
+        let marked = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
+            let (length, value) = atomic_file::check(record)?.split_first()?;
+            let (group, mark): (_, Option<Mark>) = codec::decode(value.get(..usize::from(*length))?).ok()?;
+            Some((group, (position, Some(mark?))))
+        });
+        let records: BTreeMap<_, _> = marked.collect();
+        let free = records.values().map(|(position, _)| position + 1).max().unwrap_or(0);
+        Self { records: Mutex::new(records), free: AtomicU64::new(free), files, path }
+    }
+
+    /// Returns the tracker for a replica that starts with a log up to `until`.
+    pub(crate) fn track(self: &Arc<Self>, group: GroupId, until: u64) -> AbortTracker {
+        let mut records = self.records.lock();
+        let free = || self.free.fetch_add(1, Ordering::Relaxed);
+        let (position, found) = records.get(&group).copied().unwrap_or_else(|| (free(), None));
+        records.insert(group, (position, None));
+        AbortTracker { aborts: Arc::clone(self), group, position, until, found, written: None }
+    }
+}
+
+impl AbortTracker {
+    /// Records that `call` begins. Returns `false` instead if the process has ended during this call twice in a row.
+    pub(crate) fn begin(&mut self, call: Call) -> bool {
+        let mark = match self.found {
+            None => Mark::Batch,
+            Some(Mark::Call(found)) if found == call => Mark::CallAgain(call),
+            Some(Mark::CallAgain(found)) if found == call => {
+                // This stays in the file. So the next start tries the call once more, perhaps with a corrected program.
+                let _written = self.write(Some(Mark::Call(call)), false);
+                self.written = None;
+                return false;
+            }
+            Some(_) => Mark::Call(call),
+        };
+        if self.written.replace(mark) != Some(mark) {
+            let _written = self.write(Some(mark), false);
+        }
+        true
+    }
+
+    /// Records that the calls of a batch have returned.
+    pub(crate) fn end_batch(&mut self) {
+        if self.written.take().is_some() {
+            // Without a sync, a power failure could bring back a mark that makes the next start refuse a call.
+            let _written = self.write(None, matches!(self.found, Some(Mark::Call(_) | Mark::CallAgain(_))));
+        }
+    }
+
+    fn write(&self, mark: Option<Mark>, syncs: bool) -> io::Result<()> {
+        let Aborts { files, path, .. } = &*self.aborts;
+        let mut value = codec::encode(&(self.group, mark)).to_vec();
+        value.insert(0, u8::try_from(value.len()).unwrap_or_default());
+        value.resize(RECORD_BYTES - size_of::<u32>(), 0);
+        // Another replica may create the file at the same moment.
+        let open = || files.open(path, OpenMode::ReadWrite);
+        let file = open().or_else(|_| files.open(path, OpenMode::CreateNew)).or_else(|_| open())?;
+        file.write_all_at(&atomic_file::with_checksum(&value), self.position * RECORD_BYTES as u64)?;
+        if syncs { file.sync_data() } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{env, metadata::Method};
+
+    /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry `ends_at` of the second
+    /// group. Returns the entry that was refused, if any.
+    fn run(directory: &Path, ends_at: Option<u64>) -> Option<u64> {
+        let aborts = Arc::new(Aborts::open(env::file_system(), directory.join("applying")));
+        for group in [GroupId::MAIN, GroupId(u32::MAX)] {
+            let mut tracker = aborts.track(group, 10);
+            for index in 1..=10 {
+                if !tracker.begin(Call { index, method: Method::Apply }) {
+                    tracker.end_batch();
+                    return Some(index);
+                }
+                if group != GroupId::MAIN && ends_at == Some(index) {
+                    return None;
+                }
+            }
+            tracker.end_batch();
+        }
+        None
+    }
+
+    #[test]
+    fn a_call_is_refused_after_it_has_ended_three_replays_and_is_tried_again_at_the_next_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let refused = [Some(7); 6].map(|ends_at| run(directory.path(), ends_at));
+        assert_eq!(refused, [None, None, None, Some(7), None, Some(7)]);
+        assert_eq!([None; 2].map(|ends_at| run(directory.path(), ends_at)), [None; 2], "the bug is fixed");
+    }
+
+    #[test]
+    fn kills_at_different_calls_make_no_call_suspect() {
+        let directory = tempfile::tempdir().unwrap();
+        for ends_at in [3, 4, 3, 4, 9, 2, 1] {
+            assert_eq!(run(directory.path(), Some(ends_at)), None);
+        }
+    }
+}

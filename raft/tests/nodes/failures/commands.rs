@@ -1,0 +1,125 @@
+//! Tests commands that panic, and the decision to skip them.
+
+use quorate::Client;
+
+use super::*;
+
+#[test]
+fn a_skipped_command_stays_skipped_with_a_corrected_program_and_on_a_new_server() {
+    let site = Site::new();
+    let [first, second, third] = site.start_all([BUGGY; 3]);
+    let index = poison(&first);
+    for server in [&first, &second, &third] {
+        let Failure { group, method, cause, message, command, .. } = failure_of(server);
+        assert_eq!([group, method, cause, message], ["", "apply", "panic", "an unlucky number"]);
+        assert_eq!(command.as_deref(), Some(r#"{"Push":666}"#));
+        assert_eq!((server.report().applied, server.stop_reason().is_none()), (index - 1, true));
+        let is_one = |line: &str| line.starts_with("quorate_groups_failed") && line.ends_with(" 1");
+        assert!(server.metrics().render().lines().any(is_one));
+        let local = Group::with_consistency(server, Consistency::Local);
+        assert!(is_refused_as_failed(&local.read(|list| list.numbers.clone()).unwrap_err()));
+    }
+    let client = Client::<List>::builder(&site.addresses[..3]).secret(secret()).timeout(PATIENCE).connect();
+    assert!(is_refused_as_failed(&client.call(Command::Push(9)).unwrap_err()));
+
+    site.skip(None, index, &[]).unwrap();
+    assert_eq!([&first, &second, &third].map(|server| numbers(server)), [[1, 2]; 3].map(Vec::from));
+    assert_eq!(client.call(Command::Push(3)), Ok(3));
+    drop(third);
+    for server in [2, 3] {
+        assert_eq!(numbers(&site.start(server, FIXED)), [1, 2, 3]);
+    }
+}
+
+#[test]
+fn only_the_index_that_has_failed_can_be_skipped_and_later_commands_survive() {
+    let site = Site::new();
+    let server = Server::open(site.data.path()).start(BUGGY).unwrap().with_timeout(PATIENCE);
+    assert_eq!(server.call(Command::Push(1)), Ok(1));
+    // These are in the log before the first failure is known, or they are refused.
+    let calls = [POISON, 2, POISON, 3].map(|number| server.call_async(Command::Push(number)));
+    let are_logged = calls.map(|mut call| call.wait(PATIENCE).unwrap_err().may_have_taken_effect());
+    let index = failure_of(&server).index;
+    assert_refused(server.skip(index - 1, &[]).wait(PATIENCE), "has applied index");
+    assert_refused(server.skip(index + 1_000, &[]).wait(PATIENCE), "the log ends at");
+    server.skip(index, &[]).wait(PATIENCE).unwrap();
+    if are_logged[2] {
+        let next =
+            eventually("it fails again", || Some(failure_of(&server).index).filter(|next| *next > index));
+        server.skip(next, &[]).wait(PATIENCE).unwrap();
+    }
+    let expected = [Some(1), are_logged[1].then_some(2), are_logged[3].then_some(3)];
+    assert_eq!(numbers(&server), Vec::from_iter(expected.into_iter().flatten()));
+
+    let once = || server.call_once("key", Command::Push(POISON));
+    once().unwrap_err();
+    let CallError::NotAccepted(refusal) = once().unwrap_err() else { panic!("it was not refused") };
+    let RefusalReason::StateMachineFailed { index } = refusal.reason else { panic!("{refusal}") };
+    server.skip(index, &[]).wait(PATIENCE).unwrap();
+    assert_eq!(once(), Err(CallError::Skipped));
+}
+
+#[test]
+fn other_groups_go_on_and_all_of_it_survives_a_restart() {
+    let site = Site::new();
+    let groups = |servers: &[Server<List>; 3], name| {
+        servers.each_ref().map(|server| server.group(name).start(BUGGY).unwrap().with_timeout(PATIENCE))
+    };
+    let servers = site.start_all([BUGGY; 3]);
+    let (named, _healthy) = (groups(&servers, "named"), groups(&servers, "healthy"));
+    let (in_named, in_main) = (poison(&named[0]), poison(&servers[0]));
+    drop(servers);
+
+    // The metadata of the main group are still applied, so groups can be started and even created.
+    let servers = site.start_all([BUGGY; 3]);
+    let [named, healthy, new] = ["named", "healthy", "new"].map(|name| groups(&servers, name));
+    assert_eq!([&healthy[1], &new[2]].map(|group| group.call(Command::Push(7))), [Ok(1), Ok(1)]);
+    assert_eq!(failure_of(&named[1]).group, "named");
+    let failed = servers[1].report().failures.into_iter().map(|failure| (failure.group, failure.index));
+    assert_eq!(Vec::from_iter(failed), [(String::new(), in_main), ("named".to_owned(), in_named)]);
+
+    site.skip(Some("named"), in_named, &[]).unwrap();
+    assert_eq!(named.each_ref().map(numbers), [[1, 2]; 3].map(Vec::from));
+    site.skip(None, in_main, &[]).unwrap();
+    assert_eq!(servers.each_ref().map(|server| numbers(server)), [[1, 2]; 3].map(Vec::from));
+    assert_eq!(new.each_ref().map(numbers), [[7]; 3].map(Vec::from));
+}
+
+#[test]
+fn a_corrected_server_takes_the_leadership_and_its_command_cannot_be_skipped() {
+    let site = Site::new();
+    let [first, second, third] = site.start_all([BUGGY, BUGGY, FIXED]);
+    first.transfer("n1").wait(PATIENCE).unwrap();
+    let index = poison(&first);
+    wait_until("the corrected server leads", || third.report().role == "leader");
+    assert_refused(site.skip(None, index, &["n3"]), "n3 has applied index");
+    let client = Client::<List>::builder(&site.addresses[..3]).secret(secret()).timeout(PATIENCE).connect();
+    assert_eq!(client.call(Command::Push(3)), Ok(4));
+    drop(second);
+    assert_eq!(numbers(&site.start(1, FIXED)), [1, 2, POISON, 3]);
+}
+
+#[test]
+fn a_server_that_is_down_must_be_named_and_is_rebuilt_if_its_snapshot_has_the_command() {
+    let site = Site::new();
+    let [first, second, third] = site.start_all([BUGGY; 3]);
+    let index = poison(&first);
+    drop(third);
+    let third = site.builder(2).configure(|config| config.node.compact_after_bytes = 0);
+    let third = third.start(FIXED).unwrap().with_timeout(PATIENCE);
+    assert_eq!(numbers(&third), [1, 2, POISON]);
+    let made = third.status().counters.snapshots_made;
+    wait_until("a snapshot has the command", || {
+        third.call(Command::Push(0)).unwrap();
+        third.status().counters.snapshots_made > made + 1
+    });
+    drop(third);
+
+    assert_refused(site.skip(None, index, &[]), "--without n3");
+    site.skip(None, index, &["n3"]).unwrap();
+    let right = numbers(&second);
+    assert!(!right.contains(&POISON), "{right:?}");
+    let third = site.start(2, FIXED);
+    assert_eq!(numbers(&third), right);
+    assert!(third.report().events.iter().any(|event| event.text.contains("was rebuilt from")));
+}
