@@ -237,6 +237,12 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
     pub fn new<E: Into<DatabaseError>>(open: impl Fn(&Path) -> Result<D, E> + Send + Sync + 'static) -> Self {
         Self { open: Arc::new(move |directory| open(directory).map_err(Into::into)) }
     }
+
+    /// Opens the state without a server, for the simulator.
+    #[doc(hidden)]
+    pub fn open(&self, directory: &Path) -> Result<D, DatabaseError> {
+        (self.open)(directory)
+    }
 }
 
 impl<D> Clone for OnDisk<D> {

@@ -15,6 +15,7 @@ use super::{
     database::Database,
     ledger::{Command, Contents, LATEST, Ledger, View},
     shared::{Context, group_name},
+    workload::{self, on_disk::UserDatabase},
 };
 use crate::random::Random;
 
@@ -151,9 +152,17 @@ pub(super) fn start_server(
     match (context.is_on_disk(), options.is_latest) {
         (false, false) => start(context, directory, options, logger, Ledger::<1>::new),
         (false, true) => start(context, directory, options, logger, Ledger::<LATEST>::new),
+        (true, false) if workload::exists() => start(context, directory, options, logger, user_database::<1>),
+        (true, true) if workload::exists() => {
+            start(context, directory, options, logger, user_database::<LATEST>)
+        }
         (true, false) => start(context, directory, options, logger, |_| OnDisk::new(Database::<1>::open)),
         (true, true) => start(context, directory, options, logger, |_| OnDisk::new(Database::<LATEST>::open)),
     }
+}
+
+fn user_database<const VERSION: u32>(group: usize) -> OnDisk<UserDatabase<VERSION>> {
+    OnDisk::new(move |directory| UserDatabase::open(group, directory))
 }
 
 fn start<S: AnyLedger>(

@@ -87,7 +87,7 @@ impl Host {
         let [initial_members, spares] =
             [plan.voters, plan.spares].map(|count| usize::try_from(count).unwrap_or(0));
         let address = |number| format!("{}:{FIRST_PORT}", ip(0, number));
-        let is_latest = workload::starts_with_latest(plan).unwrap_or_else(|| random.per_mille(300));
+        let is_latest = workload::programs::starts_with_latest(plan).unwrap_or_else(|| random.per_mille(300));
         let start_max = Duration::from_millis(if workload::exists() { 10 } else { 1_000 });
         let host = |number: usize| {
             let machine = context.os.add_machine(&format!("m{number}"), ip(0, number));
@@ -230,6 +230,11 @@ impl ServerCluster {
         let (context, host) = (self.context.clone(), &mut self.hosts[at]);
         let (options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
         context.note(format!("m{} starts: {options:?}", at + 1));
+        if options.is_latest {
+            context.lock().earlier_programs.remove(&host.machine.host());
+        } else {
+            context.lock().earlier_programs.insert(host.machine.host());
+        }
         host.has_disk_fault &= self.network.is_unreliable;
         let process = host.machine.start_process(&format!("server on m{}", at + 1));
         let of_program = Arc::clone(&output);

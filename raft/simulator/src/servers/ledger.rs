@@ -6,13 +6,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use quorate::Replicated;
+use quorate::{Replicated, typed::Digest};
 use serde::{Deserialize, Serialize};
 
 use super::{
     faults::divergence,
     load::{self, Blob, DatabaseLock},
-    workload::UserState,
+    workload::{UserState, on_disk::UserView, programs},
 };
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
@@ -35,6 +35,9 @@ pub(super) struct Contents {
     pub(super) is_marked: bool,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
+    /// Instead of `user`, in a view of a user's state on disk.
+    #[serde(skip)]
+    pub(super) user_view: Option<UserView>,
     pub(super) blob: Blob,
     /// Only a state in memory stores this.
     epoch: u64,
@@ -154,7 +157,7 @@ impl Contents {
             return View { user_reply: Some(user.apply(command)), ..view.clone() };
         }
         // So the history also compares the user's states of all replicas.
-        view.digest ^= u64::from(user.checksum());
+        view.digest ^= u64::from(user.checksum(view));
         view.clone()
     }
 
@@ -271,5 +274,14 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
 
     fn next_deadline(&self) -> Option<Duration> {
         self.contents.next_deadline()
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        let contents = &self.contents;
+        if programs::is_comparable(&contents.view) {
+            Digest::of(self).ok()
+        } else {
+            Digest::of(&(&contents.view, contents.is_marked)).ok()
+        }
     }
 }

@@ -31,6 +31,10 @@ impl ServerCluster {
         self.context.note("the liveness phase begins");
         self.heal()?;
         self.context.lock().is_idle = true;
+        if workload::programs::has_earlier() {
+            // The next probe compares the states, which is only possible in the new version.
+            self.converge()?;
+        }
         if workload::exists() {
             self.probe(ProbeKind::Call, self.wanted_groups())?;
         } else {
@@ -46,7 +50,8 @@ impl ServerCluster {
     /// Ends all faults and installs the latest program everywhere, if any server has it. Then the cluster must settle.
     pub(super) fn heal(&mut self) -> Step {
         self.end_network_faults();
-        let is_latest = self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
+        let is_latest = workload::programs::has_earlier()
+            || self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
         for at in self.wanted() {
             let (soon, host) = (self.now() + RESTART_AFTER, &mut self.hosts[at]);
             host.machine.disk().stop_failing();

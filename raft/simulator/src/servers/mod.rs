@@ -9,7 +9,7 @@
 //! | `api` | all calls of the library's servers and clients |
 //! | `ledger`, `load`, `history` | the replicated state, what makes it slow or large, and the checks of its replies |
 //! | `program`, `clients` | the programs of servers and of clients |
-//! | `workload` | a user's own state, and the work that it does on the leader |
+//! | `workload` | a user's own state, in memory or on disk, its earlier program, and the work that it does on the leader |
 //! | `capture` | the messages between the servers, for the trace |
 //! | `shared` | what all threads know together |
 //! | `hosts` | starts and stops the programs of servers, and checks their identities |
@@ -117,9 +117,7 @@ struct ServerCluster {
 
 /// Executes a plan on whole servers, with the user's workloads for the first groups, or without any.
 pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, keeps_records: bool) -> Report {
-    if let Some(named) = workloads.len().checked_sub(1) {
-        workload::adapt(&mut plan, named);
-    }
+    workload::adapt(&mut plan, &workloads);
     let groups = (0..=plan.groups.len())
         .map(|group| GroupState { is_wanted: exists_at_first(&plan, group), ..GroupState::default() });
     let shared = Shared { trace: Trace::new(keeps_records), groups: groups.collect(), ..Shared::default() };

@@ -58,6 +58,8 @@ pub(super) struct Shared {
     pub(super) without_groups: Option<usize>,
     /// How long the user's state takes for each command, by the address of its machine.
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
+    /// The machines whose servers were last started with the earlier program.
+    pub(super) earlier_programs: BTreeSet<IpAddr>,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,

@@ -5,23 +5,120 @@ use std::{any::Any, time::Duration};
 use bytes::Bytes;
 use quorate::{
     NodeId, Replicated,
-    typed::{self, CallError},
+    typed::{self, CallError, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Done, Step, TypedWorkload, extreme};
+use super::{
+    Done, Step, TypedWorkload,
+    database::{self, OpenDatabase},
+    extreme,
+};
 use crate::{AnyWorkload, Leadership, Random, Report, plan::Plan, servers, simulation::fail};
 
 /// The maximum number of characters of a command or a reply in a trace.
 const TEXT_MAX: usize = 200;
 
-/// Prepares a [`TypedWorkload`] for a simulation.
-pub fn typed<W: TypedWorkload>(workload: W) -> Typed {
-    Typed(Box::new(Erased(workload)))
+/// Prepares a [`TypedWorkload`] whose state is in memory for a simulation.
+pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
+    Typed(Box::new(Erased { workload, erase: Initial::in_memory, earlier: None }))
 }
 
-/// A [`TypedWorkload`] that can be simulated. [`typed()`] creates it.
+/// Prepares a [`TypedWorkload`] whose state is on disk for a simulation. The states of all groups must be on disk then.
+///
+/// The database runs unchanged, with real files in a temporary directory. Their contents follow the simulated machine:
+///
+/// | on the machine | what the database finds when it is opened again |
+/// |---|---|
+/// | the process is killed | its files as they were at that moment. It was not closed |
+/// | the power fails | the same, or its files as they were after its last [`sync`](OnDiskStateMachine::sync) |
+/// | the disk is emptied, or restored from a copy | nothing, or its files as they were at the time of that copy |
+///
+/// While the disk is full or broken, the simulator fails commits and syncs in the database's place. Replicas are compared
+/// by their [`digest`](OnDiskStateMachine::digest)s.
+///
+/// The simulator does not see the database's own calls of the operating system. So these are **not simulated**:
+///
+/// - Torn writes, errors and crashes inside a method, and a `sync` that syncs too little. Test with real processes too.
+/// - Threads of the database. Turn them off, or a seed may not repeat its run.
+/// - [Batches](OnDiskStateMachine::BATCH_COMMITS) of more than one command.
+/// - [Extreme arguments](crate::Simulation::extreme_arguments), which are tried on a copy of a state in memory.
+///
+/// Each sync copies all files, so keep the state small.
+pub fn on_disk<D: OnDiskStateMachine, W: TypedWorkload<State = OnDisk<D>>>(workload: W) -> Typed {
+    Typed(Box::new(Erased {
+        workload,
+        erase: |state| Initial::OnDisk(database::erase(state)),
+        earlier: None,
+    }))
+}
+
+/// A [`TypedWorkload`] that can be simulated. [`typed()`] and [`on_disk()`] create it.
 pub struct Typed(Box<dyn AnyTypedWorkload>);
+
+impl Typed {
+    /// Simulates a rolling update from an earlier program, whose initial state is `earlier`.
+    ///
+    /// All servers begin with the earlier program, in its latest version. They get the workload's program one after another
+    /// during the faults, and some plans roll them back. So each program must read the snapshots of the other. The clients
+    /// have the new program from the beginning, so their new commands wait or fail until the update is complete.
+    ///
+    /// It is a violation if the earlier program cannot decode a command that does not
+    /// [wait for a new version](Replicated::introduced_in), or if the replicas differ after the update.
+    #[must_use]
+    pub fn updated_from<R: Replicated>(self, earlier: R) -> Self {
+        self.with_earlier::<R>(Initial::in_memory(earlier))
+    }
+
+    /// Like [`updated_from`](Self::updated_from), for a state on disk. Each program also opens the files of the other.
+    #[must_use]
+    pub fn updated_from_on_disk<D: OnDiskStateMachine>(self, earlier: OnDisk<D>) -> Self {
+        self.with_earlier::<OnDisk<D>>(Initial::OnDisk(database::erase(earlier)))
+    }
+
+    fn with_earlier<S: State>(mut self, state: Initial) -> Self {
+        if state.is_on_disk() != self.0.state().is_on_disk() || S::VERSION > self.0.version() {
+            fail(
+                "the earlier program must keep its state in the same place, and must not have a later version",
+            );
+        }
+        let decode = |command: &[u8]| typed::decode_command::<S::Command>(command).map(drop);
+        self.0.set_earlier(Earlier { state, version: S::VERSION, decode });
+        self
+    }
+}
+
+/// The initial state of a replica.
+pub(crate) enum Initial {
+    InMemory(Box<dyn AnyState>),
+    OnDisk(OpenDatabase),
+}
+
+impl Initial {
+    fn in_memory<R: Replicated>(state: R) -> Self {
+        Self::InMemory(Box::new(InMemory(state)))
+    }
+
+    pub(crate) const fn is_on_disk(&self) -> bool {
+        matches!(self, Self::OnDisk(_))
+    }
+}
+
+impl Clone for Initial {
+    fn clone(&self) -> Self {
+        match self {
+            Self::InMemory(state) => Self::InMemory(state.boxed_clone()),
+            Self::OnDisk(open) => Self::OnDisk(open.clone()),
+        }
+    }
+}
+
+/// The program from which the servers are updated.
+pub(crate) struct Earlier {
+    pub(crate) state: Initial,
+    pub(crate) version: u32,
+    pub(crate) decode: fn(&[u8]) -> Result<(), EncodingError>,
+}
 
 impl AnyWorkload for Typed {
     fn execute(self, plan: Plan, keeps_records: bool) -> Report {
@@ -59,7 +156,9 @@ pub(crate) trait AnyState: Send {
 pub(crate) trait AnyTypedWorkload {
     fn version(&self) -> u32;
     fn introduced_in(&self, command: &Bytes) -> u32;
-    fn state(&self) -> Box<dyn AnyState>;
+    fn state(&self) -> Initial;
+    fn earlier(&self) -> Option<&Earlier>;
+    fn set_earlier(&mut self, earlier: Earlier);
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes>;
     fn on_done(&mut self, ended: Ended);
     fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random);
@@ -72,9 +171,9 @@ pub(crate) trait AnyTypedWorkload {
     fn reply_text(&self, reply: &Bytes) -> String;
 }
 
-struct State<R>(R);
+struct InMemory<R>(R);
 
-impl<R: Replicated> AnyState for State<R> {
+impl<R: Replicated> AnyState for InMemory<R> {
     fn boxed_clone(&self) -> Box<dyn AnyState> {
         Box::new(Self(self.0.clone()))
     }
@@ -116,7 +215,11 @@ impl<R: Replicated> AnyState for State<R> {
     }
 }
 
-struct Erased<W>(W);
+struct Erased<W: TypedWorkload> {
+    workload: W,
+    erase: fn(W::State) -> Initial,
+    earlier: Option<Earlier>,
+}
 
 impl<W: TypedWorkload> AnyTypedWorkload for Erased<W> {
     fn version(&self) -> u32 {
@@ -127,12 +230,20 @@ impl<W: TypedWorkload> AnyTypedWorkload for Erased<W> {
         W::State::introduced_in(&decoded(command))
     }
 
-    fn state(&self) -> Box<dyn AnyState> {
-        Box::new(State(self.0.state()))
+    fn state(&self) -> Initial {
+        (self.erase)(self.workload.state())
+    }
+
+    fn earlier(&self) -> Option<&Earlier> {
+        self.earlier.as_ref()
+    }
+
+    fn set_earlier(&mut self, earlier: Earlier) {
+        self.earlier = Some(earlier);
     }
 
     fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes> {
-        match self.0.next(client, now, random) {
+        match self.workload.next(client, now, random) {
             Step::Call(command) => Step::Call(encoded(&command)),
             Step::Query(command, consistency) => Step::Query(encoded(&command), consistency),
             Step::Pause => Step::Pause,
@@ -142,40 +253,40 @@ impl<W: TypedWorkload> AnyTypedWorkload for Erased<W> {
     fn on_done(&mut self, ended: Ended) {
         let Ended { client, began, ended, command, result } = ended;
         let (command, result) = (decoded(&command), result.map(|reply| decoded(&reply)));
-        self.0.on_done(Done { client, began, ended, command, result });
+        self.workload.on_done(Done { client, began, ended, command, result });
     }
 
     fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
-        self.0.on_leadership(node, now, leadership, random);
+        self.workload.on_leadership(node, now, leadership, random);
     }
 
     fn on_restore(&mut self, taken: Duration) {
-        self.0.on_restore(taken);
+        self.workload.on_restore(taken);
     }
 
     fn extreme_variant(&self, command: &Bytes, random: &mut Random) -> Option<Bytes> {
-        let command: <W::State as Replicated>::Command = decoded(command);
+        let command: <W::State as State>::Command = decoded(command);
         typed::encode(&extreme::variant(&command, random)?).ok()
     }
 
     fn check(&self, state: &dyn Any) -> Result<(), String> {
-        state.downcast_ref().map_or(Ok(()), |state| self.0.check(state))
+        state.downcast_ref().map_or(Ok(()), |state| self.workload.check(state))
     }
 
     fn check_end(&mut self, state: &dyn Any) -> Result<(), String> {
-        state.downcast_ref().map_or(Ok(()), |state| self.0.check_end(state))
+        state.downcast_ref().map_or(Ok(()), |state| self.workload.check_end(state))
     }
 
     fn for_another_group(&self, number: usize) -> Option<Typed> {
-        self.0.for_another_group(number)
+        self.workload.for_another_group(number)
     }
 
     fn command_text(&self, command: &Bytes) -> String {
-        text::<<W::State as Replicated>::Command>(command)
+        text::<<W::State as State>::Command>(command)
     }
 
     fn reply_text(&self, reply: &Bytes) -> String {
-        text::<<W::State as Replicated>::Reply>(reply)
+        text::<<W::State as State>::Reply>(reply)
     }
 }
 
@@ -186,13 +297,13 @@ fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
     json.map_or_else(|| format!("{} bytes", bytes.len()), |json| json.chars().take(TEXT_MAX).collect())
 }
 
-fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
+pub(super) fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
     let encoded = typed::encode(value);
     encoded
         .unwrap_or_else(|error| fail(&format!("a command, a reply or the state cannot be encoded: {error}")))
 }
 
-fn decoded<T: DeserializeOwned>(bytes: &Bytes) -> T {
+pub(super) fn decoded<T: DeserializeOwned>(bytes: &Bytes) -> T {
     let decoded = typed::decode(bytes);
     decoded.unwrap_or_else(|error| {
         fail(&format!("a command, a reply or the state does not come back from its bytes: {error}"))

@@ -1,4 +1,4 @@
-//! Simulates a [`Replicated`] type, with commands and replies of its own types.
+//! Simulates a [`Replicated`](quorate::Replicated) type or a state on disk, with commands and replies of its own types.
 //!
 //! ```
 //! use std::time::Duration;
@@ -51,10 +51,16 @@
 //!
 //! Traces show commands and replies as JSON, because replicated types do not have to implement `Debug`.
 //!
-//! If the state has a [version](Replicated::VERSION) above 1, the cluster begins that version soon after its start, or
-//! when the plan has upgraded all servers. All servers run the same code of yours, so the simulation does not cover
-//! earlier programs. Neither does it cover states in a database ([`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine)).
+//! # Rolling updates
+//! If the state has a [version](quorate::Replicated::VERSION) above 1, the cluster begins that version soon after its
+//! start, or when the plan has upgraded all servers. To test the update from the program that you have released, keep
+//! its state type in your tests, and pass its initial state to [`Typed::updated_from`].
+//!
+//! # States on disk
+//! For an [`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine), set [`TypedWorkload::State`] to
+//! [`OnDisk`](quorate::typed::OnDisk), and call [`on_disk()`] instead of [`typed()`].
 
+mod database;
 mod erased;
 mod extreme;
 #[cfg(test)]
@@ -62,19 +68,24 @@ mod tests;
 
 use std::time::Duration;
 
-use quorate::{NodeId, Replicated, runtime::Consistency, typed::CallError};
+use quorate::{
+    NodeId,
+    runtime::Consistency,
+    typed::{CallError, State},
+};
 
 use super::{random::Random, workload::Leadership};
-pub(crate) use erased::{AnyState, AnyTypedWorkload, Ended};
-pub use erased::{Typed, typed};
+pub(crate) use database::{AnyDatabase, AnyView};
+pub(crate) use erased::{AnyState, AnyTypedWorkload, Ended, Initial};
+pub use erased::{Typed, on_disk, typed};
 
-/// Describes what clients do with a [`Replicated`] type, and what must always be true: see [the module](self).
+/// Describes what clients do with a replicated state, and what must always be true: see [the module](self).
 ///
 /// A workload must be as deterministic as the state itself. It may use no other random numbers than those of the
 /// [`Random`] that it is given.
 pub trait TypedWorkload: 'static {
-    /// The replicated type.
-    type State: Replicated;
+    /// A [`Replicated`](quorate::Replicated) type, or [`OnDisk`](quorate::typed::OnDisk).
+    type State: State;
 
     /// Returns the initial state of every node.
     fn state(&self) -> Self::State;
@@ -86,7 +97,7 @@ pub trait TypedWorkload: 'static {
         client: usize,
         now: Duration,
         random: &mut Random,
-    ) -> Step<<Self::State as Replicated>::Command>;
+    ) -> Step<<Self::State as State>::Command>;
 
     /// Is called when a step of a client has ended.
     fn on_done(&mut self, done: Done<Self::State>) {
@@ -107,10 +118,11 @@ pub trait TypedWorkload: 'static {
     }
 
     /// Checks the state of a replica. It is called after each command, and whenever time has passed or a version has begun.
+    /// It gets the state itself, or the view of a state on disk. It is not called for the state of an earlier program.
     ///
     /// # Errors
     /// Returns a description of what is wrong.
-    fn check(&self, state: &Self::State) -> Result<(), String> {
+    fn check(&self, state: &<Self::State as State>::View) -> Result<(), String> {
         let _ = state;
         Ok(())
     }
@@ -120,7 +132,7 @@ pub trait TypedWorkload: 'static {
     ///
     /// # Errors
     /// Returns a description of what is wrong.
-    fn check_end(&mut self, state: &Self::State) -> Result<(), String> {
+    fn check_end(&mut self, state: &<Self::State as State>::View) -> Result<(), String> {
         let _ = state;
         Ok(())
     }
@@ -149,14 +161,14 @@ pub trait TypedWorkload: 'static {
 pub enum Step<C> {
     /// The client sends a command.
     Call(C),
-    /// The client sends a [read-only command](Replicated::query).
+    /// The client sends a [read-only command](quorate::Replicated::query).
     Query(C, Consistency),
     /// The client does nothing for now, and is asked again later.
     Pause,
 }
 
 /// A step of a client that has ended.
-pub struct Done<R: Replicated> {
+pub struct Done<R: State> {
     /// The client.
     pub client: usize,
     /// When the step began, since the beginning of the simulation.

@@ -1,10 +1,12 @@
 //! A counter whose clients notice when something happens twice.
 
 mod leading;
+mod programs;
 mod states;
 
 use std::{cell::RefCell, rc::Rc};
 
+use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
 use super::*;

@@ -10,7 +10,7 @@ use crate::{
     plan::Plan,
     servers::{
         api::Request,
-        ledger::{Command, LATEST, View},
+        ledger::{Command, View},
         workload,
     },
     simulation::fail,
@@ -69,8 +69,10 @@ impl Client {
         if self.random.per_mille(IMPATIENT) {
             caller.timeout = Duration::from_millis(1 << self.random.below(9));
         }
-        let version =
-            workload::with(group, |workload| workload.introduced_in(&command)).unwrap_or(1).min(LATEST);
+        let version = match workload::programs::needed_version(group, &command, consistency.is_some()) {
+            Ok(version) => version,
+            Err(broken) => return self.context.report(group, Err(broken)),
+        };
         let result = caller.send(match consistency {
             Some(consistency) => Request::Query(consistency, Command::GetUser(version, command.clone())),
             None => Request::Call(Command::User(caller.next_number(), version, command.clone())),

@@ -5,19 +5,22 @@
 
 mod extreme_arguments;
 pub(super) mod leadership;
+mod mirror;
+pub(super) mod on_disk;
+pub(super) mod programs;
 
-use std::{cell::RefCell, time::Duration};
+use std::{any::Any, cell::RefCell, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ServerCluster, Step, ledger::LATEST, shared::Context};
+use super::{ServerCluster, Step, ledger::View, shared::Context};
 use crate::{
     os::{self, Process},
-    plan::{Action, AdminOp, MachineFault, Plan, ServerAction},
+    plan::{Action, AdminOp, Plan, ServerAction},
     simulation::fail,
     trace::What,
-    typed::{AnyState, AnyTypedWorkload},
+    typed::{AnyState, AnyTypedWorkload, Initial},
     violation::BrokenGuarantee,
 };
 
@@ -32,6 +35,7 @@ thread_local! {
 pub(super) fn install(context: Option<Context>, workloads: Vec<Box<dyn AnyTypedWorkload>>) {
     CONTEXT.set(context);
     WORKLOADS.set(workloads);
+    mirror::reset();
 }
 
 /// Returns whether the simulation runs a user's workload.
@@ -50,8 +54,13 @@ pub(super) fn on_restore(taken: Duration) {
         .with_borrow_mut(|workloads| workloads.iter_mut().for_each(|workload| workload.on_restore(taken)));
 }
 
-/// Adapts a plan of any profile to workloads for the main group and for `named` further ones.
-pub(super) fn adapt(plan: &mut Plan, named: usize) {
+/// Adapts a plan of any profile to workloads for the main group and for further ones, if there are any.
+pub(super) fn adapt(plan: &mut Plan, workloads: &[Box<dyn AnyTypedWorkload>]) {
+    let Some((main, others)) = workloads.split_first() else { return };
+    let (named, is_on_disk) = (others.len(), main.state().is_on_disk());
+    if others.iter().any(|workload| workload.state().is_on_disk() != is_on_disk) {
+        fail("the states of all groups must be in memory, or all on disk");
+    }
     if plan.groups.iter().skip(named).any(|group| group.is_needed) {
         fail("`Simulation::groups` needs a workload with `for_another_group`");
     }
@@ -65,7 +74,7 @@ pub(super) fn adapt(plan: &mut Plan, named: usize) {
     }
     // Servers depend on reads of their own. A plan for a slow network may have a read timeout that no read can meet.
     plan.nodes.read_timeout_ticks = plan.nodes.read_timeout_ticks.max(2 * plan.nodes.election_ticks);
-    plan.machines.durable = 0;
+    plan.machines.durable = if is_on_disk { u64::MAX } else { 0 };
     plan.client_programs.clear();
     plan.actions.retain_mut(|planned| {
         let is_kept = planned.group <= named
@@ -77,6 +86,9 @@ pub(super) fn adapt(plan: &mut Plan, named: usize) {
         let is_restore = matches!(planned.action, Action::Server(ServerAction::RestoreBackup { .. }));
         is_kept && (keeps_commands(&mut planned.action) || is_restore && plan.clients.expect_restores)
     });
+    if workloads.iter().any(|workload| workload.earlier().is_some()) {
+        programs::plan_rolling_update(plan);
+    }
 }
 
 /// Returns false for an action that takes acknowledged commands or calls in progress away from a workload, whose checks
@@ -98,22 +110,37 @@ fn keeps_commands(action: &mut Action) -> bool {
     }
 }
 
-/// Returns whether the servers begin with the latest program, or `None` without a workload. They do if a workload needs
-/// that, unless the plan upgrades them.
-pub(super) fn starts_with_latest(plan: &Plan) -> Option<bool> {
-    let is_upgrade = |action: &Action| {
-        matches!(
-            action,
-            Action::Upgrade { .. }
-                | Action::Server(ServerAction::Machine { fault: MachineFault::Install { latest: true }, .. })
-        )
-    };
-    let version = WORKLOADS.with_borrow(|all| all.iter().map(|workload| workload.version()).max())?;
-    Some(version > 1 && !plan.actions.iter().any(|planned| is_upgrade(&planned.action)))
+/// Takes as long as a command takes on this machine now.
+fn delay() {
+    let host = Process::current().machine().host();
+    let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().apply_times.get(&host).copied());
+    if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+        os::sleep(delay);
+    }
 }
 
-/// The user's state in one replica. Its version is that of the ledger, except that the ledger's latest version stands
-/// for all from there on.
+fn describe_applied(workload: &dyn AnyTypedWorkload, command: &Bytes, reply: &Bytes) -> String {
+    format!("applies {}: {}", workload.command_text(command), workload.reply_text(reply))
+}
+
+/// Lets the workload check the state after a change. `describe` returns a line for the trace.
+fn check(group: usize, state: &dyn Any, describe: impl FnOnce(&dyn AnyTypedWorkload) -> Option<String>) {
+    let process = Process::current();
+    let Some(context) = CONTEXT.with_borrow(Clone::clone).filter(|_| process.is_alive()) else { return };
+    let place = || process.machine().name();
+    with(group, |workload| {
+        let keeps_records = context.lock().trace.keeps_records();
+        if let Some(text) = keeps_records.then(|| describe(workload)).flatten() {
+            let (now, text) = (context.now(), format!("{}, g{group}: {text}", place()));
+            context.lock().trace.annotate(now, What::Action(text));
+        }
+        let broken =
+            |what| BrokenGuarantee::new("the workload's invariant", format!("{what} (on {})", place()));
+        context.report(group, workload.check(state).map_err(broken));
+    });
+}
+
+/// The user's state in one replica, if it is in memory. Its [versions](programs) begin with those of the ledger.
 #[derive(Serialize, Deserialize)]
 #[serde(from = "(usize, Bytes)", into = "(usize, Bytes)")]
 pub(super) struct UserState {
@@ -124,20 +151,16 @@ pub(super) struct UserState {
 impl UserState {
     /// Returns the initial state of a group, if it has a workload.
     pub(super) fn new(group: usize) -> Option<Self> {
-        Some(Self { group, state: with(group, |workload| workload.state())? })
+        let Initial::InMemory(mut state) = programs::initial_state(group)? else { return None };
+        programs::versions(group, 1).for_each(|version| state.begin_version(version));
+        Some(Self { group, state })
     }
 
     pub(super) fn apply(&mut self, command: &Bytes) -> Bytes {
-        let host = Process::current().machine().host();
-        let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().apply_times.get(&host).copied());
-        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
-            os::sleep(delay);
-        }
+        delay();
         self.try_extreme_arguments(command);
         let reply = self.state.apply(command);
-        self.check(|workload| {
-            Some(format!("applies {}: {}", workload.command_text(command), workload.reply_text(&reply)))
-        });
+        self.check(|workload| Some(describe_applied(workload, command, &reply)));
         reply
     }
 
@@ -146,8 +169,7 @@ impl UserState {
     }
 
     pub(super) fn begin_version(&mut self, of_ledger: u32) {
-        let latest = with(self.group, |workload| workload.version()).unwrap_or(1);
-        for version in (of_ledger..=latest).filter(|version| *version == of_ledger || of_ledger == LATEST) {
+        for version in programs::versions(self.group, of_ledger) {
             self.state.begin_version(version);
             self.check(|_| Some(format!("begins version {version}")));
         }
@@ -166,25 +188,12 @@ impl UserState {
         self.state.next_deadline()
     }
 
-    pub(super) fn checksum(&self) -> u32 {
-        crc32fast::hash(&self.state.encode())
+    pub(super) fn checksum(&self, view: &View) -> u32 {
+        if programs::is_comparable(view) { crc32fast::hash(&self.state.encode()) } else { 0 }
     }
 
-    /// Lets the workload check the state after a change. `describe` returns a line for the trace.
     fn check(&self, describe: impl FnOnce(&dyn AnyTypedWorkload) -> Option<String>) {
-        let process = Process::current();
-        let Some(context) = CONTEXT.with_borrow(Clone::clone).filter(|_| process.is_alive()) else { return };
-        let place = || process.machine().name();
-        with(self.group, |workload| {
-            let keeps_records = context.lock().trace.keeps_records();
-            if let Some(text) = keeps_records.then(|| describe(workload)).flatten() {
-                let (now, text) = (context.now(), format!("{}, g{}: {text}", place(), self.group));
-                context.lock().trace.annotate(now, What::Action(text));
-            }
-            let broken =
-                |what| BrokenGuarantee::new("the workload's invariant", format!("{what} (on {})", place()));
-            context.report(self.group, workload.check(self.state.as_any()).map_err(broken));
-        });
+        check(self.group, self.state.as_any(), describe);
     }
 }
 
@@ -212,11 +221,17 @@ impl ServerCluster {
     /// Lets each workload check its state in the end. The replicas must have converged.
     pub(super) fn check_workloads(&mut self) -> Step {
         for group in 0..=self.context.plan.groups.len() {
-            let user = self.hosts.iter().find_map(|host| {
-                host.running.as_ref()?.output.lock().samples.get(&group)?.front()?.contents.user.clone()
+            let contents = self.hosts.iter().find_map(|host| {
+                Some(host.running.as_ref()?.output.lock().samples.get(&group)?.front()?.contents.clone())
             });
-            let Some(user) = user.or_else(|| UserState::new(group)) else { break };
-            let checked = with(group, |workload| workload.check_end(user.state.as_any())).unwrap_or(Ok(()));
+            let (user, user_view) =
+                contents.map_or((None, None), |contents| (contents.user, contents.user_view));
+            let check = |state: &dyn Any| with(group, |workload| workload.check_end(state)).unwrap_or(Ok(()));
+            let checked = match (user_view, user.or_else(|| UserState::new(group))) {
+                (Some(view), _) => check(view.lock().as_any()),
+                (None, Some(user)) => check(user.state.as_any()),
+                (None, None) => break,
+            };
             self.context
                 .report(group, checked.map_err(|what| BrokenGuarantee::new("the workload's end", what)));
             self.tick()?;

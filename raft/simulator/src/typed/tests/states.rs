@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::NodeId;
+use quorate::{NodeId, Replicated};
 use serde::{Deserialize, Serialize};
 
 use super::short;

@@ -1,0 +1,245 @@
+//! Runs the SQL of clients so that it has the same effect on every server, and cannot harm the server.
+//!
+//! | SQL | what happens |
+//! |---|---|
+//! | `random()`, `randomblob()`, `'now'`, `CURRENT_TIMESTAMP` | They are computed from the command, also in defaults, triggers and views |
+//! | `changes()`, `last_insert_rowid()` | They begin at 0 in each command |
+//! | `total_changes()`, `'localtime'`, `'utc'` | Refused: they depend on the connection or the machine |
+//! | `BEGIN`, `COMMIT`, `ROLLBACK` | Refused: the command is the transaction. Savepoints work |
+//! | `ATTACH`, temporary and virtual tables, `ANALYZE`, `VACUUM`, most `PRAGMA`s | Refused: they are not part of the replicated rows |
+//! | the tables `sqlite_…` and `quorate_…`, `EXPLAIN`, `PRAGMA integrity_check` | Only in queries, because servers lay out their files differently |
+//! | the greatest possible rowid | Refused: SQLite would choose the next ones at random |
+//! | a statement that does not end | It fails after a number of steps, which is the same on every server |
+//!
+//! All servers must run the same release of SQLite, because another one may visit rows in another order. Whatever
+//! these rules miss is found when the servers compare their digests.
+
+use std::{
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use rand::{RngCore as _, SeedableRng as _};
+use rand_pcg::Pcg64;
+use rusqlite::{
+    Batch, Connection, Error, ErrorCode, OpenFlags, Result,
+    config::DbConfig,
+    fallible_iterator::FallibleIterator as _,
+    functions::{Context, FunctionFlags},
+    hooks::{AuthAction, AuthContext, Authorization},
+    limits::Limit,
+    params_from_iter,
+};
+
+use crate::{Reply, Sql, Value};
+
+/// The number of SQLite's instructions, in thousands, after which a command fails. Other commands wait meanwhile.
+const COMMAND_STEPS: u32 = 10_000;
+/// The same for a query, which delays no command.
+const QUERY_STEPS: u32 = 1_000_000;
+/// The size of the largest value, row and reply.
+const BYTES: usize = 4 << 20;
+
+/// A command may not contain these words. SQL has no other way to spell a name.
+const RESERVED: [&str; 3] = ["sqlite_", "quorate_", "dbstat"];
+const QUERY_PRAGMAS: [&str; 5] =
+    ["integrity_check", "table_info", "table_list", "index_list", "foreign_key_list"];
+
+/// A connection on which the SQL of clients can run.
+pub(crate) struct Sandbox {
+    pub(crate) connection: Connection,
+    running: Shared,
+    is_writer: bool,
+}
+
+/// What the callbacks of SQLite know about the client's SQL. `None` while the server runs its own.
+#[derive(Clone, Default)]
+struct Shared(Arc<Mutex<Option<Running>>>);
+
+struct Running {
+    now: Value,
+    random: Pcg64,
+    steps_left: u32,
+    refusal: Option<&'static str>,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Option<Running>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with<T>(&self, change: impl FnOnce(&mut Running) -> T) -> Result<T> {
+        self.lock()
+            .as_mut()
+            .map(change)
+            .ok_or_else(|| error("only the SQL of a client may call this function"))
+    }
+
+    /// Makes the client's SQL fail. Returns whether any is running.
+    fn refuse(&self, reason: &'static str) -> bool {
+        self.with(|running| running.refusal.get_or_insert(reason).len()).is_ok()
+    }
+}
+
+impl Sandbox {
+    pub(crate) fn open(path: &Path, is_writer: bool) -> Result<Self> {
+        let flags = if is_writer { OpenFlags::default() } else { OpenFlags::SQLITE_OPEN_READ_ONLY };
+        let (mut connection, running) = (Connection::open_with_flags(path, flags)?, Shared::default());
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        // A snapshot may still be reading the files.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, BYTES as i32)?;
+        replace_functions(&connection, &running)?;
+        let [authorizer, progress, updates] = [(); 3].map(|()| running.clone());
+        connection.authorizer(Some(move |context: AuthContext<'_>| match refusal(context, is_writer) {
+            Some(reason) if authorizer.refuse(reason) => Authorization::Deny,
+            _ => Authorization::Allow,
+        }))?;
+        let is_exhausted = |running: &mut Running| {
+            running.steps_left = running.steps_left.saturating_sub(1);
+            running.steps_left == 0
+        };
+        let on_progress = move || {
+            progress.with(is_exhausted).unwrap_or(false) && progress.refuse("the SQL takes too many steps")
+        };
+        connection.progress_handler(1_000, Some(on_progress))?;
+        connection.update_hook(Some(move |_, _: &str, _: &str, rowid| {
+            if rowid == i64::MAX {
+                updates.refuse("the greatest possible rowid cannot be used");
+            }
+        }))?;
+        Ok(Self { connection, running, is_writer })
+    }
+
+    /// Runs the statements of a client. Returns `None` if one of them writes, and this connection only reads.
+    ///
+    /// An error of the SQL is a reply, because it is the same on every server. An error of the machine is not.
+    pub(crate) fn run(&self, sql: &Sql) -> Result<Option<Reply>> {
+        let text = sql.text.to_ascii_lowercase();
+        if let Some(word) = RESERVED.iter().find(|word| self.is_writer && text.contains(**word)) {
+            return Ok(Some(Err(format!(
+                "only a query may contain `{word}`: pass such a text as a parameter"
+            ))));
+        }
+        *self.running.lock() = Some(Running {
+            now: Value::Real((sql.now_ms as f64 + 210_866_760_000_000.0) / 86_400_000.0),
+            random: Pcg64::seed_from_u64(sql.seed),
+            steps_left: if self.is_writer { COMMAND_STEPS } else { QUERY_STEPS },
+            refusal: None,
+        });
+        let result = self.run_statements(sql);
+        if let Some(reason) = self.running.lock().take().and_then(|running| running.refusal) {
+            return Ok(Some(Err(reason.to_owned())));
+        }
+        use ErrorCode::{
+            AuthorizationForStatementDenied, ConstraintViolation, TooBig, TypeMismatch, Unknown,
+        };
+        match result.as_ref().err().and_then(Error::sqlite_error_code) {
+            None
+            | Some(Unknown | ConstraintViolation | TypeMismatch | TooBig | AuthorizationForStatementDenied) => {
+                Ok(result.map_err(|error| error.to_string()).transpose())
+            }
+            Some(_) => result.map(|_| None),
+        }
+    }
+
+    fn run_statements(&self, sql: &Sql) -> Result<Option<Vec<Vec<Value>>>> {
+        let (mut statements, mut result) = (Batch::new(&self.connection, &sql.text), Vec::new());
+        while let Some(mut statement) = statements.next()? {
+            match (self.is_writer, statement.is_explain() != 0) {
+                (true, true) => return Err(error("only a query may contain EXPLAIN")),
+                (false, false) if !statement.readonly() => return Ok(None),
+                _ => result.clear(),
+            }
+            let (columns, parameters, mut bytes) = (statement.column_count(), statement.parameter_count(), 0);
+            let mut rows = statement.query(params_from_iter(sql.parameters.iter().take(parameters)))?;
+            while let Some(row) = rows.next()? {
+                let row = (0..columns).map(|column| row.get_ref(column)).collect::<Result<Vec<_>>>()?;
+                bytes += row.iter().map(|value| 24 + value.as_bytes().map_or(0, <[u8]>::len)).sum::<usize>();
+                if bytes > BYTES {
+                    return Err(error("the result is too large: ask for fewer rows"));
+                }
+                result.push(row.into_iter().map(Value::from).collect());
+            }
+        }
+        Ok(Some(result))
+    }
+}
+
+/// Returns why a client may not do this.
+fn refusal(context: AuthContext<'_>, is_writer: bool) -> Option<&'static str> {
+    match context.action {
+        AuthAction::Transaction { .. } => {
+            Some("each command is one transaction: send its statements without BEGIN and COMMIT")
+        }
+        // Everything temporary is created by an insertion into this schema.
+        AuthAction::Insert { .. } if context.database_name == Some("temp") => {
+            Some("temporary objects are not replicated")
+        }
+        AuthAction::Pragma { pragma_name, .. } if !is_writer && QUERY_PRAGMAS.contains(&pragma_name) => None,
+        // `ALTER TABLE` uses this pragma to check the rows against a new column.
+        AuthAction::Pragma { pragma_name: "quick_check", pragma_value: Some(_) } => None,
+        AuthAction::Pragma { .. } => Some("this PRAGMA is not replicated"),
+        AuthAction::Attach { .. } | AuthAction::Unknown { .. } => Some("other databases are not replicated"),
+        AuthAction::CreateVtable { .. } | AuthAction::Analyze { .. } => {
+            Some("virtual tables and ANALYZE are not supported")
+        }
+        _ => None,
+    }
+}
+
+/// Replaces the functions whose results differ between servers. Like `random()`, none of them can be used in an index.
+fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+    let [for_numbers, for_blobs] = [(); 2].map(|()| running.clone());
+    connection.create_scalar_function("random", 0, flags, move |_| {
+        for_numbers.with(|running| running.random.next_u64() as i64)
+    })?;
+    connection.create_scalar_function("randomblob", 1, flags, move |call| {
+        let mut blob = vec![0; call.get::<i64>(0)?.clamp(1, BYTES as i64 + 1) as usize];
+        for_blobs.with(|running| running.random.fill_bytes(&mut blob)).map(|()| blob)
+    })?;
+    connection.create_scalar_function("total_changes", 0, flags, |_| {
+        Err::<i64, _>(error("use changes() instead"))
+    })?;
+    // SQLite's own functions still do the work, on a connection without tables.
+    let calendar = Arc::new(Mutex::new(Connection::open_in_memory()?));
+    let plain = ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"]
+        .map(|name| (name, name));
+    let current = [("current_date", "date"), ("current_time", "time"), ("current_timestamp", "datetime")];
+    plain.into_iter().chain(current).try_for_each(|(name, original)| {
+        let (running, calendar) = (running.clone(), Arc::clone(&calendar));
+        connection.create_scalar_function(name, -1, flags, move |call| {
+            let arguments = time_arguments(original, call, running.with(|running| running.now.clone())?)?;
+            let select = format!("SELECT {original}({})", vec!["?"; arguments.len()].join(","));
+            let calendar = calendar.lock().unwrap_or_else(PoisonError::into_inner);
+            calendar
+                .prepare_cached(&select)?
+                .query_row(params_from_iter(arguments), |row| row.get_ref(0).map(Value::from))
+        })
+    })
+}
+
+/// Returns the arguments of a function for dates, with `now` wherever SQLite would read the clock.
+fn time_arguments(function: &str, call: &Context<'_>, now: Value) -> Result<Vec<Value>> {
+    let (mut arguments, first) = (Vec::new(), usize::from(function == "strftime"));
+    for position in 0..call.len() {
+        let (value, is_time) = (call.get_raw(position), position == first || function == "timediff");
+        // SQLite reads a text or a blob up to its first zero.
+        let word = value.as_bytes().ok().and_then(|bytes| bytes.split(|byte| *byte == 0).next());
+        match &word.unwrap_or_default().to_ascii_lowercase()[..] {
+            b"localtime" | b"utc" => return Err(error("servers may have different time zones")),
+            b"subsec" | b"subsecond" if is_time && function != "timediff" => {
+                arguments.extend([now.clone(), value.into()])
+            }
+            b"now" | b"subsec" | b"subsecond" if is_time => arguments.push(now.clone()),
+            _ => arguments.push(value.into()),
+        }
+    }
+    arguments.extend((call.len() == first).then_some(now));
+    Ok(arguments)
+}
+
+fn error(message: &str) -> Error {
+    Error::UserFunctionError(message.into())
+}

@@ -1,0 +1,156 @@
+//! The database in simulated clusters, which are updated from the first version of the program meanwhile.
+
+use std::{collections::BTreeSet, path::Path, time::Duration};
+
+use quorate::{
+    Consistency,
+    typed::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
+};
+use quorate_simulator::{
+    Count, Random, Simulation,
+    typed::{Done, Step, TypedWorkload, on_disk},
+};
+use serde::{Deserialize, Serialize};
+use sqlite_example::{Command, Database, Reply, Sql, Value, View};
+
+use crate::{execute, sql, text};
+
+const SCHEMA: &str = "
+    CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance CHECK (balance >= 0));
+    INSERT OR IGNORE INTO accounts VALUES (0, 100), (1, 100), (2, 100);
+    CREATE TABLE IF NOT EXISTS transfers (
+        number, target REFERENCES accounts DEFERRABLE INITIALLY DEFERRED, at DEFAULT CURRENT_TIMESTAMP, code DEFAULT (random())
+    )";
+
+/// This fails if the account has too little, and at its commit if the target does not exist.
+const TRANSFER: &str = "
+    INSERT INTO transfers (number, target) VALUES (?1, ?3);
+    UPDATE accounts SET balance = balance + ?4 WHERE id = ?3;
+    UPDATE OR ROLLBACK accounts SET balance = balance - ?4 WHERE id = ?2";
+
+/// Moves money between accounts.
+#[derive(Default)]
+struct Transfers {
+    has_schema: bool,
+    sent: i64,
+    acknowledged: BTreeSet<i64>,
+    failed: BTreeSet<i64>,
+}
+
+fn query(view: &View, sql: &str) -> String {
+    text(Database::query(view, &execute(sql)).unwrap().unwrap())
+}
+
+impl TypedWorkload for Transfers {
+    type State = OnDisk<Database>;
+
+    fn state(&self) -> OnDisk<Database> {
+        OnDisk::new(Database::open)
+    }
+
+    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
+        if !self.has_schema {
+            return Step::Call(execute(SCHEMA));
+        }
+        match random.below(40) {
+            0 => Step::Call(Command::Migrate("notes".to_owned(), sql("ALTER TABLE transfers ADD note", 0))),
+            1..5 => Step::Query(execute("SELECT sum(balance) FROM accounts"), Consistency::Linearizable),
+            5..15 => {
+                self.sent += 1;
+                let [from, to, amount] = [3, 4, 90].map(|end| random.below(end) as i64);
+                let parameters = [self.sent, from, to, amount].map(Value::Integer).into();
+                Step::Call(Command::Execute(Sql { parameters, ..sql(TRANSFER, random.number()) }))
+            }
+            _ => Step::Pause,
+        }
+    }
+
+    fn on_done(&mut self, done: Done<OnDisk<Database>>) {
+        let (Command::Execute(sql) | Command::Migrate(_, sql)) = done.command;
+        match (sql.parameters.first(), done.result) {
+            (Some(Value::Integer(number)), Ok(Ok(_))) => drop(self.acknowledged.insert(*number)),
+            (Some(Value::Integer(number)), Ok(Err(_))) => drop(self.failed.insert(*number)),
+            (_, Ok(reply)) => {
+                assert_eq!(text(reply), if sql.text.starts_with("SELECT") { "300" } else { "" });
+                self.has_schema = true;
+            }
+            (_, Err(_)) => {}
+        }
+    }
+
+    fn check(&self, view: &View) -> Result<(), String> {
+        let sum = query(view, "SELECT sum(balance) FROM accounts");
+        if sum == "300" || sum.contains("no such table") { Ok(()) } else { Err(format!("the sum is {sum}")) }
+    }
+
+    fn check_end(&mut self, view: &View) -> Result<(), String> {
+        assert_eq!(query(view, "PRAGMA integrity_check"), "ok");
+        if self.has_schema {
+            let numbers = query(view, "SELECT number FROM transfers ORDER BY number");
+            let numbers: Vec<i64> =
+                numbers.split_whitespace().map(|number| number.parse().unwrap()).collect();
+            assert!(numbers.is_sorted_by(|a, b| a < b), "a transfer was made twice");
+            let numbers = BTreeSet::from_iter(numbers);
+            assert!(self.acknowledged.is_subset(&numbers) && self.failed.is_disjoint(&numbers));
+        }
+        Ok(())
+    }
+}
+
+/// The first version of the program, which had no migrations.
+struct First(Database);
+
+#[derive(Serialize, Deserialize)]
+enum FirstCommand {
+    Execute(Sql),
+}
+
+impl OnDiskStateMachine for First {
+    type Command = FirstCommand;
+    type Reply = Reply;
+    type View = View;
+
+    fn apply(&mut self, FirstCommand::Execute(sql): FirstCommand) -> Result<Reply, DatabaseError> {
+        self.0.apply(Command::Execute(sql))
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<Reply>, DatabaseError> {
+        self.0.commit(key, metadata)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        self.0.metadata(key)
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        self.0.sync()
+    }
+
+    fn view(&self) -> Result<View, DatabaseError> {
+        self.0.view()
+    }
+
+    fn query(view: &View, FirstCommand::Execute(sql): &FirstCommand) -> Result<Option<Reply>, DatabaseError> {
+        Database::query(view, &Command::Execute(sql.clone()))
+    }
+
+    fn digest(view: &View) -> Result<Option<Digest>, DatabaseError> {
+        Database::digest(view)
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        self.0.snapshot()
+    }
+}
+
+#[test]
+fn transfers_survive_faults_and_a_rolling_update() {
+    let first = || OnDisk::new(|directory: &Path| Database::open(directory).map(First));
+    let checked = Simulation::check(
+        1..=2,
+        |simulation| simulation.nodes(3).clients(2).fault_phase(Duration::from_secs(5)),
+        || on_disk(Transfers::default()).updated_from_on_disk(first()),
+    );
+    println!("{checked}");
+    assert!(checked.counts.of(Count::Upgrades) > 0, "{checked}");
+}

@@ -1,0 +1,237 @@
+//! What SQL does to one database, which is called as the library calls it.
+
+use std::{fs, sync::Arc};
+
+use quorate::{
+    Server,
+    typed::{Commit, Digest, OnDisk, OnDiskStateMachine as _},
+};
+use sqlite_example::{Command, Database};
+use tempfile::TempDir;
+
+use crate::{execute, sql, text};
+
+struct Replica {
+    database: Database,
+    directory: TempDir,
+}
+
+impl Replica {
+    fn new() -> Self {
+        let directory = TempDir::new().unwrap();
+        let mut database = Database::open(directory.path()).unwrap();
+        database.begin_version(2).unwrap();
+        assert!(matches!(database.commit(0, b"").unwrap(), Commit::Done));
+        Self { database, directory }
+    }
+
+    fn reopen(self) -> Self {
+        let Self { database, directory } = self;
+        drop(database);
+        Self { database: Database::open(directory.path()).unwrap(), directory }
+    }
+
+    fn apply(&mut self, command: Command) -> String {
+        let reply = self.database.apply(command).unwrap();
+        let Commit::Rejected(reply) = self.database.commit(1, b"metadata").unwrap() else {
+            return text(reply);
+        };
+        assert!(matches!(self.database.commit(1, b"metadata").unwrap(), Commit::Done));
+        text(reply)
+    }
+
+    fn run(&mut self, text: &str) -> String {
+        self.apply(execute(text))
+    }
+
+    fn query(&self, sql: &str) -> Option<String> {
+        Database::query(&self.database.view().unwrap(), &execute(sql)).unwrap().map(text)
+    }
+
+    fn digest(&self) -> Digest {
+        Database::digest(&self.database.view().unwrap()).unwrap().unwrap()
+    }
+}
+
+/// Runs each command on a replica that keeps running, and on one that restarts before it. Both must give the expected
+/// reply, or an error that contains the expected words, and must have the same state afterwards.
+fn check(commands: &[(&str, &str)]) -> Replica {
+    let (mut running, mut restarted) = (Replica::new(), Replica::new());
+    for (command, expected) in commands {
+        let (before, reply) = (running.digest(), running.run(command));
+        restarted = restarted.reopen();
+        assert_eq!(
+            (restarted.run(command), restarted.digest()),
+            (reply.clone(), running.digest()),
+            "{command}"
+        );
+        match expected.strip_prefix("error: ") {
+            Some(words) => {
+                assert!(reply.starts_with("error: ") && reply.contains(words), "{command}: {reply}");
+                assert_eq!(running.digest(), before, "{command} has failed, and has changed something");
+            }
+            None => assert_eq!(reply, *expected, "{command}"),
+        }
+    }
+    assert_eq!(running.query("PRAGMA integrity_check").unwrap(), "ok");
+    running
+}
+
+#[test]
+fn an_error_rolls_back_its_own_command_and_nothing_else() {
+    check(&[
+        ("CREATE TABLE a (id INTEGER PRIMARY KEY); INSERT INTO a VALUES (1)", ""),
+        ("CREATE TABLE b (a REFERENCES a DEFERRABLE INITIALLY DEFERRED)", ""),
+        ("INSERT INTO a VALUES (2); INSERT OR ROLLBACK INTO a VALUES (1)", "error: UNIQUE"),
+        ("INSERT OR FAIL INTO a VALUES (3), (1)", "error: UNIQUE"),
+        ("INSERT INTO a VALUES (4); INSERT INTO b VALUES (9)", "error: FOREIGN KEY"),
+        ("INSERT INTO b VALUES (5); INSERT INTO a VALUES (5)", ""),
+        ("CREATE TRIGGER no BEFORE DELETE ON b BEGIN SELECT RAISE(ROLLBACK, 'never'); END", ""),
+        ("INSERT INTO a VALUES (6); DELETE FROM b", "error: never"),
+        ("CREATE TABLE c (x); INSERT INTO a VALUES ('text')", "error: mismatch"),
+        ("INSERT INTO a VALUES (7); nonsense", "error: syntax"),
+        ("INSERT INTO a VALUES (?1)", "error: parameters"),
+        ("SAVEPOINT s; INSERT INTO a VALUES (8); ROLLBACK TO s; RELEASE s; SELECT * FROM a", "1 5"),
+        (
+            "ALTER TABLE a ADD y NOT NULL DEFAULT 2 CHECK (y > 0); ALTER TABLE a RENAME TO d; SELECT * FROM d",
+            "1 2 5 2",
+        ),
+        ("SELECT sum(value) FROM json_each('[1, 2]')", "3"),
+    ]);
+}
+
+#[test]
+fn the_time_and_random_numbers_come_from_the_command() {
+    let mut replica = check(&[
+        ("SELECT CURRENT_TIMESTAMP, CURRENT_DATE, CURRENT_TIME", "2001-02-03 12:00:00 2001-02-03 12:00:00"),
+        (
+            "SELECT date(), date('NOW', '+1 day'), date('n' || 'ow'), strftime('%Y')",
+            "2001-02-03 2001-02-04 2001-02-03 2001",
+        ),
+        ("SELECT time('subsec'), date(x'6e6f7700ff'), unixepoch()", "12:00:00.250 2001-02-03 981201600"),
+        (
+            "SELECT timediff('2001-02-04 12:00:00.250', 'now'), date('1999-12-31')",
+            "+0000-00-01 00:00:00.000 1999-12-31",
+        ),
+        ("SELECT datetime('now', 'localtime')", "error: time zones"),
+        ("CREATE TABLE t (at DEFAULT CURRENT_TIMESTAMP, x DEFAULT (random())); CREATE TABLE log (at, x)", ""),
+        ("CREATE VIEW v AS SELECT julianday('now'), randomblob(9)", ""),
+        ("CREATE TRIGGER g AFTER INSERT ON t BEGIN INSERT INTO log SELECT * FROM v; END", ""),
+        ("INSERT INTO t DEFAULT VALUES RETURNING at", "2001-02-03 12:00:00"),
+        ("SELECT count(*), random() = random() FROM log", "1 0"),
+        ("CREATE INDEX i ON t (date('now'))", "error: non-deterministic"),
+    ]);
+    let [one, other] = [1, 2].map(|seed| replica.apply(Command::Execute(sql("SELECT random()", seed))));
+    assert_ne!(one, other);
+}
+
+#[test]
+fn nothing_depends_on_the_connection_or_the_file() {
+    check(&[
+        ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES (7), (8)", ""),
+        ("SELECT last_insert_rowid(), changes()", "0 0"),
+        ("INSERT INTO t VALUES (NULL); SELECT last_insert_rowid(), changes()", "9 1"),
+        ("SELECT total_changes()", "error: changes()"),
+        ("INSERT INTO t VALUES (9223372036854775807); INSERT INTO t VALUES (NULL)", "error: rowid"),
+        ("UPDATE t SET id = 9223372036854775807 WHERE id = 7", "error: rowid"),
+        ("BEGIN", "error: one transaction"),
+        ("INSERT INTO t VALUES (10); COMMIT", "error: one transaction"),
+        ("ROLLBACK", "error: one transaction"),
+        ("ATTACH ':memory:' AS other", "error: other databases"),
+        ("ATTACH ':mem' || 'ory:' AS other", "error: other databases"),
+        ("VACUUM", "error: within a transaction"),
+        ("PRAGMA foreign_keys = OFF", "error: PRAGMA"),
+        ("SELECT * FROM pragma_page_count", "error: PRAGMA"),
+        ("CREATE TEMP TABLE x (y)", "error: temporary"),
+        ("CREATE VIEW temp.x AS SELECT 1", "error: temporary"),
+        ("CREATE TRIGGER temp.x AFTER INSERT ON t BEGIN SELECT 1; END", "error: temporary"),
+        ("CREATE VIRTUAL TABLE x USING fts5(y)", "error: virtual"),
+        ("ANALYZE", "error: ANALYZE"),
+        ("EXPLAIN SELECT * FROM t", "error: EXPLAIN"),
+        ("SELECT rootpage FROM SQLite_schema", "error: only a query"),
+        ("SELECT * FROM dbstat", "error: only a query"),
+        ("DELETE FROM \"Quorate_metadata\"", "error: only a query"),
+        ("SELECT load_extension('x')", "error: not authorized"),
+    ]);
+}
+
+#[test]
+fn sql_that_does_not_end_or_is_too_large_fails() {
+    let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
+    check(&[
+        ("CREATE TABLE t (i)", ""),
+        (
+            &format!("INSERT INTO t VALUES (0); {endless} INSERT INTO t SELECT max(i) FROM n"),
+            "error: too many steps",
+        ),
+        (&format!("{endless} SELECT zeroblob(100000) FROM n"), "error: too large"),
+        ("INSERT INTO t VALUES (randomblob(1000000000))", "error: too big"),
+    ]);
+}
+
+#[test]
+fn a_migration_runs_once_unless_it_fails() {
+    let mut replica = Replica::new();
+    let mut migrate = |text| replica.apply(Command::Migrate("first".to_owned(), sql(text, 1)));
+    assert!(migrate("CREATE TABLE t (x); nonsense").starts_with("error"));
+    assert_eq!(migrate("CREATE TABLE t (x); SELECT 'done'"), "done");
+    assert_eq!(migrate("CREATE TABLE t (x); SELECT 'done'"), "");
+    assert_eq!(replica.query("SELECT * FROM quorate_migrations").unwrap(), "first");
+}
+
+#[test]
+fn a_query_changes_nothing_and_a_view_sees_no_later_commit() {
+    let mut replica = check(&[("CREATE TABLE t (x); INSERT INTO t VALUES (1)", "")]);
+    let (view, digest) = (replica.database.view().unwrap(), replica.digest());
+    assert_eq!(replica.query("SELECT 1; DELETE FROM t"), None);
+    assert!(replica.query("COMMIT").unwrap().starts_with("error"));
+    replica.run("UPDATE t SET x = 2");
+    assert_eq!(text(Database::query(&view, &execute("SELECT * FROM t")).unwrap().unwrap()), "1");
+    assert_ne!(replica.digest(), digest);
+    replica.run("UPDATE t SET x = 1");
+    assert_eq!(replica.digest(), digest);
+}
+
+#[test]
+fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
+    let data = TempDir::new().unwrap();
+    let start = |name: &str| {
+        let server = Server::open(data.path().join(name)).start(OnDisk::new(Database::open)).unwrap();
+        server.with_timeout(crate::processes::PATIENCE)
+    };
+    let server = start("first");
+    server.call(execute("CREATE TABLE t (x)")).unwrap().unwrap();
+    let barrier = Arc::new(std::sync::Barrier::new(2));
+    std::thread::scope(|scope| {
+        let of_reader = Arc::clone(&barrier);
+        scope.spawn(|| server.read(move |_view| drop([of_reader.wait(), of_reader.wait()])).unwrap());
+        barrier.wait();
+        // The read is running, and neither commands nor the backup wait for it.
+        let written = server.call(execute("INSERT INTO t VALUES (1), (2)"));
+        let saved = server.backup(data.path().join("backup")).wait(crate::processes::PATIENCE);
+        barrier.wait();
+        assert!(written.unwrap().is_ok() && saved.is_ok(), "{saved:?}");
+    });
+    quorate::backup::open(data.path().join("backup"))
+        .unwrap()
+        .restore(data.path().join("second"), |_| {})
+        .unwrap();
+    let restored = start("second");
+    assert_eq!(text(restored.query(execute("SELECT * FROM t")).unwrap()), "1 2");
+    assert_eq!(text(restored.query(execute("PRAGMA integrity_check")).unwrap()), "ok");
+}
+
+#[test]
+fn the_file_does_not_change_while_a_snapshot_exists() {
+    let mut replica = check(&[("CREATE TABLE t (x)", "")]);
+    let snapshot = replica.database.snapshot().unwrap();
+    let path = replica.directory.path().join("db");
+    let before = fs::read(&path).unwrap();
+    replica.run("INSERT INTO t VALUES (1)");
+    replica.database.sync().unwrap();
+    drop(replica.database.snapshot().unwrap());
+    assert!(fs::read(&path).unwrap() == before);
+    drop(snapshot);
+    replica.database.sync().unwrap();
+    assert!(fs::read(&path).unwrap() != before);
+}

@@ -1,0 +1,225 @@
+//! A ledger around a user's state on disk.
+//!
+//! The ledger's contents are stored in the user's database, together with the library's metadata. So they show whether
+//! the database has lost a commit, and the replies to the user's clients are checked like all others.
+
+use std::{io::Read, path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate::typed::{
+    self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    mirror::{self, Mirror},
+    programs,
+};
+use crate::{
+    os::Process,
+    servers::ledger::{Command, Contents, Known, View, introduced_in},
+    simulation::fail,
+    typed::{AnyDatabase, AnyView, Initial},
+};
+
+/// A view of the user's state, which samples of a replica can share.
+pub(in crate::servers) type UserView = Arc<Mutex<Box<dyn AnyView>>>;
+
+/// The state of a program that supports the ledger's versions up to `VERSION`.
+pub(in crate::servers) struct UserDatabase<const VERSION: u32> {
+    group: usize,
+    /// Before `mirror`, so that the database is closed before its directory is deleted.
+    user: Box<dyn AnyDatabase>,
+    mirror: Mirror,
+    record: Record,
+    /// What has happened since the last commit, for the trace: a command and its reply.
+    applied: Option<(Bytes, Bytes)>,
+}
+
+/// What a commit stores in the user's database.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Record {
+    /// Counts the commits. The record with the greatest number has the current contents.
+    number: u64,
+    contents: Contents,
+    metadata: Option<Bytes>,
+}
+
+/// The name of the file with the last record in a snapshot, because the user's snapshot need not contain any.
+fn record_file() -> String {
+    format!("{}record", mirror::PREFIX)
+}
+
+impl<const VERSION: u32> UserDatabase<VERSION> {
+    pub(in crate::servers) fn open(group: usize, directory: &Path) -> Result<Self, DatabaseError> {
+        let Some(Initial::OnDisk(open)) = programs::initial_state(group) else {
+            fail("the state is not on disk")
+        };
+        let mirror = Mirror::open(directory)?;
+        let user = open(mirror.path())?;
+        let mut records = Vec::from_iter(mirror::read(&directory.join(record_file()))?);
+        for key in 0.. {
+            let Some(record) = user.metadata(key)? else { break };
+            records.push(record);
+        }
+        let records =
+            records.iter().map(|record| typed::decode(record)).collect::<Result<Vec<Record>, _>>()?;
+        let record = records.into_iter().max_by_key(|record| record.number).unwrap_or_default();
+        Ok(Self { group, user, mirror, record, applied: None })
+    }
+
+    /// Returns the user's database for a change. A new one begins the versions of the earlier program first.
+    fn user(&mut self) -> Result<&mut dyn AnyDatabase, DatabaseError> {
+        // The threads of a killed process still run for a moment.
+        if !Process::current().is_alive() {
+            return Err("the process was killed".into());
+        }
+        if self.record.number == 0 {
+            programs::versions(self.group, 1).try_for_each(|version| self.user.begin_version(version))?;
+            self.store(0, None)?;
+        }
+        Ok(&mut *self.user)
+    }
+
+    /// Commits. Returns the new reply if the user's database has rejected the command.
+    fn store(&mut self, key: u32, metadata: Option<Bytes>) -> Result<Option<Bytes>, DatabaseError> {
+        self.mirror.mark()?;
+        (self.record.number, self.record.metadata) = (self.record.number + 1, metadata);
+        self.user.commit(key, &typed::encode(&self.record)?)
+    }
+}
+
+impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
+    type Command = Known<VERSION>;
+    type Reply = View;
+    type View = Contents;
+
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, command: Known<VERSION>) -> Result<View, DatabaseError> {
+        let command = Command::from(command);
+        self.user()?;
+        let view = self.record.contents.apply(&command);
+        if let Command::User(.., command) = command {
+            super::delay();
+            let reply = self.user()?.apply(&command)?;
+            self.applied = Some((command, reply.clone()));
+            return Ok(View { user_reply: Some(reply), ..view });
+        }
+        if command.number().is_some() && programs::is_comparable(&view) {
+            // So the history also compares the user's states of all replicas.
+            let digest = format!("{:?}", self.user.view()?.digest()?);
+            self.record.contents.view.digest ^= u64::from(crc32fast::hash(digest.as_bytes()));
+        }
+        Ok(self.record.contents.view.clone())
+    }
+
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        self.user()?;
+        self.record.contents.begin_version(version, VERSION);
+        programs::versions(self.group, version).try_for_each(|version| self.user.begin_version(version))
+    }
+
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.user()?.advance_time(passed)?;
+        self.record.contents.advance_time(passed);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.record.contents.next_deadline().into_iter().chain(self.user.next_deadline()).min()
+    }
+
+    fn set_epoch(&mut self, epoch: u64) {
+        self.user.set_epoch(epoch);
+    }
+
+    fn introduced_in(command: &Known<VERSION>) -> u32 {
+        introduced_in(&command.clone().into())
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<View>, DatabaseError> {
+        self.user()?;
+        if let Some(reply) = self.store(key, Some(Bytes::copy_from_slice(metadata)))? {
+            self.applied.iter_mut().for_each(|applied| applied.1 = reply.clone());
+            return Ok(Commit::Rejected(View {
+                user_reply: Some(reply),
+                ..self.record.contents.view.clone()
+            }));
+        }
+        let applied = self.applied.take();
+        super::check(self.group, self.user.view()?.as_any(), |workload| {
+            applied.map(|(command, reply)| super::describe_applied(workload, &command, &reply))
+        });
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        let record = self.user.metadata(key)?.map(|record| typed::decode::<Record>(&record)).transpose()?;
+        Ok(record.and_then(|record| record.metadata).map(Vec::from))
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        self.user()?.sync()?;
+        self.mirror.sync()
+    }
+
+    fn view(&self) -> Result<Contents, DatabaseError> {
+        let mut contents = self.record.contents.clone();
+        contents.user_view = Some(Arc::new(Mutex::new(self.user.view()?)));
+        Ok(contents)
+    }
+
+    fn query(view: &Contents, command: &Known<VERSION>) -> Result<Option<View>, DatabaseError> {
+        match (command.clone().into(), &view.user_view) {
+            (Command::GetUser(_, query), Some(user)) => Ok(user
+                .lock()
+                .query(&query)?
+                .map(|reply| View { user_reply: Some(reply), ..view.view.clone() })),
+            (command, _) => Ok(view.query(&command)),
+        }
+    }
+
+    fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
+        let mut digest = Digest::ordered(view)?;
+        if let Some(user) = view.user_view.as_ref().filter(|_| programs::is_comparable(&view.view)) {
+            digest += user.lock().digest()?.unwrap_or_default();
+        }
+        Ok(Some(digest))
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        let record = typed::encode(&self.record)?;
+        Ok(match self.user.snapshot()? {
+            DatabaseSnapshot::Files(mut files) => {
+                files.push(SnapshotFile::new(record_file(), record.len() as u64, move |buffer, offset| {
+                    record
+                        .get(usize::try_from(offset).unwrap_or(usize::MAX)..)
+                        .unwrap_or_default()
+                        .read_exact(buffer)
+                }));
+                DatabaseSnapshot::Files(files)
+            }
+            DatabaseSnapshot::Stream(write) => DatabaseSnapshot::Stream(Box::new(move |output| {
+                output.write_all(&(record.len() as u64).to_le_bytes())?;
+                output.write_all(&record)?;
+                write(output)
+            })),
+        })
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        let (mut length, mut record) = ([0; 8], Vec::new());
+        snapshot.read_exact(&mut length)?;
+        snapshot.take(u64::from_le_bytes(length)).read_to_end(&mut record)?;
+        self.record = typed::decode(&record)?;
+        self.user.restore(snapshot)
+    }
+}
+
+impl<const VERSION: u32> Drop for UserDatabase<VERSION> {
+    fn drop(&mut self) {
+        self.mirror.leave();
+    }
+}

@@ -1,0 +1,107 @@
+//! The programs of a user: the latest one, and perhaps an earlier one from which the servers are updated.
+//!
+//! The ledger has three versions, and the user's state may have any number. The ledger's first version stands for all that
+//! the earlier program knows, its second for the next one, and its third for the rest.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use super::{CONTEXT, WORKLOADS, with};
+use crate::{
+    os::Process,
+    plan::{Action, MachineFault, Plan, Planned, ServerAction, Target},
+    servers::ledger::{LATEST, View},
+    typed::{AnyTypedWorkload, Initial},
+    violation::BrokenGuarantee,
+};
+
+/// Returns whether a workload has an earlier program.
+pub(in crate::servers) fn has_earlier() -> bool {
+    WORKLOADS.with_borrow(|all| all.iter().any(|workload| workload.earlier().is_some()))
+}
+
+/// Returns the initial state of a group in the program of the current process.
+pub(super) fn initial_state(group: usize) -> Option<Initial> {
+    let host = Process::current().machine().host();
+    let is_earlier = CONTEXT.with_borrow(|context| {
+        context.as_ref().is_some_and(|context| context.lock().earlier_programs.contains(&host))
+    });
+    with(group, |workload| match workload.earlier().filter(|_| is_earlier) {
+        Some(earlier) => earlier.state.clone(),
+        None => workload.state(),
+    })
+}
+
+/// Returns the version of the user's state with which the cluster begins.
+fn first_version(workload: &dyn AnyTypedWorkload) -> u32 {
+    workload.earlier().map_or(1, |earlier| earlier.version)
+}
+
+/// Returns the versions of the user's state that begin with a version of the ledger.
+pub(super) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
+    let (first, latest) =
+        with(group, |workload| (first_version(workload), workload.version())).unwrap_or((1, 1));
+    match of_ledger {
+        1 => 2..=first,
+        LATEST => first + 2..=latest,
+        _ => first + 1..=latest.min(first + 1),
+    }
+}
+
+/// Returns the version of the ledger that a command or a query needs.
+///
+/// # Errors
+/// If the earlier program would get a command that it cannot decode.
+pub(in crate::servers) fn needed_version(
+    group: usize,
+    command: &Bytes,
+    is_query: bool,
+) -> Result<u32, BrokenGuarantee> {
+    let needed = with(group, |workload| {
+        let needed =
+            (workload.introduced_in(command).saturating_sub(first_version(workload)) + 1).min(LATEST);
+        match workload.earlier().filter(|_| needed == 1).map(|earlier| (earlier.decode)(command)) {
+            None | Some(Ok(())) => Ok(needed),
+            Some(Err(_)) if is_query => Ok(2),
+            Some(Err(error)) => Err(format!(
+                "the earlier program cannot decode {}: {error}; increase `VERSION`, and return it from `introduced_in`",
+                workload.command_text(command)
+            )),
+        }
+    });
+    needed.unwrap_or(Ok(1)).map_err(|message| BrokenGuarantee::new("compatibility of programs", message))
+}
+
+/// Returns whether all replicas encode a state alike. An earlier program may lack fields, until all servers are updated.
+pub(in crate::servers) fn is_comparable(view: &View) -> bool {
+    view.upgrades > 0 || !has_earlier()
+}
+
+fn has_upgrades(plan: &Plan) -> bool {
+    plan.actions.iter().any(|planned| {
+        matches!(
+            planned.action,
+            Action::Upgrade { .. }
+                | Action::Server(ServerAction::Machine { fault: MachineFault::Install { latest: true }, .. })
+        )
+    })
+}
+
+/// Lets the plan update one server after another during its fault phase, unless it has updates of its own.
+pub(super) fn plan_rolling_update(plan: &mut Plan) {
+    let servers = u32::try_from(plan.voters).unwrap_or(0);
+    for number in (1..=servers).filter(|_| !has_upgrades(plan)).collect::<Vec<_>>() {
+        let (at, target) =
+            (plan.fault_phase * number / (servers + 2), Target::Node(quorate::NodeId(number.into())));
+        let position = plan.actions.partition_point(|planned| planned.at <= at);
+        plan.actions.insert(position, Planned::new(at, Action::Upgrade { target }));
+    }
+}
+
+/// Returns whether the servers begin with the latest program, or `None` without a workload. They do if a workload needs
+/// that, unless the plan upgrades them.
+pub(in crate::servers) fn starts_with_latest(plan: &Plan) -> Option<bool> {
+    let version = WORKLOADS.with_borrow(|all| all.iter().map(|workload| workload.version()).max())?;
+    Some(version > 1 && !has_upgrades(plan))
+}

@@ -1,0 +1,109 @@
+//! Wraps states on disk of all types in a single type, with encoded commands and replies.
+
+use std::{any::Any, io::Read, path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use quorate::typed::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine};
+
+use super::erased::{decoded, encoded};
+
+/// Opens a state in a real directory.
+pub(crate) type OpenDatabase =
+    Arc<dyn Fn(&Path) -> Result<Box<dyn AnyDatabase>, DatabaseError> + Send + Sync>;
+
+/// An [`OnDiskStateMachine`] of any type.
+pub(crate) trait AnyDatabase: Send {
+    fn apply(&mut self, command: &Bytes) -> Result<Bytes, DatabaseError>;
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError>;
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError>;
+    fn next_deadline(&self) -> Option<Duration>;
+    fn set_epoch(&mut self, epoch: u64);
+    /// Returns the new reply if the command is rejected.
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError>;
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
+    fn sync(&mut self) -> Result<(), DatabaseError>;
+    fn view(&self) -> Result<Box<dyn AnyView>, DatabaseError>;
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError>;
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError>;
+}
+
+/// The view of an [`AnyDatabase`].
+pub(crate) trait AnyView: Send {
+    fn query(&self, command: &Bytes) -> Result<Option<Bytes>, DatabaseError>;
+    fn digest(&self) -> Result<Option<Digest>, DatabaseError>;
+    fn as_any(&self) -> &dyn Any;
+}
+
+pub(super) fn erase<D: OnDiskStateMachine>(state: OnDisk<D>) -> OpenDatabase {
+    Arc::new(move |directory| Ok(Box::new(Database(state.open(directory)?))))
+}
+
+struct Database<D>(D);
+
+impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
+    fn apply(&mut self, command: &Bytes) -> Result<Bytes, DatabaseError> {
+        Ok(encoded(&self.0.apply(decoded(command))?))
+    }
+
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        self.0.begin_version(version)
+    }
+
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.0.advance_time(passed)
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.0.next_deadline()
+    }
+
+    fn set_epoch(&mut self, epoch: u64) {
+        self.0.set_epoch(epoch);
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
+        match self.0.commit(key, metadata)? {
+            Commit::Done => Ok(None),
+            Commit::Rejected(_) if D::BATCH_COMMITS => {
+                Err("a state with `BATCH_COMMITS` must not reject a commit".into())
+            }
+            Commit::Rejected(reply) => Ok(Some(encoded(&reply))),
+        }
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        self.0.metadata(key)
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        self.0.sync()
+    }
+
+    fn view(&self) -> Result<Box<dyn AnyView>, DatabaseError> {
+        Ok(Box::new(View::<D>(self.0.view()?)))
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        self.0.restore(snapshot)
+    }
+}
+
+struct View<D: OnDiskStateMachine>(D::View);
+
+impl<D: OnDiskStateMachine> AnyView for View<D> {
+    fn query(&self, command: &Bytes) -> Result<Option<Bytes>, DatabaseError> {
+        Ok(D::query(&self.0, &decoded(command))?.map(|reply| encoded(&reply)))
+    }
+
+    fn digest(&self) -> Result<Option<Digest>, DatabaseError> {
+        D::digest(&self.0)
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        &self.0
+    }
+}
