@@ -19,8 +19,8 @@ use crate::{
         codec::{decode, encode},
     },
     protocol::{
-        AdminRequest, BootstrapState, GroupRequest, Read, ReadResult, Reason, Reply, Request, Response,
-        Routing, SpareVote, VersionSupport,
+        AdminRequest, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
+        ReadResult, Reason, ReplicaDigest, Reply, Request, Response, Routing, SpareVote, VersionSupport,
     },
     runtime::Consistency,
     sessions::{SessionId, SessionRefusal, SessionResponse},
@@ -96,8 +96,21 @@ fn requests() -> Vec<Request> {
         Request::CanSpare(address(1)),
         Request::JoinProgress,
         Request::CommandTypes { server: 1, types: command_types() },
+        Request::CopyReplica { group: GROUP, after: 300 },
         Request::Forwarded { group: GROUP, request: GroupRequest::Propose("command".into()) },
     ];
+    let comparison = Comparison {
+        group: "orders".to_owned(),
+        index: 300,
+        equal_at: 7,
+        states: vec![vec![1, 2], vec![3]],
+        unchecked: [(4, "it is down".to_owned())].into(),
+    };
+    let steps = {
+        use DigestRequest::{ComputeNow, Expect, Fetch, Propose, Record};
+        [Expect, Propose, ComputeNow, Fetch, Record(comparison)]
+    };
+    requests.extend(steps.map(|request| Request::Digest { group: GROUP, server: 2, id: 7, request }));
     let reads = [
         (Read::Query("command".into()), Consistency::Linearizable),
         (Read::Watch { command: "command".into(), seen: "reply".into() }, Consistency::Lease),
@@ -116,6 +129,7 @@ fn requests() -> Vec<Request> {
         AdminRequest::MoveReplica { group: GROUP, old: 2, new: 4 },
         AdminRequest::RemoveGroup(GROUP),
         AdminRequest::BalanceLeaders,
+        AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
     ];
     requests.extend(operations.map(|request| Request::Admin { id: 7, request }));
     let states = [
@@ -239,6 +253,13 @@ fn responses() -> Vec<Response> {
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
         Response::Spare(SpareVote { spared: vec![GROUP], held: Some([(GROUP, "orders".to_owned())].into()) }),
     ];
+    let digest =
+        ReplicaDigest { index: 300, value: u64::MAX, program: 5, version: 2, layout: 6, equal_at: 7 };
+    let progress = {
+        use DigestResponse::{Computed, Computing, Ready, Unavailable};
+        [Ready { is_active_leader: true }, Computing, Computed(digest), Unavailable("it is down".to_owned())]
+    };
+    responses.extend(progress.map(Response::Digest));
     responses.extend(group_responses());
     responses
 }
@@ -275,6 +296,7 @@ fn system_commands() -> Vec<SystemCommand> {
         SystemCommand::Skip(SKIP),
         SystemCommand::Resume,
         SystemCommand::BeginVersion(2),
+        SystemCommand::Digest(7),
         SystemCommand::Supersede(Supersede {
             predecessor: 7,
             node: 4,

@@ -8,6 +8,7 @@ mod errors;
 mod operations;
 mod skip;
 mod status;
+mod verify;
 
 use std::{
     io::Write as _,

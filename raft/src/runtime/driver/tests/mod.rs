@@ -25,6 +25,7 @@ mod guards;
 mod membership;
 mod pipelined;
 mod reads;
+mod rebuilds;
 mod snapshot_memberships;
 mod snapshots;
 mod status;
