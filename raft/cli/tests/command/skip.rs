@@ -42,6 +42,9 @@ fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
         assert!(status.output.contains(expected), "{expected} is missing in {status:?}");
     }
 
+    let backup = cluster.run(&["backup", cluster.data.path().join("backup").to_str().unwrap()]);
+    assert!(backup.code == 1 && backup.errors.contains("the group shares is missing"), "{backup:?}");
+
     let skip = |index: u64, more: &[&str]| cluster.run(&[&["skip", &index.to_string()], more].concat());
     let unasked = skip(index, &["--group", "shares"]);
     assert!(unasked.code == 2 && unasked.errors.contains("{\"among\":0}"), "{unasked:?}");

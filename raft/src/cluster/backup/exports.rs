@@ -30,13 +30,15 @@ impl Cluster {
         let (barriers, mut end): (Vec<_>, _) =
             (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
         let mut obstacles = Vec::new();
-        for barrier in barriers {
+        for (group, barrier) in groups.iter().zip(barriers) {
             let Some(barrier) = barrier else {
                 obstacles.push(Some(Reason::NoReplica));
                 continue;
             };
+            let failed =
+                || self.context.failures.failed_at(*group).map(|index| Reason::StateMachineFailed { index });
             obstacles.push(match until(&mut end, barrier).await {
-                Some(Outcome::Applied(())) => None,
+                Some(Outcome::Applied(())) => failed(),
                 Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason.into()),
                 Some(Outcome::Unknown(_)) | None => Some(Reason::ReadTimeout),
             });

@@ -1,6 +1,7 @@
 //! Tests servers whose states panic, return errors, or end the process.
 
 mod aborts;
+mod backups;
 mod commands;
 mod methods;
 mod on_disk;

@@ -1,0 +1,60 @@
+//! A backup saves the groups that work, and names the others.
+
+use quorate::backup;
+
+use super::*;
+
+/// Takes a backup, which must be incomplete, and restores it. Returns the names of the missing groups, and the new server.
+fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Server<List>) {
+    let file = site.data.path().join("backup");
+    assert_refused(server.backup(&file).wait(PATIENCE), "is incomplete");
+    assert_refused(site.admin().backup(&file, |_| {}).wait(PATIENCE), "backup.incomplete is incomplete");
+    let backup = backup::open(&file).unwrap();
+    assert!(backup.to_string().contains("has failed"), "{backup}");
+    backup.restore(site.data.path().join("3"), |_| {}).unwrap();
+    (backup.summary().missing.keys().cloned().collect(), site.start(3, BUGGY))
+}
+
+fn group(server: &Server<List>, name: &str) -> Group<List> {
+    server.group(name).timeout(PATIENCE).start(BUGGY).unwrap().with_timeout(PATIENCE)
+}
+
+#[test]
+fn a_named_group_that_has_failed_is_left_out() {
+    let site = Site::new();
+    let servers = site.start_all([BUGGY; 3]);
+    let groups = servers.each_ref().map(|server| [group(server, "good"), group(server, "bad")]);
+    assert_eq!((servers[0].call(Command::Push(7)), groups[0][0].call(Command::Push(8))), (Ok(1), Ok(1)));
+    poison(&groups[0][1]);
+
+    let (missing, restored) = back_up_and_restore(&site, &servers[0]);
+    assert_eq!(missing, ["bad"]);
+    let states = [numbers(&restored), numbers(&group(&restored, "good")), numbers(&group(&restored, "bad"))];
+    assert_eq!(states, [vec![7], vec![8], vec![]]);
+}
+
+#[test]
+fn the_named_groups_are_saved_although_the_main_group_has_failed() {
+    let site = Site::new();
+    let servers = site.start_all([BUGGY; 3]);
+    let groups = servers.each_ref().map(|server| group(server, "good"));
+    assert_eq!(groups[0].call(Command::Push(8)), Ok(1));
+    poison(&servers[0]);
+
+    let (missing, restored) = back_up_and_restore(&site, &servers[0]);
+    assert_eq!(missing, [""]);
+    assert_eq!([numbers(&restored), numbers(&group(&restored, "good"))], [vec![], vec![8]]);
+}
+
+#[test]
+fn a_server_whose_replica_has_failed_takes_the_state_from_another_one() {
+    let site = Site::new();
+    let servers = site.start_all([BUGGY, FIXED, FIXED]);
+    assert_eq!(servers[1].call(Command::Push(POISON)), Ok(1));
+    failure_of(&servers[0]);
+
+    let file = site.data.path().join("backup");
+    servers[0].backup(&file).wait(PATIENCE).unwrap();
+    backup::open(&file).unwrap().restore(site.data.path().join("3"), |_| {}).unwrap();
+    assert_eq!(numbers(&site.start(3, BUGGY)), [POISON]);
+}
