@@ -105,7 +105,7 @@ impl Cluster {
                 }
             }
             DigestRequest::Propose if leads => {
-                drop(replica.node.propose(SystemCommand::Digest(id).encode_plain()))
+                drop(replica.node.propose(SystemCommand::Digest(id).encode_plain()));
             }
             DigestRequest::ComputeNow => replica.begin_digest(digests, id),
             DigestRequest::Propose | DigestRequest::Fetch => {}

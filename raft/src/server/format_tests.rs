@@ -99,18 +99,12 @@ fn requests() -> Vec<Request> {
         Request::CopyReplica { group: GROUP, after: 300 },
         Request::Forwarded { group: GROUP, request: GroupRequest::Propose("command".into()) },
     ];
-    let comparison = Comparison {
-        group: "orders".to_owned(),
-        index: 300,
-        equal_at: 7,
-        states: vec![vec![1, 2], vec![3]],
-        unchecked: [(4, "it is down".to_owned())].into(),
-    };
-    let steps = {
-        use DigestRequest::{ComputeNow, Expect, Fetch, Propose, Record};
-        [Expect, Propose, ComputeNow, Fetch, Record(comparison)]
-    };
-    requests.extend(steps.map(|request| Request::Digest { group: GROUP, server: 2, id: 7, request }));
+    requests.extend(digest_steps().map(|request| Request::Digest {
+        group: GROUP,
+        server: 2,
+        id: 7,
+        request,
+    }));
     let reads = [
         (Read::Query("command".into()), Consistency::Linearizable),
         (Read::Watch { command: "command".into(), seen: "reply".into() }, Consistency::Lease),
@@ -144,6 +138,18 @@ fn requests() -> Vec<Request> {
     ];
     requests.extend(states.map(|state| Request::Bootstrap { from: address(1), state, clock_ms: CLOCK_MS }));
     requests
+}
+
+fn digest_steps() -> [DigestRequest; 5] {
+    use DigestRequest::{ComputeNow, Expect, Fetch, Propose, Record};
+    let comparison = Comparison {
+        group: "orders".to_owned(),
+        index: 300,
+        equal_at: 7,
+        states: vec![vec![1, 2], vec![3]],
+        unchecked: [(4, "it is down".to_owned())].into(),
+    };
+    [Expect, Propose, ComputeNow, Fetch, Record(comparison)]
 }
 
 /// The replies to commands. The table of sessions stores them in snapshots too.

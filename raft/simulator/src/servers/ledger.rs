@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     faults::divergence,
     load::{self, Blob, DatabaseLock},
-    workload::{UserState, on_disk::UserView, programs},
+    workload::{UserState, comparison::Cause, on_disk::UserView, programs},
 };
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
@@ -40,8 +40,8 @@ pub(super) struct Contents {
     pub(super) user_view: Option<UserView>,
     pub(super) blob: Blob,
     /// Only a state in memory stores this.
-    epoch: u64,
-    clock: Duration,
+    pub(super) epoch: u64,
+    pub(super) clock: Duration,
     lease_end: Duration,
     #[serde(skip)]
     pub(super) lock: DatabaseLock,
@@ -152,13 +152,14 @@ impl Contents {
             Command::Store(_, blob) => self.blob = blob.clone(),
             _ => {}
         }
-        let Some(user) = &mut self.user else { return view.clone() };
-        if let Command::User(.., command) = command {
-            return View { user_reply: Some(user.apply(command)), ..view.clone() };
-        }
-        // So the history also compares the user's states of all replicas.
-        view.digest ^= u64::from(user.checksum(view));
-        view.clone()
+        let (Some(user), Command::User(.., command)) = (&mut self.user, command) else { return view.clone() };
+        let reply = View { user_reply: Some(user.apply(command)), ..view.clone() };
+        self.compare_user(Cause::Command(command));
+        reply
+    }
+
+    fn compare_user(&self, cause: Cause<'_>) {
+        self.user.iter().for_each(|user| user.compare(self, cause));
     }
 
     pub(super) fn query(&self, command: &Command) -> Option<View> {
@@ -188,6 +189,7 @@ impl Contents {
     pub(super) fn begin_version(&mut self, version: u32, supported: u32) {
         self.view.upgrades += 1;
         self.user.iter_mut().for_each(|user| user.begin_version(version));
+        self.compare_user(Cause::Version);
         if version != self.view.upgrades + 1 || version > supported {
             self.view.broken_rule = Some(format!(
                 "version {version} follows {}, in a program for {supported}",
@@ -199,6 +201,7 @@ impl Contents {
     pub(super) fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
         self.user.iter_mut().for_each(|user| user.advance_time(passed));
+        self.compare_user(Cause::Time);
         self.view.has_lease &= self.clock < self.lease_end;
     }
 
@@ -277,11 +280,14 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
     }
 
     fn digest(&self) -> Option<Digest> {
-        let contents = &self.contents;
-        if programs::is_comparable(&contents.view) {
-            Digest::of(self).ok()
-        } else {
-            Digest::of(&(&contents.view, contents.is_marked)).ok()
-        }
+        // The user's state has its own digest, because its encoding depends on the order of its hash maps.
+        let Contents { view, positions, is_marked, user, blob, epoch, clock, lease_end, .. } = &self.contents;
+        let mut digest = Digest::of(&(view, positions, is_marked, blob, epoch, clock, lease_end)).ok()?;
+        digest += user
+            .as_ref()
+            .filter(|_| programs::is_comparable(view))
+            .and_then(UserState::digest)
+            .unwrap_or_default();
+        Some(digest)
     }
 }

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate::{GroupId, NodeId};
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
-use super::history::History;
+use super::{history::History, workload::comparison::FirstStates};
 use crate::{
     counts::{Count, Counts},
     os::{Os, Process},
@@ -60,6 +60,7 @@ pub(super) struct Shared {
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
     /// The machines whose servers were last started with the earlier program.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
+    pub(super) first_states: FirstStates,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,

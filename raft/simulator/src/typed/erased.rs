@@ -147,6 +147,7 @@ pub(crate) trait AnyState: Send {
     fn next_deadline(&self) -> Option<Duration>;
     fn begin_version(&mut self, version: u32);
     fn begin_epoch(&mut self, epoch: u64);
+    fn digest(&self) -> Option<typed::Digest>;
     fn encode(&self) -> Bytes;
     fn restore(&mut self, snapshot: &Bytes);
     fn as_any(&self) -> &dyn Any;
@@ -200,6 +201,10 @@ impl<R: Replicated> AnyState for InMemory<R> {
 
     fn begin_epoch(&mut self, epoch: u64) {
         self.0.begin_epoch(epoch);
+    }
+
+    fn digest(&self) -> Option<typed::Digest> {
+        Replicated::digest(&self.0)
     }
 
     fn encode(&self) -> Bytes {

@@ -5,7 +5,7 @@ use std::{
     hash::{BuildHasher as _, RandomState},
 };
 
-use quorate::{Consistency, Group, client::Admin, server::Comparison};
+use quorate::{Consistency, Group, client::Admin, runtime::ApplyOn, server::Comparison};
 
 use super::*;
 
@@ -196,7 +196,11 @@ fn a_replica_continues_with_its_own_state_if_the_copy_fails() {
 fn an_idle_group_is_compared_without_a_command_and_stays_quiesced() {
     // The group quiesces before it is due.
     let (setup, servers) = Setup::new(Some(Duration::from_secs(4)));
-    let named = groups(&servers, "idle", &Jobs::default());
+    // Like a state on disk, this one has a thread of its own, whose work must not wake the group either.
+    let named = servers.each_ref().map(|server| {
+        let group = server.group("idle").configure(|config| config.node.apply_on = ApplyOn::OwnThread);
+        group.start(Jobs::default()).unwrap().with_timeout(PATIENCE)
+    });
     named[0].call(Change::AddRandom).unwrap();
     let statuses = || named.each_ref().map(|group| group.status().unwrap());
     wait_until("the group is quiesced", || statuses().iter().all(|status| status.is_quiesced));

@@ -3,6 +3,7 @@
 //! The user's state is a part of the [ledger](super::ledger). So the servers are not compiled again for each type, and
 //! the replies to the user's clients are checked like all others.
 
+pub(super) mod comparison;
 mod extreme_arguments;
 pub(super) mod leadership;
 mod mirror;
@@ -12,9 +13,11 @@ pub(super) mod programs;
 use std::{any::Any, cell::RefCell, time::Duration};
 
 use bytes::Bytes;
+use quorate::typed::Digest;
 use serde::{Deserialize, Serialize};
 
-use super::{ServerCluster, Step, ledger::View, shared::Context};
+use self::comparison::Cause;
+use super::{ServerCluster, Step, ledger::Contents, shared::Context};
 use crate::{
     os::{self, Process},
     plan::{Action, AdminOp, Plan, ServerAction},
@@ -188,8 +191,13 @@ impl UserState {
         self.state.next_deadline()
     }
 
-    pub(super) fn checksum(&self, view: &View) -> u32 {
-        if programs::is_comparable(view) { crc32fast::hash(&self.state.encode()) } else { 0 }
+    pub(super) fn digest(&self) -> Option<Digest> {
+        self.state.digest()
+    }
+
+    /// Compares this state, which is a part of `contents`, with those of the other replicas.
+    pub(super) fn compare(&self, contents: &Contents, cause: Cause<'_>) {
+        comparison::compare(self.group, contents, cause, || self.digest(), || Some(self.state.encode()));
     }
 
     fn check(&self, describe: impl FnOnce(&dyn AnyTypedWorkload) -> Option<String>) {

@@ -13,6 +13,7 @@ use quorate::typed::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    comparison::{self, Cause},
     mirror::{self, Mirror},
     programs,
 };
@@ -35,6 +36,8 @@ pub(in crate::servers) struct UserDatabase<const VERSION: u32> {
     record: Record,
     /// What has happened since the last commit, for the trace: a command and its reply.
     applied: Option<(Bytes, Bytes)>,
+    /// What has last changed the state besides commands.
+    other_cause: Cause<'static>,
 }
 
 /// What a commit stores in the user's database.
@@ -66,7 +69,7 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
         let records =
             records.iter().map(|record| typed::decode(record)).collect::<Result<Vec<Record>, _>>()?;
         let record = records.into_iter().max_by_key(|record| record.number).unwrap_or_default();
-        Ok(Self { group, user, mirror, record, applied: None })
+        Ok(Self { group, user, mirror, record, applied: None, other_cause: Cause::Time })
     }
 
     /// Returns the user's database for a change. A new one begins the versions of the earlier program first.
@@ -107,22 +110,19 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
             self.applied = Some((command, reply.clone()));
             return Ok(View { user_reply: Some(reply), ..view });
         }
-        if command.number().is_some() && programs::is_comparable(&view) {
-            // So the history also compares the user's states of all replicas.
-            let digest = format!("{:?}", self.user.view()?.digest()?);
-            self.record.contents.view.digest ^= u64::from(crc32fast::hash(digest.as_bytes()));
-        }
-        Ok(self.record.contents.view.clone())
+        Ok(view)
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
         self.user()?;
+        self.other_cause = Cause::Version;
         self.record.contents.begin_version(version, VERSION);
         programs::versions(self.group, version).try_for_each(|version| self.user.begin_version(version))
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
         self.user()?.advance_time(passed)?;
+        self.other_cause = Cause::Time;
         self.record.contents.advance_time(passed);
         Ok(())
     }
@@ -148,8 +148,10 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
                 ..self.record.contents.view.clone()
             }));
         }
-        let applied = self.applied.take();
-        super::check(self.group, self.user.view()?.as_any(), |workload| {
+        let (applied, view) = (self.applied.take(), self.user.view()?);
+        let cause = applied.as_ref().map_or(self.other_cause, |(command, _)| Cause::Command(command));
+        comparison::compare(self.group, &self.record.contents, cause, || view.digest().ok()?, || None);
+        super::check(self.group, view.as_any(), |workload| {
             applied.map(|(command, reply)| super::describe_applied(workload, &command, &reply))
         });
         Ok(Commit::Done)

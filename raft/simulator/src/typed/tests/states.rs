@@ -1,6 +1,7 @@
 //! Versions, and replicas that differ.
 
 use std::{
+    collections::{HashMap, HashSet},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -81,5 +82,66 @@ fn each_version_begins_once_and_before_its_commands() {
 #[test]
 fn replicas_with_different_states_are_noticed() {
     let report = simulate(Versioned { local: Some(0), ..Versioned::default() }, Vec::new());
-    assert_eq!(report.violation.map(|violation| violation.guarantee), Some(Violation::EQUAL_STATES));
+    let Violation { guarantee, message, .. } = report.violation.expect("a bug was planted");
+    assert_eq!(guarantee, Violation::EQUAL_STATES);
+    assert!(
+        message.starts_with("the states first differ after command ")
+            && message.contains("`state.local` is "),
+        "{message}"
+    );
+}
+
+/// Jobs in hash maps. The command `Take` depends on their order.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Jobs {
+    waiting: HashMap<u32, HashSet<u32>>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Change {
+    Fill,
+    Take,
+}
+
+impl Replicated for Jobs {
+    type Command = Change;
+    type Reply = ();
+
+    fn apply(&mut self, change: Change) {
+        match change {
+            Change::Fill => self.waiting = (0..30).map(|job| (job, (0..job % 4).collect())).collect(),
+            Change::Take => {
+                let first: Vec<_> = self.waiting.keys().copied().take(15).collect();
+                self.waiting.retain(|job, _| !first.contains(job));
+            }
+        }
+    }
+}
+
+/// Fills the state five times, and then sends this command.
+struct Working(usize, Change);
+
+impl TypedWorkload for Working {
+    type State = Jobs;
+
+    fn state(&self) -> Jobs {
+        Jobs::default()
+    }
+
+    fn next(&mut self, _client: usize, _now: Duration, _random: &mut Random) -> Step<Change> {
+        self.0 += 1;
+        Step::Call(if self.0 <= 5 { Change::Fill } else { self.1 })
+    }
+}
+
+#[test]
+fn hash_maps_are_equal_until_a_command_depends_on_their_order() {
+    let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 2).clients(1).to_plan();
+    assert_eq!(run(plan.clone(), typed(Working(0, Change::Fill)), false).violation, None);
+    let message =
+        run(plan, typed(Working(0, Change::Take)), false).violation.expect("a bug was planted").message;
+    assert!(
+        message.contains(r#", which is "Take": `state.waiting["#) && message.contains("missing on m"),
+        "{message}"
+    );
 }

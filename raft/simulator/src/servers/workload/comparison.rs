@@ -1,0 +1,225 @@
+//! Compares the user's states of all replicas after every step, so that a report can name the step that has made them
+//! differ, and the field.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use cbor4ii::core::{Value, dec::Decode as _, utils::SliceReader};
+use quorate::typed::Digest;
+
+use super::{CONTEXT, programs, with};
+use crate::{
+    os::Process,
+    servers::ledger::Contents,
+    violation::{BrokenGuarantee, Violation},
+};
+
+/// The number of the latest steps whose whole states are kept. A replica that is further behind is compared by its digest.
+const KEPT_STATES: usize = 1_000;
+
+/// The maximum number of characters of a value in a report.
+const VALUE_MAX: usize = 100;
+
+/// Identifies a state: its group, the digest of its commands, its time, its epoch, and how many versions have begun. The
+/// number of commands would not do, because a restored cluster continues from an earlier one.
+type Key = (usize, u64, Duration, u64, u32);
+
+/// The step that has changed a state.
+#[derive(Clone, Copy)]
+pub(in crate::servers) enum Cause<'a> {
+    Command(&'a Bytes),
+    Time,
+    Version,
+}
+
+/// Compares the user's state in this replica with that of the first replica that has taken the same step.
+pub(super) fn compare(
+    group: usize,
+    contents: &Contents,
+    cause: Cause<'_>,
+    digest: impl FnOnce() -> Option<Digest>,
+    encode: impl FnOnce() -> Option<Bytes>,
+) {
+    let (process, view) = (Process::current(), &contents.view);
+    let context =
+        CONTEXT.with_borrow(Clone::clone).filter(|_| process.is_alive() && programs::is_comparable(view));
+    let Some((context, digest)) = context.and_then(|context| Some((context, digest()?))) else { return };
+    let (key, machine) =
+        ((group, view.digest, contents.clock, contents.epoch, view.upgrades), process.machine().name());
+    let Err(difference) = context.lock().first_states.compare(key, machine, digest, encode) else { return };
+    let step = match cause {
+        Cause::Command(command) => {
+            let text = with(group, |workload| workload.command_text(command)).unwrap_or_default();
+            format!("command {}, which is {text}", view.position)
+        }
+        Cause::Time => format!("`advance_time`, which follows command {}", view.position),
+        Cause::Version => format!("`begin_version`, which follows command {}", view.position),
+    };
+    let message = format!("the states first differ after {step}: {difference}");
+    context.report(group, Err(BrokenGuarantee::new(Violation::EQUAL_STATES, message)));
+}
+
+/// The state that the first replica has had at each moment.
+#[derive(Default)]
+pub(in crate::servers) struct FirstStates {
+    /// Each digest with the name of its machine.
+    digests: BTreeMap<Key, (Digest, String)>,
+    encoded: VecDeque<(Key, Bytes)>,
+}
+
+impl FirstStates {
+    /// Compares the state on `machine` with the first one at the same moment. If they differ, says where.
+    fn compare(
+        &mut self,
+        key: Key,
+        machine: String,
+        digest: Digest,
+        encode: impl FnOnce() -> Option<Bytes>,
+    ) -> Result<(), String> {
+        let Some((first, first_machine)) = self.digests.get(&key) else {
+            self.digests.insert(key, (digest, machine));
+            self.encoded.extend(encode().map(|state| (key, state)));
+            self.encoded.drain(..self.encoded.len().saturating_sub(KEPT_STATES));
+            return Ok(());
+        };
+        if *first == digest {
+            return Ok(());
+        }
+        let machine = if machine == *first_machine { format!("{machine} after a restart") } else { machine };
+        let first = self.encoded.iter().find(|(known, _)| *known == key).and_then(|(_, state)| decode(state));
+        let field = first.zip(encode().as_deref().and_then(decode)).and_then(|(first, second)| {
+            // The default digest does not see the order in lists, so look at that last.
+            difference("state", &first, &second, false).or_else(|| difference("state", &first, &second, true))
+        });
+        Err(match field {
+            Some((path, first, second)) => {
+                format!("`{path}` is {first} on {first_machine}, and {second} on {machine}")
+            }
+            None => format!("the digests on {first_machine} and {machine} differ"),
+        })
+    }
+}
+
+/// Decodes a state without its type. The first byte names the format.
+fn decode(state: &[u8]) -> Option<Value> {
+    Value::decode(&mut SliceReader::new(state.get(1..)?)).ok()
+}
+
+/// Returns the path of the first part in which two values differ, and the texts of the two parts.
+fn difference(path: &str, one: &Value, other: &Value, is_ordered: bool) -> Option<(String, String, String)> {
+    let part = |path: String, one: Option<&Value>, other: Option<&Value>| match (one, other) {
+        (Some(one), Some(other)) => difference(&path, one, other, is_ordered),
+        _ => Some((path, shown(one), shown(other))),
+    };
+    match (one, other) {
+        _ if text(one, is_ordered) == text(other, is_ordered) => None,
+        (Value::Map(one), Value::Map(other)) => {
+            let [one, other] = [one, other].map(|entries| {
+                entries.iter().map(|(key, value)| (selector(key), value)).collect::<BTreeMap<_, _>>()
+            });
+            let mut keys = one.keys().chain(other.keys());
+            keys.find_map(|key| part(format!("{path}{key}"), one.get(key).copied(), other.get(key).copied()))
+        }
+        (Value::Array(one), Value::Array(other)) => {
+            // A set has its elements in any order. So look only at those that have no equal on the other side.
+            let [ones, others] = [(one, other), (other, one)].map(|(own, rest)| {
+                let mut rest: Vec<_> =
+                    rest.iter().filter(|_| !is_ordered).map(|it| text(it, false)).collect();
+                let mut has_equal = |value| {
+                    let own = text(value, false);
+                    rest.iter().position(|it| *it == own).map(|at| rest.swap_remove(at)).is_some()
+                };
+                own.iter().enumerate().filter(|(_, value)| !has_equal(value)).collect::<Vec<_>>()
+            });
+            (0..ones.len().max(others.len())).find_map(|number| {
+                let (one, other) = (ones.get(number), others.get(number));
+                part(format!("{path}[{}]", one.or(other)?.0), one.map(|it| it.1), other.map(|it| it.1))
+            })
+        }
+        (Value::Tag(_, one), Value::Tag(_, other)) => difference(path, one, other, is_ordered),
+        _ => Some((path.to_owned(), shown(Some(one)), shown(Some(other)))),
+    }
+}
+
+/// Returns how a path continues with a field, or with the key of a map.
+fn selector(key: &Value) -> String {
+    match key {
+        Value::Text(name) if name.chars().all(|it| it.is_alphanumeric() || it == '_') => format!(".{name}"),
+        _ => format!("[{}]", text(key, true)),
+    }
+}
+
+fn shown(value: Option<&Value>) -> String {
+    value.map_or_else(|| "missing".to_owned(), |value| text(value, true).chars().take(VALUE_MAX).collect())
+}
+
+/// Returns a text that is the same for equal values. Maps are sorted, and so are lists unless they are ordered.
+fn text(value: &Value, is_ordered: bool) -> String {
+    let joined = |mut parts: Vec<String>, is_ordered: bool| {
+        if !is_ordered {
+            parts.sort();
+        }
+        parts.join(", ")
+    };
+    match value {
+        Value::Null => "null".to_owned(),
+        Value::Bool(value) => value.to_string(),
+        Value::Integer(value) => value.to_string(),
+        Value::Float(value) => format!("{value:?}"),
+        Value::Text(value) => format!("{value:?}"),
+        Value::Bytes(bytes) => format!("[{}]", joined(bytes.iter().map(u8::to_string).collect(), is_ordered)),
+        Value::Tag(_, value) => text(value, is_ordered),
+        Value::Array(values) => {
+            format!("[{}]", joined(values.iter().map(|it| text(it, is_ordered)).collect(), is_ordered))
+        }
+        Value::Map(entries) => {
+            let entry =
+                |(key, value): &(Value, Value)| format!("{}: {}", text(key, true), text(value, is_ordered));
+            format!("{{{}}}", joined(entries.iter().map(entry).collect(), false))
+        }
+        other => format!("{other:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{HashMap, HashSet};
+
+    use quorate::typed::encode;
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+
+    #[derive(Serialize, Deserialize)]
+    struct Shop {
+        customers: HashSet<u32>,
+        orders: HashMap<u32, Vec<(String, u32)>>,
+    }
+
+    fn shop(orders: &[(&str, u32)]) -> Shop {
+        let mut all: HashMap<_, _> = (0..50).map(|number| (number, Vec::new())).collect();
+        all.insert(7, orders.iter().map(|(item, count)| ((*item).to_owned(), *count)).collect());
+        Shop { customers: (0..50).collect(), orders: all }
+    }
+
+    fn compared(one: &Shop, other: &Shop) -> Result<(), String> {
+        let mut states = FirstStates::default();
+        [("m1", one), ("m2", other)].into_iter().try_for_each(|(machine, shop)| {
+            states
+                .compare(Key::default(), machine.to_owned(), Digest::of(shop).unwrap(), || encode(shop).ok())
+        })
+    }
+
+    #[test]
+    fn the_field_that_differs_is_named_and_not_a_set_in_another_order() {
+        let one = shop(&[("tea", 1), ("jam", 2)]);
+        assert_eq!(compared(&one, &shop(&[("tea", 1), ("jam", 2)])), Ok(()));
+        let changed = compared(&one, &shop(&[("tea", 1), ("jam", 3)]));
+        assert_eq!(changed.unwrap_err(), "`state.orders[7][1][1]` is 2 on m1, and 3 on m2");
+        let missing = compared(&one, &shop(&[("jam", 2)]));
+        assert_eq!(missing.unwrap_err(), r#"`state.orders[7][0]` is ["tea", 1] on m1, and missing on m2"#);
+    }
+}
