@@ -127,6 +127,10 @@ counts! {
     Comparisons = "groups whose digests were compared",
     DifferencesFound = "commands that were not deterministic, and were found",
     Rebuilds = "wrong replicas rebuilt",
+    Skips = "failed commands skipped",
+    SkipsWithOverride = "failed commands skipped without a server",
+    SkipsRefused = "skips refused because a server had applied the command",
+    GroupsResumed = "attempts to resume a skipped timer",
     ChangesTold = "changes told to clients that waited for them",
 }
 

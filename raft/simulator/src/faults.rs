@@ -99,9 +99,9 @@ impl Faults {
                 | ServerAction::SlowQuery { .. }
                 | ServerAction::KillAllUnderLoad { .. },
             ) => self.processes,
-            Action::Server(ServerAction::Diverge { .. } | ServerAction::Rebuild { .. }) => {
-                self.operators && self.processes
-            }
+            Action::Server(
+                ServerAction::Diverge { .. } | ServerAction::Rebuild { .. } | ServerAction::Panic { .. },
+            ) => self.operators && self.processes,
             Action::Server(ServerAction::LargeCommand) => self.network && self.operators,
             Action::Server(ServerAction::Quiet { .. }) => self.network && self.processes,
         }

@@ -126,6 +126,18 @@ pub enum ServerAction {
         /// The server of the replica.
         target: Target,
     },
+    /// A client sends a command at which the state fails, and an operator skips it while the other faults continue. If a
+    /// server has applied it, the operator restarts the others with a corrected program instead.
+    Panic {
+        /// How the state fails.
+        bug: Bug,
+        /// A server that gets a corrected program early, and loses its power during the skip.
+        corrected: Option<Target>,
+        /// How long after the beginning of the skip that happens. Zero means that the server has the corrected program from
+        /// the beginning, and then stays down until the operator has overridden it.
+        #[serde(with = "serde_micros")]
+        after: Duration,
+    },
     /// The machine of the remote clients loses its power, so their connections are not closed. They start again.
     RestartClients,
     /// No client sends anything.
@@ -272,6 +284,17 @@ pub enum ClientRoute {
     Local,
 }
 
+/// How a [planted command](ServerAction::Panic) makes the state fail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Bug {
+    /// `apply` panics.
+    Apply,
+    /// `apply` ends the process.
+    Abort,
+    /// `advance_time` panics from then on.
+    Timer,
+}
+
 impl ServerAction {
     /// Returns all durations in this action.
     pub(super) fn times(&mut self) -> Vec<&mut Duration> {
@@ -279,6 +302,7 @@ impl ServerAction {
             Self::Machine { lasts: time, .. }
             | Self::Admin { interrupt: time, .. }
             | Self::Diverge { interrupt: time, .. }
+            | Self::Panic { after: time, .. }
             | Self::FailJoin { after: time, .. }
             | Self::Quiet { lasts: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
@@ -338,6 +362,10 @@ impl fmt::Display for ServerAction {
             ),
             Self::Diverge { target, .. } => write!(f, "a command has another effect on {}", machine(*target)),
             Self::Rebuild { target } => write!(f, "rebuild the replica on {}", machine(*target)),
+            Self::Panic { bug, corrected, .. } => {
+                write!(f, "a command has a bug: {bug:?}")?;
+                corrected.map_or(Ok(()), |target| write!(f, "; {} is corrected early", machine(target)))
+            }
             Self::RestartClients => f.write_str("the machine of the clients loses its power"),
             Self::Idle { lasts } => write!(f, "all clients are idle for {lasts:?}"),
         }

@@ -128,6 +128,8 @@ pub(super) trait AnyServer: Send + Sync {
     fn addresses(&self) -> Vec<(NodeId, String)>;
     fn groups(&self) -> Vec<GroupOverview>;
     fn differences(&self) -> Vec<Comparison>;
+    /// Returns the groups for which the server's report advises `quorate resume`.
+    fn suspended(&self) -> Vec<usize>;
     fn stop(&self) -> Result<(), StopReason>;
 
     /// Executes an operation on the whole cluster. Returns `None` for an operation on one group.
@@ -293,6 +295,14 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
 
     fn differences(&self) -> Vec<Comparison> {
         self.server.report().differences
+    }
+
+    fn suspended(&self) -> Vec<usize> {
+        let group = |problem: &String| match problem.split_once("`quorate resume")?.1.strip_suffix('`')? {
+            "" => Some(0),
+            option => option.strip_prefix(" --group g")?.parse().ok(),
+        };
+        self.server.report().problems.iter().filter_map(group).collect()
     }
 
     fn stop(&self) -> Result<(), StopReason> {

@@ -3,17 +3,21 @@
 //! Each reply says how many commands the state contains, and has a digest of them. So the order of all requests is
 //! known, and the [history](super::history) can check each reply at once, without a search.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quorate::{Replicated, typed::Digest};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    faults::divergence,
+    faults::{divergence, panics},
     load::{self, Blob, DatabaseLock},
     workload::{UserState, comparison::Cause, on_disk::UserView, programs},
 };
+use crate::plan::Bug;
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
 pub(super) const LATEST: u32 = 3;
@@ -33,6 +37,10 @@ pub(super) struct Contents {
     pub(super) positions: BTreeMap<u64, u64>,
     /// Whether a command that [is not deterministic](divergence) has had its other effect here. No reply shows this.
     pub(super) is_marked: bool,
+    /// The numbers of the [planted](panics) commands that were applied. No reply shows them.
+    pub(super) poisons: BTreeSet<u64>,
+    /// Whether `advance_time` fails.
+    has_broken_timer: bool,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
     /// Instead of `user`, in a view of a user's state on disk.
@@ -89,6 +97,10 @@ pub(super) enum Command {
     BackgroundGet,
     /// Does the same as `Get`, and queries the user's state.
     GetUser(u32, Bytes),
+    /// Has this bug. It is not counted as a command.
+    Poison(u64, Bug),
+    /// Repairs the timer. It is not counted either.
+    Defuse,
 }
 
 impl Command {
@@ -100,7 +112,12 @@ impl Command {
             | Self::Lease(number, _)
             | Self::Store(number, _)
             | Self::User(number, ..) => Some(*number),
-            Self::Get | Self::SlowGet | Self::BackgroundGet | Self::GetUser(..) => None,
+            Self::Get
+            | Self::SlowGet
+            | Self::BackgroundGet
+            | Self::GetUser(..)
+            | Self::Poison(..)
+            | Self::Defuse => None,
         }
     }
 }
@@ -131,6 +148,17 @@ impl Contents {
     }
 
     pub(super) fn apply(&mut self, command: &Command) -> View {
+        match *command {
+            Command::Poison(_, Bug::Timer) => self.has_broken_timer = true,
+            Command::Defuse => self.has_broken_timer = false,
+            Command::Poison(number, bug) => {
+                self.poisons.insert(number);
+                let before = self.view.broken_rule.replace("a half-changed state is used".to_owned());
+                panics::fail_in_apply(number, bug);
+                self.view.broken_rule = before;
+            }
+            _ => {}
+        }
         let Some(number) = command.number() else {
             return self.view.clone();
         };
@@ -200,6 +228,9 @@ impl Contents {
 
     pub(super) fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
+        if self.has_broken_timer {
+            panics::fail();
+        }
         self.user.iter_mut().for_each(|user| user.advance_time(passed));
         self.compare_user(Cause::Time);
         self.view.has_lease &= self.clock < self.lease_end;

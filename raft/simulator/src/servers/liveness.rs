@@ -43,6 +43,7 @@ impl ServerCluster {
             self.probe(ProbeKind::Notification, group.into_iter().collect())?;
         }
         self.converge()?;
+        self.check_skips()?;
         self.check_digests()?;
         self.check_workloads()
     }
@@ -108,7 +109,7 @@ impl ServerCluster {
 
     /// Describes the first difference between the cluster and what its operators want, if there is one.
     pub(super) fn why_unsettled(&self) -> Option<String> {
-        if let Some(unfinished) = self.operators.unfinished() {
+        if let Some(unfinished) = self.operators.unfinished().or_else(|| self.unhandled_failure()) {
             return Some(unfinished);
         }
         let fresh_since = self.last_action.max(self.now().saturating_sub(2 * STATUS_INTERVAL));

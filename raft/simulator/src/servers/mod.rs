@@ -51,6 +51,7 @@ use self::{
     faults::{
         divergence::{self, AdminTask},
         network::Network,
+        panics::FailureOperator,
     },
     hosts::Host,
     shared::{Context, GroupState, Shared},
@@ -88,6 +89,7 @@ struct ServerCluster {
     hosts: Vec<Host>,
     network: Network,
     operators: Operators,
+    failures: FailureOperator,
     faults: ActiveFaults,
     /// The next steps of the faults, each with the number of its fault.
     fault_steps: EventQueue<(usize, usize)>,
@@ -167,6 +169,7 @@ impl ServerCluster {
             random: Random::new(context.plan.seed, "servers"),
             network: Network::new(&context, &hosts),
             operators: Operators::new(&context),
+            failures: FailureOperator::new(),
             faults: ActiveFaults::default(),
             fault_steps: EventQueue::new(),
             next_fault: context.plan.actions.len(),
@@ -238,6 +241,7 @@ impl ServerCluster {
         self.tick_network();
         self.tick_hosts();
         self.tick_operators();
+        self.tick_failures();
         self.remove_lost_groups();
         self.tick_settled();
         self.publish_addresses();

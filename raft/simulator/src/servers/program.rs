@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 use quorate::{
     FencingToken, GroupId, NodeId, StateError,
     client::OperationError,
-    runtime::StopReason,
+    runtime::{Failure, StopReason},
     server::{Comparison, GroupError, GroupOverview, ServerError},
 };
 
 use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
     clients,
-    faults::divergence::check_alarms,
+    faults::{divergence::check_alarms, panics},
     history::check_rules,
     ledger::Contents,
     shared::{Context, group_name},
@@ -75,6 +75,10 @@ pub(super) struct Status {
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) groups: Vec<GroupOverview>,
     pub(super) differences: Vec<Comparison>,
+    /// The failures of replicas that planted bugs have caused, by their groups.
+    pub(super) failures: BTreeMap<usize, Arc<Failure>>,
+    /// The groups whose timers are suspended.
+    pub(super) suspended: Vec<usize>,
     /// The incarnation of each group that the program has started.
     pub(super) started: BTreeMap<usize, u64>,
 }
@@ -221,7 +225,8 @@ impl Program {
             {
                 return reason;
             }
-            if let Some(failure) = groups.values().find_map(|(_, handle)| handle.status()?.failure) {
+            let failures = failures_of(&groups);
+            if let Some(failure) = failures.values().find(|failure| !panics::is_planted(failure)) {
                 // An operator restarts the server. The main thread checks that its disk has really failed.
                 return StateError::new(failure.to_string()).into();
             }
@@ -245,6 +250,8 @@ impl Program {
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
                 differences: self.server.differences(),
+                failures,
+                suspended: self.server.suspended(),
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
             check_alarms(context, &status.differences);
@@ -259,6 +266,10 @@ impl Program {
         }
         self.server.stop().err().unwrap_or(StopReason::Requested)
     }
+}
+
+fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Failure>> {
+    groups.iter().filter_map(|(group, (_, handle))| Some((*group, handle.status()?.failure?))).collect()
 }
 
 /// Runs the program on the machine with the index `host`. The main thread kills its process when it has an [`Exit`].

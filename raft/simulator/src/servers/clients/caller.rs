@@ -121,6 +121,11 @@ impl Caller {
         }
     }
 
+    /// Sends a command that is not part of the history.
+    pub(in crate::servers) fn send_unchecked(&self, command: Command) -> Result<View, CallError> {
+        self.handle.send(Request::Call(command), Duration::from_secs(10))
+    }
+
     /// Sends a command without waiting for its reply.
     pub(in crate::servers) fn call_async(&self) -> Box<dyn Any + Send> {
         self.handle.call_async(Command::Append(self.next_number()))

@@ -24,6 +24,10 @@ pub(in crate::servers) struct OneShot {
 }
 
 impl OneShot {
+    pub(in crate::servers) fn is_finished(&self) -> bool {
+        self.task.is_finished()
+    }
+
     pub(in crate::servers) fn kill(self) {
         self.process.kill();
     }

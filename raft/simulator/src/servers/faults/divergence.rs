@@ -259,7 +259,7 @@ impl ServerCluster {
         })
     }
 
-    fn start_admin<T: Send + 'static>(
+    pub(super) fn start_admin<T: Send + 'static>(
         &self,
         run: impl FnOnce(Admin) -> Result<T, OperationError> + Send + 'static,
     ) -> AdminTask<T> {

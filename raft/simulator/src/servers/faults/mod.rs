@@ -9,6 +9,7 @@
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `idleness` | time passes and servers change while no client sends anything |
 //! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
+//! | `panics` | the state fails at a command, and an operator skips it |
 //! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
 
 mod common;
@@ -18,6 +19,7 @@ pub(super) mod divergence;
 mod idleness;
 pub(super) mod network;
 mod outage;
+pub(super) mod panics;
 mod slowness;
 
 use std::time::Duration;
@@ -70,6 +72,9 @@ impl ServerCluster {
                 self.diverge(group, *target, *verifies, *interrupt)
             }
             ServerAction::Rebuild { target } => self.rebuild_meanwhile(group, *target),
+            ServerAction::Panic { bug, corrected, after } => {
+                self.plant(group, *bug, corrected.map(|target| (target, *after)))
+            }
             ServerAction::RestartClients => {
                 self.start_clients();
                 Ok(())

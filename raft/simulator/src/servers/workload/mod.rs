@@ -102,7 +102,10 @@ fn keeps_commands(action: &mut Action) -> bool {
         Action::CreateGroup
         | Action::RemoveGroup
         | Action::Server(
-            ServerAction::Disaster { .. } | ServerAction::RestoreBackup { .. } | ServerAction::RestartClients,
+            ServerAction::Disaster { .. }
+            | ServerAction::RestoreBackup { .. }
+            | ServerAction::RestartClients
+            | ServerAction::Panic { .. },
         ) => false,
         Action::Server(ServerAction::Admin { op, .. }) => is_harmless(op),
         Action::Server(ServerAction::Outage { during, .. }) => {

@@ -6,8 +6,8 @@ use quorate::NodeId;
 
 use crate::{
     plan::{
-        Action, AdminOp, Direction, LeaderLoss, MachineFault, Plan, Planned, PowerLoss, ServerAction, Target,
-        Via, drawing::around,
+        Action, AdminOp, Bug, Direction, LeaderLoss, MachineFault, Plan, Planned, PowerLoss, ServerAction,
+        Target, Via, drawing::around,
     },
     random::Random,
 };
@@ -39,6 +39,7 @@ pub(super) enum Kind {
     Clients,
     Diverge,
     Rebuild,
+    Panic,
 }
 
 /// Draws one action at one time.
@@ -113,6 +114,7 @@ impl Drawing<'_> {
                 self.add(at, ServerAction::Diverge { target, verifies, interrupt });
             }
             Kind::Rebuild => self.add(at, ServerAction::Rebuild { target }),
+            Kind::Panic => self.panic(target),
             Kind::Clients => {
                 let idle = ServerAction::Idle { lasts: around(self.random, Duration::from_secs(6)) };
                 let action = if self.random.per_mille(500) { idle } else { ServerAction::RestartClients };
@@ -171,6 +173,18 @@ impl Drawing<'_> {
             4 => self.fault(self.at, target, MachineFault::Stop),
             _ => self.lasting(self.at, |lasts| Action::Pause { target, lasts }),
         }
+    }
+
+    fn panic(&mut self, target: Target) {
+        let bug = self.pick(&[Bug::Apply, Bug::Apply, Bug::Apply, Bug::Abort, Bug::Timer]);
+        // A skip takes about ten round trips.
+        let during = self.random.duration(
+            Duration::from_millis(20),
+            Duration::from_millis(60) + 16 * self.plan.network.delay_max,
+        );
+        let (corrected, after) =
+            (self.pick(&[Some(target), Some(target), None]), self.pick(&[during, during, Duration::ZERO]));
+        self.add(self.at, ServerAction::Panic { bug, corrected, after });
     }
 
     /// Kills all servers. Often a server of another cluster has one of their addresses when they start again.

@@ -26,7 +26,7 @@ const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
         Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
-        Network, OmitInitialMember, Outage, Process, Quiet, Rebuild, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
+        Network, OmitInitialMember, Outage, Panic, Process, Quiet, Rebuild, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
     };
     match profile {
         Profile::Bootstrap => {
@@ -45,7 +45,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1),
         ],
         Profile::Bugs => &[
-            (Diverge, 6), (Rebuild, 6), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
+            (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
         ],
         _ => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
@@ -75,7 +75,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::Outages,
             Count::QuietPeriods,
         ],
-        Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds],
+        Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds, Count::Skips],
         _ => &[
             Count::ServersJoined,
             Count::ServersRemoved,
