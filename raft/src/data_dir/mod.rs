@@ -5,7 +5,7 @@
 //! identity        which server of which cluster this is
 //! versions        which versions of the states the program has to support
 //! skips           which calls to the states are skipped, and which such decisions the server awaits
-//! applying        what the replicas do while they apply their logs after a start
+//! applying        how far the replicas had applied their logs, and in which call the process has ended
 //! rejoining       exists while the server replaces its damaged data
 //! incarnations    the stores that the other servers are known by
 //! arriving/       snapshots that are being received
@@ -13,7 +13,7 @@
 //! log/            the log of all groups
 //! ```
 
-mod aborts;
+mod applying;
 mod identity;
 pub(crate) mod meta_file;
 mod predecessor;
@@ -31,7 +31,7 @@ use std::{
 pub(crate) use self::predecessor::example;
 pub use self::restored::RestoredClusterError;
 pub(crate) use self::{
-    aborts::{AbortTracker, Aborts},
+    applying::{AbortTracker, Applying},
     identity::{Identity, IdentityFile, Stage, read_identity},
     predecessor::{Predecessor, read_metadata, replay, write_initial_snapshot},
     restored::RestoredCluster,
@@ -114,9 +114,9 @@ impl DataDir {
         Skips::open(Arc::clone(&self.files), self.join("skips"))
     }
 
-    /// Returns what the replicas were doing when the process ended last time.
-    pub(crate) fn aborts(&self) -> Aborts {
-        Aborts::open(Arc::clone(&self.files), self.join("applying"))
+    /// Returns what the replicas have done before this start.
+    pub(crate) fn applying(&self) -> Applying {
+        Applying::open(Arc::clone(&self.files), self.join("applying"))
     }
 
     /// Returns the error for a failed write to the directory.

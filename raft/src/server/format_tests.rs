@@ -68,6 +68,21 @@ fn command_types() -> crate::protocol::CommandTypes {
     types
 }
 
+fn operations() -> Vec<AdminRequest> {
+    vec![
+        AdminRequest::AddServer(address(4)),
+        AdminRequest::RemoveServer(2),
+        AdminRequest::ReplaceServer { old: 2, new: address(4) },
+        AdminRequest::TransferLeader { group: GROUP, to: 1 },
+        AdminRequest::MoveReplica { group: GROUP, old: 2, new: 4 },
+        AdminRequest::RemoveGroup(GROUP),
+        AdminRequest::BalanceLeaders,
+        AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
+        AdminRequest::Skip { group: GROUP, index: 300, without: vec![3] },
+        AdminRequest::Resume(GROUP),
+    ]
+}
+
 fn requests() -> Vec<Request> {
     let mut requests = vec![
         GroupRequest::Propose("command".into()).to(GROUP),
@@ -91,8 +106,6 @@ fn requests() -> Vec<Request> {
         Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
         GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
-        Request::Admin { id: 7, request: AdminRequest::Skip { group: GROUP, index: 300, without: vec![3] } },
-        Request::Admin { id: 7, request: AdminRequest::Resume(GROUP) },
         Request::CanSpare(address(1)),
         Request::JoinProgress,
         Request::CommandTypes { server: 1, types: command_types() },
@@ -115,17 +128,7 @@ fn requests() -> Vec<Request> {
     requests.extend(reads.map(|(read, consistency)| {
         GroupRequest::Read { read, consistency, in_background: consistency == Consistency::Local }.to(GROUP)
     }));
-    let operations = [
-        AdminRequest::AddServer(address(4)),
-        AdminRequest::RemoveServer(2),
-        AdminRequest::ReplaceServer { old: 2, new: address(4) },
-        AdminRequest::TransferLeader { group: GROUP, to: 1 },
-        AdminRequest::MoveReplica { group: GROUP, old: 2, new: 4 },
-        AdminRequest::RemoveGroup(GROUP),
-        AdminRequest::BalanceLeaders,
-        AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
-    ];
-    requests.extend(operations.map(|request| Request::Admin { id: 7, request }));
+    requests.extend(operations().into_iter().map(|request| Request::Admin { id: 7, request }));
     let states = [
         BootstrapState::Willing {
             member: member(1),

@@ -226,6 +226,12 @@ impl Cluster {
         if let Some(objection) = objection(server, &replica.node.status(), skip) {
             return objection;
         }
+        if self.context.failures.applying.applied_before(group) >= skip.call.index {
+            return Response::Failed(format!(
+                "{server} has applied index {} before it was restarted, so it cannot be skipped: go back to the earlier program",
+                skip.call.index
+            ));
+        }
         match promises.then(|| self.context.failures.skips.promise(group, skip)) {
             None | Some(Ok(true)) => Response::Done,
             Some(Ok(false)) => Response::InProgress(format!("{server} awaits another decision")),

@@ -35,8 +35,9 @@
 //! The decision is committed before a skip is reported as done, so a linearizable read that begins later comes after it.
 //!
 //! # What is not covered
-//! A replica knows only what its present state contains. If a program cannot apply a command that an earlier program has
-//! applied and acknowledged, and all replicas are restarted with it, they all promise, and the command can be skipped.
+//! A new program may fail at a command that an earlier one has applied and acknowledged. A replica refuses to promise then, but a
+//! state in memory knows how far it had got only as of its last orderly stop. If all replicas were killed, such a command can be
+//! skipped.
 
 mod calls;
 mod supervisor;
@@ -54,7 +55,7 @@ use slog::Logger;
 pub(super) use self::{calls::Calls, supervisor::ReplicaSupervisor};
 use super::MetadataCache;
 use crate::{
-    data_dir::{Aborts, DataDir, Skips},
+    data_dir::{Applying, DataDir, Skips},
     env::sync::Mutex,
     error::ServerError,
     group::GroupId,
@@ -64,7 +65,7 @@ use crate::{
 /// What the replicas on a server share to handle failures.
 pub(crate) struct Failures {
     pub(crate) skips: Skips,
-    aborts: Arc<Aborts>,
+    pub(crate) applying: Arc<Applying>,
     /// The replicas that are halted, each with the index at which it has failed.
     halted: Mutex<BTreeMap<GroupId, u64>>,
     /// Whether `halted` has any entry, so that the usual request needs no lock.
@@ -87,7 +88,7 @@ impl Failures {
     ) -> Result<Self, ServerError> {
         Ok(Self {
             skips: directory.skips()?,
-            aborts: Arc::new(directory.aborts()),
+            applying: Arc::new(directory.applying()),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),
             suspended: Mutex::default(),

@@ -47,6 +47,8 @@ struct Halt {
     group: GroupId,
     /// The last failure. It stays here during a reload, until that has succeeded.
     failure: Option<Arc<Failure>>,
+    /// The last entry that the state has applied.
+    applied: u64,
     is_halted: bool,
     wants_reload: bool,
     is_reloading: bool,
@@ -64,12 +66,13 @@ impl<S: State> ReplicaSupervisor<S> {
     ) -> Self {
         let group = system.group;
         if let Some(LogIndex(last)) = log.last_index().ok().filter(|last| *last > LogIndex::ZERO) {
-            system.calls.track_aborts(failures.aborts.track(group, last));
+            system.calls.track_aborts(failures.applying.track(group, last));
         }
         let halt = Halt {
             failures: Arc::clone(failures),
             group,
             failure: None,
+            applied: 0,
             is_halted: false,
             wants_reload: false,
             is_reloading: false,
@@ -200,6 +203,7 @@ impl Halt {
             let group = self.describe();
             warn!(self.failures.logger, "skipping {call} of the log of {group}, as an operator has decided");
         }
+        self.failures.applying.on_skipped(self.group, call.index);
         self.failures.skips.learn(self.group, index, [call]);
         system.calls.set_skips(self.failures.skips.of(self.group));
         if !self.is_halted {
@@ -219,6 +223,7 @@ impl Halt {
             self.wants_reload |= awaits && !system.calls.has_promise();
         }
         if !self.is_halted {
+            self.applied = last;
             self.publish_suspended(system);
         }
     }
@@ -234,6 +239,7 @@ impl Halt {
         }
         self.set_halted(system, false);
         if !self.is_reloading {
+            self.applied = last;
             self.publish_suspended(system);
             if self.failure.take().is_some() {
                 self.failures.set_halted(self.group, None);
@@ -254,6 +260,7 @@ impl Halt {
         let (group, method) = (self.name(), call.method.name().to_owned());
         let (cause, message) = (why.0.to_owned(), shorten(why.1));
         let failure = Arc::new(Failure { group, index: call.index, method, cause, message, command });
+        self.applied = call.index.saturating_sub(1);
         self.failures.set_halted(self.group, Some(call.index));
         Arc::clone(self.failure.insert(failure))
     }
@@ -288,6 +295,7 @@ impl Halt {
 
 impl Drop for Halt {
     fn drop(&mut self) {
+        self.failures.applying.on_stopped(self.group, self.applied);
         self.failures.set_halted(self.group, None);
         self.failures.set_suspended(self.group, Suspended::default());
     }

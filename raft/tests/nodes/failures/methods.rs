@@ -117,6 +117,8 @@ fn a_program_that_cannot_decode_a_committed_command_says_to_update_it() {
     let failure = failure_of(&older);
     assert_eq!(failure.cause, "unknown command");
     assert!(failure.command.unwrap().starts_with("0x") && has_problem(&older, "Update this server"));
+    // The command was acknowledged, although no state that is running contains it.
+    assert_refused(older.skip(failure.index, &[]).wait(PATIENCE), "before it was restarted");
     drop(older);
     assert_eq!(numbers(&Server::open(site.data.path()).start(BUGGY).unwrap().with_timeout(PATIENCE)), [1]);
 }

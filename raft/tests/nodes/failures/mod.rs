@@ -129,5 +129,6 @@ fn poison(group: &Group<List>) -> u64 {
 
 #[track_caller]
 fn assert_refused(end: Result<(), OperationError>, reason: &str) {
-    assert!(matches!(&end, Err(OperationError::Refused(text)) if text.contains(reason)), "{end:?}");
+    let error = end.unwrap_err();
+    assert!(matches!(&error, OperationError::Refused(text) if text.contains(reason)), "{error}");
 }

@@ -1,6 +1,10 @@
-//! The file `applying`, with which a server finds the call to a state that ends the process again and again, for example by
-//! a stack overflow, or by a panic with `panic = "abort"`.
+//! The file `applying`: what the replicas have done before the server was started.
 //!
+//! A replica that is stopped records how far it has applied its log. A state in memory forgets that, and if the next program
+//! fails at one of those commands, it must not be skipped.
+//!
+//! With this file, a server also finds the call to a state that ends the process again and again, for example by a stack
+//! overflow, or by a panic with `panic = "abort"`.
 //! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
 //! its start. Only during that time does a replica write its [`Mark`] into the file. It does not sync the file, because the
 //! operating system keeps what a process has written. Each start that finds a mark looks more closely than the last one.
@@ -28,8 +32,8 @@ use crate::{
     util::atomic_file,
 };
 
-/// The size of a record: a checksum, the length of the value, and the encoded group and mark, followed by zeros.
-const RECORD_BYTES: usize = 32;
+/// The size of a record: a checksum, the length of the value, and the encoded group, index and mark, followed by zeros.
+const RECORD_BYTES: usize = 64;
 
 /// What a replica is doing. If a start finds a mark, the process has ended during that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,21 +46,29 @@ enum Mark {
     CallAgain(Call),
 }
 
+/// What the file says about one group.
+#[derive(Clone, Copy)]
+struct Record {
+    /// The number of the record in the file.
+    position: u64,
+    /// The last entry that the replica had applied when it was stopped.
+    applied: u64,
+    mark: Option<Mark>,
+}
+
 /// The file `applying`.
-pub(crate) struct Aborts {
+pub(crate) struct Applying {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
-    /// The position of each group's record, and the mark that it had when the server started, until a replica takes that.
-    records: Mutex<BTreeMap<GroupId, (u64, Option<Mark>)>>,
+    records: Mutex<BTreeMap<GroupId, Record>>,
     /// The position for the next group that has no record.
     free: AtomicU64,
 }
 
 /// Writes the marks of one replica.
 pub(crate) struct AbortTracker {
-    aborts: Arc<Aborts>,
+    applying: Arc<Applying>,
     group: GroupId,
-    position: u64,
     /// The last entry that the log had at the start.
     pub(crate) until: u64,
     /// What the replica was doing when the process ended last time.
@@ -65,26 +77,63 @@ pub(crate) struct AbortTracker {
     written: Option<Mark>,
 }
 
-impl Aborts {
+impl Applying {
     pub(super) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
         let bytes = atomic_file::read(&*files, &path).unwrap_or_default();
-        let marked = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
+        let records = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
             let (length, value) = atomic_file::check(record)?.split_first()?;
-            let (group, mark): (_, Option<Mark>) = codec::decode(value.get(..usize::from(*length))?).ok()?;
-            Some((group, (position, Some(mark?))))
+            let (group, applied, mark) = codec::decode(value.get(..usize::from(*length))?).ok()?;
+            Some((group, Record { position, applied, mark }))
         });
-        let records: BTreeMap<_, _> = marked.collect();
-        let free = records.values().map(|(position, _)| position + 1).max().unwrap_or(0);
-        Self { records: Mutex::new(records), free: AtomicU64::new(free), files, path }
+        let free = AtomicU64::new((bytes.len() / RECORD_BYTES) as u64);
+        Self { records: Mutex::new(records.collect()), free, files, path }
     }
 
     /// Returns the tracker for a replica that starts with a log up to `until`.
     pub(crate) fn track(self: &Arc<Self>, group: GroupId, until: u64) -> AbortTracker {
-        let mut records = self.records.lock();
-        let free = || self.free.fetch_add(1, Ordering::Relaxed);
-        let (position, found) = records.get(&group).copied().unwrap_or_else(|| (free(), None));
-        records.insert(group, (position, None));
-        AbortTracker { aborts: Arc::clone(self), group, position, until, found, written: None }
+        let found = self.records.lock().get(&group).and_then(|record| record.mark);
+        AbortTracker { applying: Arc::clone(self), group, until, found, written: None }
+    }
+
+    /// Returns the last entry that the group's replica had applied when it was stopped, or 0.
+    pub(crate) fn applied_before(&self, group: GroupId) -> u64 {
+        self.records.lock().get(&group).map_or(0, |record| record.applied)
+    }
+
+    /// Records that a replica stops, and has applied its log up to `applied`.
+    pub(crate) fn on_stopped(&self, group: GroupId, applied: u64) {
+        if applied > self.applied_before(group) {
+            let _written = self.write(group, false, |record| record.applied = applied);
+        }
+    }
+
+    /// Records that a call at `index` is skipped. If an earlier run has gone past it, what that run did from there on is void.
+    pub(crate) fn on_skipped(&self, group: GroupId, index: u64) {
+        if index <= self.applied_before(group) {
+            let _written = self.write(group, true, |record| record.applied = index.saturating_sub(1));
+        }
+    }
+
+    /// Changes the record of a group. Only its replica calls this, so the writes of one record do not overtake each other.
+    fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
+        let Record { position, applied, mark } = {
+            let new =
+                || Record { position: self.free.fetch_add(1, Ordering::Relaxed), applied: 0, mark: None };
+            let mut records = self.records.lock();
+            let record = records.entry(group).or_insert_with(new);
+            change(record);
+            *record
+        };
+        let mut value = codec::encode(&(group, applied, mark)).to_vec();
+        value.insert(0, u8::try_from(value.len()).unwrap_or_default());
+        value.resize(RECORD_BYTES - size_of::<u32>(), 0);
+        // Another replica may create the file at the same moment.
+        let open = |mode| self.files.open(&self.path, mode);
+        let file = open(OpenMode::ReadWrite)
+            .or_else(|_| open(OpenMode::CreateNew))
+            .or_else(|_| open(OpenMode::ReadWrite))?;
+        file.write_all_at(&atomic_file::with_checksum(&value), position * RECORD_BYTES as u64)?;
+        if syncs { file.sync_data() } else { Ok(()) }
     }
 }
 
@@ -117,15 +166,7 @@ impl AbortTracker {
     }
 
     fn write(&self, mark: Option<Mark>, syncs: bool) -> io::Result<()> {
-        let Aborts { files, path, .. } = &*self.aborts;
-        let mut value = codec::encode(&(self.group, mark)).to_vec();
-        value.insert(0, u8::try_from(value.len()).unwrap_or_default());
-        value.resize(RECORD_BYTES - size_of::<u32>(), 0);
-        // Another replica may create the file at the same moment.
-        let open = || files.open(path, OpenMode::ReadWrite);
-        let file = open().or_else(|_| files.open(path, OpenMode::CreateNew)).or_else(|_| open())?;
-        file.write_all_at(&atomic_file::with_checksum(&value), self.position * RECORD_BYTES as u64)?;
-        if syncs { file.sync_data() } else { Ok(()) }
+        self.applying.write(self.group, syncs, |record| record.mark = mark)
     }
 }
 
@@ -139,9 +180,9 @@ mod tests {
     /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry `ends_at` of the second
     /// group. Returns the entry that was refused, if any.
     fn run(directory: &Path, ends_at: Option<u64>) -> Option<u64> {
-        let aborts = Arc::new(Aborts::open(env::file_system(), directory.join("applying")));
+        let applying = Arc::new(Applying::open(env::file_system(), directory.join("applying")));
         for group in [GroupId::MAIN, GroupId(u32::MAX)] {
-            let mut tracker = aborts.track(group, 10);
+            let mut tracker = applying.track(group, 10);
             for index in 1..=10 {
                 if !tracker.begin(Call { index, method: Method::Apply }) {
                     tracker.end_batch();
@@ -162,6 +203,18 @@ mod tests {
         let refused = [Some(7); 6].map(|ends_at| run(directory.path(), ends_at));
         assert_eq!(refused, [None, None, None, Some(7), None, Some(7)]);
         assert_eq!([None; 2].map(|ends_at| run(directory.path(), ends_at)), [None; 2], "the bug is fixed");
+    }
+
+    #[test]
+    fn the_applied_index_grows_until_an_earlier_call_is_skipped() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Applying::open(env::file_system(), directory.path().join("applying"));
+        [9, 4].into_iter().for_each(|applied| open().on_stopped(GroupId::MAIN, applied));
+        run(directory.path(), None);
+        open().on_skipped(GroupId::MAIN, 10);
+        assert_eq!(open().applied_before(GroupId::MAIN), 9);
+        open().on_skipped(GroupId::MAIN, 7);
+        assert_eq!(open().applied_before(GroupId::MAIN), 6);
     }
 
     #[test]
