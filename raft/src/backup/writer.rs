@@ -74,7 +74,7 @@ impl<W: Write> BackupWriter<W> {
                 Kind::End => return Ok(()),
                 Kind::Group => name = summary::read::<GroupSummary>(&content)?.name,
                 Kind::Missing => {
-                    drop(self.missing.insert(name.clone(), String::from_utf8_lossy(&content).into_owned()))
+                    self.missing.insert(name.clone(), String::from_utf8_lossy(&content).into_owned());
                 }
                 Kind::Cluster | Kind::State | Kind::Complete => {}
             }

@@ -144,11 +144,13 @@ impl RpcService {
                 Err(reason) => return Response::Failed(reason),
             };
             let indexes = exports.indexes();
-            match downloads
-                .begin(max_bytes, move |output| exports.stream(output).map_err(|error| error.to_string()))
-            {
-                Response::Download(download) => Response::Exported { download, indexes },
-                refusal => refusal,
+            let write =
+                move |output: &mut dyn Write| exports.stream(output).map_err(|error| error.to_string());
+            let response = downloads.begin(max_bytes, write);
+            if let Response::Download(download) = response {
+                Response::Exported { download, indexes }
+            } else {
+                response
             }
         }
     }

@@ -94,7 +94,7 @@ impl Cluster {
                     (Some(Reason::NoReplica), _) | (_, None) => {}
                     // It is worth waiting if any replica may recover by itself.
                     (Some(new), Some(known)) if *known == Reason::NoReplica || needs_operator(*known) => {
-                        *known = new
+                        *known = new;
                     }
                     (Some(_), Some(_)) => {}
                 }

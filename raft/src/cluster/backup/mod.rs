@@ -132,7 +132,6 @@ fn keep_alive(downloads: &[Download]) -> io::Result<LatchGuard> {
     Ok(guard)
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes errors by value")]
 fn not_taken(reason: impl Display) -> BackupError {
     BackupError::NotTaken(reason.to_string())
 }
