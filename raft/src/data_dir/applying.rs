@@ -5,6 +5,7 @@
 //!
 //! With this file, a server also finds the call to a state that ends the process again and again, for example by a stack
 //! overflow, or by a panic with `panic = "abort"`.
+//!
 //! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
 //! its start. Only during that time does a replica write its [`Mark`] into the file. It does not sync the file, because the
 //! operating system keeps what a process has written. Each start that finds a mark looks more closely than the last one.
