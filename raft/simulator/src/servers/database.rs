@@ -159,7 +159,11 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
     }
 
     fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
-        Ok(Some(Digest::ordered(view)?))
+        // All replicas may have broken the same rule, so an equal digest would hide it.
+        match &view.view.broken_rule {
+            Some(rule) => Err(rule.clone().into()),
+            None => Ok(Some(Digest::ordered(view)?)),
+        }
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
