@@ -1,3 +1,5 @@
+//! Which values have equal digests, and which do not.
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::Serialize;
