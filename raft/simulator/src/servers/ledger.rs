@@ -181,7 +181,7 @@ impl Contents {
             _ => {}
         }
         let (Some(user), Command::User(.., command)) = (&mut self.user, command) else { return view.clone() };
-        let reply = View { user_reply: Some(user.apply(command)), ..view.clone() };
+        let reply = View { user_reply: Some(user.apply(view, command)), ..view.clone() };
         self.compare_user(Cause::Command(command));
         reply
     }

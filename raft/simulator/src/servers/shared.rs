@@ -58,6 +58,8 @@ pub(super) struct Shared {
     pub(super) without_groups: Option<usize>,
     /// How long the user's state takes for each command, by the address of its machine.
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
+    /// The first reply of a user's state to each command, by the group and the digest of all commands up to it.
+    pub(super) first_replies: BTreeMap<(usize, u64), bytes::Bytes>,
     /// The machines whose servers were last started with the earlier program.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
     pub(super) first_states: FirstStates,

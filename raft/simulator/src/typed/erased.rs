@@ -64,7 +64,8 @@ impl Typed {
     /// have the new program from the beginning, so their new commands wait or fail until the update is complete.
     ///
     /// It is a violation if the earlier program cannot decode a command that does not
-    /// [wait for a new version](Replicated::introduced_in), or if the replicas differ after the update.
+    /// [wait for a new version](Replicated::introduced_in), if the programs give different replies to a command, or if
+    /// the replicas differ after the update.
     #[must_use]
     pub fn updated_from<R: Replicated>(self, earlier: R) -> Self {
         self.with_earlier::<R>(Initial::in_memory(earlier))
@@ -170,6 +171,8 @@ pub(crate) trait AnyTypedWorkload {
     fn for_another_group(&self, number: usize) -> Option<Typed>;
     fn command_text(&self, command: &Bytes) -> String;
     fn reply_text(&self, reply: &Bytes) -> String;
+    /// Returns the digest of a reply as the clients decode it.
+    fn reply_digest(&self, reply: &Bytes) -> Option<typed::Digest>;
 }
 
 struct InMemory<R>(R);
@@ -288,6 +291,10 @@ impl<W: TypedWorkload> AnyTypedWorkload for Erased<W> {
 
     fn command_text(&self, command: &Bytes) -> String {
         text::<<W::State as State>::Command>(command)
+    }
+
+    fn reply_digest(&self, reply: &Bytes) -> Option<typed::Digest> {
+        typed::Digest::of(&decoded::<<W::State as State>::Reply>(reply)).ok()
     }
 
     fn reply_text(&self, reply: &Bytes) -> String {

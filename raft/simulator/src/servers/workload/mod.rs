@@ -17,7 +17,11 @@ use quorate::typed::Digest;
 use serde::{Deserialize, Serialize};
 
 use self::comparison::Cause;
-use super::{ServerCluster, Step, ledger::Contents, shared::Context};
+use super::{
+    ServerCluster, Step,
+    ledger::{Contents, View},
+    shared::Context,
+};
 use crate::{
     os::{self, Process},
     plan::{Action, AdminOp, Plan, ServerAction},
@@ -162,10 +166,11 @@ impl UserState {
         Some(Self { group, state })
     }
 
-    pub(super) fn apply(&mut self, command: &Bytes) -> Bytes {
+    pub(super) fn apply(&mut self, view: &View, command: &Bytes) -> Bytes {
         delay();
         self.try_extreme_arguments(command);
         let reply = self.state.apply(command);
+        programs::compare_reply(self.group, view, command, &reply);
         self.check(|workload| Some(describe_applied(workload, command, &reply)));
         reply
     }

@@ -107,6 +107,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         if let Command::User(.., command) = command {
             super::delay();
             let reply = self.user()?.apply(&command)?;
+            programs::compare_reply(self.group, &view, &command, &reply);
             self.applied = Some((command, reply.clone()));
             return Ok(View { user_reply: Some(reply), ..view });
         }

@@ -13,7 +13,7 @@ use crate::{
     plan::{Action, MachineFault, Plan, Planned, ServerAction, Target},
     servers::ledger::{LATEST, View},
     typed::{AnyTypedWorkload, Initial},
-    violation::BrokenGuarantee,
+    violation::{BrokenGuarantee, Violation, ensure},
 };
 
 /// Returns whether a workload has an earlier program.
@@ -76,6 +76,26 @@ pub(in crate::servers) fn needed_version(
 /// Returns whether all replicas encode a state alike. An earlier program may lack fields, until all servers are updated.
 pub(in crate::servers) fn is_comparable(view: &View) -> bool {
     view.upgrades > 0 || !has_earlier()
+}
+
+/// Checks that all programs give the same reply to the last command in `view`. Their states may not show a difference,
+/// because each updated server may apply the whole log again.
+pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
+    let Some(context) = CONTEXT.with_borrow(Clone::clone).filter(|_| has_earlier()) else { return };
+    let first =
+        context.lock().first_replies.entry((group, view.digest)).or_insert_with(|| reply.clone()).clone();
+    with(group, |workload| {
+        let is_equal = first == *reply || workload.reply_digest(&first) == workload.reply_digest(reply);
+        let message = || {
+            let (first, reply) = (workload.reply_text(&first), workload.reply_text(reply));
+            format!(
+                "the reply to {} is {first} on one server, and {reply} on another: keep the earlier behavior until the new \
+                 version has begun",
+                workload.command_text(command)
+            )
+        };
+        context.report(group, ensure(is_equal, Violation::EQUAL_STATES, message));
+    });
 }
 
 fn has_upgrades(plan: &Plan) -> bool {

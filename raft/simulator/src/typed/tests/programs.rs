@@ -148,8 +148,7 @@ impl OnDiskStateMachine for Stored {
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<u64>, DatabaseError> {
         self.metadata.insert(key, metadata.to_vec());
-        let metadata = self.metadata.iter().map(|(key, value)| (*key, bytes::Bytes::from(value.clone())));
-        fs::write(&self.path, typed::encode(&(self.sum, metadata.collect::<BTreeMap<_, _>>()))?)?;
+        fs::write(&self.path, typed::encode(&(self.sum, self.metadata.clone()))?)?;
         Ok(Commit::Done)
     }
 
