@@ -14,6 +14,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use slog::{Logger, warn};
@@ -27,6 +28,10 @@ use crate::{
     typed::{Schema, State},
     util::alarm::Alarm,
 };
+
+/// After its start, a server holds commands back for at most this time to hear from all replicas of their group. Later, a
+/// majority is enough.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
 
 /// The command types of this server and of the others.
 pub(crate) struct Programs {
@@ -46,6 +51,8 @@ struct Table {
     /// Counts the changes of `own`.
     revision: u64,
     others: BTreeMap<NodeId, Other>,
+    /// When this server has begun to ask the others.
+    asking_since: Option<Instant>,
     /// Whether all servers were asked once while a majority was running.
     has_asked_all: bool,
     alarm: Alarm,
@@ -110,6 +117,7 @@ impl Programs {
     /// Returns those of the cluster's `servers` with which an exchange is due, and forgets all that are not among them.
     pub(crate) fn due(&self, mut servers: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         self.change(|table| {
+            table.asking_since.get_or_insert_with(Instant::now);
             table.others.retain(|server, _| servers.contains(server));
             let is_settled = |other: &Other| !other.differs && other.confirmed == Some(table.revision);
             servers
@@ -145,8 +153,11 @@ impl Programs {
     ) -> Result<(), RefusalReason> {
         let mut table = self.table.lock();
         let is_known = |node| server_of(node) == self.server || table.others.contains_key(&server_of(node));
-        // This server has just started, and may be the first one with a new program.
-        if !table.has_asked_all && !members.voters.is_quorum(is_known) {
+        let has_waited = table.asking_since.is_some_and(|since| since.elapsed() >= WAIT_FOR_ALL);
+        let knows_enough =
+            members.voters.is_quorum(is_known) && (has_waited || members.members().all(is_known));
+        // This server has just started, and may have a newer program than the others.
+        if !table.has_asked_all && !knows_enough {
             return Err(RefusalReason::NoLeader);
         }
         let own = table.own.of(group);
@@ -183,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_waits_for_a_majority_of_schemas_and_for_every_member_that_cannot_decode_it() {
+    fn a_command_waits_for_the_schemas_and_for_every_member_that_cannot_decode_it() {
         let (programs, group) = (Programs::new(NodeId(1), discard()), GroupId::MAIN);
         programs.register::<Wide>(group);
         let servers = [1, 2, 3].map(NodeId);
@@ -193,7 +204,10 @@ mod tests {
 
         let (wide, revision) = programs.own();
         programs.record(NodeId(2), wide.clone(), Some(revision));
-        assert_eq!((check(300), programs.due(servers.into())), (Ok(()), [NodeId(3)].into()));
+        assert_eq!(
+            (check(300), programs.due(servers.into())),
+            (Err(RefusalReason::NoLeader), [NodeId(3)].into())
+        );
 
         let mut narrow = wide.clone();
         narrow.schemas[0] = Schema::of::<u8>();

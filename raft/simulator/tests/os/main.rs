@@ -7,6 +7,7 @@ mod cluster;
 mod files;
 mod network;
 mod threads;
+mod updates;
 
 use std::time::Duration;
 

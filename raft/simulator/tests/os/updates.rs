@@ -1,0 +1,164 @@
+//! Rolling updates to a program with new commands, whose author has forgotten to increase the version.
+
+use std::{marker::PhantomData, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quorate::{
+    Replicated, Server,
+    client::{Admin, Client},
+    logging::discard,
+};
+use quorate_simulator::{
+    Random,
+    disk::Unsynced,
+    os::{self, Config, Link, Machine, Os, Process, sleep},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{SECOND, machine};
+
+const ADDRESSES: [&str; 3] = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
+
+/// Counts its commands, whatever they are.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(bound = "")]
+struct Counter<C>(u64, PhantomData<fn(C)>);
+
+impl<C: Clone + Serialize + DeserializeOwned + 'static> Replicated for Counter<C> {
+    type Command = C;
+    type Reply = u64;
+
+    fn apply(&mut self, _command: C) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Old {
+    Count,
+    Set(OldValue),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+enum OldValue {
+    Number(u64),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum New {
+    Count,
+    Set(NewValue),
+    Erase,
+}
+
+/// A schema does not show the variants of an untagged enum.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+enum NewValue {
+    Number(u64),
+    Text(String),
+}
+
+/// How often `Erase` has succeeded.
+type Erased = Arc<Mutex<u64>>;
+
+/// Starts a server, which sends `command` again and again from its first moment on.
+fn start<C: Clone + Serialize + DeserializeOwned + Send + 'static>(
+    machine: &Machine,
+    command: Option<(C, Erased)>,
+) -> Process {
+    let (process, host) = (machine.start_process("server"), machine.host());
+    process.spawn("main", move || {
+        let builder = Server::open("/data").listen(format!("{host}:7000")).insecure().logger(discard());
+        let builder = builder.configure(|config| config.disk.segment_bytes = 64 << 10);
+        let server = builder.cluster(ADDRESSES).start(Counter::<C>(0, PhantomData)).unwrap();
+        while let Some((command, erased)) = &command {
+            let succeeded = server.call(command).is_ok();
+            *erased.lock() += u64::from(succeeded);
+            sleep(SECOND / 2);
+        }
+        server.wait()
+    });
+    process
+}
+
+fn client() -> Client<Counter<New>> {
+    Client::builder(ADDRESSES).timeout(60 * SECOND).connect()
+}
+
+/// Returns the number of servers that say that they must be updated.
+fn outdated() -> usize {
+    let servers = Admin::builder(ADDRESSES).connect().reports().unwrap();
+    let reports = servers.into_iter().filter_map(|server| server.report.ok());
+    reports.filter(|report| format!("{report:?}").contains("Update this server")).count()
+}
+
+fn run(seed: u64, scenario: impl FnOnce(&Os, [Machine; 3], [Process; 3])) {
+    let outcome = os::run(Config::new(seed), |os| {
+        let machines = [1, 2, 3].map(|number| machine(&os, number));
+        let processes = machines.each_ref().map(|machine| start::<Old>(machine, None));
+        assert_eq!(client().call(New::Count), Ok(1));
+        scenario(&os, machines, processes);
+    });
+    assert_eq!(outcome.result, Ok(()), "run it again: QUORATE_SEED={seed} cargo test --test os updates");
+}
+
+#[test]
+fn a_new_command_waits_for_the_last_server_in_any_order_of_updates_and_rollbacks() {
+    let number = |name| std::env::var(name).ok().map(|number| number.parse().unwrap());
+    for seed in number("QUORATE_SEED").map_or(1..=number("QUORATE_SEEDS").unwrap_or(3), |seed| seed..=seed) {
+        run(seed, |os, machines, mut processes| {
+            let (mut random, erased) = (Random::new(seed, "updates"), Erased::default());
+            let last = random.index(3);
+            for other in [1, 2].map(|next| &machines[(last + next) % 3]) {
+                // So the first answer to a server that starts is usually that of another updated one.
+                let link = Link { min_latency: SECOND / 20, max_latency: SECOND / 10, ..Link::default() };
+                os.set_link(machines[last].host(), other.host(), link);
+            }
+            for step in 0..7 {
+                let at = if step < 2 { (last + 1 + step) % 3 } else { random.index(3) };
+                if random.per_mille(500) {
+                    processes[at].kill()
+                } else {
+                    machines[at].power_off(Unsynced::Random)
+                }
+                sleep(random.duration(Duration::ZERO, SECOND));
+                processes[at] = if at != last && (step < 2 || random.per_mille(800)) {
+                    start(&machines[at], Some((New::Erase, Arc::clone(&erased))))
+                } else {
+                    start::<Old>(&machines[at], None)
+                };
+                sleep(2 * SECOND);
+                client().call(New::Count).unwrap();
+            }
+            assert_eq!((*erased.lock(), outdated()), (0, 0));
+            for (machine, process) in machines.iter().zip(&processes) {
+                process.kill();
+                start::<New>(machine, None);
+            }
+            client().call(New::Erase).unwrap();
+        });
+    }
+}
+
+#[test]
+fn replicas_halt_at_a_change_that_schemas_do_not_show_and_continue_after_their_update() {
+    run(1, |_, machines, processes| {
+        processes[0].kill();
+        start::<New>(&machines[0], None);
+        sleep(2 * SECOND);
+        Admin::builder(ADDRESSES).connect().transfer(ADDRESSES[0]).wait(60 * SECOND).unwrap();
+        assert_eq!(client().call(New::Set(NewValue::Text("new".to_owned()))), Ok(2));
+        sleep(2 * SECOND);
+        assert_eq!(outdated(), 2);
+        for at in [1, 2] {
+            processes[at].kill();
+            start::<New>(&machines[at], None);
+        }
+        sleep(5 * SECOND);
+        Admin::builder(ADDRESSES).connect().transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
+        assert_eq!((client().call(New::Count), outdated()), (Ok(3), 0));
+    });
+}
