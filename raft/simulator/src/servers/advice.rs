@@ -72,6 +72,7 @@ impl ServerCluster {
                 self.start_as_new_member(at);
                 true
             }
+            Exit::Stopped(StopReason::Hung(_)) if host.has_stalled => true,
             _ if host.has_disk_fault && !matches!(host.directory, Directory::Damaged(_)) => true,
             // The error says: "Start it with `rejoin_if_damaged`."
             _ if matches!(host.directory, Directory::Damaged(_)) && !host.options.rejoins => {

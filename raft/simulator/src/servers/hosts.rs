@@ -52,6 +52,8 @@ pub(super) struct Host {
     pub(super) downtime: Option<Duration>,
     /// Whether its disk may have been full or broken, which is a reason for its program to end.
     pub(super) has_disk_fault: bool,
+    /// Whether its disk has ever stalled. Then a server may not be able to sync while it stops.
+    pub(super) has_stalled: bool,
 }
 
 /// What has happened to the directory of a server.
@@ -111,6 +113,7 @@ impl Host {
                 start_at: Some(random.duration(Duration::from_millis(1), start_max)),
                 downtime: None,
                 has_disk_fault: false,
+                has_stalled: false,
             }
         };
         (1..=initial_members + spares).map(host).collect()

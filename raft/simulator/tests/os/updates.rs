@@ -120,9 +120,9 @@ fn a_new_command_waits_for_the_last_server_in_any_order_of_updates_and_rollbacks
             for step in 0..7 {
                 let at = if step < 2 { (last + 1 + step) % 3 } else { random.index(3) };
                 if random.per_mille(500) {
-                    processes[at].kill()
+                    processes[at].kill();
                 } else {
-                    machines[at].power_off(Unsynced::Random)
+                    machines[at].power_off(Unsynced::Random);
                 }
                 sleep(random.duration(Duration::ZERO, SECOND));
                 processes[at] = if at != last && (step < 2 || random.per_mille(800)) {

@@ -163,9 +163,12 @@ impl Cluster for ServerCluster {
     fn on_fault(&mut self, _number: usize, fault: &Fault, _has_begun: bool) {
         match *fault {
             Fault::FullDisk(at) | Fault::NoDescriptors(at) => self.hosts[at].has_disk_fault = true,
+            Fault::StallDisk(at) => {
+                self.hosts[at].has_stalled = true;
+                self.update_machine(at);
+            }
             Fault::Pause(at)
             | Fault::SlowDisk(at, _)
-            | Fault::StallDisk(at)
             | Fault::SlowStateMachine(at, _)
             | Fault::ClockRate(at, _) => self.update_machine(at),
             _ => self.update_links(),
