@@ -169,7 +169,7 @@ impl Programs {
         if table.alarm.raise(self.started.elapsed()) {
             warn!(
                 self.logger,
-                "refused a command, because the program on {server} cannot decode its part `{part}`: update that \
+                "refused a command, because the program on {server} cannot decode its part {part:?}: update that \
                  server, or remove it if it is lost"
             );
         }

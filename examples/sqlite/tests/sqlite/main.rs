@@ -1,6 +1,6 @@
 //! Tests of the example: its SQL on one machine, in simulated clusters, and in real processes that are killed.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod processes;
 mod simulation;

@@ -204,7 +204,7 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
     let barrier = Arc::new(std::sync::Barrier::new(2));
     std::thread::scope(|scope| {
         let of_reader = Arc::clone(&barrier);
-        scope.spawn(|| server.read(move |_view| drop([of_reader.wait(), of_reader.wait()])).unwrap());
+        scope.spawn(|| server.read(move |_view| [of_reader.wait(), of_reader.wait()]).unwrap());
         barrier.wait();
         // The read is running, and neither commands nor the backup wait for it.
         let written = server.call(execute("INSERT INTO t VALUES (1), (2)"));
