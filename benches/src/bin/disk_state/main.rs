@@ -38,7 +38,7 @@ struct Arguments {
     /// The size of the ledger on disk, in MiB
     #[arg(long, default_value_t = 1_024)]
     mib: u64,
-    /// The size of a ledger in memory, for comparison
+    /// The size of a ledger in memory, for comparison. With 0, there is none
     #[arg(long, default_value_t = 256)]
     memory_mib: u64,
     /// The size of a posting, in bytes
@@ -80,9 +80,12 @@ fn main() -> Result<(), Failure> {
 impl Arguments {
     fn run(&self) -> Result<(), Failure> {
         let purpose = "x".repeat(self.bytes);
-        let in_memory = builder(&self.directory.join("memory")).start(InMemory::default())?;
-        fill("in memory, with snapshots", &in_memory, self.memory_mib << 20, self.bytes, || purpose.clone())?;
-        drop(in_memory);
+        if self.memory_mib > 0 {
+            let in_memory = builder(&self.directory.join("memory")).start(InMemory::default())?;
+            fill("in memory, with snapshots", &in_memory, self.memory_mib << 20, self.bytes, || {
+                purpose.clone()
+            })?;
+        }
 
         let first = self.directory.join("1");
         let server = start(builder(&first).listen("127.0.0.1:0"))?;
@@ -145,7 +148,10 @@ impl Arguments {
             is_over.store(true, Ordering::Relaxed);
             // The last write needs both servers, so the new one must still run.
             writer.join().map_err(|_| "the writer has panicked")?;
-            let (_joined, balance) = joined?;
+            let (joined, balance) = joined?;
+            if joined.status().counters.snapshots_restored == 0 {
+                println!("the new server has got the log and no snapshot: choose a larger ledger");
+            }
             println!(
                 "join with {balance} postings: {seconds:.1} s until the first read ({:.1} times the copy), with {rate:.0} \
                  writes/s meanwhile",
@@ -178,7 +184,8 @@ fn copy_and_sync(from: &Path, to: &Path) -> Result<Duration, Failure> {
 }
 
 fn builder<R: State>(directory: &Path) -> ServerBuilder<R> {
-    Server::open(directory)
+    // With a short log, a new server needs a snapshot even if the postings are few and large.
+    Server::open(directory).configure(|config| config.node.keep_entries = 16)
 }
 
 fn start(builder: ServerBuilder<OnDisk<Ledger>>) -> Result<Server<OnDisk<Ledger>>, Failure> {

@@ -6,7 +6,7 @@
 pub(crate) mod file;
 
 use std::{
-    io::{self, Write},
+    io::{self, BufReader, Write},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -24,10 +24,13 @@ use crate::{
 };
 use file::{Owner, SnapshotFile, SnapshotFileWriter};
 
+/// The size of the pieces in which a snapshot is copied.
+const COPY_BYTES: usize = 256 << 10;
+
 /// Copies a snapshot to a file in the log's directory, piece by piece, and makes it durable.
 pub(super) fn save_copy(shared: &Shared, group: &GroupLog, snapshot: &Snapshot) -> Result<(), OpenError> {
     save(shared, group, snapshot.last, &snapshot.membership, |output| {
-        io::copy(&mut *snapshot.data.open()?, output).map(|_| ())
+        io::copy(&mut BufReader::with_capacity(COPY_BYTES, snapshot.data.open()?), output).map(|_| ())
     })
 }
 

@@ -25,6 +25,10 @@ const FILES: u8 = 0x02;
 /// The size of the pieces in which files are read and written.
 const PIECE_BYTES: usize = 256 << 10;
 
+/// A file that is restored is synced each time after this many bytes. The log is usually on the same disk, and its syncs
+/// would have to wait for that of a whole database.
+const SYNC_BYTES: u64 = 32 << 20;
+
 /// No common file system allows longer names.
 const NAME_BYTES: u64 = 255;
 
@@ -138,6 +142,9 @@ fn restore_file(files: &dyn FileSystem, directory: &Path, input: &mut dyn Read) 
     let file = files.open(&directory.join(name), OpenMode::CreateNew)?;
     for_each_piece(read_number(input)?, |piece, offset| {
         input.read_exact(piece)?;
+        if offset > 0 && offset.is_multiple_of(SYNC_BYTES) {
+            file.sync_data()?;
+        }
         file.write_all_at(piece, offset)
     })?;
     // The database takes the files that it opens for durable, so its next sync may leave them out.

@@ -219,3 +219,29 @@ fn a_state_on_disk_is_synced_when_its_server_stops() {
     assert_eq!(synced(data.path()), Some(1));
     assert_eq!(start().call_once("order 7", add("word")), Ok(1));
 }
+
+#[test]
+fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
+    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let server = start(
+        builder(data.path(), &address).configure(|config| config.node.sync_state_after = Duration::MAX),
+    );
+    wait_until("the log is compacted", || {
+        server.call(add("word")).unwrap();
+        server.status().counters.snapshots_made > 0
+    });
+    assert!(synced(data.path()).is_some());
+}
+
+/// The group is created after the first commit, so only the changes in a later commit contain it.
+#[test]
+fn the_commits_of_the_main_state_contain_the_groups_of_the_cluster() {
+    let data = tempfile::tempdir().unwrap();
+    let server = start(Server::open(data.path()));
+    assert_eq!(server.call(add("word")), Ok(1));
+    assert_eq!(group(&server, "orders").call(add("word")), Ok(1));
+    server.stop().unwrap();
+    let server = start(Server::open(data.path()));
+    assert!(server.groups().iter().any(|group| group.name == "orders"));
+    assert_eq!(group(&server, "orders").call(add("word")), Ok(2));
+}
