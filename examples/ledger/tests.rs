@@ -111,6 +111,10 @@ fn a_copy_of_the_file_is_the_ledger_as_it_was_when_the_copy_began() {
         files[0].read_at(piece, number as u64 * 10_000).unwrap();
     }
     assert!(copy == before);
+    let path = directory.path().join("copy");
+    std::fs::write(&path, copy).unwrap();
+    let opened = redb::Database::builder().set_repair_callback(redb::RepairSession::abort).open(path);
+    assert!(opened.is_ok(), "the copy can be opened without reading all of it: {opened:?}");
 }
 
 #[test]
