@@ -115,7 +115,6 @@ mod client;
 mod command;
 mod error;
 mod format;
-mod journal;
 mod keys;
 mod response;
 mod route;

@@ -1,5 +1,7 @@
 //! The state machine that applies each command of a session once.
 
+mod journal;
+
 use std::{
     io::{BufReader, BufWriter, Read, Write},
     time::Duration,
@@ -7,10 +9,10 @@ use std::{
 
 use bytes::Bytes;
 
+use self::journal::Journal;
 use super::{
     command::{self, SessionCommand},
     format::FormatError,
-    journal::{self, Journal},
     response::{SessionRefusal, SessionResponse, StoredResponse},
     snapshot,
     table::{Decision, Numbered, Table},
@@ -43,10 +45,6 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
     #[must_use]
     pub fn new(state_machine: S) -> Self {
         Self { state_machine, table: Table::new(), journal: None }
-    }
-
-    pub(super) fn parts_mut(&mut self) -> (&mut S, &mut Table<S::Response>) {
-        (&mut self.state_machine, &mut self.table)
     }
 
     /// Returns the inner state machine.

@@ -38,6 +38,7 @@ impl OnDiskStateMachine for Book {
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<u64>, DatabaseError> {
+        wait_until("the disk works again", || !self.path.with_file_name("hangs").exists());
         self.metadata.insert(key, metadata.to_vec());
         Ok(Commit::Done)
     }
@@ -244,4 +245,28 @@ fn the_commits_of_the_main_state_contain_the_groups_of_the_cluster() {
     let server = start(Server::open(data.path()));
     assert!(server.groups().iter().any(|group| group.name == "orders"));
     assert_eq!(group(&server, "orders").call(add("word")), Ok(2));
+}
+
+#[test]
+fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let path = |at: usize| directory(data.path(), &addresses[at]);
+    let servers = thread::scope(|scope| {
+        let builders = [0, 1, 2].map(|at| builder(&path(at), &addresses[at]).cluster(&addresses));
+        builders.map(|builder| scope.spawn(|| start(builder))).map(|server| server.join().unwrap())
+    });
+    assert_eq!(servers[0].call(add("word")), Ok(1));
+    servers[0].transfer(&addresses[0]).wait(PATIENCE).unwrap();
+    wait_until("the second server knows that", || {
+        servers[1].status().core.leader.is_some_and(|leader| leader.0 == 1)
+    });
+    let hangs = path(0).join("states/0-1/hangs");
+    fs::write(&hangs, "").unwrap();
+    let mut call = servers[0].call_async(add("word"));
+    wait_until("another server leads", || {
+        servers[1].status().core.leader.is_some_and(|leader| leader.0 != 1)
+    });
+    assert_eq!(servers[1].call(add("other")), Ok(1));
+    fs::remove_file(hangs).unwrap();
+    assert_eq!(call.wait(PATIENCE), Ok(2));
 }

@@ -2,7 +2,7 @@
 //!
 //! The table may have a million keys, so a commit does not store all of it. It stores the commands since the previous
 //! commit without their payloads, and their responses. After a restart, these commands are applied to the last
-//! [complete table](super::snapshot) again, by the same code as the first time.
+//! [complete table](snapshot) again, by the same code as the first time.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -15,14 +15,14 @@ use std::io::{self, Read, Write as _};
 
 use bytes::Bytes;
 
-use super::{
-    SessionCommand, Sessions, StoredResponse,
-    format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
-    snapshot,
-    table::Table,
-};
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
+    sessions::{
+        SessionCommand, Sessions, StoredResponse,
+        format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
+        snapshot,
+        table::Table,
+    },
     state_machine::{ApplyError, RestoreError, StateError, StateMachine, response_of},
 };
 
@@ -95,11 +95,11 @@ pub(super) fn replay<R: StoredResponse>(
                 replay_command(&mut sessions, &mut input)?;
             }
         } else {
-            *sessions.parts_mut().1 = snapshot::read(&mut input)?;
+            sessions.table = snapshot::read(&mut input)?;
         }
         outer.push(input.to_vec());
     }
-    Ok((std::mem::replace(sessions.parts_mut().1, Table::new()), outer))
+    Ok((sessions.table, outer))
 }
 
 fn replay_command<R: StoredResponse>(
@@ -108,7 +108,7 @@ fn replay_command<R: StoredResponse>(
 ) -> Result<(), RestoreError> {
     let (index, head) = (LogIndex(read_number(input)?), read_run(input)?);
     let response = if read_byte(input)? == 0 { None } else { Some(R::decode(read_run(input)?)?) };
-    *sessions.parts_mut().0 = Recorded(response);
+    sessions.state_machine = Recorded(response);
     sessions.try_apply(index, &head).map(drop).map_err(|_| RestoreError::new(FormatError::Contradiction))
 }
 
