@@ -47,6 +47,7 @@ impl Kept {
         DurableMachine::begin(OnDisk::new(open), place).map(Self::OnDisk)
     }
 
+    #[expect(clippy::expect_used, reason = "a node that could not open its state is never read again")]
     pub(super) fn registers(&self) -> &Registers {
         match self {
             Self::InMemory(registers) => registers,
