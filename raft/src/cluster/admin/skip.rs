@@ -134,6 +134,12 @@ impl Cluster {
         if core.role != RoleKind::Leader || status.stopped.is_some() {
             return Response::refused(Reason::NotLeader);
         }
+        if status.failure.as_ref().map(|failure| failure.index) != replica.failed_at() {
+            // The status is a tick old, and the caller may have learned of the failure from a refusal.
+            return Response::InProgress(
+                "the replica has failed or continued just now: try again".to_owned(),
+            );
+        }
         let failed = status.failure.as_deref().and_then(failed_call).filter(|call| call.index == index);
         if failed.map_or_else(
             || decided().iter().any(|call| call.index == index),

@@ -97,6 +97,7 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
         assert_refused(server.skip(failure.index - 1, &[]).wait(PATIENCE), "has applied index");
         server.skip(failure.index, &[]).wait(PATIENCE).unwrap();
         assert_eq!(read_when_healed(&server, Vec::clone), rows);
+        wait_until("the status shows that too", || server.status().failure.is_none());
     }
     drop(server);
     let server = start();
