@@ -28,6 +28,13 @@ impl OneShot {
         self.task.is_finished()
     }
 
+    /// Returns whether the program, which must have finished, has got its reply.
+    pub(in crate::servers) fn has_succeeded(self) -> bool {
+        let result = self.task.join();
+        self.process.kill();
+        matches!(result, Some(Ok(_)))
+    }
+
     pub(in crate::servers) fn kill(self) {
         self.process.kill();
     }

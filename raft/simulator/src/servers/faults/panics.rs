@@ -106,6 +106,9 @@ fn with<T>(number: u64, change: impl FnOnce(&mut Planted) -> T) -> T {
 pub(in crate::servers) struct FailureOperator {
     /// The programs that send the planted commands.
     senders: Vec<OneShot>,
+    /// The groups in which a bug may still strike, because no later command was applied yet. Each has the program that
+    /// sends one, while that runs.
+    suspects: BTreeMap<usize, Option<OneShot>>,
     /// The operation in progress, and the number of the command that it skips.
     task: Option<(AdminTask<()>, Option<u64>)>,
     /// The earliest time for the next operation. The servers have published the effects of the last one by then.
@@ -122,8 +125,8 @@ impl FailureOperator {
     /// Begins a simulation, in which nothing is planted yet.
     pub(in crate::servers) fn new() -> Self {
         PLANTED.take();
-        let (senders, without, interruptions) = Default::default();
-        Self { senders, task: None, due: Duration::ZERO, without, interruptions, crash: None }
+        let (senders, suspects, without, interruptions) = Default::default();
+        Self { senders, suspects, task: None, due: Duration::ZERO, without, interruptions, crash: None }
     }
 }
 
@@ -154,10 +157,16 @@ impl ServerCluster {
         let sender =
             self.start_one_shot(group, self.contact_addresses(), |caller| caller.send_unchecked(command));
         self.failures.senders.push(sender);
+        self.failures.suspects.insert(group, None).flatten().into_iter().for_each(OneShot::kill);
     }
 
     /// Describes a planted bug that is not handled yet, if there is one.
     pub(in crate::servers) fn unhandled_failure(&self) -> Option<String> {
+        let suspect = self.failures.suspects.keys().next();
+        self.known_failure().or_else(|| Some(format!("group {} has applied nothing since its bug", suspect?)))
+    }
+
+    fn known_failure(&self) -> Option<String> {
         let FailureOperator { senders, task, due, crash, .. } = &self.failures;
         let reported = self.statuses().find_map(|status| {
             let failure = status.failures.values().next().map(ToString::to_string);
@@ -192,7 +201,36 @@ impl ServerCluster {
         if self.failures.task.is_none() && now >= self.failures.due {
             self.begin_handling();
         }
+        self.check_suspects();
         self.check_promises();
+    }
+
+    /// A planted command may wait in a log, and a timer fails only when time passes. So sends a command after them.
+    fn check_suspects(&mut self) {
+        if self.failures.suspects.is_empty() || self.known_failure().is_some() {
+            return;
+        }
+        let wanted = self.wanted_groups();
+        for (group, sender) in std::mem::take(&mut self.failures.suspects) {
+            let sender = match sender {
+                Some(sender) if !wanted.contains(&group) => {
+                    sender.kill();
+                    continue;
+                }
+                Some(sender) if !sender.is_finished() => Some(sender),
+                Some(sender) => {
+                    self.failures.due = self.now() + 2 * STATUS_INTERVAL;
+                    if sender.has_succeeded() {
+                        continue;
+                    }
+                    None
+                }
+                None => Some(self.start_one_shot(group, self.contact_addresses(), |caller| {
+                    caller.send_unchecked(Command::Get)
+                })),
+            };
+            self.failures.suspects.insert(group, sender);
+        }
     }
 
     /// Skips a failure that a server reports. If a timer was skipped, removes the cause and resumes the group.
