@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     initial_members::{InitialMember, InitialMembers},
-    placement::Servers,
+    placement::PlacementTargets,
 };
 use crate::consensus::NodeId;
 
@@ -135,9 +135,9 @@ impl MemberTable {
     }
 
     /// Returns the servers that can have replicas of named groups.
-    pub(super) fn servers(&self) -> Servers {
+    pub(super) fn servers(&self) -> PlacementTargets {
         let joining = self.members.iter().filter(|(_, member)| member.state == MemberState::Joining);
-        Servers {
+        PlacementTargets {
             voters: self.voters(),
             joining: joining.map(|(node, member)| (*node, member.replaces)).collect(),
         }

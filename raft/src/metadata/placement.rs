@@ -88,7 +88,7 @@ pub(crate) enum GroupReply {
 
 /// The node ids of the servers among which replicas are placed.
 #[derive(PartialEq, Eq, Default)]
-pub(crate) struct Servers {
+pub(crate) struct PlacementTargets {
     /// The voters of the main group that are not being removed. Only these get voters of other groups.
     pub(crate) voters: BTreeSet<u64>,
     /// The servers that are joining, each with the one that it replaces.
@@ -225,8 +225,8 @@ impl PlacementTable {
     /// Adapts the groups to a change of the cluster's members. Moves replicas away from all servers that are not in
     /// `servers`, and adds replicas to groups that have too few. Servers that are `down` get a replica only if there is no
     /// other choice. Returns the groups that have changed.
-    pub(crate) fn adapt(&mut self, servers: &Servers, down: &BTreeSet<u64>) -> Vec<GroupId> {
-        let (Servers { voters, joining }, mut changed) = (servers, Vec::new());
+    pub(crate) fn adapt(&mut self, servers: &PlacementTargets, down: &BTreeSet<u64>) -> Vec<GroupId> {
+        let (PlacementTargets { voters, joining }, mut changed) = (servers, Vec::new());
         for group in self.groups.keys().copied().collect::<Vec<_>>() {
             let Some(mut placement) = self.take(group) else { continue };
             let generation = placement.generation;

@@ -19,7 +19,7 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 
 /// The log's time of a command, with the true times of its request and its reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
+pub(super) struct TimeSample {
     pub(super) time: Duration,
     pub(super) sent: Duration,
     pub(super) answered: Duration,
@@ -36,7 +36,7 @@ pub(super) struct History {
     digests: BTreeMap<u64, u64>,
     /// The position of each command that was acknowledged, by its number.
     acknowledged: BTreeMap<u64, u64>,
-    readings: Vec<Reading>,
+    time_samples: Vec<TimeSample>,
     /// The commands whose clients were told that they have no effect, and those that were sent to an earlier cluster.
     pub(super) refused: BTreeSet<u64>,
     /// The number of the latest command with a key. Any client may send it again.
@@ -83,14 +83,14 @@ impl History {
     }
 
     /// Checks that the log's time has not run ahead between this command and any other. A lease would end early.
-    pub(super) fn on_reading(&mut self, new: Reading) -> Result<(), BrokenGuarantee> {
-        for known in &self.readings {
+    pub(super) fn on_time_sample(&mut self, new: TimeSample) -> Result<(), BrokenGuarantee> {
+        for known in &self.time_samples {
             let (earlier, later) = if known.time < new.time { (known, &new) } else { (&new, known) };
             let is_ahead = later.time > earlier.time
                 && later.time - earlier.time + earlier.sent > later.answered + RESOLUTION;
             ensure(!is_ahead, LOG_TIME, || format!("it has run ahead between {earlier:?} and {later:?}"))?;
         }
-        self.readings.push(new);
+        self.time_samples.push(new);
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl History {
         kept.acknowledged.retain(|_, at| *at <= position);
         // A survivor's log may contain a command that a later leader had replaced.
         kept.refused.clear();
-        kept.readings.clear();
+        kept.time_samples.clear();
         kept
     }
 

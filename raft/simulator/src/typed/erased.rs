@@ -21,7 +21,7 @@ const TEXT_MAX: usize = 200;
 
 /// Prepares a [`TypedWorkload`] whose state is in memory for a simulation.
 pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
-    Typed(Box::new(Erased { workload, erase: Initial::in_memory, earlier: None }))
+    Typed(Box::new(ErasedWorkload { workload, erase: Initial::in_memory, earlier: None }))
 }
 
 /// Prepares a [`TypedWorkload`] whose state is on disk for a simulation. The states of all groups must be on disk then.
@@ -46,7 +46,7 @@ pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
 ///
 /// Each sync copies all files, so keep the state small.
 pub fn on_disk<D: OnDiskStateMachine, W: TypedWorkload<State = OnDisk<D>>>(workload: W) -> Typed {
-    Typed(Box::new(Erased {
+    Typed(Box::new(ErasedWorkload {
         workload,
         erase: |state| Initial::OnDisk(database::erase(state)),
         earlier: None,
@@ -223,13 +223,13 @@ impl<R: Replicated> AnyState for InMemory<R> {
     }
 }
 
-struct Erased<W: TypedWorkload> {
+struct ErasedWorkload<W: TypedWorkload> {
     workload: W,
     erase: fn(W::State) -> Initial,
     earlier: Option<Earlier>,
 }
 
-impl<W: TypedWorkload> AnyTypedWorkload for Erased<W> {
+impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     fn version(&self) -> u32 {
         W::State::VERSION
     }

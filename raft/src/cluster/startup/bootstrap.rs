@@ -21,7 +21,7 @@
 //! that is lost. There are two cases. If one of them has learned that the lost store was bound too, the cluster exists
 //! or will exist soon, and the emptied server must join it. If none of them has learned it, the cluster can never
 //! exist, and all servers must start again. They may only be told to start again when it is certain that no cluster
-//! exists. So a server **gives up** if it finds such an obstacle at a server that it does not know to be bound. From then on
+//! exists. So a server **gives up** if it finds such a conflict at a server that it does not know to be bound. From then on
 //! it does not create the cluster, and tells the others so. The bootstrap fails when all servers have given up
 //! ([`Bootstrap::failure`]). This does not depend on time, so it is also noticed if the servers are restarted often.
 
@@ -46,7 +46,7 @@ pub(super) enum Step {
 
 /// The reasons why another server cannot create the cluster with this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Obstacle {
+enum Conflict {
     /// One of the two is bound to a store that is lost.
     Emptied,
     /// The other server was configured to join a cluster.
@@ -67,7 +67,7 @@ pub(super) struct Bootstrap {
     /// The servers that cannot create this cluster according to their latest answer.
     against: BTreeSet<String>,
     /// The server because of which this one has given up, and the reason.
-    given_up_on: Option<(String, Obstacle)>,
+    given_up_on: Option<(String, Conflict)>,
     /// The other servers that have given up or are joining, according to their latest answer.
     given_up_too: BTreeSet<String>,
     is_created: bool,
@@ -154,7 +154,7 @@ impl Bootstrap {
             }
             BootstrapState::Bound { members, .. } => {
                 if self.receive_bound(address, members).is_err() {
-                    self.oppose(address, Obstacle::Emptied);
+                    self.oppose(address, Conflict::Emptied);
                 }
                 Ok(())
             }
@@ -165,7 +165,7 @@ impl Bootstrap {
                 Ok(())
             }
             BootstrapState::Joining { .. } => {
-                self.oppose(address, Obstacle::Joins);
+                self.oppose(address, Conflict::Joins);
                 Ok(())
             }
         }
@@ -185,7 +185,7 @@ impl Bootstrap {
         }
         let bound_store = self.bound.as_ref().and_then(|members| members.at(address));
         if bound_store.is_some_and(|bound| bound.store != member.store) {
-            self.oppose(address, Obstacle::Emptied);
+            self.oppose(address, Conflict::Emptied);
             return Ok(());
         }
         self.against.remove(address);
@@ -194,11 +194,11 @@ impl Bootstrap {
     }
 
     /// Notes that the server at `address` cannot create this cluster. A later answer can change this.
-    fn oppose(&mut self, address: &str, obstacle: Obstacle) {
+    fn oppose(&mut self, address: &str, conflict: Conflict) {
         self.willing.remove(address);
         self.against.insert(address.to_owned());
         if !self.bound_too.contains(address) {
-            self.given_up_on.get_or_insert_with(|| (address.to_owned(), obstacle));
+            self.given_up_on.get_or_insert_with(|| (address.to_owned(), conflict));
         }
     }
 
@@ -222,10 +222,10 @@ impl Bootstrap {
     /// Returns the reason why the cluster cannot be created, if all servers have given up.
     pub(super) fn failure(&self) -> Option<JoinError> {
         let is_certain = !self.is_created && self.others().all(|other| self.given_up_too.contains(other));
-        let (address, obstacle) = self.given_up_on.clone().filter(|_| is_certain)?;
-        Some(match obstacle {
-            Obstacle::Emptied => JoinError::EmptiedDuringBootstrap { address },
-            Obstacle::Joins => JoinError::JoinsInstead { address },
+        let (address, conflict) = self.given_up_on.clone().filter(|_| is_certain)?;
+        Some(match conflict {
+            Conflict::Emptied => JoinError::EmptiedDuringBootstrap { address },
+            Conflict::Joins => JoinError::JoinsInstead { address },
         })
     }
 

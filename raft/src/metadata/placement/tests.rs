@@ -26,7 +26,7 @@ fn adapt(
     joining: impl IntoIterator<Item = u64>,
 ) -> Vec<GroupId> {
     let joining = joining.into_iter().map(|server| (server, None)).collect();
-    table.adapt(&Servers { voters: servers(voters), joining }, &BTreeSet::new())
+    table.adapt(&PlacementTargets { voters: servers(voters), joining }, &BTreeSet::new())
 }
 
 /// Reports that the group has its desired members.
@@ -146,7 +146,7 @@ fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
 fn the_replicas_of_a_removed_server_avoid_servers_that_are_down() {
     let mut table = PlacementTable::default();
     table.apply(create("a", &[1, 2, 3]), &servers(1..=5));
-    table.adapt(&Servers { voters: servers(2..=5), ..Servers::default() }, &servers([4]));
+    table.adapt(&PlacementTargets { voters: servers(2..=5), ..PlacementTargets::default() }, &servers([4]));
     assert_eq!(members(&table, 1).0, [2, 3, 5]);
 }
 

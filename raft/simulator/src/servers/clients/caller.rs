@@ -11,7 +11,7 @@ use crate::{
     os,
     servers::{
         api::{Handle, RemoteClient, Request},
-        history::{MONOTONIC_READS, Reading, check_rules},
+        history::{MONOTONIC_READS, TimeSample, check_rules},
         ledger::{Command, View},
         shared::{ClientId, Context},
     },
@@ -298,7 +298,11 @@ impl Caller {
                 history.on_linearizable(view, before.latest + 1)?;
                 history.on_acknowledged(command.number().unwrap_or_default(), view)?;
                 if self.context.plan.has_true_clocks() {
-                    history.on_reading(Reading { time: view.time, sent: before.time, answered: now })?;
+                    history.on_time_sample(TimeSample {
+                        time: view.time,
+                        sent: before.time,
+                        answered: now,
+                    })?;
                 }
             }
             Request::CallOnce(number) => {

@@ -9,7 +9,7 @@ use crate::{
     os::{Process, Task},
     servers::{
         ServerCluster, Step, api,
-        history::Reading,
+        history::TimeSample,
         ledger::View,
         liveness::PROGRESS,
         shared::{ClientId, group_name},
@@ -19,7 +19,7 @@ use crate::{
 /// Such a program while it runs.
 pub(in crate::servers) struct OneShot {
     process: Process,
-    task: Task<Result<Reading, CallError>>,
+    task: Task<Result<TimeSample, CallError>>,
     group: usize,
 }
 
@@ -72,13 +72,13 @@ impl ServerCluster {
                 seen: Arc::default(),
                 timeout,
             };
-            run(&caller).map(|view| Reading { time: view.time, sent, answered: caller.context.now() })
+            run(&caller).map(|view| TimeSample { time: view.time, sent, answered: caller.context.now() })
         });
         OneShot { process, task, group }
     }
 
     /// Waits for the end of such a program. It is a violation if it fails.
-    pub(in crate::servers) fn await_one_shot(&mut self, program: OneShot, what: &str) -> Step<Reading> {
+    pub(in crate::servers) fn await_one_shot(&mut self, program: OneShot, what: &str) -> Step<TimeSample> {
         let OneShot { process, task, group } = program;
         self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not ended")))?;
         let result = task.join().unwrap_or(Err(CallError::TimedOut));
@@ -92,7 +92,7 @@ impl ServerCluster {
         group: usize,
         what: &str,
         run: impl FnOnce(&Caller) -> Result<View, CallError> + Send + 'static,
-    ) -> Step<Reading> {
+    ) -> Step<TimeSample> {
         let mut addresses = self.contact_addresses();
         // The leader comes first, so that no other server has to forward the request.
         let leader = self.leader_of(group).map(|at| self.hosts[at].address());
