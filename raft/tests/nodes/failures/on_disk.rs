@@ -78,8 +78,10 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
     };
     let (mut server, mut rows) = (start(), Vec::new());
     for (row, (number, message)) in (1..).zip(failing) {
+        // With a leader and an open session, the next two commands keep their order.
+        server.call(Command::Push(0)).unwrap();
         let mut calls = [row, *number].map(|number| server.call_async(Command::Push(number)));
-        rows.push(row);
+        rows.extend([0, row]);
         assert_eq!(
             calls[0].wait(PATIENCE),
             Ok(rows.len()),
