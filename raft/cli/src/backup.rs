@@ -53,8 +53,10 @@ pub(crate) fn restore(file: &Path, into: &Path, output: &mut Output) -> Result<(
 /// Shows the contents of a backup. All of it is read and checked.
 pub(crate) fn inspect(file: &Path, json: bool, output: &mut Output) -> Result<(), Failure> {
     match backup::open(file) {
-        Ok(backup) if json => output.json(backup.summary()),
-        Ok(backup) => output.line(&backup),
+        Ok(backup) => {
+            if json { output.json(backup.summary()) } else { output.line(&backup) }?;
+            if backup.summary().missing.is_empty() { Ok(()) } else { Err(Failure::Wrong) }
+        }
         Err(error @ BackupError::Damaged { .. }) => {
             output.line(error)?;
             Err(Failure::Wrong)

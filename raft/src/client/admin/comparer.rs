@@ -65,19 +65,20 @@ type Responses = BTreeMap<u64, DigestResponse>;
 impl Comparer<'_> {
     /// Compares the replicas, and tells their servers the result.
     pub(crate) async fn run(self) -> Comparison {
-        let comparison = self.attempt().await;
-        // A group at rest may have got a command at this very moment.
+        let comparison = self.attempt(false).await;
+        // A group at rest may have got a command at this very moment, or one of its replicas may have just started.
         if comparison.unchecked.values().any(|reason| reason == OTHER_INDEX) {
-            return self.attempt().await;
+            return self.attempt(true).await;
         }
         comparison
     }
 
-    async fn attempt(&self) -> Comparison {
+    /// Compares once. If it `may_wake` the group, it uses a command in any case.
+    async fn attempt(&self, may_wake: bool) -> Comparison {
         let id = env::random_u64();
         let mut responses = self.ask(id, self.servers.keys().copied().collect(), DigestRequest::Expect).await;
         if pending(&responses).len() > 1 {
-            self.collect(id, &mut responses).await;
+            self.collect(id, may_wake, &mut responses).await;
         } else {
             responses.extend(pending(&responses).into_iter().map(|server| (server, unavailable(ALONE))));
         }
@@ -89,8 +90,9 @@ impl Comparer<'_> {
     }
 
     /// Has the replicas that are ready compute their digests, and waits for them.
-    async fn collect(&self, id: u64, responses: &mut Responses) {
-        let is_active = responses.values().any(|it| *it == DigestResponse::Ready { is_active_leader: true });
+    async fn collect(&self, id: u64, may_wake: bool, responses: &mut Responses) {
+        let is_active =
+            may_wake || responses.values().any(|it| *it == DigestResponse::Ready { is_active_leader: true });
         let mut request = if is_active { DigestRequest::Propose } else { DigestRequest::ComputeNow };
         let (begin, mut proposed, mut pauses) =
             (Instant::now(), Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, id));

@@ -121,6 +121,7 @@ impl Cluster {
         output: &mut dyn Write,
     ) -> Result<(), String> {
         let replica = self.running_replica(group).ok_or("it runs no replica")?;
+        self.store_state(&replica)?;
         let export = self.retry(CATCH_UP_TIMEOUT, |rest| {
             if replica.node.reached() <= after {
                 self.extend_log(&replica);
@@ -133,6 +134,24 @@ impl Cluster {
         let header = codec::encode(&(last.term.0, last.index.0, wire::encode_membership(&membership)));
         let written = output.write_all(&[&(header.len() as u64).to_le_bytes(), &header[..]].concat());
         written.and_then(|()| write(output)).map_err(|error| error.to_string())
+    }
+
+    /// Has a replica that was chosen as the right one store its state. Otherwise it would apply its log again after a
+    /// restart, perhaps with another result.
+    fn store_state(&self, replica: &Replica) -> Result<(), String> {
+        let (node, last, mut is_first) = (&replica.node, replica.node.reached(), true);
+        let failed_before = node.status().counters.snapshots_failed;
+        let stored = self.retry(OPERATION_TIMEOUT, |_| {
+            let status = node.status();
+            if status.failure.is_some()
+                || status.stopped.is_some()
+                || status.counters.snapshots_failed > failed_before
+            {
+                return Some(Err(OperationError::Aborted));
+            }
+            block_on(node.discard_log(last, std::mem::take(&mut is_first))).applied()?.then_some(Ok(()))
+        });
+        stored.map_err(|_| "it cannot make a snapshot: see its log".to_owned())
     }
 
     /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.

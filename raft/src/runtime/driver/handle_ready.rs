@@ -190,7 +190,7 @@ impl Driver {
     }
 
     /// Begins a snapshot if the log has grown enough since the last one.
-    fn begin_snapshot_if_due(&mut self) {
+    pub(super) fn begin_snapshot_if_due(&mut self) {
         if self.failure.is_some() || !self.knows_members() || !self.compaction.take_due(self.handed_out.index)
         {
             return;

@@ -299,6 +299,9 @@ impl Driver {
         self.tick_alarms();
         self.tick_apply_stall();
         self.tick_log_time();
+        if self.compaction.is_discard_due() {
+            self.begin_snapshot_if_due();
+        }
         self.copies.on_tick();
         self.begin_copy_if_wanted();
         if self.rebuild.is_some() && !self.raw.has_ready() {
@@ -423,8 +426,11 @@ impl Driver {
             // soon.
             self.compaction.hurry();
         }
-        if std::mem::replace(&mut self.failure, report.failure).is_some() && self.failure.is_none() {
+        if let Some(ended) =
+            std::mem::replace(&mut self.failure, report.failure).filter(|_| self.failure.is_none())
+        {
             // With a new snapshot, neither a restart nor a new member has to go through the failed entry again.
+            self.compaction.discard_through(LogIndex(ended.index));
             self.compaction.hurry();
         }
         self.guards.learn_epoch(report.epoch);

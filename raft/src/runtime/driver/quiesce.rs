@@ -19,6 +19,7 @@ impl Driver {
             || !self.apply_jobs.is_empty()
             || self.applied != self.handed_out.index
             || self.pause.is_some()
+            || (self.compaction.is_discard_due() && self.failure.is_none())
             || self.snapshot_task.is_some()
             || self.compaction.is_in_progress();
         !is_awaited

@@ -2,6 +2,7 @@
 
 use super::Handle;
 use crate::{
+    consensus::LogIndex,
     runtime::{
         driver::{
             requests::exports::Export,
@@ -14,6 +15,14 @@ use crate::{
 };
 
 impl<S: StateMachine> Handle<S> {
+    /// Returns whether the stored snapshot contains the entries up to `last`. If this `is_first`, the node makes such a
+    /// snapshot, and removes these entries from its log.
+    pub(crate) fn discard_log(&self, last: LogIndex, is_first: bool) -> Ticket<bool> {
+        let (completion, ticket) = Completion::ticket();
+        self.tell(Control::Rebuild(RebuildRequest::discard(last, is_first, completion)));
+        ticket
+    }
+
     /// Keeps the node from applying entries, until the result is passed to [`rebuild`](Self::rebuild) or dropped.
     pub(crate) fn pause_for_rebuild(&self) -> Ticket<Pause> {
         let (completion, ticket) = Completion::ticket();

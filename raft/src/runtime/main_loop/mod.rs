@@ -261,7 +261,10 @@ impl MainLoop {
             Control::Failed(reason) => return Err(reason),
             Control::SnapshotMade(made) => self.driver.on_snapshot_made(*made),
             Control::CompactionNeeded => self.driver.hurry_snapshot(),
-            Control::Rebuild(request) => self.driver.on_rebuild_request(request),
+            Control::Rebuild(request) => {
+                self.quiesce.request_wakeup();
+                self.driver.on_rebuild_request(request);
+            }
             Control::Quiesce(call) => self.quiesce.on_signal(call),
             Control::TransferAndStop => {
                 self.quiesce.request_wakeup();

@@ -313,8 +313,8 @@ impl fmt::Display for RefusalReason {
                  addresses, or create a new client if the cluster was replaced on purpose"
             ),
             Self::VersionPending => f.write_str(
-                "not all servers support the command yet: update the program on all of them (`quorate status` shows \
-                 their versions)",
+                "not all servers support the command yet: update the program on all of them (see `quorate status`, and \
+                 the warnings of the leader)",
             ),
             Self::StateMachineFailed { index } => {
                 write!(f, "the state machine has failed at index {index} of the log: see `quorate status`")

@@ -32,6 +32,19 @@ fn a_skipped_command_stays_skipped_with_a_corrected_program_and_on_a_new_server(
 }
 
 #[test]
+fn a_new_server_gets_a_snapshot_instead_of_a_skipped_command() {
+    let site = Site::new();
+    let builder = site.builder(0).cluster(&site.addresses[..1]);
+    let first = builder.configure(|config| config.node.compact_after_bytes = 1 << 30).start(BUGGY).unwrap();
+    let first = first.with_timeout(PATIENCE);
+    first.skip(poison(&first), &[]).wait(PATIENCE).unwrap();
+    wait_until("there is a snapshot", || first.status().counters.snapshots_made > 0);
+    let joiner = site.start(3, BUGGY);
+    assert_eq!(numbers(&joiner), [1, 2]);
+    wait_until("it has got the snapshot", || joiner.status().counters.snapshots_restored > 0);
+}
+
+#[test]
 fn only_the_index_that_has_failed_can_be_skipped_and_later_commands_survive() {
     let site = Site::new();
     let server = Server::open(site.data.path()).start(BUGGY).unwrap().with_timeout(PATIENCE);

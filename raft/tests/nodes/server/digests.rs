@@ -170,6 +170,13 @@ fn replicas_are_rebuilt_from_the_chosen_one_and_stay_so_after_a_restart() {
     wait_until("the alarms end", || servers.iter().all(|server| server.report().differences.is_empty()));
 
     // The chosen replicas would draw other numbers if they applied their logs again.
+    let _others = [1, 2].map(|at| {
+        servers[at].stop().unwrap();
+        let restarted = setup.start::<Jobs>(at);
+        let group = restarted.group(name).start(Jobs::default()).unwrap().with_timeout(PATIENCE);
+        assert_eq!([state(&restarted), state(&group)], chosen);
+        restarted
+    });
     servers[0].stop().unwrap();
     let restarted = setup.start::<Jobs>(0);
     let group = restarted.group(name).start(Jobs::default()).unwrap().with_timeout(PATIENCE);

@@ -172,9 +172,9 @@ mod tests {
             };
             process.spawn("main", write).join();
             if loses_power {
-                machine.power_off(Unsynced::Random)
+                machine.power_off(Unsynced::Random);
             } else {
-                process.kill()
+                process.kill();
             }
             let read =
                 move || std::fs::read_to_string(Mirror::open(directory).unwrap().path().join("tables/1"));

@@ -68,7 +68,7 @@ impl<const BUG: u8> Replicated for New<BUG> {
     fn apply(&mut self, command: NewCommand) -> u64 {
         match command {
             NewCommand::Add(more) if BUG == CHANGES_EARLY || self.versions.contains(&3) => {
-                self.sum += 2 * more
+                self.sum += 2 * more;
             }
             NewCommand::Add(more) => self.sum += more,
             NewCommand::Tick => self.ticks += 1,

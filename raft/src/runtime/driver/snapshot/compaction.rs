@@ -35,6 +35,8 @@ pub(crate) struct Compaction {
     is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
     is_urgent: bool,
+    /// The entries up to here must leave the log, because no node may apply them again.
+    discarded: LogIndex,
     saver: SharedSaver,
 }
 
@@ -65,6 +67,7 @@ impl Compaction {
             kept,
             is_in_progress: false,
             is_urgent: false,
+            discarded: LogIndex::ZERO,
             saver: Arc::new(Mutex::new(saver)),
         };
         compaction.draw_due_after();
@@ -126,6 +129,23 @@ impl Compaction {
         self.is_urgent = self.after_bytes < usize::MAX as u64;
     }
 
+    /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them. Returns
+    /// whether the stored snapshot contains them.
+    pub(crate) fn discard_through(&mut self, last: LogIndex) -> bool {
+        self.discarded = self.discarded.max(last);
+        self.kept >= last
+    }
+
+    /// Makes the next snapshot due at once, even if the node makes none otherwise.
+    pub(crate) fn force(&mut self) {
+        self.is_urgent = true;
+    }
+
+    /// Returns whether a snapshot is due at once, because entries must leave the log.
+    pub(crate) fn is_discard_due(&self) -> bool {
+        self.is_urgent && self.discarded > self.kept
+    }
+
     /// Returns how many of the entries in `snapshot` stay in the log: at least [`Options::keep_entries`], and those
     /// that the followers still need, within the limits. Also returns a follower that receives its snapshot more slowly
     /// than the log grows, if there is one. It will need another snapshot.
@@ -158,6 +178,7 @@ impl Compaction {
                 None => {}
             }
         }
+        base = base.max(self.discarded.min(last));
         while self.cuts.len() > 1 && self.cuts[0].index < base {
             self.cuts.pop_front();
         }

@@ -10,6 +10,9 @@
 //!    copy contains.
 //!
 //! If a step before the installation fails, the node continues with the state that it had.
+//!
+//! The entries that have caused the difference could cause another one if they were applied again. So both this node and
+//! the source of the copy **discard** them from their logs.
 
 use std::sync::{Arc, Weak};
 
@@ -38,6 +41,7 @@ type RebuildCompletion = Completion<Result<(), String>>;
 pub struct RebuildRequest(Box<Step>);
 
 enum Step {
+    Discard { last: LogIndex, is_first: bool, completion: Completion<bool> },
     Pause(Completion<Pause>),
     Replace(Pause, Export, RebuildCompletion),
 }
@@ -65,6 +69,11 @@ pub struct RebuildJob {
 }
 
 impl RebuildRequest {
+    /// Asks whether the stored snapshot contains the entries up to `last`. The first request has such a snapshot made.
+    pub(crate) fn discard(last: LogIndex, is_first: bool, completion: Completion<bool>) -> Self {
+        Self(Box::new(Step::Discard { last, is_first, completion }))
+    }
+
     /// Pauses the node. It refuses this as busy while it makes or receives a snapshot.
     pub(crate) fn pause(completion: Completion<Pause>) -> Self {
         Self(Box::new(Step::Pause(completion)))
@@ -79,11 +88,19 @@ impl RebuildRequest {
 impl Driver {
     pub(crate) fn on_rebuild_request(&mut self, request: RebuildRequest) {
         match *request.0 {
+            Step::Discard { last, is_first, completion } => {
+                let is_stored = self.compaction.discard_through(last);
+                if is_first && !is_stored {
+                    self.compaction.force();
+                }
+                completion.complete(Outcome::Applied(is_stored));
+            }
             Step::Pause(completion) => self.pause(completion),
             Step::Replace(pause, Export { last, membership, write }, completion) => {
                 if last.index <= pause.after {
                     return self.abort_rebuild(completion, "the copy is not newer than this state");
                 }
+                self.compaction.discard_through(pause.after);
                 let plan = self.compaction.request_foreign(last, membership);
                 self.snapshot_task = Some(Box::new(SnapshotTask::new(plan, write)));
                 self.rebuild = Some(Box::new(Rebuild::Saving(completion)));

@@ -21,7 +21,7 @@ const REFUSED: u8 = 3;
 const NOT_UNDERSTOOD: u8 = 6;
 
 /// A linearizable read of the whole state of the main group.
-const READ_STATE: [u8; 6] = [1, 0, 0, 1, 2, 0];
+const READ_STATE: [u8; 7] = [1, 0, 0, 1, 2, 0, 0];
 
 /// Returns a hello without an identity, as described in `docs/wire-format.md`.
 fn hello(purpose: u8) -> Vec<u8> {
@@ -145,7 +145,7 @@ fn a_server_without_a_replica_forwards_a_request_unless_it_was_forwarded_already
     let mut connection = connect(&addresses[0]);
     // These are the requests 0 and 17, with a linearizable read of the whole state of group 1.
     for (kind, expected) in [(0, READ), (17, REFUSED)] {
-        connection.write_all(&request(0, &[1, kind, 1, 1, 2, 0])).unwrap();
+        connection.write_all(&request(0, &[1, kind, 1, 1, 2, 0, 0])).unwrap();
         assert_eq!(answer(&mut connection).unwrap()[1], expected);
     }
 }
