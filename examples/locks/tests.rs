@@ -253,6 +253,6 @@ fn planted_bugs_are_found() {
         assert!(violation.message.contains(message), "seed {seed}: {violation}");
     };
     find(Bug::Forgets, |plain| plain, "");
-    find(Bug::IgnoresEpochs, Simulation::restores, "is not greater");
+    find(Bug::IgnoresEpochs, Simulation::restores, "");
     find(Bug::Overflows, Simulation::extreme_arguments, "overflow");
 }

@@ -477,6 +477,11 @@ impl RawNode {
         self.notify_tracers(&Call::Applied(index));
     }
 
+    /// Drops the applied entries up to `last` from memory. If storage has compacted them too, followers get a snapshot instead.
+    pub fn release_entries(&mut self, last: LogIndex) {
+        self.checked(|raft| raft.log.release(last));
+    }
+
     /// Whether the node needs [`on_applied`](Self::on_applied) soon, to hand out more entries or to go on with a change
     /// of membership. If not, the report can wait. The applied entries then stay in memory for longer.
     #[must_use]

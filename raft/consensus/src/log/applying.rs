@@ -120,6 +120,11 @@ impl Log {
         self.runs.release(keep_after, self.max_bytes_in_memory);
     }
 
+    /// Drops the entries up to `last` from memory, as far as they are applied and durable.
+    pub(crate) fn release(&mut self, last: LogIndex) {
+        self.runs.compact(last.min(self.applied).min(self.durable()));
+    }
+
     /// Checks that the batches are those that were handed out and are not applied yet.
     pub(super) fn check_batches(&self) {
         let (applied, applying) = (self.applied, self.applying);

@@ -42,7 +42,7 @@ impl Cluster {
         without: &[u64],
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
-        let (mut waits_since, mut is_in_doubt) = (None, false);
+        let (mut waits_since, mut is_in_doubt, mut last_reason) = (None, false, String::new());
         self.retry(LEADER_TIMEOUT, |_| {
             let Some(leader) = self.find_leader(group, obstacle) else {
                 return self.check_exists(group).err().map(Err);
@@ -57,7 +57,10 @@ impl Cluster {
                 Some(Response::Done) => return Some(Ok(())),
                 Some(Response::Failed(reason)) => return Some(refused(reason)),
                 Some(Response::InProgress(reason)) => {
-                    if waits_since.get_or_insert_with(Instant::now).elapsed() >= PROMISE_TIMEOUT {
+                    // A reason that comes only once, such as an entry that is being committed, would hide the real one.
+                    let is_lasting = std::mem::replace(&mut last_reason, reason.clone()) == reason;
+                    let waited = waits_since.get_or_insert_with(Instant::now).elapsed();
+                    if waited >= if is_lasting { PROMISE_TIMEOUT } else { 2 * PROMISE_TIMEOUT } {
                         // The decision of an earlier attempt may still be committed.
                         return Some(if is_in_doubt {
                             Err(OperationError::Aborted)

@@ -36,7 +36,7 @@ pub(crate) struct Compaction {
     /// Whether the next snapshot is due even if the log has not grown enough.
     is_urgent: bool,
     /// The entries up to here must leave the log, because no node may apply them again.
-    discarded: LogIndex,
+    pub(super) discarded: LogIndex,
     saver: SharedSaver,
 }
 

@@ -129,6 +129,7 @@ impl Driver {
     }
 
     pub(super) fn on_compacted(&mut self, compacted: Result<LogIndex, StorageError>) {
+        self.raw.release_entries(self.compaction.discarded);
         if self.rebuild.is_some() {
             return self.on_copy_installed(compacted.map_err(|error| error.to_string()));
         }
