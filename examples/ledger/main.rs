@@ -9,6 +9,8 @@
 
 mod ledger;
 #[cfg(test)]
+mod simulation;
+#[cfg(test)]
 mod tests;
 
 use std::error::Error;
