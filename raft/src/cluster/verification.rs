@@ -107,6 +107,10 @@ impl Cluster {
             DigestRequest::Propose if leads => {
                 drop(replica.node.propose(SystemCommand::Digest(id).encode_plain()));
             }
+            // After a crash, a state on disk may contain the time of the next entry, but not yet its command.
+            DigestRequest::ComputeNow if status.core.applied < status.core.last_index => {
+                return unavailable(DigestResponse::OTHER_INDEX);
+            }
             DigestRequest::ComputeNow => replica.begin_digest(digests, id),
             DigestRequest::Propose | DigestRequest::Fetch => {}
             DigestRequest::Record(comparison) => {

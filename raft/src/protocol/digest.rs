@@ -33,6 +33,11 @@ pub(crate) enum DigestResponse {
     Unavailable(String),
 }
 
+impl DigestResponse {
+    /// Why a replica is left out of a comparison without a command. The comparison is then repeated with one.
+    pub(crate) const OTHER_INDEX: &str = "it was at another entry than the others";
+}
+
 /// The digest of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ReplicaDigest {

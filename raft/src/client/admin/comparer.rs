@@ -36,7 +36,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_mi
 const NO_ANSWER: &str = "it does not answer";
 const NOT_BEGUN: &str = "it has not applied the log in time";
 const NOT_FINISHED: &str = "its digest takes too long";
-const OTHER_INDEX: &str = "it was at another entry than the others";
+const OTHER_INDEX: &str = DigestResponse::OTHER_INDEX;
 const OTHER_PROGRAM: &str = "it runs another program, which may show the same state in another way";
 const ALONE: &str = "there is no other replica to compare it with";
 

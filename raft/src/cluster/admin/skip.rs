@@ -144,11 +144,19 @@ impl Cluster {
             );
         }
         let failed = status.failure.as_deref().and_then(failed_call).filter(|call| call.index == index);
-        if failed.map_or_else(
-            || decided().iter().any(|call| call.index == index),
-            |call| decided().contains(&call),
-        ) {
-            return Response::Done;
+        // A timer is called before the command of its entry, which may fail too, or may have been applied since then.
+        let is_done = |call: &Call| {
+            failed
+                .map_or(matches!(call.method, Method::Apply | Method::BeginVersion), |failed| failed == *call)
+        };
+        match decided().into_iter().filter(|call| call.index == index).max_by_key(is_done) {
+            Some(call) if is_done(&call) => return Response::Done,
+            Some(call) if failed.is_none() && core.applied.0 >= index => {
+                return Response::Failed(format!(
+                    "{call} is already skipped, and the leader has applied the rest of that entry"
+                ));
+            }
+            _ => {}
         }
         if index > core.last_index.0 {
             return Response::Failed(format!(

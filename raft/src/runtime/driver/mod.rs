@@ -14,12 +14,10 @@ pub(crate) mod memory_budget;
 pub(crate) mod quiesce;
 pub(crate) mod requests;
 pub(crate) mod snapshot;
+mod status;
 pub(crate) mod writer;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::AtomicU64},
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 use slog::{Logger, debug};
 
@@ -51,7 +49,7 @@ use self::{
 use super::{
     error::{StartError, StopReason},
     options::Options,
-    status::{Counters, NodeStatus, failure::Failure},
+    status::{Counters, failure::Failure},
 };
 use crate::{
     consensus::{
@@ -459,30 +457,6 @@ impl Driver {
     /// Returns the node's consensus algorithm, for tests and the simulator.
     pub fn raw(&self) -> &RawNode {
         &self.raw
-    }
-
-    /// Returns the current status of the node, without the lengths of the loop's queues.
-    #[must_use]
-    pub fn status(&self) -> NodeStatus {
-        NodeStatus {
-            core: self.raw.status(),
-            queued_requests: 0,
-            queued_messages: 0,
-            waiting_proposals: self.waiting_proposals(),
-            waiting_queries: self.queries.len() + self.unanswered.queries,
-            readys_being_written: self.pending_writes.len(),
-            entries_being_applied: self.handed_out.index.0.saturating_sub(self.applied.0),
-            is_storage_full: self.disk_full.is_short(),
-            key_usage: self.key_usage,
-            counters: self.counters,
-            is_quiesced: false,
-            last_heard: self.last_heard(),
-            silent_members: self.silent_members(),
-            addresses: BTreeMap::new(),
-            guard: self.guard().cloned(),
-            failure: self.failure.clone(),
-            stopped: None,
-        }
     }
 
     /// Tells all waiting clients that the node has stopped, except for those in jobs that were taken already. This only
