@@ -260,12 +260,17 @@ impl Router {
         lost.iter().for_each(|lost| state.errors.record(&lost.address, lost.last_error().to_string()));
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
         // cannot reach.
+        // A server without a replica knows no leader, but finds it when it forwards a command.
+        let known_leader = if has_replica { leader.as_deref() } else { Some("") };
         let is_rerouted =
-            follows && !leads && leader.as_ref().is_some_and(|leader| state.should_reroute(source, leader));
-        state.reroutes += u32::from(is_rerouted);
+            follows && !leads && known_leader.is_some_and(|leader| state.should_reroute(source, leader));
+        if is_rerouted {
+            (state.reroutes, state.avoided) =
+                (state.reroutes + 1, state.current.as_ref().map(|slow| slow.address.clone()));
+        }
         let takes_commands = (follows && leads) || is_rerouted;
         if takes_commands
-            || (has_replica && state.is_forwarded)
+            || (has_replica && state.is_forwarded && state.avoided.as_ref() != Some(&source.address))
             || lost.iter().any(|lost| state.is_current(lost))
         {
             state.switch_to(Some(source));

@@ -33,6 +33,8 @@ pub(super) struct RouterState {
     pub(super) is_forwarded: bool,
     /// How often commands were moved to a server that does not lead, since the last response.
     pub(super) reroutes: u32,
+    /// The server from which commands were last moved away. A server that forwards them is better than that one.
+    pub(super) avoided: Option<String>,
     /// The addresses of the servers with a replica, from the latest probe.
     pub(super) replicas: Vec<String>,
     pub(super) errors: LastErrors,
