@@ -222,7 +222,9 @@ fn a_server_that_has_not_started_a_group_does_not_hold_up_the_one_that_comes_aft
     assert_eq!(first.call(add("a")).unwrap(), 1);
     let join = |at: usize| server(data.path(), &addresses[at]).join(&addresses[0]).start(Words::default());
     let _second = join(1).unwrap();
-    wait_until("the group waits for its second replica", || initial_member.groups()[0].is_moving);
+    // The group counts as moving only until the replica is a learner.
+    let has_learner = || !first.status().unwrap().core.membership.learners.is_empty();
+    wait_until("the group waits for its second replica", has_learner);
     let third = join(2).unwrap();
     assert_eq!(start_on(&third, "orders").call(add("a")).unwrap(), 2);
 }

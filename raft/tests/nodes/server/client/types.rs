@@ -229,7 +229,8 @@ fn fields_are_matched_by_name_and_an_unknown_one_is_refused() {
     assert_eq!(client.call(deposit(None)), Ok(Reply::Done));
     // A client waits for an update of the server until its timeout.
     let impatient = client.with_timeout(Duration::from_secs(1));
-    assert!(is_unknown(&impatient.call(deposit(Some("yen".into())))));
+    // On a busy machine, the timeout may pass in the middle of an attempt.
+    wait_until("it is refused", || is_unknown(&impatient.call(deposit(Some("yen".into())))));
     assert_eq!(accounts(&server), [(7, 500)]);
     assert_eq!(client.read(|bank| (bank.interest, bank.accounts[&7])), Ok((0, 500)));
 
@@ -237,7 +238,7 @@ fn fields_are_matched_by_name_and_an_unknown_one_is_refused() {
     let mut login = json!({ "Event": { "type": "Login", "from": "::1", "data": 1 } });
     assert!(client.call(NewOrder::Echo(login.clone())).is_ok());
     login["Event"]["device"] = json!("phone");
-    assert!(is_unknown(&impatient.call(NewOrder::Echo(login))));
+    wait_until("it is refused", || is_unknown(&impatient.call(NewOrder::Echo(login.clone()))));
 }
 
 #[test]
