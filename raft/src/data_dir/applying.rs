@@ -9,7 +9,7 @@
 //! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
 //! its start. Only during that time does a replica write its [`Mark`] into the file. It does not sync the file, because the
 //! operating system keeps what a process has written. Each start that finds a mark looks more closely than the last one.
-//! A single end of the process proves nothing, because somebody may have killed it.
+//! One crash is not enough to blame a call, because the process may have been killed.
 //!
 //! The file only helps. So errors and damaged records are ignored.
 

@@ -48,7 +48,7 @@ fn change_one(value: &mut Value, random: &mut Random) {
             let number = NUMBERS[random.index(2 * NUMBERS.len()).min(NUMBERS.len() - 1)];
             return *value = serde_json::to_value(number).unwrap_or_default();
         }
-        // Mostly keep the text, because it is often the key of what the numbers act on.
+        // Texts are often keys. Change them rarely, so that the command still finds its data.
         Value::String(text) if random.per_mille(200) => {
             return *text = ["", "\0", "ß€𝄞"][random.index(3)].to_owned();
         }

@@ -98,7 +98,7 @@ impl Work<ApplyJob> for ApplierThread {
         if !self.applier.needs_sync() {
             return true;
         }
-        // The loop is told only of a failure, so that it stays quiesced.
+        // Report only failures, because a report would wake a quiesced main loop.
         let synced = self.applier.run(&mut iter::once(ApplyJob::Sync));
         synced.map_or_else(|reason| self.reporter.fail(reason), |_| true)
     }
