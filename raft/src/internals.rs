@@ -1,6 +1,9 @@
 //! Internal parts of a node that the simulator drives itself. This is not part of the public API, and may change in
 //! every version.
 
+mod raw_client;
+
+pub use self::raw_client::{RawClient, Verdict};
 pub use crate::{
     runtime::simulated::{
         Applier, ApplyJob, ApplyReport, ApplyReports, Completion, Control, Driver, Effects, GuardChange,

@@ -21,14 +21,14 @@ pub(crate) struct Connection {
     /// The id of the cluster, as `quorate status` shows it. Nothing is sent to servers of other clusters
     #[arg(long, env = "QUORATE_CLUSTER_ID", value_name = "ID", value_parser = cluster_id)]
     cluster_id: Option<u64>,
-    /// The file with the secret that the servers share
+    /// The file with an admin's secret, or with the cluster's
     #[arg(long, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// If the servers use certificates: the certificate of the cluster's authority, as PEM
     #[arg(long, env = "QUORATE_AUTHORITY", value_name = "FILE", requires_all = ["certificate", "key"])]
     #[arg(conflicts_with = "secret_file")]
     authority: Option<PathBuf>,
-    /// A certificate that the authority has signed
+    /// A certificate for the DNS name admin.quorate that the authority has signed
     #[arg(long, env = "QUORATE_CERTIFICATE", value_name = "FILE", requires = "authority")]
     certificate: Option<PathBuf>,
     /// The key of the certificate

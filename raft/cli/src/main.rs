@@ -14,6 +14,7 @@ mod members;
 mod operations;
 mod options;
 mod recover;
+mod secret;
 mod skip;
 mod status;
 pub(crate) mod terminal;
@@ -98,6 +99,7 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         Command::Recover { survivors, into, json, choice } => {
             recover::run(&survivors, into.as_deref(), json, choice, output)
         }
+        Command::Secret(command) => secret::run(command, output),
         Command::Completions { shell } => {
             let mut completions = Vec::new();
             clap_complete::generate(shell, &mut CommandLine::command(), "quorate", &mut completions);

@@ -7,6 +7,7 @@ use clap_complete::Shell;
 
 use crate::{
     connection::Connection,
+    secret::SecretCommand,
     terminal::{confirm::Confirmation, progress::Spinner},
 };
 
@@ -233,6 +234,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         choice: Confirmation,
     },
+    /// Create the secret of a cluster, or derive that of an admin or a client from it
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Print completions for a shell, for example: quorate completions bash > /etc/bash_completion.d/quorate
     Completions {
         /// The shell

@@ -41,8 +41,8 @@ impl<T> ConnectionBuilder<T> {
         )
     }
 
-    /// Reads the secret of the cluster from a file. The [servers](crate::ServerBuilder::secret_file) have the same
-    /// file.
+    /// Reads a secret from a file: that of a client or of an admin, or the cluster's own. It decides [which requests are
+    /// allowed](crate::guide::security#roles). The file is read again for each new connection.
     ///
     /// # Errors
     /// [`SecretError`] if the file cannot be read, or does not contain a secret.
@@ -50,13 +50,14 @@ impl<T> ConnectionBuilder<T> {
         Ok(self.secret(Secret::from_file(path)?))
     }
 
-    /// Sets the secret of the cluster.
+    /// Like [`secret_file`](Self::secret_file), for a secret that is not in a file.
     pub fn secret(mut self, secret: Secret) -> Self {
         self.tcp.secret = Some(secret);
         self
     }
 
-    /// Uses a certificate that the cluster's certificate authority has signed, instead of a secret.
+    /// Uses a certificate that the cluster's certificate authority has signed, instead of a secret. That of an admin needs
+    /// the DNS name [`Tls::ADMIN`](crate::transport::tcp::Tls::ADMIN).
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::transport::tcp::Tls) -> Self {
         self.tcp.tls = Some(tls.for_servers());

@@ -48,6 +48,9 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for each read. That
 /// is fine for small states and for tools. For a command, the server sends only the reply.
 ///
+/// The methods that administer a group, such as [`transfer`](Self::transfer), [`begin_epoch`](Self::begin_epoch) and
+/// [`set_key_budget`](Self::set_key_budget), need the [role](crate::guide::security#roles) of an admin.
+///
 /// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group.
 pub struct Group<S> {
     route: Arc<GroupRoute>,

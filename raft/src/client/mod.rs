@@ -47,7 +47,7 @@ use crate::typed::State;
 /// ```no_run
 /// # use quorate::{Client, Replicated};
 /// # fn example<R: Replicated>(command: R::Command) -> Result<(), Box<dyn std::error::Error>> {
-/// let client = Client::<R>::builder(["10.0.0.1:7000", "10.0.0.2:7000"]).secret_file("cluster.secret")?.connect();
+/// let client = Client::<R>::builder(["10.0.0.1:7000", "10.0.0.2:7000"]).secret_file("client.secret")?.connect();
 /// let reply = client.call(command)?;
 /// # drop(reply);
 /// # Ok(())

@@ -124,6 +124,11 @@ pub(crate) fn canonicalize(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
+/// Returns whether `path` leads to a file that can be read again, unlike a pipe or a terminal.
+pub(crate) fn is_regular_file(path: &Path) -> bool {
+    simulated().is_some() || fs::metadata(path).is_ok_and(|metadata| metadata.is_file())
+}
+
 /// Returns whether the group of the file, or all users, may read it.
 pub(crate) fn can_others_read(path: &Path) -> io::Result<bool> {
     Ok(simulated().is_none() && fs::metadata(path)?.permissions().mode() & 0o044 != 0)

@@ -12,6 +12,7 @@ use crate::{
     runtime::{Consistency, Refusal, RefusalReason},
     sessions::StoredResponse,
     state_machine::RestoreError,
+    transport::tcp::Role,
     util::small_bytes::SmallBytes,
 };
 
@@ -115,6 +116,10 @@ pub(crate) enum Reason {
     StateMachineFailed {
         index: u64,
     },
+    /// The caller has a weaker role than the request needs.
+    Forbidden {
+        needs: Role,
+    },
 }
 
 impl GroupRequest {
@@ -185,6 +190,7 @@ impl From<Reason> for Refusal {
             Reason::VersionPending => RefusalReason::VersionPending,
             Reason::GroupRemoved => RefusalReason::GroupRemoved,
             Reason::StateMachineFailed { index } => RefusalReason::StateMachineFailed { index },
+            Reason::Forbidden { needs } => RefusalReason::Forbidden { needs },
         };
         Self { reason, leader: None }
     }

@@ -1,11 +1,12 @@
 //! The requests that clients and other servers send to a server, and its responses: see `docs/wire-format.md`.
 //!
-//! This module contains only data. The values are [encoded](codec) with postcard, so add new variants at the end.
+//! This module contains only data, and the table of [permissions]. The values are [encoded](codec) with postcard, so add new variants at the end.
 
 mod admin;
 mod command_types;
 mod digest;
 mod group;
+mod permissions;
 mod report;
 mod startup;
 

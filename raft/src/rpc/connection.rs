@@ -13,7 +13,7 @@ use crate::{
     env::{Instant, net::Event},
     protocol::{self, NOTICE_ID, Request, Response},
     transport::tcp::{
-        ClientConnection, Codec, Socket,
+        ClientConnection, Codec, Role, Socket,
         frame::{self, FrameError, Kind},
     },
 };
@@ -41,6 +41,8 @@ const KEPT_BYTES: usize = 64 << 10;
 pub(super) struct Connection {
     socket: Socket,
     codec: Box<dyn Codec>,
+    /// The role that the client has proved.
+    role: Role,
     /// Whether there may be something to read.
     is_readable: bool,
     /// Whether the client has closed its side of the connection. Bytes may still be left to read.
@@ -85,10 +87,11 @@ pub(super) enum Next {
 
 impl Connection {
     pub(super) fn new(connection: ClientConnection, requests: Requests) -> Self {
-        let ClientConnection { socket, codec } = connection;
+        let ClientConnection { socket, codec, role } = connection;
         Self {
             socket,
             codec,
+            role,
             is_readable: true,
             is_ending: false,
             has_ended: false,
@@ -202,8 +205,9 @@ impl Connection {
             let request = protocol::decode(body).filter(|_| kind == Kind::Request);
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
             self.follows_members |= matches!(request, Some(Request::Group { .. }));
-            let serving =
-                request.map_or(Serving::Ready(Response::NotUnderstood), |request| service.serve(request));
+            let serving = request.map_or(Serving::Ready(Response::NotUnderstood), |request| {
+                request.refusal_for(self.role).map_or_else(|| service.serve(request), Serving::Ready)
+            });
             self.requests.add(id, length, serving);
             taken += length;
         }

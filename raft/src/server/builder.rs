@@ -156,23 +156,17 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Reads the secret from a file. All servers and clients of the cluster have the same secret, which nobody else may
-    /// know. See [`Secret`] for how to create one. To change the secret while the cluster is running, call this twice:
-    /// the server then also accepts callers that use the second secret.
-    pub fn secret_file(self, path: impl AsRef<Path>) -> Self {
-        self.with_secret(Secret::from_file(path))
+    /// Reads the cluster's secret from a file. All servers have the same one, which nobody else may know. See [`Secret`]
+    /// for how to create it, and those of admins and clients. The server reads the file again every second, so that you
+    /// can [change the secret](crate::guide::security#change-the-secret) without a restart.
+    pub fn secret_file(mut self, path: impl AsRef<Path>) -> Self {
+        self.settings.secret = Some(Secret::from_file(path));
+        self
     }
 
     /// Like [`secret_file`](Self::secret_file), for a secret that is not in a file.
-    pub fn secret(self, secret: Secret) -> Self {
-        self.with_secret(Ok(secret))
-    }
-
-    fn with_secret(mut self, secret: Result<Secret, SecretError>) -> Self {
-        self.settings.secret = Some(match self.settings.secret.take() {
-            Some(first) => first.and_then(|first| Ok(first.accepting(secret?))),
-            None => secret,
-        });
+    pub fn secret(mut self, secret: Secret) -> Self {
+        self.settings.secret = Some(Ok(secret));
         self
     }
 

@@ -220,6 +220,7 @@ fn group_responses() -> Vec<Response> {
         Reason::GroupRemoved,
         Reason::NoReplica,
         Reason::StateMachineFailed { index: 300 },
+        Reason::Forbidden { needs: crate::transport::tcp::Role::Admin },
     ];
     let mut responses = vec![Response::Routing(Routing {
         members: vec![address(1), address(2)],

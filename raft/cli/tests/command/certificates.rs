@@ -14,7 +14,7 @@ fn the_command_proves_itself_with_a_certificate() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     std::fs::write(path("authority"), params.self_signed(&key).unwrap().pem()).unwrap();
     let issuer = Issuer::new(params, key);
-    for name in [Tls::SERVER, "client.quorate"] {
+    for name in [Tls::SERVER, Tls::ADMIN, "client.quorate"] {
         let key = KeyPair::generate().unwrap();
         let certificate =
             CertificateParams::new(vec![name.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
@@ -31,8 +31,17 @@ fn the_command_proves_itself_with_a_certificate() {
         run(command.current_dir(data.path()).args(["status", "--server", address]).args(more))
     };
     let certificate =
-        ["--authority", "authority", "--certificate", "client.quorate", "--key", "client.quorate.key"];
+        ["--authority", "authority", "--certificate", "admin.quorate", "--key", "admin.quorate.key"];
     wait_until("it answers and leads", || status(&certificate).code == 0);
+    let client = status(&[
+        "--authority",
+        "authority",
+        "--certificate",
+        "client.quorate",
+        "--key",
+        "client.quorate.key",
+    ]);
+    assert!(client.code == 1 && client.errors.contains("a certificate for `admin.quorate`"), "{client:?}");
     let without = status(&[]);
     assert_eq!(without.code, 3, "{without:?}");
     let incomplete = status(&certificate[..4]);

@@ -34,6 +34,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Administers a cluster from a program that does not run a server: reports the status of the servers, and adds,
 /// removes and replaces them. The command `quorate` is built on it.
 ///
+/// Its secret or certificate must have the [role](crate::guide::security#roles) of an admin.
+///
 /// It needs the address of one server that is running, and learns the others from it. Clones share their connections.
 /// Like a [`Client`](super::Client), it [stays with its cluster](crate::guide::clients#a-client-knows-its-cluster).
 ///
@@ -43,7 +45,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// use quorate::client::Admin;
 ///
-/// let admin = Admin::builder(["10.0.0.1:7000"]).secret_file("cluster.secret")?.connect();
+/// let admin = Admin::builder(["10.0.0.1:7000"]).secret_file("admin.secret")?.connect();
 /// for server in admin.reports()? {
 ///     println!("{}: {:?}", server.address, server.report.map(|report| report.role));
 /// }

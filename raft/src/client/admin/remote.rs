@@ -9,8 +9,8 @@ use crate::{
     },
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
-    protocol::{AdminRequest, Request, Response},
-    runtime::Outcome,
+    protocol::{AdminRequest, Reason, Request, Response},
+    runtime::{Outcome, RefusalReason},
     util::backoff::Backoff,
 };
 
@@ -55,6 +55,9 @@ impl RemoteAdmin {
             match self.router.send(request).wait(timeout.saturating_sub(begin.elapsed())) {
                 Ok(Outcome::Applied(Response::Failed(reason))) => return refused(reason),
                 Ok(Outcome::Applied(Response::NotUnderstood)) => return not_understood(),
+                Ok(Outcome::Applied(Response::Refused { reason: Reason::Forbidden { needs }, .. })) => {
+                    return refused(RefusalReason::Forbidden { needs }.to_string());
+                }
                 // If the connection was lost, the server may have stopped because it was removed.
                 Ok(Outcome::Applied(Response::Refused { .. }) | Outcome::Unknown(_)) | Err(_) => {
                     is_cluster_known = true;

@@ -15,9 +15,9 @@ use crate::{
     },
     env::Instant,
     group::GroupId,
-    protocol::{GroupOverview, GroupRequest, ReplicaReport, Request, Response, ServerReport},
-    runtime::{Outcome, Ticket},
-    transport::tcp::HandshakeError,
+    protocol::{GroupOverview, GroupRequest, Reason, ReplicaReport, Request, Response, ServerReport},
+    runtime::{Outcome, RefusalReason, Ticket},
+    transport::tcp::{HandshakeError, Role},
 };
 
 /// What [`Admin::reports`](super::Admin::reports) has found out about one server.
@@ -45,6 +45,10 @@ impl RemoteAdmin {
             }
         }
         if servers.iter().all(|server| server.report.is_err()) {
+            let forbidden = RefusalReason::Forbidden { needs: Role::Admin }.to_string();
+            if servers.iter().any(|server| server.report.as_ref().err() == Some(&forbidden)) {
+                return Err(OperationError::Refused(forbidden));
+            }
             let error = |server: &ServerStatus| {
                 Some(format!("{}: {}", server.address, server.report.as_ref().err()?))
             };
@@ -169,6 +173,9 @@ pub(crate) fn report_in<T: DeserializeOwned>(response: Response) -> Result<T, St
     match response {
         Response::Report(json) => {
             serde_json::from_slice(&json).map_err(|error| format!("its report is not understood: {error}"))
+        }
+        Response::Refused { reason: Reason::Forbidden { needs }, .. } => {
+            Err(RefusalReason::Forbidden { needs }.to_string())
         }
         Response::NoMember => Err("it does not belong to a cluster yet".to_owned()),
         _ => Err("it is still starting, or runs another release".to_owned()),

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use crate::consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome};
+use crate::{
+    consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome},
+    transport::tcp::Role,
+};
 
 /// The outcome of a command or a query. Each request gets exactly one, even if the node fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,6 +103,11 @@ pub enum RefusalReason {
     StateMachineFailed {
         /// The index of the log entry at which it has failed.
         index: u64,
+    },
+    /// The secret or the certificate of this program has too weak a [role](crate::guide::security#roles) for the request.
+    Forbidden {
+        /// The weakest role that may send the request.
+        needs: Role,
     },
 }
 
@@ -246,6 +254,7 @@ impl RefusalReason {
             | Self::GroupRemoved
             | Self::StateMachineFailed { .. }
             | Self::OtherCluster { .. }
+            | Self::Forbidden { .. }
             // Neither commands nor queries are refused with these reasons.
             | Self::ConfChange(_)
             | Self::Membership(_)
@@ -285,6 +294,9 @@ impl fmt::Display for RefusalReason {
                 "the server's program does not know such a command: update the program on all servers, or check that the \
                  client has the same command type",
             ),
+            Self::Forbidden { needs } => {
+                write!(f, "this request needs the role `{}`: connect with {}", needs.name(), needs.credential())
+            }
             Self::Busy => f.write_str("too many requests are waiting already: send fewer"),
             Self::StorageFull => {
                 f.write_str("the leader's disk is full: free some room there, and try again")

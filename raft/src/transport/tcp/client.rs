@@ -1,6 +1,6 @@
 //! Callers that are not nodes: clients, and servers that do not belong to the cluster yet.
 //!
-//! Clients connect to the same port as the nodes, and prove in the same way that they belong to the cluster. The
+//! Clients connect to the same port as the nodes, and prove their [`Role`] with a secret or a certificate. The
 //! transport does not read their requests. It passes each connection to a [`ClientAcceptor`], with a non-blocking
 //! socket, so that one thread can serve many clients.
 
@@ -12,7 +12,7 @@ use super::{
     handshake::{
         Caller, Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations, secure_outbound,
     },
-    hello::{Purpose, error::HandshakeError, identity::Identity},
+    hello::{Purpose, error::HandshakeError, identity::Identity, role::Role},
     options::TcpOptions,
     security::{Channel, Codec, Reading, Writing},
     sockets::Socket,
@@ -34,15 +34,18 @@ pub(crate) struct ClientConnection {
     /// The socket, which is non-blocking.
     pub(crate) socket: Socket,
     pub(crate) codec: Box<dyn Codec>,
+    /// The role that the caller has proved.
+    pub(crate) role: Role,
 }
 
 impl ClientConnection {
     pub(super) fn new(channel: Box<dyn Channel>) -> io::Result<Self> {
+        let role = channel.role();
         let (socket, codec) = channel.into_codec();
         socket.set_read_timeout(None)?;
         socket.set_write_timeout(None)?;
         socket.set_nonblocking(true)?;
-        Ok(Self { socket, codec })
+        Ok(Self { socket, codec, role })
     }
 }
 
@@ -68,6 +71,8 @@ pub(crate) fn connect_to_server(
     timeout: Duration,
     expected: Option<u64>,
 ) -> Result<ServerConnection, DialError> {
+    // A program without a server has no thread that watches the files.
+    options.reload_credentials();
     let socket = Socket::new(reach(address, options.connect_timeout, || false)?);
     socket.set_nodelay(true).map_err(HandshakeError::from)?;
     let deadline = Deadline::after(options.handshake_timeout);

@@ -1,6 +1,7 @@
 //! Exports the transport's statistics as metrics.
 
 use super::{
+    security::reload::CredentialStatus,
     state::Shared,
     statistics::{ConnectionRefusal, Dropped, PeerStatistics, TransportStatistics, read},
 };
@@ -16,6 +17,20 @@ impl MetricSource for TcpStatistics {
         describe_links(&peers, page);
         describe_traffic(&peers, page);
         describe_transport(&self.transport(), page);
+        if let Some(status) = self.shared.options.credential_status() {
+            describe_credentials(&status, page);
+        }
+    }
+}
+
+fn describe_credentials(status: &CredentialStatus, page: &mut Page<'_>) {
+    let help = "How often the secret or the certificates were replaced since the start";
+    page.counter("quorate_credentials_reloads", help, status.reloads);
+    let help = "1 while the files of the secret or the certificates cannot be used, and the earlier ones are";
+    page.gauge("quorate_credentials_reload_failed", help, status.error.is_some().into());
+    if let Some(expiry) = status.expiry {
+        let help = "When the certificate of this server expires, in seconds since 1970";
+        page.gauge("quorate_certificate_expiry_timestamp_seconds", help, expiry.at.as_secs());
     }
 }
 

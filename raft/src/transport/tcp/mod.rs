@@ -29,7 +29,7 @@
 //!
 //! # Access control
 //!
-//! - With a secret, all processes that know it can connect: [`TcpOptions::secret`]. This is the simple way.
+//! - With a secret, all processes that know the cluster's secret can be nodes: [`TcpOptions::secret`]. This is the simple way.
 //! - With TLS, a process needs a certificate of the cluster's certificate authority, and can only be the node that the
 //!   certificate names: `TcpOptions::tls`, with the feature `tls`.
 //! - Without either, **everybody who can reach the address can pretend to be any node**, and then read all messages,
@@ -165,7 +165,7 @@ pub(crate) use self::{
 };
 pub use self::{
     error::TcpError,
-    hello::identity::Identity,
+    hello::{identity::Identity, role::Role},
     metrics::TcpStatistics,
     options::{TcpOptions, TcpOptionsError},
     security::secret::{Secret, SecretError},
@@ -293,10 +293,12 @@ impl TcpTransport {
         let (name, backoff) = (shared.thread_name("listen"), shared.backoff(0));
         let listen = move || inbound::listener::run(&own, &listener);
         shared.threads.supervise(name, backoff, listen).map_err(TcpError::Thread)?;
+        let running = Arc::new(Running(shared));
+        inbound::credentials::watch(&running.0).map_err(TcpError::Thread)?;
         if identity.node != NodeId(0) {
-            info!(shared.logger, "listening at {local_address}");
+            info!(running.0.logger, "listening at {local_address}");
         }
-        Ok(Self { running: Arc::new(Running(shared)) })
+        Ok(Self { running })
     }
 
     /// Returns the address on which the transport listens, including the port if the system has chosen it.

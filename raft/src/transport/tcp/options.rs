@@ -2,9 +2,12 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use super::security::secret::Secret;
 #[cfg(feature = "tls")]
 use super::security::tls::Tls;
+use super::{
+    hello::role::Role,
+    security::{reload::CredentialStatus, secret::Secret},
+};
 
 /// The options of a TCP transport. The defaults work for most clusters, but a transport that you
 /// [bind](super::TcpTransport::bind) yourself also needs a file for [`incarnations`](Self::incarnations).
@@ -201,7 +204,24 @@ impl TcpOptions {
         self.secret.is_some()
     }
 
-    /// Checks that the options are valid.
+    /// Reads the files of the secret or the certificates again.
+    pub(super) fn reload_credentials(&self) {
+        // The status keeps the error.
+        #[cfg(feature = "tls")]
+        let _reloaded = self.tls.as_ref().map(Tls::reload);
+        let _reloaded = self.secret.as_ref().map(Secret::reload);
+    }
+
+    /// Returns the status of the secret or the certificates, if there are any.
+    pub(super) fn credential_status(&self) -> Option<CredentialStatus> {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            return Some(tls.status());
+        }
+        self.secret.as_ref().map(Secret::status)
+    }
+
+    /// Checks that the options are valid for a node.
     ///
     /// # Errors
     /// Returns a [`TcpOptionsError`] that names the wrong option and its valid values.
@@ -230,6 +250,15 @@ impl TcpOptions {
                 name: "secret",
                 problem: "is set, and tls too: use only one of them",
             });
+        }
+        if self.secret.as_ref().is_some_and(|secret| secret.role() != Role::Server) {
+            let problem = "is that of an admin or a client: a server needs the cluster's secret";
+            return Err(TcpOptionsError { name: "secret", problem });
+        }
+        #[cfg(feature = "tls")]
+        if self.tls.as_ref().is_some_and(Tls::lacks_server_name) {
+            let problem = "has a certificate without the DNS name `server.quorate`: issue one with that name";
+            return Err(TcpOptionsError { name: "tls", problem });
         }
         // The length field of a frame has 32 bits.
         if u32::try_from(self.max_message_bytes).is_err() {

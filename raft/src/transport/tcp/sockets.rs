@@ -50,6 +50,10 @@ impl Socket {
 pub(super) struct WeakSocket(Weak<SharedSocket>);
 
 impl WeakSocket {
+    pub(super) fn is_open(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
     /// Shuts the socket down if it is still open.
     pub(super) fn shut(&self) {
         if let Some(socket) = self.0.upgrade() {

@@ -72,6 +72,8 @@ reasons! {
         NotReady = 16 "not_ready",
         /// The node belongs to a cluster that has ended, and whose state the other side's cluster has taken over.
         Predecessor = 17 "predecessor",
+        /// The caller has tried to connect as a node with the secret or the certificate of an admin or a client.
+        Role = 18 "role",
     }
 }
 
@@ -112,7 +114,10 @@ impl ConnectionRefusal {
                 "another process runs with the same id and data, perhaps from a copy of this node's directory; stop \
                  one of the two"
             }
-            Self::Secret => "it has another secret; give all nodes of the cluster the same one",
+            Self::Role => "the secret or the certificate is not that of a server; give this node one that is",
+            Self::Secret => {
+                "it has another secret; give all servers the same one, and derive those of admins and clients from it"
+            }
             Self::Protection => {
                 "it uses another kind of protection; give all nodes of the cluster the same secret, or run all with \
                  TLS"

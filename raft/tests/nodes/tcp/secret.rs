@@ -82,8 +82,8 @@ fn a_node_with_a_secret_and_one_without_tell_each_other_so() {
 #[test]
 fn a_secret_is_changed_while_the_cluster_runs() {
     let (old, new) = (secret("the secret of old"), secret("the secret to come"));
-    let steps =
-        [old.clone(), old.clone().accepting(new.clone()), new.clone().accepting(old.clone()), new.clone()];
+    let both = |first: &Secret, second: &Secret| secret(&(first.expose() + &second.expose()));
+    let steps = [old.clone(), both(&old, &new), both(&new, &old), new.clone()];
     for pair in steps.windows(2) {
         let (one, two) = (Endpoint::new(1, with(pair[0].clone())), Endpoint::new(2, with(pair[1].clone())));
         one.knows(2, &two);

@@ -138,7 +138,7 @@ fn certificates_are_renewed_without_a_restart() {
     let caller = Endpoint::new(1, new.options(1));
     caller.knows(2, &called);
     expect_refused(&caller, &called);
-    options.tls.unwrap().renew(&renewed.tls.unwrap());
+    options.tls.unwrap().renew(&renewed.tls.unwrap()).unwrap();
     caller.wait_until_connected(2);
 }
 

@@ -95,7 +95,7 @@ impl Handshake<'_> {
         // Check the identity before the answer, because a wrong identity explains more than the reason for a refusal.
         self.check_cluster(&answer)?;
         self.check_node(answer.own.node, expected)?;
-        self.check_proof(&answer.own, channel)?;
+        channel.check_identity(&answer.own)?;
         self.check_incarnation(&answer, true)?;
         match answer.code {
             ACCEPTED => Ok(PeerLimits::of(&answer)),
@@ -159,6 +159,8 @@ impl Handshake<'_> {
             self.check_client(call.own.cluster)?;
             return Ok(Caller { node: NodeId(0), purpose: Purpose::Client });
         }
+        // This comes first, because even a refused node has an effect: its call keeps a new server from creating a cluster.
+        channel.check_identity(&call.own)?;
         if self.own.node == NodeId(0) {
             return Err(HandshakeError::NotReady { cluster: call.own.cluster });
         }
@@ -170,7 +172,6 @@ impl Handshake<'_> {
         if node == self.own.node || node == NodeId(0) {
             return Err(HandshakeError::OtherNode { found: node, expected: call.other });
         }
-        self.check_proof(&call.own, channel)?;
         if self.removed.read().contains(&node) {
             return Err(HandshakeError::Removed(node));
         }
@@ -204,10 +205,6 @@ impl Handshake<'_> {
 
     fn check_node(&self, found: NodeId, expected: NodeId) -> Result<(), HandshakeError> {
         if found == expected { Ok(()) } else { Err(HandshakeError::OtherNode { found, expected }) }
-    }
-
-    fn check_proof(&self, theirs: &Identity, channel: &dyn Channel) -> Result<(), HandshakeError> {
-        if channel.proves(theirs) { Ok(()) } else { Err(HandshakeError::Unproved(*theirs)) }
     }
 
     fn check_incarnation(&self, theirs: &Hello, is_ours: bool) -> Result<(), HandshakeError> {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{Protection, VERSION, identity::Identity};
+use super::{Protection, VERSION, identity::Identity, role::Role};
 use crate::{
     consensus::NodeId,
     transport::tcp::{sockets::is_timeout, statistics::ConnectionRefusal},
@@ -57,7 +57,16 @@ pub(crate) enum HandshakeError {
     Certificate(io::Error),
     #[error("its certificate is not for {}", .0)]
     Unproved(Identity),
-    #[error("it does not know this node's secret: give all nodes of the cluster the same one")]
+    #[error(
+        "it has only the role `{}`, and has tried to connect as a server: that needs {}",
+        .0.name(),
+        Role::Server.credential()
+    )]
+    NotServer(Role),
+    #[error(
+        "it does not know this node's secret: give all servers the same one, and derive those of admins and clients \
+         from it"
+    )]
     Secret,
     #[error(
         "it uses {theirs}, and this node {ours}: give all nodes of the cluster the same secret, or run all with TLS"
@@ -94,6 +103,7 @@ impl HandshakeError {
             Self::DuplicateNode(_) => ConnectionRefusal::DuplicateNode,
             Self::IncarnationNotSaved { .. } => ConnectionRefusal::IncarnationNotSaved,
             Self::Certificate(_) | Self::Unproved(_) => ConnectionRefusal::Certificate,
+            Self::NotServer(_) => ConnectionRefusal::Role,
             Self::Secret => ConnectionRefusal::Secret,
             Self::Protection { .. } => ConnectionRefusal::Protection,
             Self::Predecessor(_) => ConnectionRefusal::Predecessor,

@@ -5,6 +5,7 @@
 
 pub(crate) mod error;
 pub(crate) mod identity;
+pub(crate) mod role;
 
 use std::{
     fmt,

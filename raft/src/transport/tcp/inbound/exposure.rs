@@ -9,7 +9,7 @@ use crate::transport::tcp::{error::TcpError, options::TcpOptions};
 /// Returns an error if unauthorized callers could reach the transport and pretend to be nodes, unless the options allow
 /// it. Warns about settings that are allowed but dangerous.
 pub(crate) fn check(listen: &[SocketAddr], options: &TcpOptions, logger: &Logger) -> Result<(), TcpError> {
-    for path in options.secret.iter().flat_map(|secret| secret.readable_by_others()) {
+    if let Some(path) = options.secret.as_ref().and_then(|secret| secret.readable_by_others()) {
         warn!(
             logger,
             "other users of this machine can read the cluster's secret: run `chmod 600 {}`",

@@ -1,5 +1,6 @@
 //! The threads that accept connections, and receive messages and snapshots on them.
 
+pub(crate) mod credentials;
 pub(crate) mod exposure;
 pub(crate) mod listener;
 pub(crate) mod messages;

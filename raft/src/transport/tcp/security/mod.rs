@@ -2,16 +2,24 @@
 
 pub(crate) mod noise;
 pub(crate) mod noise_records;
+pub(crate) mod reload;
 pub(crate) mod secret;
+mod secret_keys;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
+#[cfg(feature = "tls")]
+mod tls_channel;
 
 use std::{
     io::{self, IoSlice, Read, Write},
     time::Duration,
 };
 
-use super::{deadline::Deadline, hello::identity::Identity, sockets::Socket};
+use super::{
+    deadline::Deadline,
+    hello::{error::HandshakeError, identity::Identity, role::Role},
+    sockets::Socket,
+};
 use crate::env::net::TcpStream;
 
 /// The receiving direction of a connection.
@@ -47,9 +55,17 @@ pub(super) trait Channel {
     /// Returns the socket and the codec that encrypts its data, for callers that must never block.
     fn into_codec(self: Box<Self>) -> (Socket, Box<dyn Codec>);
 
-    /// Returns whether the other side has proved that it is `claimed`. Always true if the channel does not require a
-    /// proof.
-    fn proves(&self, claimed: &Identity) -> bool;
+    /// Returns the role that the other side has proved.
+    fn role(&self) -> Role;
+
+    /// Checks that the other side may be the node `claimed`. Unless a certificate names its node, every server may.
+    fn check_identity(&self, _claimed: &Identity) -> Result<(), HandshakeError> {
+        require_server(self.role())
+    }
+}
+
+fn require_server(role: Role) -> Result<(), HandshakeError> {
+    if role == Role::Server { Ok(()) } else { Err(HandshakeError::NotServer(role)) }
 }
 
 /// Both directions of a connection.
@@ -72,8 +88,9 @@ impl Channel for Socket {
         (*self, Box::new(PlainCodec))
     }
 
-    fn proves(&self, _claimed: &Identity) -> bool {
-        true
+    /// Any caller could claim to be a server, so a weaker role would protect nothing.
+    fn role(&self) -> Role {
+        Role::Server
     }
 }
 

@@ -1,9 +1,11 @@
-//! Connections that are protected by a shared secret.
+//! Connections that are protected by a secret.
 //!
-//! Both sides prove that they know the secret with the Noise protocol: the pattern `NNpsk0`, with X25519, ChaChaPoly
-//! and BLAKE2s. Each connection has its own keys, which depend on random numbers that both sides delete afterwards. So
-//! an attacker who gets the secret later cannot decrypt recorded connections (forward secrecy). `docs/wire-format.md`
-//! specifies the format.
+//! The handshake is the pattern `NKpsk0` of the Noise protocol, with X25519, ChaChaPoly and BLAKE2s. The caller proves its
+//! role with the pre-shared key of that role. The other side proves that it is a server with the servers' private key. So
+//! a client can neither pose as a server, nor read the connection of another client that has the same secret.
+//!
+//! Each connection has its own keys, which depend on random numbers that both sides delete afterwards. So an attacker who
+//! gets a secret later cannot decrypt recorded connections (forward secrecy). `docs/wire-format.md` specifies the format.
 
 use std::{
     io::{self, BufReader, IoSlice, Read, Write},
@@ -16,41 +18,46 @@ use snow::{Builder, HandshakeState};
 use super::{
     Channel, Outgoing, Reading, SocketWithDeadline, Stream, Writing,
     noise_records::{Decryptor, Encryptor},
-    secret::{Key, Secret},
+    secret::{Secret, SecretList},
+    secret_keys::{Key, Keys},
     set_timeouts,
 };
 use crate::transport::tcp::{
     deadline::Deadline,
-    hello::{LENGTH, Protection, VERSION, error::HandshakeError, identity::Identity, read_first_bytes},
+    hello::{LENGTH, Protection, VERSION, error::HandshakeError, read_first_bytes, role::Role},
     security::Codec,
     sockets::Socket,
     statistics::ConnectionRefusal,
 };
 
-const NOISE: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
-/// The size of the header before the Noise message. It contains the magic bytes, the version, and the same `code` as a
-/// hello.
+const NOISE: &str = "Noise_NKpsk0_25519_ChaChaPoly_BLAKE2s";
+/// The size of the header before the Noise message. It contains the magic bytes, the version, the same `code` as a
+/// hello, and the role of the caller.
 const HEADER_LENGTH: usize = 16;
 const CODE: usize = 10;
+const ROLE: usize = 11;
 const CONTINUE: u8 = 0;
 /// The size of the read buffer for encrypted data.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The maximum size of the encrypted data that is collected for one write.
 const MAX_UNSENT_BYTES: usize = 128 << 10;
 
-/// A connection whose two sides have proved that they know the secret.
+/// A connection whose two sides have proved their roles.
 pub(crate) struct NoiseChannel {
+    /// The role of the other side.
+    role: Role,
     socket: Socket,
     encryptor: Encryptor,
     decryptor: Decryptor,
 }
 
 impl NoiseChannel {
-    /// Performs the handshake as the caller: each side proves to the other that it knows the secret.
+    /// Performs the handshake as the caller of a server.
     pub(crate) fn call(secret: &Secret, socket: Socket, deadline: Deadline) -> Result<Self, HandshakeError> {
-        let mut hello = first_bytes(CONTINUE);
-        let noise = builder(secret.own(), &hello[..HEADER_LENGTH])?;
-        let mut noise = noise.build_initiator().map_err(io::Error::other)?;
+        let (list, mut hello) = (secret.list.current(), first_bytes(CONTINUE));
+        hello[ROLE] = list.own.role as u8;
+        let noise = builder(&list.own.shared, &hello[..HEADER_LENGTH])?.remote_public_key(&list.own.public);
+        let mut noise = noise.and_then(Builder::build_initiator).map_err(io::Error::other)?;
         noise.write_message(&[], &mut hello[HEADER_LENGTH..]).map_err(io::Error::other)?;
         let mut bounded = SocketWithDeadline { socket: &socket, deadline };
         bounded.write_all(&hello)?;
@@ -60,24 +67,26 @@ impl NoiseChannel {
             return Err(HandshakeError::RefusedByPeer(ConnectionRefusal::of(answer[CODE])));
         }
         noise.read_message(&answer[HEADER_LENGTH..], &mut []).map_err(|_| HandshakeError::Secret)?;
-        Self::begin(noise, socket)
+        secret.list.register(&list, &socket, list.own.public)?;
+        Self::begin(noise, socket, Role::Server)
     }
 
-    /// Performs the handshake with a caller: each side proves to the other that it knows the secret.
+    /// Performs the handshake with a caller. Its first message can be replayed, so only its hello, which is encrypted
+    /// with the keys of this connection, completes the proof.
     pub(crate) fn answer(
         secret: &Secret,
         socket: Socket,
         deadline: Deadline,
     ) -> Result<Self, HandshakeError> {
         let mut bounded = SocketWithDeadline { socket: &socket, deadline };
-        let met =
-            read_first_bytes(&mut bounded, Protection::Secret).and_then(|hello| respond(secret, &hello));
-        match met {
-            Ok(mut noise) => {
+        let (hello, list) = (read_first_bytes(&mut bounded, Protection::Secret), secret.list.current());
+        match hello.and_then(|hello| respond(&list, &hello)) {
+            Ok((mut noise, caller)) => {
+                secret.list.register(&list, &socket, caller.public)?;
                 let mut answer = first_bytes(CONTINUE);
                 noise.write_message(&[], &mut answer[HEADER_LENGTH..]).map_err(io::Error::other)?;
                 bounded.write_all(&answer)?;
-                Self::begin(noise, socket)
+                Self::begin(noise, socket, caller.role)
             }
             Err(error) => {
                 // Tell the reason only to callers that speak this protocol.
@@ -92,9 +101,10 @@ impl NoiseChannel {
         }
     }
 
-    fn begin(noise: HandshakeState, socket: Socket) -> Result<Self, HandshakeError> {
+    fn begin(noise: HandshakeState, socket: Socket, role: Role) -> Result<Self, HandshakeError> {
         let session = Arc::new(noise.into_stateless_transport_mode().map_err(io::Error::other)?);
         Ok(Self {
+            role,
             socket,
             encryptor: Encryptor::new(Arc::clone(&session)),
             decryptor: Decryptor::new(session),
@@ -118,14 +128,16 @@ fn check_version(hello: &[u8; LENGTH]) -> Result<(), HandshakeError> {
     }
 }
 
-/// Checks that the caller knows one of the accepted secrets.
-fn respond(secret: &Secret, hello: &[u8; LENGTH]) -> Result<HandshakeState, HandshakeError> {
+/// Checks that the caller has the role that it names, with one of the accepted secrets. Returns the caller's keys too.
+fn respond(list: &SecretList, hello: &[u8; LENGTH]) -> Result<(HandshakeState, Keys), HandshakeError> {
     check_version(hello)?;
     let (header, message) = hello.split_at(HEADER_LENGTH);
-    for key in secret.accepted() {
-        let mut noise = builder(key, header)?.build_responder().map_err(io::Error::other)?;
+    let role = *Role::ALL.get(usize::from(header[ROLE])).ok_or(HandshakeError::Secret)?;
+    for (private, caller) in list.all().filter_map(|keys| keys.private().zip(keys.for_role(role))) {
+        let noise = builder(&caller.shared, header)?.local_private_key(&private);
+        let mut noise = noise.and_then(Builder::build_responder).map_err(io::Error::other)?;
         if noise.read_message(message, &mut []).is_ok() {
-            return Ok(noise);
+            return Ok((noise, caller));
         }
     }
     Err(HandshakeError::Secret)
@@ -140,12 +152,12 @@ fn builder<'a>(key: &'a Key, header: &'a [u8]) -> io::Result<Builder<'a>> {
 
 impl Channel for NoiseChannel {
     fn before(&mut self, deadline: Deadline) -> Box<dyn Stream + '_> {
-        let Self { socket, encryptor, decryptor } = self;
+        let Self { socket, encryptor, decryptor, .. } = self;
         Box::new(NoiseWithDeadline { socket: SocketWithDeadline { socket, deadline }, encryptor, decryptor })
     }
 
     fn split(self: Box<Self>, idle: Duration) -> io::Result<(Reading, Writing)> {
-        let Self { socket, encryptor, mut decryptor } = *self;
+        let Self { socket, encryptor, mut decryptor, .. } = *self;
         set_timeouts(&socket, idle)?;
         decryptor.trust();
         let reader = BufReader::with_capacity(BUFFER_BYTES, socket.clone());
@@ -153,14 +165,13 @@ impl Channel for NoiseChannel {
     }
 
     fn into_codec(self: Box<Self>) -> (Socket, Box<dyn Codec>) {
-        let Self { socket, encryptor, mut decryptor } = *self;
+        let Self { socket, encryptor, mut decryptor, .. } = *self;
         decryptor.trust();
         (socket, Box::new(NoiseCodec { encryptor, decryptor }))
     }
 
-    /// Every process that knows the secret is trusted, whichever node it claims to be.
-    fn proves(&self, _claimed: &Identity) -> bool {
-        true
+    fn role(&self) -> Role {
+        self.role
     }
 }
 

@@ -1,60 +1,66 @@
-//! Mutual TLS 1.3, with which nodes prove their identity.
+//! The certificates for mutual TLS 1.3, with which servers, admins and clients prove their roles.
 //!
-//! Each node has a certificate that is signed by the cluster's certificate authority. The DNS name in it is that of the
-//! node and the cluster: [`Tls::name`]. Both sides of a connection check the certificate of the other. So a process
-//! without a valid certificate learns nothing, and a process with the certificate of one node cannot pretend to be
-//! another.
+//! Each of them has a certificate that is signed by the cluster's certificate authority. A DNS name in it gives the role,
+//! or else the node and the cluster: [`Tls::name`]. Both sides of a connection check the certificate of the other. So a
+//! process without a valid certificate learns nothing, and a process with one cannot pretend to have another name.
 
 use std::{
-    fmt,
-    io::{self, Read, Write},
-    path::Path,
+    fmt, io,
+    path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use rustls::{
-    ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
-    client::verify_server_name,
+    CertificateError, ClientConfig, Connection, RootCertStore, ServerConfig,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-    server::{ParsedCertificate, WebPkiClientVerifier},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::TLS13,
 };
 
-use super::{Channel, Outgoing, Reading, SocketWithDeadline, Stream, Writing, set_timeouts};
-use crate::{
-    consensus::NodeId,
-    env::{
-        fs,
-        sync::{Mutex, RwLock},
-    },
-    transport::tcp::{
-        deadline::Deadline,
-        hello::{error::HandshakeError, identity::Identity},
-        security::Codec,
-        sockets::Socket,
-    },
-};
+use super::reload::{CredentialStatus, Credentials, Expiry, Reloadable};
+use crate::{consensus::NodeId, transport::tcp::hello::role::Role};
 
-/// The size of the read buffer for encrypted data.
-const BUFFER_BYTES: usize = 32 << 10;
+/// The default for the time before the expiry of its certificate at which a server begins to warn.
+const EXPIRY_NOTICE: Duration = Duration::from_secs(28 * 24 * 3600);
 
-/// The certificates and the key of a node, and the certificate authority with which it checks others.
+/// The certificates and the key of a server, an admin or a client, and the certificate authority with which it checks
+/// others.
 ///
-/// Clones share the certificates, so [`renew`](Self::renew) changes them for all clones.
+/// If they have come [from files](Self::from_pem_files), a server reads these again every second, and a client whenever it
+/// connects. Clones share the certificates, so they change for all of them.
 #[derive(Clone)]
 pub struct Tls {
-    configs: Arc<RwLock<Configs>>,
+    pub(super) certificates: Arc<Reloadable<Certificates>>,
     /// Whether each certificate names its node. Otherwise, they all have the name of a server.
-    names_nodes: bool,
+    pub(super) names_nodes: bool,
+    expiry_notice: Duration,
 }
 
-/// The TLS configurations for outgoing and incoming connections.
-#[derive(Clone)]
-struct Configs {
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
+/// The contents of the three PEM files.
+pub(super) struct Certificates {
+    /// The configuration for outgoing connections.
+    pub(super) client: Arc<ClientConfig>,
+    /// The configuration for incoming connections.
+    pub(super) server: Arc<ServerConfig>,
+    roots: Arc<RootCertStore>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    role: Role,
+    /// The earliest end of validity in the own chain, as the time since 1970.
+    expires_at: Duration,
+    /// Why a server with the same authority would have refused the own certificate when it was read.
+    refusal: Option<rustls::Error>,
+}
+
+/// The certificates that the other side of a connection has presented.
+pub(super) struct PeerChain {
+    chain: Vec<CertificateDer<'static>>,
+    is_caller: bool,
+    /// The time of the handshake. A reload does not close a connection only because its certificate has expired since
+    /// then, because that would cut off the first server that is renewed late.
+    time: UnixTime,
 }
 
 /// Why certificates or a key cannot be used.
@@ -88,6 +94,10 @@ impl Tls {
     /// The DNS name in the certificates of all servers that are started as a [`Server`](crate::Server).
     pub const SERVER: &str = "server.quorate";
 
+    /// The DNS name in the certificates of [admins](Role::Admin). A certificate with neither this name nor
+    /// [`SERVER`](Self::SERVER) is that of a client.
+    pub const ADMIN: &str = "admin.quorate";
+
     /// Returns the DNS name that the certificate of a node must have, such as `node-2.cluster-7.quorate`.
     ///
     /// If the certificate restricts its use (extended key usage), it must allow both `serverAuth` and `clientAuth`,
@@ -103,53 +113,10 @@ impl Tls {
     /// # Errors
     /// Returns a [`TlsError`] if any of the data is not valid.
     pub fn from_pem(authority: &[u8], certificates: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
-        let mut roots = RootCertStore::empty();
-        for certificate in parse(authority, "authority's certificate")? {
-            roots.add(certificate).map_err(|error| unusable(&error))?;
-        }
-        let roots = Arc::new(roots);
-        let chain = parse(certificates, "node's certificate")?;
-        let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|error| TlsError::NotPem { what: "node's key", reason: error.to_string() })?;
-
-        let provider = Arc::new(ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let verifier = verifier.build().map_err(|error| unusable(&error))?;
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|error| unusable(&error))?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(|error| unusable(&error))?;
-        let client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|error| unusable(&error))?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain, key)
-            .map_err(|error| unusable(&error))?;
-        let configs = Configs { client: Arc::new(client), server: Arc::new(server) };
-        Ok(Self { configs: Arc::new(RwLock::new(configs)), names_nodes: true })
+        Ok(Self::new(Reloadable::new(Certificates::from_pem(authority, certificates, key)?)))
     }
 
-    /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose node ids
-    /// are not known when the certificates are issued.
-    pub(crate) fn for_servers(self) -> Self {
-        Self { names_nodes: false, ..self }
-    }
-
-    fn expected_name(&self, cluster: u64, node: NodeId) -> String {
-        if self.names_nodes { Self::name(cluster, node) } else { Self::SERVER.to_owned() }
-    }
-
-    /// Replaces the certificates and the key by those of `other`, so that they can be renewed without a restart. This
-    /// applies to all new connections, also of a transport that was given a clone. Open connections are not affected.
-    pub fn renew(&self, other: &Self) {
-        let configs = other.configs.read().clone();
-        *self.configs.write() = configs;
-    }
-
-    /// Does the same as [`from_pem`](Self::from_pem), with PEM files.
+    /// Does the same as [`from_pem`](Self::from_pem), with PEM files. They are [reloaded](Self::reload) when they change.
     ///
     /// # Errors
     /// Returns a [`TlsError`] if a file cannot be read or is not valid.
@@ -158,32 +125,191 @@ impl Tls {
         certificates: impl AsRef<Path>,
         key: impl AsRef<Path>,
     ) -> Result<Self, TlsError> {
-        let read = |path: &Path| {
-            fs::read(path).map_err(|source| TlsError::Unreadable { path: path.display().to_string(), source })
-        };
-        Self::from_pem(&read(authority.as_ref())?, &read(certificates.as_ref())?, &read(key.as_ref())?)
+        let paths = [authority.as_ref(), certificates.as_ref(), key.as_ref()].map(Path::to_owned);
+        Reloadable::from_files(paths.into()).map(Self::new)
     }
 
-    /// Performs the TLS handshake with `peer`, which must prove its identity.
-    pub(crate) fn call(
-        &self,
-        socket: Socket,
-        cluster: u64,
-        peer: NodeId,
-        deadline: Deadline,
-    ) -> Result<TlsChannel, HandshakeError> {
-        let name = ServerName::try_from(self.expected_name(cluster, peer)).map_err(io::Error::other)?;
-        let connection =
-            ClientConnection::new(Arc::clone(&self.configs.read().client), name).map_err(io::Error::other)?;
-        TlsChannel::begin(self.clone(), connection.into(), socket, deadline)
+    fn new(certificates: Reloadable<Certificates>) -> Self {
+        Self { certificates: Arc::new(certificates), names_nodes: true, expiry_notice: EXPIRY_NOTICE }
     }
 
-    /// Performs the TLS handshake with a caller, which must have a certificate of the cluster.
-    pub(crate) fn answer(&self, socket: Socket, deadline: Deadline) -> Result<TlsChannel, HandshakeError> {
-        let connection =
-            ServerConnection::new(Arc::clone(&self.configs.read().server)).map_err(io::Error::other)?;
-        TlsChannel::begin(self.clone(), connection.into(), socket, deadline)
+    /// Sets how long before the expiry of its certificate a server begins to warn. Default: 28 days. Choose less if your
+    /// certificates are renewed automatically at a later time.
+    #[must_use]
+    pub fn with_expiry_notice(self, expiry_notice: Duration) -> Self {
+        Self { expiry_notice, ..self }
     }
+
+    /// Returns when the own certificate expires, or an intermediate one if that is earlier.
+    #[must_use]
+    pub fn expires_at(&self) -> SystemTime {
+        UNIX_EPOCH + self.certificates.current().expires_at
+    }
+
+    /// Reads the files again now, if the certificates have come from files. Open connections stay open, unless the
+    /// certificate of their other side is from an authority that is no longer trusted.
+    ///
+    /// # Errors
+    /// Returns a [`TlsError`] if the files are not valid, or if the new certificate has expired, is for another role, or
+    /// is no longer from a trusted authority. The earlier certificates then stay in use.
+    pub fn reload(&self) -> Result<(), TlsError> {
+        self.certificates.reload()
+    }
+
+    /// Like [`reload`](Self::reload), for certificates that are not in files: replaces them by those of `other`.
+    ///
+    /// # Errors
+    /// The same as [`reload`](Self::reload).
+    pub fn renew(&self, other: &Self) -> Result<(), TlsError> {
+        self.certificates.renew(&other.certificates)
+    }
+
+    /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose node ids
+    /// are not known when the certificates are issued.
+    pub(crate) fn for_servers(self) -> Self {
+        Self { names_nodes: false, ..self }
+    }
+
+    /// Returns whether the own certificate needs the name [`SERVER`](Self::SERVER) to be that of a node, and lacks it.
+    pub(crate) fn lacks_server_name(&self) -> bool {
+        !self.names_nodes && self.certificates.current().role != Role::Server
+    }
+
+    pub(crate) fn status(&self) -> CredentialStatus {
+        let expiry = Expiry { notice: self.expiry_notice, ..self.certificates.current().expiry() };
+        CredentialStatus { expiry: Some(expiry), ..self.certificates.status() }
+    }
+}
+
+impl Certificates {
+    fn from_pem(authority: &[u8], certificates: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        for certificate in parse(authority, "authority's certificate")? {
+            roots.add(certificate).map_err(unusable)?;
+        }
+        let roots = Arc::new(roots);
+        let chain = parse(certificates, "node's certificate")?;
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|error| TlsError::NotPem { what: "node's key", reason: error.to_string() })?;
+
+        let provider = Arc::new(ring::default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+        let verifier = verifier.build().map_err(unusable)?;
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(unusable)?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_single_cert(chain.clone(), key.clone_key())
+            .map_err(unusable)?;
+        // A caller that resumes a session would be accepted after its certificate has expired.
+        server.send_tls13_tickets = 0;
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .map_err(unusable)?
+            .with_root_certificates(Arc::clone(&roots))
+            .with_client_auth_cert(chain.clone(), key)
+            .map_err(unusable)?;
+        let expires_at = chain.iter().filter_map(|certificate| not_after(&*verifier, certificate)).min();
+        Ok(Self {
+            client: Arc::new(client),
+            server: Arc::new(server),
+            roots,
+            role: role_of(&chain),
+            expires_at: expires_at.ok_or_else(|| unusable("the certificate has no period of validity"))?,
+            refusal: verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).err(),
+            verifier,
+        })
+    }
+
+    const fn expiry(&self) -> Expiry {
+        Expiry { at: self.expires_at, notice: Duration::ZERO }
+    }
+}
+
+impl Credentials for Certificates {
+    type Error = TlsError;
+    type Proof = PeerChain;
+
+    fn unreadable(path: &Path, source: io::Error) -> TlsError {
+        TlsError::Unreadable { path: path.display().to_string(), source }
+    }
+
+    fn parse(_paths: &[PathBuf], contents: &[Vec<u8>]) -> Result<Self, TlsError> {
+        Self::from_pem(&contents[0], &contents[1], &contents[2])
+    }
+
+    fn check_successor(&self, next: &Self) -> Result<(), TlsError> {
+        if next.role != self.role {
+            let (new, old) = (next.role.name(), self.role.name());
+            return Err(unusable(format!("the new certificate is for the role `{new}`, not `{old}`")));
+        }
+        if next.expiry().has_passed() {
+            return Err(unusable(format!("the new certificate {}", next.expiry())));
+        }
+        match (&self.refusal, &next.refusal) {
+            (None, Some(refusal)) => {
+                Err(unusable(format!("the authority does not accept the certificate ({refusal})")))
+            }
+            // The certificates of clients may come from an authority that only the servers trust.
+            _ => Ok(()),
+        }
+    }
+
+    fn accepts(&self, peer: &PeerChain) -> bool {
+        let Some((own, intermediates)) = peer.chain.split_first() else { return false };
+        if peer.is_caller {
+            return self.verifier.verify_client_cert(own, intermediates, peer.time).is_ok();
+        }
+        let algorithms = self.client.crypto_provider().signature_verification_algorithms.all;
+        ParsedCertificate::try_from(own).is_ok_and(|own| {
+            verify_server_cert_signed_by_trust_anchor(&own, &self.roots, intermediates, peer.time, algorithms)
+                .is_ok()
+        })
+    }
+
+    fn summary(&self) -> String {
+        format!(
+            "the certificate {}, and the number of trusted authorities is {}",
+            self.expiry(),
+            self.roots.len()
+        )
+    }
+}
+
+impl PeerChain {
+    pub(super) fn of(connection: &Connection) -> Self {
+        let chain = connection.peer_certificates().unwrap_or_default().to_vec();
+        Self { chain, is_caller: matches!(connection, Connection::Server(_)), time: UnixTime::now() }
+    }
+}
+
+/// Returns the role of the first certificate in a chain.
+pub(super) fn role_of(chain: &[CertificateDer<'_>]) -> Role {
+    let named = [(Tls::SERVER, Role::Server), (Tls::ADMIN, Role::Admin)];
+    named.into_iter().find(|(name, _)| has_name(chain, name)).map_or(Role::Client, |(_, role)| role)
+}
+
+/// Returns whether the first certificate in a chain is valid for this DNS name.
+pub(super) fn has_name(chain: &[CertificateDer<'_>], name: &str) -> bool {
+    let certificate = chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+    certificate
+        .zip(ServerName::try_from(name).ok())
+        .is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
+}
+
+/// Returns the end of a certificate's validity. rustls tells it only in the error for an expired certificate. Asking it
+/// to verify the certificate at the end of time spares the library a second parser of X.509.
+fn not_after(verifier: &dyn ClientCertVerifier, certificate: &CertificateDer<'_>) -> Option<Duration> {
+    match verifier.verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(Duration::MAX)) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+            Some(Duration::from_secs(not_after.as_secs()))
+        }
+        _ => None,
+    }
+}
+
+fn unusable(reason: impl fmt::Display) -> TlsError {
+    TlsError::Unusable(reason.to_string())
 }
 
 fn parse(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -199,181 +325,5 @@ fn parse(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>,
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls").finish_non_exhaustive()
-    }
-}
-
-/// An encrypted connection.
-pub(crate) struct TlsChannel {
-    tls: Tls,
-    connection: Connection,
-    socket: Socket,
-}
-
-impl TlsChannel {
-    fn begin(
-        tls: Tls,
-        mut connection: Connection,
-        socket: Socket,
-        deadline: Deadline,
-    ) -> Result<Self, HandshakeError> {
-        while connection.is_handshaking() {
-            connection.complete_io(&mut SocketWithDeadline { socket: &socket, deadline })?;
-        }
-        Ok(Self { tls, connection, socket })
-    }
-}
-
-impl Channel for TlsChannel {
-    fn before(&mut self, deadline: Deadline) -> Box<dyn Stream + '_> {
-        let socket = SocketWithDeadline { socket: &self.socket, deadline };
-        Box::new(TlsWithDeadline { connection: &mut self.connection, socket })
-    }
-
-    fn split(self: Box<Self>, idle: Duration) -> io::Result<(Reading, Writing)> {
-        set_timeouts(&self.socket, idle)?;
-        let Self { connection, socket, .. } = *self;
-        let connection = Arc::new(Mutex::new(connection));
-        let (raw, come) = (vec![0; BUFFER_BYTES], 0..0);
-        let reading =
-            TlsReader { connection: Arc::clone(&connection), socket: Socket::clone(&socket), raw, come };
-        Ok((Box::new(reading), Box::new(TlsWriter { connection, socket, raw: Vec::new() })))
-    }
-
-    fn into_codec(self: Box<Self>) -> (Socket, Box<dyn Codec>) {
-        (self.socket, Box::new(TlsCodec(self.connection)))
-    }
-
-    fn proves(&self, claimed: &Identity) -> bool {
-        let certificate = self.connection.peer_certificates().and_then(<[_]>::first);
-        let certificate = certificate.and_then(|own| ParsedCertificate::try_from(own).ok());
-        let name = ServerName::try_from(self.tls.expected_name(claimed.cluster, claimed.node)).ok();
-        certificate
-            .zip(name)
-            .is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
-    }
-}
-
-/// Both directions of a connection, for a thread that reads and writes the socket itself.
-struct TlsCodec(Connection);
-
-impl Codec for TlsCodec {
-    fn open(&mut self, raw: &mut Vec<u8>, plain: &mut Vec<u8>) -> io::Result<()> {
-        let mut rest = &raw[..];
-        loop {
-            // Its buffer is limited, so take out the decrypted data before adding more.
-            match self.0.reader().read_to_end(plain) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                read => drop(read?),
-            }
-            if rest.is_empty() || self.0.read_tls(&mut rest)? == 0 {
-                break;
-            }
-            let processed = self.0.process_new_packets();
-            processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        }
-        raw.clear();
-        Ok(())
-    }
-
-    fn seal(&mut self, mut plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()> {
-        while !plain.is_empty() {
-            // Its buffer is limited, so it may accept only a part.
-            let sealed = self.0.writer().write(plain)?;
-            plain = &plain[sealed..];
-            while self.0.wants_write() {
-                self.0.write_tls(raw)?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Both directions of a connection, with a deadline.
-struct TlsWithDeadline<'a> {
-    connection: &'a mut Connection,
-    socket: SocketWithDeadline<'a>,
-}
-
-impl Read for TlsWithDeadline<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.connection.wants_read() && self.connection.complete_io(&mut self.socket)?.0 > 0 {}
-        self.connection.reader().read(buffer)
-    }
-}
-
-impl Write for TlsWithDeadline<'_> {
-    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        let written = self.connection.writer().write(buffer)?;
-        self.flush()?;
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        while self.connection.wants_write() {
-            self.connection.write_tls(&mut self.socket)?;
-        }
-        Ok(())
-    }
-}
-
-/// The receiving direction, which decrypts. It does not hold the lock while it waits for data.
-struct TlsReader {
-    connection: Arc<Mutex<Connection>>,
-    socket: Socket,
-    raw: Vec<u8>,
-    /// The part of `raw` that is not decrypted yet.
-    come: std::ops::Range<usize>,
-}
-
-impl Read for TlsReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            match self.connection.lock().reader().read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                read => return read,
-            }
-            if self.come.is_empty() {
-                self.come = 0..self.socket.read(&mut self.raw)?;
-                if self.come.is_empty() {
-                    return Ok(0);
-                }
-            }
-            let mut connection = self.connection.lock();
-            let taken = connection.read_tls(&mut &self.raw[self.come.clone()])?;
-            self.come.start += taken;
-            connection
-                .process_new_packets()
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        }
-    }
-}
-
-/// The sending direction, which encrypts. Only this side writes to the socket.
-struct TlsWriter {
-    connection: Arc<Mutex<Connection>>,
-    socket: Socket,
-    raw: Vec<u8>,
-}
-
-/// Writing without blocking is not supported, because encrypted data cannot be taken back if the socket is full.
-impl Outgoing for TlsWriter {}
-
-impl Write for TlsWriter {
-    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        let written = self.connection.lock().writer().write(buffer)?;
-        self.flush()?;
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        {
-            let mut connection = self.connection.lock();
-            while connection.wants_write() {
-                connection.write_tls(&mut self.raw)?;
-            }
-        }
-        let sent = self.socket.write_all(&self.raw);
-        self.raw.clear();
-        sent
     }
 }

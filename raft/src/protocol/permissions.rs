@@ -1,0 +1,125 @@
+//! Which role may send which request. `raft/src/guide/security.md` has the same table for users.
+//!
+//! No `match` here has a wildcard, so a new request or command does not compile until it has a role.
+//!
+//! A server checks each request before anything else sees it, and before it forwards it. A proposal is checked down to the
+//! command that the replicas would apply, with the same decoders as theirs. What cannot be decoded is refused, because a
+//! server with a later release might take it for a command of the library.
+
+use bytes::Bytes;
+
+use super::{AdminRequest, DigestRequest, GroupRequest, Read, Reason, Request, Response};
+use crate::{
+    metadata::SystemCommand,
+    sessions::SessionCommand,
+    transport::tcp::Role::{self, Admin, Client, Server},
+};
+
+impl Request {
+    /// Returns the response for a caller that must not send this request, or `None` if `role` may send it.
+    pub(crate) fn refusal_for(&self, role: Role) -> Option<Response> {
+        match self.required_role() {
+            Some(needs) if role >= needs => None,
+            Some(needs) => Some(Response::refused(Reason::Forbidden { needs })),
+            None => Some(Response::NotUnderstood),
+        }
+    }
+
+    /// Returns the weakest role that may send this request, or `None` if no caller may.
+    fn required_role(&self) -> Option<Role> {
+        Some(match self {
+            Self::Group { request, .. } => of_group_request(request)?,
+            Self::Forwarded { request, .. } => of_group_request(request)?.max(Server),
+            Self::Admin { request, .. } => of_operation(request),
+            Self::Digest { request, .. } => of_digest_step(request),
+            Self::FindGroup { .. } => Client,
+            Self::FindServer(_)
+            | Self::Report
+            | Self::ListGroups { .. }
+            | Self::LedGroups
+            | Self::Backup
+            | Self::FetchChunk { .. }
+            | Self::EndDownload(_) => Admin,
+            Self::Bootstrap { .. }
+            | Self::Join { .. }
+            | Self::Invite(_)
+            | Self::Versions(_)
+            | Self::PromiseVersions(_)
+            | Self::VoteOnSkip { .. }
+            | Self::CanSpare(_)
+            | Self::JoinProgress
+            | Self::CopyReplica { .. }
+            | Self::CommandTypes { .. }
+            | Self::CanExport(_)
+            | Self::Pause { .. }
+            | Self::Export(_) => Server,
+        })
+    }
+}
+
+fn of_group_request(request: &GroupRequest) -> Option<Role> {
+    Some(match request {
+        GroupRequest::Propose(command) => of_session_command(command)?,
+        GroupRequest::Read { read: Read::Query(_) | Read::Watch { .. } | Read::State, .. }
+        | GroupRequest::Routing => Client,
+        GroupRequest::Report => Admin,
+        // These are steps of operations. They leave out checks that the operations make.
+        GroupRequest::TransferLeader { .. } | GroupRequest::Skip { .. } => Server,
+    })
+}
+
+fn of_session_command(command: &Bytes) -> Option<Role> {
+    Some(match SessionCommand::decode(command).ok()? {
+        SessionCommand::Plain(command)
+        | SessionCommand::Apply { command, .. }
+        | SessionCommand::Once { command, .. } => of_payload(&command)?,
+        // The id of a session contains 64 random bits that only its own client is told.
+        SessionCommand::Open { .. } | SessionCommand::KeepAlive(_) | SessionCommand::Close(_) => Client,
+        SessionCommand::SetKeyBudget(_) => Admin,
+        SessionCommand::PassTime => Server,
+    })
+}
+
+fn of_payload(command: &[u8]) -> Option<Role> {
+    match SystemCommand::decode(command).ok()? {
+        // A command for the user's state.
+        None => Some(Client),
+        Some(SystemCommand::BeginEpoch(_)) => Some(Admin),
+        Some(SystemCommand::Resume) => Some(Server),
+        // A server proposes these only to its own node, after it has checked that they are safe.
+        Some(
+            SystemCommand::BeginVersion(_)
+            | SystemCommand::Members(_)
+            | SystemCommand::Groups(_)
+            | SystemCommand::Supersede(_)
+            | SystemCommand::Digest(_)
+            | SystemCommand::Skip(_),
+        ) => None,
+    }
+}
+
+const fn of_operation(request: &AdminRequest) -> Role {
+    match request {
+        AdminRequest::AddServer(_)
+        | AdminRequest::RemoveServer(_)
+        | AdminRequest::ReplaceServer { .. }
+        | AdminRequest::TransferLeader { .. }
+        | AdminRequest::MoveReplica { .. }
+        | AdminRequest::RemoveGroup(_)
+        | AdminRequest::BalanceLeaders
+        | AdminRequest::Rebuild { .. }
+        | AdminRequest::Skip { .. }
+        | AdminRequest::Resume(_) => Admin,
+    }
+}
+
+/// `Admin::verify` runs the whole comparison in the operator's process.
+const fn of_digest_step(request: &DigestRequest) -> Role {
+    match request {
+        DigestRequest::Expect
+        | DigestRequest::Propose
+        | DigestRequest::ComputeNow
+        | DigestRequest::Fetch
+        | DigestRequest::Record(_) => Admin,
+    }
+}

@@ -1,0 +1,57 @@
+//! The thread that reloads the secret or the certificates, and warns of their expiry.
+
+use std::{io, sync::Arc, time::Duration};
+
+use slog::{info, warn};
+
+use crate::{
+    transport::tcp::{deadline::Stopwatch, state::Shared},
+    util::alarm::Alarm,
+};
+
+/// The interval at which the files are read. Unlike notifications, this works on all file systems, and for the symbolic
+/// links with which Kubernetes replaces files.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts the thread, if there are files to read or a certificate that can expire.
+pub(crate) fn watch(shared: &Arc<Shared>) -> io::Result<()> {
+    if !shared.options.credential_status().is_some_and(|status| status.has_files || status.expiry.is_some()) {
+        return Ok(());
+    }
+    let own = Arc::clone(shared);
+    shared.threads.supervise(shared.thread_name("reload"), shared.backoff(0), move || run(&own))
+}
+
+fn run(shared: &Shared) {
+    // A certificate and its key are not replaced at the same moment, so one failure is no reason for a warning.
+    let (mut unusable, mut expiring) = (Alarm::after(INTERVAL), Alarm::default());
+    let (since, mut reloads) = (Stopwatch::start(), 0);
+    while !shared.threads.are_stopping() {
+        shared.options.reload_credentials();
+        let Some(status) = shared.options.credential_status() else { return };
+        if std::mem::replace(&mut reloads, status.reloads) != status.reloads {
+            info!(shared.logger, "reloaded the credentials: {}", status.summary);
+        }
+        match &status.error {
+            Some(error) if unusable.raise(since.elapsed()) => {
+                warn!(
+                    shared.logger,
+                    "cannot reload the credentials, and keeps using the earlier ones: {error}"
+                );
+            }
+            Some(_) => {}
+            None => drop(unusable.clear(since.elapsed())),
+        }
+        match status.expiry.filter(|expiry| expiry.is_near()) {
+            Some(expiry) if expiring.raise(since.elapsed()) => {
+                warn!(
+                    shared.logger,
+                    "the certificate of this server {expiry}: replace its files, which needs no restart"
+                );
+            }
+            Some(_) => {}
+            None => drop(expiring.clear(since.elapsed())),
+        }
+        shared.threads.sleep(INTERVAL);
+    }
+}
