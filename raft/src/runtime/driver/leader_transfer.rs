@@ -144,8 +144,13 @@ impl Driver {
     /// Returns the other voters that have answered this leader recently, and how much of its log each of them has.
     pub(crate) fn successors(&self) -> Vec<(NodeId, LogIndex)> {
         let status = self.raw.status();
+        // Each check for a quorum clears `recent_active`. Until the next answers arrive, use the time of the last message.
+        let has_answers = status.progress.iter().any(|(_, progress)| progress.recent_active);
+        let since = self.counters.ticks.saturating_sub(self.election_ticks());
         let voters = status.progress.iter().filter(|(node, progress)| {
-            status.membership.voters.incoming.contains(*node) && progress.recent_active
+            let was_heard = || self.last_contact.last(*node).is_some_and(|heard| heard >= since);
+            let is_active = if has_answers { progress.recent_active } else { was_heard() };
+            status.membership.voters.incoming.contains(*node) && is_active
         });
         voters.map(|(node, progress)| (*node, progress.matched)).collect()
     }

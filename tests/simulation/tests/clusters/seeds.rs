@@ -47,7 +47,13 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/new_address_is_forgotten.json"), NEW_ADDRESS_IS_FORGOTTEN),
     (include_str!("plans/second_move_is_missed.json"), SECOND_MOVE_IS_MISSED),
     (include_str!("plans/announced_address_is_deleted.json"), ANNOUNCED_ADDRESS_IS_DELETED),
+    (include_str!("plans/hung_leader_finds_no_successor.json"), HUNG_LEADER_FINDS_NO_SUCCESSOR),
 ];
+
+/// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
+/// quorum had just forgotten which followers had answered, so it found none.
+const HUNG_LEADER_FINDS_NO_SUCCESSOR: &str =
+    "a leader with a hung state machine never transferred its leadership";
 
 /// A node was removed. Its operator was told so, and shut it down. Then all other nodes crashed before they had stored
 /// that the removal was committed. After their restart, they needed the vote of the removed node, and waited forever.

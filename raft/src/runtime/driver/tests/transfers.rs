@@ -99,6 +99,19 @@ fn a_leader_that_is_to_stop_hands_over_to_the_voter_with_most_of_its_log() {
 }
 
 #[test]
+fn a_leader_finds_a_successor_in_every_tick_of_its_check_for_a_quorum() {
+    for ticks in 0..=20 {
+        let mut cluster = Cluster::new(3, &options());
+        cluster.tick(ticks);
+        // The followers have not answered the heartbeat of this tick yet.
+        cluster.node(1).on_tick();
+        cluster.node(1).begin_stop();
+        cluster.settle();
+        assert_eq!(cluster.node(1).status().core.role, RoleKind::Follower, "after {ticks} ticks");
+    }
+}
+
+#[test]
 fn a_leader_that_nobody_can_follow_stops_in_the_end() {
     let mut cluster = Cluster::new(3, &Options { stop_transfer_ticks: 5, ..options() });
     cluster.cut_off.insert(1);
