@@ -103,12 +103,12 @@ groups:
           description: "More commands and reads come than it can handle. See whether the state machine or the disk is slow."
 
       - alert: QuorateKeysRunOut
-        expr: quorate_keys > 0.75 * quorate_key_budget or quorate_group_keys_used_percent > 75
+        expr: quorate_key_bytes > 0.75 * 0.875 * quorate_session_budget_bytes or quorate_group_keys_used_percent > 75
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "call_once uses more than three quarters of its keys on {{ $labels.instance }}"
-          description: "New keys are refused when all are used. Raise the budget with `quorate key-budget`."
+          description: "New keys are refused when all are used. Raise the budget with `quorate session-budget`."
 
       - alert: QuorateSnapshotsFail
         expr: increase(quorate_snapshots_total{outcome="failed"}[1h]) > 0

@@ -137,7 +137,7 @@ pub use runtime::{
 };
 pub use server::{Server, ServerBuilder};
 pub use state_machine::{
-    ApplyError, Commit, KeyUsage, RestoreError, StateError, StateMachine, Timestamp, UnknownCommand,
+    ApplyError, Commit, RestoreError, SessionUsage, StateError, StateMachine, Timestamp, UnknownCommand,
 };
 pub use storage::{DiskLog, DiskOptions, DiskStorage};
 pub use transport::{

@@ -144,9 +144,9 @@ pub trait StateMachine: Send + 'static {
         command
     }
 
-    /// Returns how many keys the state machine remembers, if it has [sessions](crate::sessions). The node calls this
+    /// Returns how much of their budget the [sessions](crate::sessions) use, if there are any. The node calls this
     /// after each batch of commands, for its status and its warnings.
-    fn key_usage(&self) -> Option<KeyUsage> {
+    fn session_usage(&self) -> Option<SessionUsage> {
         None
     }
 
@@ -325,21 +325,41 @@ impl Timestamp {
     }
 }
 
-/// How many keys of [`call_once`](crate::sessions::Session::call_once) a group remembers.
+/// How much of [the budget](crate::sessions#the-budget) the sessions and keys of a group use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct KeyUsage {
-    /// The number of keys whose lifetime has not ended.
-    pub keys: u64,
-    /// The [budget](crate::sessions::Session::set_key_budget). At this number, new keys are refused.
+pub struct SessionUsage {
+    /// The budget, in bytes.
     pub budget: u64,
+    /// The number of open sessions.
+    pub sessions: u64,
+    /// The bytes that they use, with their responses.
+    pub session_bytes: u64,
+    /// The number of keys of [`call_once`](crate::sessions::Session::call_once) whose lifetime has not ended.
+    pub keys: u64,
+    /// The bytes that they use, with their responses.
+    pub key_bytes: u64,
+    /// How many sessions were ended and responses discarded to make room, since this node has loaded its state.
+    pub evictions: u64,
 }
 
-impl KeyUsage {
-    /// Returns whether at least three quarters of the budget are used, so that an operator should raise it.
+impl SessionUsage {
+    /// Returns the part of the budget that is for keys, in bytes. The rest is for sessions.
+    #[must_use]
+    pub const fn key_budget(self) -> u64 {
+        self.budget - self.budget / 8
+    }
+
+    /// Returns how much of their part the keys use, in percent.
+    #[must_use]
+    pub fn keys_used_percent(self) -> u64 {
+        self.key_bytes.saturating_mul(100) / self.key_budget().max(1)
+    }
+
+    /// Returns whether the keys use at least three quarters of their part, so that an operator should raise the budget.
     #[must_use]
     pub fn is_high(self) -> bool {
-        self.keys > 0 && self.keys >= self.budget - self.budget / 4
+        self.keys_used_percent() >= 75
     }
 }
 

@@ -1,10 +1,11 @@
-//! `quorate add`, `remove`, `replace`, `transfer`, `balance-leaders` and `key-budget`.
+//! `quorate add`, `remove`, `replace`, `transfer`, `balance-leaders` and `session-budget`.
 
 use quorate::client::Admin;
 
 use crate::{
     cluster::Cluster,
     failure::Failure,
+    terminal::table::bytes,
     terminal::{confirm::Confirmation, output::Output, progress::Spinner},
 };
 
@@ -96,15 +97,15 @@ pub(crate) fn balance_leaders(admin: &Admin, waiting: &Spinner, output: &mut Out
     output.line("all servers lead about the same number of groups")
 }
 
-pub(crate) fn set_key_budget(
+pub(crate) fn set_session_budget(
     admin: &Admin,
     group: Option<&str>,
-    keys: u64,
+    size: u64,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    admin.set_key_budget(group, keys)?;
+    admin.set_session_budget(group, size)?;
     let subject = group.map_or_else(|| "the cluster".to_owned(), |group| format!("the group {group}"));
-    output.line(format_args!("{subject} remembers up to {keys} keys"))
+    output.line(format_args!("{subject} uses up to {} for sessions and keys", bytes(size)))
 }
 
 /// Describes what the leader is doing with a new server.

@@ -11,6 +11,15 @@ use crate::{
     terminal::{confirm::Confirmation, progress::Spinner},
 };
 
+/// Parses a number of bytes. It needs a unit, so that a number of keys or of megabytes is not mistaken for it.
+fn size(text: &str) -> Result<u64, String> {
+    let with_unit = |(unit, shift): (&str, u32)| {
+        text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(1 << shift)
+    };
+    let bytes = [("KiB", 10), ("MiB", 20), ("GiB", 30)].into_iter().find_map(with_unit);
+    bytes.filter(|bytes| *bytes > 0).ok_or_else(|| "give a number above 0 with KiB, MiB or GiB".to_owned())
+}
+
 /// Manages a cluster of Quorate servers
 #[derive(Parser, Debug)]
 #[command(name = "quorate", version, long_about = None, after_help = EXIT_CODES, max_term_width = 120)]
@@ -124,11 +133,11 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Set how many keys of `call_once` the cluster remembers at most
-    KeyBudget {
-        /// The number of keys. A steady load needs its calls per second times the lifetime of a key in seconds
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-        keys: u64,
+    /// Set how much memory the sessions of clients, the keys of `call_once` and their replies may use
+    SessionBudget {
+        /// The budget, such as 512MiB (the default) or 2GiB. A million keys need about 512MiB
+        #[arg(value_parser = size)]
+        size: u64,
         /// Set the budget of this group instead
         #[arg(long, value_name = "NAME")]
         group: Option<String>,

@@ -21,7 +21,7 @@ use crate::{
     protocol::Reply,
     replica::{ErasedMachine, ReadOptions, ReplicaSlot},
     runtime::{Consistency, NodeStatus},
-    sessions::{Session, SessionOptions},
+    sessions::{CloseBarrier, Session, SessionOptions},
     typed::{self, CallError, State},
 };
 
@@ -49,12 +49,15 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// is fine for small states and for tools. For a command, the server sends only the reply.
 ///
 /// The methods that administer a group, such as [`transfer`](Self::transfer), [`begin_epoch`](Self::begin_epoch) and
-/// [`set_key_budget`](Self::set_key_budget), need the [role](crate::guide::security#roles) of an admin.
+/// [`set_session_budget`](Self::set_session_budget), need the [role](crate::guide::security#roles) of an admin.
 ///
-/// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group.
+/// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group. When
+/// the last one is dropped, their [session](crate::guide::limits#sessions) is closed.
 pub struct Group<S> {
     route: Arc<GroupRoute>,
     session: Session<ErasedMachine>,
+    /// Shared by all handles of a [`Client`](super::Client). It must be dropped after the session.
+    barrier: Option<Arc<CloseBarrier>>,
     operations: Operations,
     timeout: Duration,
     reads: ReadOptions,
@@ -74,6 +77,7 @@ impl<S: State> Group<S> {
         Self {
             route,
             session,
+            barrier: None,
             operations,
             timeout,
             reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
@@ -84,7 +88,12 @@ impl<S: State> Group<S> {
     /// Returns a handle to the named group `name`, which uses the same connections.
     pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
         let route = GroupRoute::new(Target::new(name, None), Arc::clone(&self.route.pool), None);
-        Group::new(route, self.operations.clone(), self.timeout)
+        Group::new(route, self.operations.clone(), self.timeout).with_barrier(self.barrier.clone())
+    }
+
+    pub(super) fn with_barrier(self, barrier: Option<Arc<CloseBarrier>>) -> Self {
+        barrier.iter().for_each(|barrier| self.session.set_barrier(barrier));
+        Self { barrier, ..self }
     }
 
     pub(super) fn pool(&self) -> &ConnectionPool {
@@ -322,13 +331,15 @@ impl<S: State> Group<S> {
         Reader::start(&self.route, self.reads, |reader| async move { reader.wait_until::<S, T>(check).await })
     }
 
-    /// Sets how many keys of [`call_once`](Self::call_once) the group remembers at most, for all servers and clients.
-    /// Default: one million. See [the guide](crate::guide::limits#keys-of-call_once).
+    /// Sets how many bytes the group may use for the sessions of all clients, the keys of [`call_once`](Self::call_once),
+    /// and their replies. Default: 512 MiB. See [the guide](crate::guide::limits#the-session-budget).
     ///
     /// # Errors
     /// The same as [`call`](Self::call). It is safe to call this again.
-    pub fn set_key_budget(&self, keys: u64) -> Result<(), CallError> {
-        self.session.set_key_budget(keys, self.timeout).map_err(|error| write::error_of(error, &self.route))
+    pub fn set_session_budget(&self, bytes: u64) -> Result<(), CallError> {
+        self.session
+            .set_session_budget(bytes, self.timeout)
+            .map_err(|error| write::error_of(error, &self.route))
     }
 
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of the group
@@ -421,7 +432,7 @@ impl<S> Clone for Group<S> {
     fn clone(&self) -> Self {
         let (route, session, operations) =
             (Arc::clone(&self.route), self.session.clone(), self.operations.clone());
-        Self { route, session, operations, ..*self }
+        Self { route, session, barrier: self.barrier.clone(), operations, ..*self }
     }
 }
 

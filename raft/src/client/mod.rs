@@ -33,7 +33,7 @@ pub(crate) use self::{
     connection::{ClusterPin, ConnectionPool, Forwarder, RpcError},
     operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
 };
-use crate::typed::State;
+use crate::{sessions::CloseBarrier, typed::State};
 
 /// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It dereferences to the
 /// [`Group`] of the cluster's main state, which has the methods for commands and reads.
@@ -43,6 +43,9 @@ use crate::typed::State;
 /// twice. It sends nothing to servers of [another cluster](crate::guide::clients#a-client-knows-its-cluster).
 ///
 /// Clones and [groups](Self::group) share one connection to each server, and can be used by many threads.
+///
+/// Dropping the last of them closes the client's [sessions](crate::guide::limits#sessions). This waits for the cluster's
+/// answer, so that a program can exit right afterwards, but at most for one second.
 ///
 /// ```no_run
 /// # use quorate::{Client, Replicated};
@@ -63,7 +66,8 @@ impl<S: State> ConnectionBuilder<Client<S>> {
     pub fn connect(self) -> Client<S> {
         let (timeout, pool) = (self.timeout, self.into_pool());
         let operations = Operations(Arc::new(RemoteAdmin::new(&pool, timeout)));
-        Client { main: Group::new(GroupRoute::new(Target::main(), pool, None), operations, timeout) }
+        let main = Group::new(GroupRoute::new(Target::main(), pool, None), operations, timeout);
+        Client { main: main.with_barrier(Some(Arc::new(CloseBarrier::new()))) }
     }
 }
 

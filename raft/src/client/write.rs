@@ -45,8 +45,10 @@ pub(super) fn pending<T: 'static>(
 
 impl<T> Write<T> {
     fn finish(&self, end: Result<Reply, SessionError>) -> Result<T, CallError> {
+        if matches!(end, Ok(_) | Err(SessionError::ResponseDiscarded)) {
+            self.route.watermark.record_write();
+        }
         let reply = end.map_err(|error| error_of(error, &self.route))?;
-        self.route.watermark.record_write();
         match reply {
             Reply::Skipped => Err(CallError::Skipped),
             Reply::NotEncoded(reason) => Err(CallError::ReplyNotEncoded(reason.into())),
@@ -89,6 +91,7 @@ pub(super) fn error_of(error: SessionError, route: &GroupRoute) -> CallError {
             CallError::Unknown(UnknownReason::Undecided)
         }
         SessionError::TooManyKeys | SessionError::KeyTooLong => CallError::Key(error),
+        SessionError::ResponseDiscarded => CallError::ReplyDiscarded,
         SessionError::Answered => CallError::AlreadyReturned,
         SessionError::NotUnderstood => CallError::TypeMismatch,
     }

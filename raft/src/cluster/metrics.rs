@@ -7,7 +7,7 @@ use super::Cluster;
 use crate::{
     consensus::RoleKind,
     metrics::{MetricSource, Page},
-    state_machine::KeyUsage,
+    state_machine::SessionUsage,
 };
 
 /// The metrics of a server, unless it has stopped.
@@ -19,8 +19,7 @@ impl MetricSource for ClusterMetrics {
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
         let mut keys_used = 0;
         for (_, status) in cluster.named_statuses() {
-            let percent = |usage: KeyUsage| usage.keys.saturating_mul(100) / usage.budget.max(1);
-            keys_used = keys_used.max(status.key_usage.map_or(0, percent));
+            keys_used = keys_used.max(status.session_usage.map_or(0, SessionUsage::keys_used_percent));
             applied += status.counters.entries_applied;
             *match (&status.stopped, status.core.role) {
                 (Some(_), _) => &mut stopped,

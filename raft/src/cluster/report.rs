@@ -13,7 +13,7 @@ use crate::{
     },
     replica::Replica,
     runtime::{MemberReport, NodeStatus},
-    state_machine::KeyUsage,
+    state_machine::SessionUsage,
     task::{any, block_on},
 };
 
@@ -124,10 +124,11 @@ impl Cluster {
 
     /// Describes the first named group on this server whose budget of keys is nearly exhausted.
     fn key_problem(&self, named: &[(GroupId, NodeStatus)]) -> Option<String> {
-        let (group, _) = named.iter().find(|(_, status)| status.key_usage.is_some_and(KeyUsage::is_high))?;
+        let (group, _) =
+            named.iter().find(|(_, status)| status.session_usage.is_some_and(SessionUsage::is_high))?;
         let group = self.describe(*group);
         Some(format!(
-            "`call_once` uses most of the keys of {group}: raise the budget with `quorate key-budget --group`"
+            "`call_once` uses most of the budget for keys of {group}: raise the budget with `quorate session-budget --group`"
         ))
     }
 

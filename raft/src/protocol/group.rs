@@ -140,6 +140,14 @@ impl StoredResponse for Reply {
         codec::append(self, out);
     }
 
+    fn size(&self) -> usize {
+        match self {
+            Self::User(reply) => reply.len(),
+            Self::NotEncoded(reason) => reason.len(),
+            Self::System(_) | Self::Skipped => 0,
+        }
+    }
+
     fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
         codec::decode(&bytes).map_err(RestoreError::new)
     }

@@ -75,7 +75,7 @@ fn of_session_command(command: &Bytes) -> Option<Role> {
         | SessionCommand::Once { command, .. } => of_payload(&command)?,
         // The id of a session contains 64 random bits that only its own client is told.
         SessionCommand::Open { .. } | SessionCommand::KeepAlive(_) | SessionCommand::Close(_) => Client,
-        SessionCommand::SetKeyBudget(_) => Admin,
+        SessionCommand::SetBudget(_) => Admin,
         SessionCommand::PassTime => Server,
     })
 }

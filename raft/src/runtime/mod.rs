@@ -90,6 +90,7 @@ pub use request::{
     ticket::{StillPending, Ticket},
 };
 pub use scheduler::Workers;
+pub(crate) use scheduler::runs_a_loop;
 pub use status::{Counters, MemberReport, NodeStatus, failure::Failure};
 
 /// The parts of a node that the simulator runs itself.

@@ -196,6 +196,7 @@ fn group_responses() -> Vec<Response> {
         SessionResponse::Refused(SessionRefusal::TooManyKeys),
         SessionResponse::Refused(SessionRefusal::KeyTooLong),
         SessionResponse::Refused(SessionRefusal::NotUnderstood),
+        SessionResponse::Refused(SessionRefusal::ResponseDiscarded),
     ];
     let results = [
         ReadResult::Value("reply".into()),

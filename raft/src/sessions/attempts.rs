@@ -194,6 +194,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             SessionRefusal::Acknowledged => Some(SessionError::Answered),
             SessionRefusal::TooManyKeys => Some(SessionError::TooManyKeys),
             SessionRefusal::KeyTooLong => Some(SessionError::KeyTooLong),
+            SessionRefusal::ResponseDiscarded => Some(SessionError::ResponseDiscarded),
             SessionRefusal::NotUnderstood => Some(SessionError::NotUnderstood),
         }
     }

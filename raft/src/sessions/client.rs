@@ -12,11 +12,12 @@ use bytes::Bytes;
 use super::{
     Sessions,
     attempts::{Attempts, Repeatable},
+    close::CloseBarrier,
     command::{SessionCommand, SessionId, SessionOptions},
     error::SessionError,
     response::{SessionResponse, StoredResponse},
     route::Route,
-    shared::Shared,
+    shared::{Shared, client_id},
     ticket::SessionTicket,
 };
 use crate::{
@@ -35,9 +36,11 @@ const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 /// another one. So it does not matter how much time passes between two commands.
 ///
 /// Clones share the session, and may be used by many threads. Commands that are sent at the same time may be applied in
-/// any order. If the order matters, wait for the first command before you send the second one. Dropping a `Session`
-/// does not close it in the cluster. It ends there after its [timeout](SessionOptions::timeout). See [the
+/// any order. If the order matters, wait for the first command before you send the second one. See [the
 /// module](super) for an example.
+///
+/// When all clones were dropped and all commands have ended, the session is closed in the background. To wait for that,
+/// call [`close`](Self::close).
 pub struct Session<S: StateMachine<Response: StoredResponse>> {
     shared: Arc<Shared<S::Response>>,
     key_lifetime: Duration,
@@ -54,6 +57,11 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     /// Creates a session like [`new`](Self::new), with another route to the cluster.
     pub(crate) fn over(route: Arc<dyn Route<S::Response>>, options: SessionOptions) -> Self {
         Self { shared: Arc::new(Shared::new(route, options)), key_lifetime: KEY_LIFETIME }
+    }
+
+    /// Makes `barrier` wait until this session is closed.
+    pub(crate) fn set_barrier(&self, barrier: &CloseBarrier) {
+        self.shared.set_barrier(barrier.token());
     }
 
     /// Creates a session like [`new`](Self::new), but opens it now, and waits for that at most for `timeout`. Use this
@@ -112,7 +120,7 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     ///
     /// This costs more than [`call`](Self::call). All nodes keep the key and the response in memory and in snapshots
     /// until the key's lifetime is over. In a session, they forget the response as soon as the client has received it.
-    /// The number of keys has a [budget](Self::set_key_budget). With the defaults, it allows 11 calls a second.
+    /// The keys have a [budget](super#the-budget). With the defaults, it allows 11 calls a second.
     ///
     /// # Errors
     /// [`SessionError`] says whether the command may have been applied. It is safe to call this again with the same key
@@ -129,8 +137,8 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     /// Begins the attempts of [`call_once`](Self::call_once).
     pub(crate) fn propose_once(&self, key: Bytes, command: Bytes) -> KeyedCall<S::Response> {
         let (began, lifetime) = (Instant::now(), self.key_lifetime);
-        let attempts =
-            IdempotentCommand::begin(&self.shared, SessionCommand::Once { lifetime, key, command });
+        let once = SessionCommand::Once { client: client_id(), lifetime, key, command };
+        let attempts = IdempotentCommand::begin(&self.shared, once);
         KeyedCall { attempts: Some(attempts), began, limit: lifetime / 2 }
     }
 
@@ -139,25 +147,25 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     /// command with the key, and later calls do not extend it.
     ///
     /// If this is too small, a command is applied twice when a program tries again after a long pause. Choose several
-    /// times the longest such pause. If it is too large, the keys exhaust their [budget](Self::set_key_budget).
+    /// times the longest such pause. If it is too large, the keys exhaust their [budget](Self::set_session_budget).
     #[must_use]
     pub fn with_key_lifetime(mut self, lifetime: Duration) -> Self {
         self.key_lifetime = lifetime;
         self
     }
 
-    /// Sets how many keys of [`call_once`](Self::call_once) the cluster remembers at most. Default: one million. Waits
+    /// Sets [the budget](super#the-budget) for all sessions, keys and stored responses, in bytes. Default: 512 MiB. Waits
     /// for the answer at most for `timeout`.
     ///
-    /// The budget is part of the replicated state, so it applies to all clients and survives restarts. While it is
-    /// exhausted, the cluster refuses new keys. It never forgets a key early, not even if you lower the budget. [The
-    /// guide](crate::guide::limits#keys-of-call_once) shows how to choose it.
+    /// The budget is part of the replicated state, so it applies to all clients and survives restarts. No key is
+    /// forgotten early, not even if you lower the budget. [The guide](crate::guide::limits#the-session-budget) shows how
+    /// to choose it.
     ///
     /// # Errors
     /// [`SessionError`] if there was no answer. It is safe to call this again.
-    pub fn set_key_budget(&self, keys: u64, timeout: Duration) -> Result<(), SessionError> {
+    pub fn set_session_budget(&self, bytes: u64, timeout: Duration) -> Result<(), SessionError> {
         let response =
-            IdempotentCommand::begin(&self.shared, SessionCommand::SetKeyBudget(keys)).wait(timeout)?;
+            IdempotentCommand::begin(&self.shared, SessionCommand::SetBudget(bytes)).wait(timeout)?;
         if matches!(response, SessionResponse::Done) { Ok(()) } else { Err(SessionError::NotUnderstood) }
     }
 
@@ -245,7 +253,14 @@ impl<R: StoredResponse> Repeatable<R> for IdempotentCommand<R> {
 
 impl<S: StateMachine<Response: StoredResponse>> Clone for Session<S> {
     fn clone(&self) -> Self {
+        self.shared.add_handle();
         Self { shared: Arc::clone(&self.shared), key_lifetime: self.key_lifetime }
+    }
+}
+
+impl<S: StateMachine<Response: StoredResponse>> Drop for Session<S> {
+    fn drop(&mut self) {
+        self.shared.remove_handle();
     }
 }
 

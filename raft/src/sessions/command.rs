@@ -36,8 +36,8 @@ pub struct SessionOptions {
     /// Default: 10 minutes.
     ///
     /// If this is too small, a client that was cut off for a while can no longer find out whether its commands were
-    /// applied. If it is too large, the cluster keeps the sessions of clients that no longer exist, with their
-    /// responses.
+    /// applied. If it is too large, the cluster keeps the sessions of clients that have crashed, until it needs
+    /// their room.
     pub timeout: Duration,
 
     /// The maximum number of commands in flight, counted from the oldest one whose response has not arrived. Further
@@ -46,18 +46,11 @@ pub struct SessionOptions {
     /// If this is too small, a busy client cannot use the bandwidth of the cluster. If it is too large, each session
     /// may keep many responses in memory and in snapshots.
     pub window: u64,
-
-    /// The maximum number of sessions in the cluster. When a new session is opened beyond that, the cluster ends the
-    /// ones that were not used for the longest time. Use the same value for all clients. Default: 10,000. 0 means 1.
-    ///
-    /// If this is too small, clients end the sessions of others. If it is too large, sessions take much memory and much
-    /// of each snapshot.
-    pub max_sessions: u64,
 }
 
 impl Default for SessionOptions {
     fn default() -> Self {
-        Self { timeout: Duration::from_secs(600), window: 1_024, max_sessions: 10_000 }
+        Self { timeout: Duration::from_secs(600), window: 1_024 }
     }
 }
 
@@ -84,12 +77,12 @@ impl Default for SessionOptions {
 /// | first byte | after the timestamp |
 /// |---|---|
 /// | `0x30` plain | the command |
-/// | `0x31` open | nonce, timeout in ms, window, most sessions |
+/// | `0x31` open | nonce, client, timeout in ms, window |
 /// | `0x32` apply | session, sequence number, sequence number less the first outstanding, the command |
 /// | `0x33` keep alive | session |
 /// | `0x34` close | session |
-/// | `0x35` once | lifetime of the key in ms, how many bytes the key has, the key, the command |
-/// | `0x36` set key budget | the number of keys |
+/// | `0x35` once | client, lifetime of the key in ms, how many bytes the key has, the key, the command |
+/// | `0x36` set budget | the number of bytes |
 /// | `0x37` pass time | nothing |
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -100,6 +93,9 @@ pub enum SessionCommand {
     Open {
         /// A new random number, which becomes [part of the id](SessionId::nonce).
         nonce: u64,
+        /// The client that is charged for the session in [the budget](super#the-budget). A [`Session`](super::Session)
+        /// uses one random number for its whole process.
+        client: u64,
         /// The options of the session.
         options: SessionOptions,
     },
@@ -123,6 +119,8 @@ pub enum SessionCommand {
     /// A command with a key that its caller has chosen, without a session. It is applied once while the cluster
     /// remembers the key. See [`Session::call_once`](super::Session::call_once).
     Once {
+        /// The client that is charged for the key, as in [`Open`](Self::Open).
+        client: u64,
         /// How long the cluster remembers the key, in the log's time. It is rounded up to milliseconds.
         lifetime: Duration,
         /// The key, such as the number of an order. It has at most 256 bytes.
@@ -130,9 +128,9 @@ pub enum SessionCommand {
         /// The command for the state machine.
         command: Bytes,
     },
-    /// Sets how many keys the cluster remembers at most. See
-    /// [`Session::set_key_budget`](super::Session::set_key_budget).
-    SetKeyBudget(u64),
+    /// Sets the budget for sessions, keys and their responses, in bytes. See
+    /// [`Session::set_session_budget`](super::Session::set_session_budget).
+    SetBudget(u64),
     /// Does nothing but carry a timestamp. The leader adds this to the log if no other command comes.
     PassTime,
 }
@@ -143,7 +141,7 @@ const APPLY: u8 = 0x32;
 const KEEP_ALIVE: u8 = 0x33;
 const CLOSE: u8 = 0x34;
 const ONCE: u8 = 0x35;
-const SET_KEY_BUDGET: u8 = 0x36;
+const SET_BUDGET: u8 = 0x36;
 const PASS_TIME: u8 = 0x37;
 
 /// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the command.
@@ -157,11 +155,9 @@ impl SessionCommand {
     pub(crate) fn payload(&self) -> Option<&Bytes> {
         match self {
             Self::Plain(command) | Self::Apply { command, .. } | Self::Once { command, .. } => Some(command),
-            Self::Open { .. }
-            | Self::KeepAlive(_)
-            | Self::Close(_)
-            | Self::SetKeyBudget(_)
-            | Self::PassTime => None,
+            Self::Open { .. } | Self::KeepAlive(_) | Self::Close(_) | Self::SetBudget(_) | Self::PassTime => {
+                None
+            }
         }
     }
 
@@ -175,8 +171,8 @@ impl SessionCommand {
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Plain(command) => encode(PLAIN, &[], b"", command),
-            Self::Open { nonce, options } => {
-                let numbers = [*nonce, milliseconds(options.timeout), options.window, options.max_sessions];
+            Self::Open { nonce, client, options } => {
+                let numbers = [*nonce, *client, milliseconds(options.timeout), options.window];
                 encode(OPEN, &numbers, b"", b"")
             }
             Self::Apply { session, sequence, first_outstanding, command } => {
@@ -187,10 +183,10 @@ impl SessionCommand {
             }
             Self::KeepAlive(session) => encode(KEEP_ALIVE, &[session.index.0, session.nonce], b"", b""),
             Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b"", b""),
-            Self::Once { lifetime, key, command } => {
-                encode(ONCE, &[milliseconds(*lifetime), key.len() as u64], key, command)
+            Self::Once { client, lifetime, key, command } => {
+                encode(ONCE, &[*client, milliseconds(*lifetime), key.len() as u64], key, command)
             }
-            Self::SetKeyBudget(keys) => encode(SET_KEY_BUDGET, &[*keys], b"", b""),
+            Self::SetBudget(bytes) => encode(SET_BUDGET, &[*bytes], b"", b""),
             Self::PassTime => encode(PASS_TIME, &[], b"", b""),
         }
     }
@@ -221,9 +217,9 @@ impl SessionCommand {
         Ok(match kind {
             PLAIN => Self::Plain(reader.rest()),
             OPEN => {
-                let (nonce, timeout) = (reader.number()?, Duration::from_millis(reader.number()?));
-                let (window, max_sessions) = (reader.number()?, reader.number()?);
-                Self::Open { nonce, options: SessionOptions { timeout, window, max_sessions } }
+                let (nonce, client) = (reader.number()?, reader.number()?);
+                let (timeout, window) = (Duration::from_millis(reader.number()?), reader.number()?);
+                Self::Open { nonce, client, options: SessionOptions { timeout, window } }
             }
             APPLY => {
                 let (session, sequence, behind) = (reader.session()?, reader.number()?, reader.number()?);
@@ -233,10 +229,11 @@ impl SessionCommand {
             KEEP_ALIVE => Self::KeepAlive(reader.session()?),
             CLOSE => Self::Close(reader.session()?),
             ONCE => {
+                let client = reader.number()?;
                 let (lifetime, key_bytes) = (Duration::from_millis(reader.number()?), reader.number()?);
-                Self::Once { lifetime, key: reader.bytes(key_bytes)?, command: reader.rest() }
+                Self::Once { client, lifetime, key: reader.bytes(key_bytes)?, command: reader.rest() }
             }
-            SET_KEY_BUDGET => Self::SetKeyBudget(reader.number()?),
+            SET_BUDGET => Self::SetBudget(reader.number()?),
             PASS_TIME => Self::PassTime,
             _ => return Err(FormatError::UnknownFormat(kind)),
         })
@@ -280,12 +277,12 @@ mod tests {
 
     #[test]
     fn every_kind_has_the_bytes_that_are_documented() {
-        let options = SessionOptions { timeout: Duration::from_millis(1), window: 2, max_sessions: 3 };
+        let options = SessionOptions { timeout: Duration::from_millis(1), window: 2 };
         let (lifetime, command) = (Duration::from_millis(1_000), || Bytes::from("do"));
         // 300 is 44 + 2 · 128, and 1,000 is 104 + 7 · 128.
         let commands: [(SessionCommand, u8, &[u8]); 8] = [
             (SessionCommand::Plain(command()), 0x30, b"do"),
-            (SessionCommand::Open { nonce: 9, options }, 0x31, &[9, 1, 2, 3]),
+            (SessionCommand::Open { nonce: 9, client: 3, options }, 0x31, &[9, 3, 1, 2]),
             (
                 SessionCommand::Apply {
                     session: SESSION,
@@ -299,11 +296,11 @@ mod tests {
             (SessionCommand::KeepAlive(SESSION), 0x33, &[128 + 44, 2, 9]),
             (SessionCommand::Close(SESSION), 0x34, &[128 + 44, 2, 9]),
             (
-                SessionCommand::Once { lifetime, key: "key".into(), command: command() },
+                SessionCommand::Once { client: 4, lifetime, key: "key".into(), command: command() },
                 0x35,
-                &[128 + 104, 7, 3, b'k', b'e', b'y', b'd', b'o'],
+                &[4, 128 + 104, 7, 3, b'k', b'e', b'y', b'd', b'o'],
             ),
-            (SessionCommand::SetKeyBudget(300), 0x36, &[128 + 44, 2]),
+            (SessionCommand::SetBudget(300), 0x36, &[128 + 44, 2]),
             (SessionCommand::PassTime, 0x37, &[]),
         ];
         let timestamp = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
@@ -340,8 +337,12 @@ mod tests {
     fn bytes_that_are_too_many_or_too_few_are_an_error() {
         let too_long = [&SessionCommand::Close(SESSION).encode()[..], &[0]].concat();
         assert_eq!(SessionCommand::decode(&too_long.into()), Err(FormatError::Damaged));
-        let once =
-            SessionCommand::Once { lifetime: Duration::ZERO, key: "key".into(), command: Bytes::new() };
+        let once = SessionCommand::Once {
+            client: 4,
+            lifetime: Duration::ZERO,
+            key: "key".into(),
+            command: Bytes::new(),
+        };
         let once = once.encode();
         for length in 0..once.len() {
             let cut = stamp(once.slice(..length), TIMESTAMP);

@@ -93,12 +93,26 @@
 //! A session ends on all nodes at the same entry of the log. There are three reasons:
 //!
 //! - No command of the session has come for its [timeout](SessionOptions::timeout).
-//! - There are [too many sessions](SessionOptions::max_sessions), and this one was not used for the longest time.
-//! - Its client has closed it.
+//! - [The budget](#the-budget) needs its room.
+//! - Its client has closed it, or was dropped.
 //!
-//! The cluster refuses commands of a session that has ended. [`Session`] then opens another session and sends the
-//! command again, without an error for its user. There is one exception: if an earlier attempt may have been applied
-//! before the session ended, it is no longer possible to find out. Then the user gets [`SessionError::InDoubt`].
+//! A lost connection does not end a session. The cluster refuses commands of a session that has ended. [`Session`] then
+//! opens another session and sends the command again, without an error for its user. There is one exception: if an
+//! earlier attempt may have been applied before the session ended, it is no longer possible to find out. Then the user
+//! gets [`SessionError::InDoubt`].
+//!
+//! # The budget
+//! Sessions, keys and their responses have a [budget](Session::set_session_budget) in bytes, which is part of the
+//! replicated state. When it is exhausted, the **client** that uses most gives way. A client is a process, with all its
+//! sessions and keys.
+//!
+//! | there is no room for | what happens | what that client may see |
+//! |---|---|---|
+//! | a response | its largest response is discarded, but the nodes remember that the command was applied | [`SessionError::ResponseDiscarded`], only if it sends that command again |
+//! | a session | its largest session ends, or the one that it has not used for the longest time | [`SessionError::InDoubt`], only if it was repeating a command |
+//! | a key | its new keys are refused, and no key is forgotten early | [`SessionError::TooManyKeys`] |
+//!
+//! In no case is a command applied twice. [The guide](crate::guide::limits#the-session-budget) has the numbers.
 //!
 //! # The log's time
 //! The timeouts of sessions, the lifetimes of keys and [`Replicated::advance_time`](crate::Replicated::advance_time) use the
@@ -111,7 +125,9 @@
 //! command refuses it, and [stops](crate::runtime::StopReason::UnknownCommand) if a newer leader has accepted it.
 
 mod attempts;
+mod budget;
 mod client;
+mod close;
 mod command;
 mod error;
 mod format;
@@ -128,6 +144,7 @@ mod ticket;
 
 pub(crate) use client::KeyedCall;
 pub use client::Session;
+pub(crate) use close::CloseBarrier;
 pub use command::{SessionCommand, SessionId, SessionOptions};
 pub use error::SessionError;
 pub use format::FormatError;

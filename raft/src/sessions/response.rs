@@ -20,7 +20,7 @@ pub enum SessionResponse<R> {
     Closed,
     /// The command was refused, and was not passed to the state machine.
     Refused(SessionRefusal),
-    /// The budget of keys was set, or time has passed.
+    /// The budget was set, or time has passed.
     Done,
 }
 
@@ -40,11 +40,11 @@ pub enum SessionRefusal {
     /// ([`SessionOptions::window`](super::SessionOptions::window)). The client can send the same command again later.
     #[error("the session has too many commands without a response: wait for earlier ones first")]
     WindowFull,
-    /// The key is new, and the [budget of keys](super::Session::set_key_budget) is exhausted. The cluster does not
+    /// The key is new, and [the budget](super#the-budget) has no room for more keys of this client. The cluster does not
     /// forget another key early, because the command of that key could then be applied twice.
     #[error(
-        "the cluster remembers as many keys as its budget allows: raise the budget with `quorate key-budget` or \
-         `set_key_budget`, which takes effect at once"
+        "the cluster remembers as many keys as its budget allows: raise the budget with `quorate session-budget` or \
+         `set_session_budget`, which takes effect at once"
     )]
     TooManyKeys,
     /// The key is longer than 256 bytes.
@@ -53,6 +53,13 @@ pub enum SessionRefusal {
     /// The bytes are not a valid command.
     #[error("the bytes are not a session command: encode them with `SessionCommand`")]
     NotUnderstood,
+    /// The command **was applied** when it came for the first time, but its response was discarded to stay within [the
+    /// budget](super#the-budget).
+    #[error(
+        "the command was applied, so do not send it again, but its reply is no longer stored: reply with less, or raise \
+         the budget with `quorate session-budget`"
+    )]
+    ResponseDiscarded,
 }
 
 quorate_consensus::debug_as_display!(SessionRefusal);
@@ -95,6 +102,14 @@ pub trait StoredResponse: Clone + Send + Sync + 'static {
     /// Appends the encoded response to `out`. The library stores the length itself.
     fn encode(&self, out: &mut Vec<u8>);
 
+    /// Returns about how many bytes the response needs, for [the budget](super#the-budget). By default, this encodes
+    /// it.
+    fn size(&self) -> usize {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        bytes.len()
+    }
+
     /// Decodes a response.
     ///
     /// # Errors
@@ -115,6 +130,10 @@ impl StoredResponse for Bytes {
         out.extend_from_slice(self);
     }
 
+    fn size(&self) -> usize {
+        self.len()
+    }
+
     fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
         Ok(bytes)
     }
@@ -125,6 +144,10 @@ impl StoredResponse for Vec<u8> {
         out.extend_from_slice(self);
     }
 
+    fn size(&self) -> usize {
+        self.len()
+    }
+
     fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
         Ok(bytes.to_vec())
     }
@@ -133,6 +156,10 @@ impl StoredResponse for Vec<u8> {
 impl StoredResponse for String {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.as_bytes());
+    }
+
+    fn size(&self) -> usize {
+        self.len()
     }
 
     fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
@@ -159,6 +186,10 @@ macro_rules! whole_numbers {
         impl StoredResponse for $number {
             fn encode(&self, out: &mut Vec<u8>) {
                 out.extend_from_slice(&self.to_le_bytes());
+            }
+
+            fn size(&self) -> usize {
+                size_of::<Self>()
             }
 
             fn decode(bytes: Bytes) -> Result<Self, RestoreError> {

@@ -5,21 +5,38 @@
 //! [window](SessionOptions::window). Otherwise it waits in a queue. The first command opens the session in the cluster.
 //! When the cluster has ended the session, the next command opens another one. The new session does not reuse sequence
 //! numbers, so a command keeps its number when it is sent there again.
+//!
+//! The session is closed when the user has dropped all its handles, and no command waits for a response any more.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
+    close::{BarrierToken, close},
     command::{SessionCommand, SessionId, SessionOptions},
     response::{SessionResponse, StoredResponse},
     route::Route,
 };
 use crate::{
-    env::random_u64,
     env::sync::{Mutex, MutexGuard, RwLock, unlocked},
+    env::{PerProcess, random_u64},
     runtime::{Completion, Outcome, RefusalReason, Ticket, call},
 };
+
+/// Returns the number by which [the budget](super#the-budget) knows this process.
+pub(super) fn client_id() -> u64 {
+    struct ClientId(u64);
+
+    impl Default for ClientId {
+        fn default() -> Self {
+            Self(random_u64())
+        }
+    }
+
+    static ID: PerProcess<ClientId> = PerProcess::new();
+    ID.get().0
+}
 
 pub(super) struct Shared<R> {
     options: SessionOptions,
@@ -46,6 +63,9 @@ struct State<R> {
     /// Whether a thread is sending commands from the queue. Only one does, so that they keep their order, and so that
     /// a command which fails at once does not send the next one recursively.
     is_draining: bool,
+    /// The number of clones of the [`Session`](super::Session).
+    handles: usize,
+    barrier: BarrierToken,
 }
 
 #[derive(Default)]
@@ -71,6 +91,8 @@ impl<R: StoredResponse> Shared<R> {
             outstanding: BTreeMap::new(),
             queue: BTreeMap::new(),
             is_draining: false,
+            handles: 1,
+            barrier: BarrierToken::new(),
         };
         let seed = random_u64();
         Self { options, route: RwLock::new(route), state: Mutex::new(state), seed }
@@ -82,6 +104,32 @@ impl<R: StoredResponse> Shared<R> {
 
     pub(super) fn redirect(&self, route: Arc<dyn Route<R>>) {
         *self.route.write() = route;
+    }
+
+    pub(super) fn set_barrier(&self, barrier: BarrierToken) {
+        self.state.lock().barrier = barrier;
+    }
+
+    pub(super) fn add_handle(&self) {
+        self.state.lock().handles += 1;
+    }
+
+    pub(super) fn remove_handle(&self) {
+        let mut state = self.state.lock();
+        state.handles -= 1;
+        self.close_if_unused(state);
+    }
+
+    fn close_if_unused(&self, mut state: MutexGuard<'_, State<R>>) {
+        if state.handles == 0
+            && state.outstanding.is_empty()
+            && let Some(session) = state.open.take()
+        {
+            let barrier = BarrierToken::clone(&state.barrier);
+            drop(state);
+            let route = Arc::clone(&self.route.read());
+            close(route, session, &barrier);
+        }
     }
 
     /// Sends a command of any kind, once.
@@ -99,7 +147,7 @@ impl<R: StoredResponse> Shared<R> {
 
     /// Returns a command that opens a session.
     pub(super) fn opening(&self) -> SessionCommand {
-        SessionCommand::Open { nonce: random_u64(), options: self.options }
+        SessionCommand::Open { nonce: random_u64(), client: client_id(), options: self.options }
     }
 
     /// Returns the open session. The cluster may have ended it without this client's knowledge.
@@ -218,6 +266,7 @@ impl<R: StoredResponse> Shared<R> {
             }
         }
         state.is_draining = false;
+        self.close_if_unused(state);
     }
 
     /// Sends a command without holding the lock, and passes its outcome to `on_done`.

@@ -7,12 +7,14 @@
 //! | number | the log's time, in milliseconds |
 //! | two numbers | the latest timestamp: its term, and its milliseconds |
 //! | number | how many sessions follow |
-//! | each session | index and nonce of its id, timeout in ms, window, time of the last command in ms, index of the last entry, first outstanding sequence number, how many responses follow |
-//! | each response | sequence number, length of the response, the response |
-//! | number | the budget of keys |
+//! | each session | index and nonce of its id, client, timeout in ms, window, time of the last command in ms, index of the last entry, first outstanding sequence number, how many responses follow |
+//! | each response | sequence number, the stored response |
+//! | number | the budget, in bytes |
 //! | number | how many keys follow |
-//! | each key | length of the key, the key, end of its lifetime in ms, length of the response, the response |
+//! | each key | length of the key, the key, client, end of its lifetime in ms, the stored response |
 //! | the rest | the state machine's snapshot |
+//!
+//! A stored response is the byte 1, its length and its bytes. It is the byte 0 if the response was discarded.
 //!
 //! Numbers have a variable length, with seven bits in each byte. Sessions are in the order of their ids, responses in
 //! the order of their sequence numbers, and keys in the order of their bytes.
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 
 use super::{
+    budget::Stored,
     command::SessionId,
     format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
     keys::{Remembered, RememberedKeys},
@@ -38,20 +41,21 @@ const FORMAT: u8 = 0x05;
 
 /// Writes the contents of the table. The inner state machine's snapshot follows.
 pub(super) fn write<R: StoredResponse>(contents: &Contents<R>, output: &mut dyn Write) -> io::Result<()> {
-    let Contents { time, sessions, key_budget, keys } = contents;
+    let Contents { time, sessions, budget, keys } = contents;
     output.write_all(&[FORMAT])?;
     write_number(output, time.now_ms)?;
     write_number(output, time.last.term.0)?;
     write_number(output, time.last.elapsed_ms)?;
     write_number(output, sessions.size() as u64)?;
     sessions.iter().try_for_each(|(id, state)| write_session(*id, state, output))?;
-    write_number(output, *key_budget)?;
+    write_number(output, *budget)?;
     write_number(output, keys.size() as u64)?;
     let mut bytes = Vec::new();
-    for (key, Remembered { end_ms, response }) in keys {
+    for (key, Remembered { client, end_ms, response }) in keys {
         write_run(output, key)?;
+        write_number(output, *client)?;
         write_number(output, *end_ms)?;
-        write_response(response, &mut bytes, output)?;
+        write_response(response.response.as_ref(), &mut bytes, output)?;
     }
     Ok(())
 }
@@ -66,28 +70,36 @@ fn write_session<R: StoredResponse>(
     state: &SessionState<R>,
     output: &mut dyn Write,
 ) -> io::Result<()> {
-    let SessionState { timeout_ms, window, heard_ms, used, first_outstanding, responses } = state;
+    let SessionState { client, timeout_ms, window, heard_ms, used, first_outstanding, responses } = state;
     let count = responses.size() as u64;
-    for number in [id.index.0, id.nonce, *timeout_ms, *window, *heard_ms, used.0, *first_outstanding, count] {
+    for number in
+        [id.index.0, id.nonce, *client, *timeout_ms, *window, *heard_ms, used.0, *first_outstanding, count]
+    {
         write_number(output, number)?;
     }
     let mut bytes = Vec::new();
     for (sequence, response) in responses {
         write_number(output, *sequence)?;
-        write_response(response, &mut bytes, output)?;
+        write_response(response.response.as_ref(), &mut bytes, output)?;
     }
     Ok(())
 }
 
-/// Writes a response with its length. `bytes` is a buffer that is reused for each response.
+/// Writes a response with its length, or that there is none. `bytes` is a buffer that is reused for each response.
 pub(super) fn write_response<R: StoredResponse>(
-    response: &R,
+    response: Option<&R>,
     bytes: &mut Vec<u8>,
     output: &mut dyn Write,
 ) -> io::Result<()> {
+    output.write_all(&[response.is_some().into()])?;
+    let Some(response) = response else { return Ok(()) };
     bytes.clear();
     response.encode(bytes);
     write_run(output, bytes)
+}
+
+pub(super) fn read_response<R: StoredResponse>(input: &mut dyn Read) -> Result<Option<R>, RestoreError> {
+    if read_byte(input)? == 0 { Ok(None) } else { R::decode(read_run(input)?).map(Some) }
 }
 
 /// Reads the table at the beginning of a snapshot. The rest of `input` is the inner state machine's snapshot.
@@ -99,8 +111,8 @@ pub(super) fn read<R: StoredResponse>(input: &mut dyn Read) -> Result<Table<R>, 
     let now_ms = read_number(input)?;
     let last = Timestamp { term: Term(read_number(input)?), elapsed_ms: read_number(input)? };
     let sessions = read_sessions(now_ms, input)?;
-    let (key_budget, keys) = (read_number(input)?, read_keys(now_ms, input)?);
-    Ok(Table::of(Contents { time: LogTime { now_ms, last }, sessions, key_budget, keys }))
+    let (budget, keys) = (read_number(input)?, read_keys(now_ms, input)?);
+    Ok(Table::of(Contents { time: LogTime { now_ms, last }, sessions, budget, keys }))
 }
 
 /// Skips the table at the beginning of a snapshot, with responses of any type. The rest of `input` is the inner state
@@ -131,6 +143,7 @@ fn read_session<R: StoredResponse>(
     let mut number = || read_number(input);
     let id = SessionId { index: LogIndex(number()?), nonce: number()? };
     let mut state = SessionState {
+        client: number()?,
         timeout_ms: number()?,
         window: number()?,
         heard_ms: number()?,
@@ -144,7 +157,7 @@ fn read_session<R: StoredResponse>(
         if !is_next || sequence < state.first_outstanding {
             return Err(RestoreError::new(FormatError::Contradiction));
         }
-        state.responses.insert_mut(sequence, R::decode(read_run(input)?)?);
+        state.responses.insert_mut(sequence, Stored::new(read_response(input)?));
     }
     Ok((id, state))
 }
@@ -155,12 +168,12 @@ fn read_keys<R: StoredResponse>(
 ) -> Result<RememberedKeys<R>, RestoreError> {
     let mut keys = RememberedKeys::new_sync();
     for _ in 0..read_number(input)? {
-        let (key, end_ms) = (read_run(input)?, read_number(input)?);
+        let (key, client, end_ms) = (read_run(input)?, read_number(input)?, read_number(input)?);
         let is_next = keys.last().is_none_or(|(last, _)| *last < key);
         if !is_next || end_ms < now_ms {
             return Err(RestoreError::new(FormatError::Contradiction));
         }
-        keys.insert_mut(key, Remembered { end_ms, response: R::decode(read_run(input)?)? });
+        keys.insert_mut(key, Remembered { client, end_ms, response: Stored::new(read_response(input)?) });
     }
     Ok(keys)
 }
@@ -171,22 +184,27 @@ mod tests {
 
     use super::*;
 
+    fn stored(response: &str) -> Stored<String> {
+        Stored::new(Some(response.to_owned()))
+    }
+
     fn contents(now_ms: u64) -> Contents<String> {
         let state = |index: u64| SessionState {
+            client: index,
             timeout_ms: 1_000 + index,
             window: 16,
             heard_ms: 70_000,
             used: LogIndex(index + 5),
             first_outstanding: 3,
-            responses: [(3, "three".to_owned()), (9, String::new())].into_iter().collect(),
+            responses: [(3, stored("three")), (4, Stored::new(None)), (9, stored(""))].into_iter().collect(),
         };
         let id = |index| SessionId { index: LogIndex(index), nonce: u64::MAX };
         let sessions = [3, 200, 70_000].into_iter().map(|index| (id(index), state(index)));
         let remembered =
-            |key: &'static str| (key.into(), Remembered { end_ms: 80_000, response: key.into() });
+            |key: &'static str| (key.into(), Remembered { client: 5, end_ms: 80_000, response: stored(key) });
         Contents {
             time: LogTime { now_ms, last: Timestamp { term: Term(300), elapsed_ms: 1_000 } },
-            key_budget: 300,
+            budget: 300,
             sessions: sessions.collect(),
             keys: ["", "order 7", "order 8"].into_iter().map(remembered).collect(),
         }
@@ -200,8 +218,9 @@ mod tests {
 
     #[test]
     fn every_part_has_the_bytes_that_are_documented() {
-        let responses = [(3, "r".to_owned())].into_iter().collect();
+        let responses = [(3, stored("r"))].into_iter().collect();
         let state = SessionState {
+            client: 2,
             timeout_ms: 1,
             window: 1,
             heard_ms: 5,
@@ -212,11 +231,13 @@ mod tests {
         let contents = Contents {
             time: LogTime { now_ms: 5, last: Timestamp { term: Term(1), elapsed_ms: 2 } },
             sessions: [(SessionId { index: LogIndex(4), nonce: 8 }, state)].into_iter().collect(),
-            key_budget: 7,
-            keys: [("ky".into(), Remembered { end_ms: 9, response: "ok".to_owned() })].into_iter().collect(),
+            budget: 7,
+            keys: [("ky".into(), Remembered { client: 2, end_ms: 9, response: Stored::new(None) })]
+                .into_iter()
+                .collect(),
         };
-        let (time, sessions) = ([5, 1, 2], [1, 4, 8, 1, 1, 5, 6, 3, 1, 3, 1, b'r']);
-        let keys = [7, 1, 2, b'k', b'y', 9, 2, b'o', b'k'];
+        let (time, sessions) = ([5, 1, 2], [1, 4, 8, 2, 1, 1, 5, 6, 3, 1, 3, 1, 1, b'r']);
+        let keys = [7, 1, 2, b'k', b'y', 2, 9, 0];
         assert_eq!(bytes(&contents), [&[0x05][..], &time, &sessions, &keys].concat());
     }
 
@@ -244,12 +265,12 @@ mod tests {
         };
         assert!(is_contradiction(&bytes(&contents(69_999))), "a session was heard of in the future");
         assert!(is_contradiction(&bytes(&contents(80_001))), "a key should have been forgotten");
-        let (head, session) = ([FORMAT, 5, 0, 0], [1, 0, 0, 1, 0, 1, 0, 0]);
+        let (head, session) = ([FORMAT, 5, 0, 0], [1, 0, 0, 0, 1, 0, 1, 0, 0]);
         let twice = [&head[..], &[2], &session, &session, &[9, 0]].concat();
         assert!(is_contradiction(&twice), "a session is there twice");
-        let acknowledged = [&head[..], &[1, 1, 0, 0, 1, 0, 1, 9, 1, 8, 0, 9, 0]].concat();
+        let acknowledged = [&head[..], &[1, 1, 0, 0, 0, 1, 0, 1, 9, 1, 8, 0, 9, 0]].concat();
         assert!(is_contradiction(&acknowledged), "a response is below the first outstanding");
-        let twice = [&head[..], &[0, 9, 2, 1, b'k', 9, 0, 1, b'k', 9, 0]].concat();
+        let twice = [&head[..], &[0, 9, 2, 1, b'k', 0, 9, 0, 1, b'k', 0, 9, 0]].concat();
         assert!(is_contradiction(&twice), "a key is there twice");
     }
 

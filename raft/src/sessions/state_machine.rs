@@ -20,7 +20,7 @@ use super::{
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
     state_machine::{
-        ApplyError, Commit, KeyUsage, RestoreError, StateError, StateMachine, Timestamp, UnknownCommand,
+        ApplyError, Commit, RestoreError, SessionUsage, StateError, StateMachine, Timestamp, UnknownCommand,
         response_of,
     },
 };
@@ -80,21 +80,21 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
             SessionCommand::Plain(command) => {
                 SessionResponse::Applied(self.state_machine.try_apply(index, &command)?)
             }
-            SessionCommand::Open { nonce, options } => {
-                SessionResponse::Opened(self.table.open(index, nonce, options))
+            SessionCommand::Open { nonce, client, options } => {
+                SessionResponse::Opened(self.table.open(index, nonce, client, options))
             }
             SessionCommand::Apply { session, sequence, first_outstanding, command } => {
                 let numbered = Numbered { session, sequence, first_outstanding };
                 let decision = self.table.decide(index, numbered);
                 self.apply_once(index, &command, decision, |table, response| table.keep(numbered, response))?
             }
-            SessionCommand::Once { lifetime, key, command } => {
-                let (decision, now_ms) = (self.table.keys.decide(&key), self.table.log_ms());
-                let keep = |table: &mut Table<_>, response| table.keys.keep(&key, now_ms, lifetime, response);
+            SessionCommand::Once { client, lifetime, key, command } => {
+                let decision = self.table.decide_key(client, &key);
+                let keep = |table: &mut Table<_>, response| table.keep_key(client, &key, lifetime, response);
                 self.apply_once(index, &command, decision, keep)?
             }
-            SessionCommand::SetKeyBudget(keys) => {
-                self.table.keys.budget = keys;
+            SessionCommand::SetBudget(bytes) => {
+                self.table.set_budget(bytes);
                 SessionResponse::Done
             }
             SessionCommand::KeepAlive(session) => match self.table.keep_alive(session, index) {
@@ -200,8 +200,8 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         command::stamp(command, timestamp)
     }
 
-    fn key_usage(&self) -> Option<KeyUsage> {
-        Some(self.table.keys.usage())
+    fn session_usage(&self) -> Option<SessionUsage> {
+        Some(self.table.usage())
     }
 
     fn next_deadline(&self) -> Option<Duration> {

@@ -1,15 +1,23 @@
-//! The table of open sessions with their responses. It is the same on every node.
+//! The table of open sessions with their responses. Its [records](super::budget) are the same on every node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, time::Duration};
 
+use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 
 use super::{
+    budget::{BUDGET_DEFAULT, COMMAND_BYTES, SESSION_BYTES, Shares, Stored},
     command::{SessionCommand, SessionId, SessionOptions, milliseconds},
-    keys::{KEY_BUDGET_DEFAULT, Keys, RememberedKeys},
-    response::SessionRefusal,
+    keys::{Keys, RememberedKeys},
+    response::{SessionRefusal, StoredResponse},
 };
-use crate::{consensus::LogIndex, state_machine::Timestamp};
+use crate::{
+    consensus::LogIndex,
+    state_machine::{SessionUsage, Timestamp},
+};
+
+/// The sessions get this many bytes even if the budget is tiny, because no client could work without a session.
+const SESSIONS_BYTES_MIN: u64 = 64 << 10;
 
 /// All sessions and keys after a certain entry of the log.
 pub(super) struct Table<R> {
@@ -19,17 +27,25 @@ pub(super) struct Table<R> {
     sessions: OpenSessions<R>,
     /// When each session ends if no further command comes, the earliest first.
     ends: BTreeSet<(u64, SessionId)>,
-    /// The sessions by the index of their last command.
-    by_use: BTreeMap<LogIndex, SessionId>,
-    pub(super) keys: Keys<R>,
+    /// The charges for the records of each session, by the index of its last command.
+    records: Shares<(LogIndex, SessionId)>,
+    large_responses: LargeResponses,
+    keys: Keys<R>,
+    /// The budget in bytes. All nodes must apply the same commands, so it is set through the log.
+    budget: u64,
+    /// See [`SessionUsage::evictions`].
+    evictions: u64,
 }
+
+/// The charges for large responses, by their sessions and sequence numbers.
+type LargeResponses = Shares<(SessionId, u64)>;
 
 /// The contents of the table that are part of a snapshot.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Contents<R> {
     pub(super) time: LogTime,
     pub(super) sessions: OpenSessions<R>,
-    pub(super) key_budget: u64,
+    pub(super) budget: u64,
     pub(super) keys: RememberedKeys<R>,
 }
 
@@ -48,6 +64,8 @@ pub(super) type OpenSessions<R> = RedBlackTreeMapSync<SessionId, SessionState<R>
 /// One session.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct SessionState<R> {
+    /// The client that is charged for the session.
+    pub(super) client: u64,
     pub(super) timeout_ms: u64,
     pub(super) window: u64,
     /// The log's time of its last command, in milliseconds.
@@ -57,7 +75,7 @@ pub(super) struct SessionState<R> {
     /// The client has acknowledged all sequence numbers below this one, and does not wait for their responses.
     pub(super) first_outstanding: u64,
     /// The responses that the client may still need, by sequence number.
-    pub(super) responses: RedBlackTreeMapSync<u64, R>,
+    pub(super) responses: RedBlackTreeMapSync<u64, Stored<R>>,
 }
 
 /// The parts of a session's command that identify it.
@@ -71,30 +89,77 @@ pub(super) struct Numbered {
 /// What to do with a command.
 pub(super) enum Decision<R> {
     /// The command has come for the first time. Apply it, and store the response with [`Table::keep`] or
-    /// [`Keys::keep`].
+    /// [`Table::keep_key`].
     Apply,
     /// The command was applied before. Answer with its first response.
     Again(R),
     Refuse(SessionRefusal),
 }
 
-impl<R: Clone> Table<R> {
+impl<R: StoredResponse> Table<R> {
     pub(super) fn new() -> Self {
         let (sessions, keys) = (OpenSessions::new_sync(), RememberedKeys::new_sync());
-        Self::of(Contents { time: LogTime::default(), sessions, key_budget: KEY_BUDGET_DEFAULT, keys })
+        Self::of(Contents { time: LogTime::default(), sessions, budget: BUDGET_DEFAULT, keys })
     }
 
     pub(super) fn of(contents: Contents<R>) -> Self {
-        let Contents { time, sessions, key_budget, keys } = contents;
+        let Contents { time, sessions, budget, keys } = contents;
         let ends = sessions.iter().map(|(id, state)| (state.end_ms(), *id)).collect();
-        let by_use = sessions.iter().map(|(id, state)| (state.used, *id)).collect();
-        Self { time, sessions, ends, by_use, keys: Keys::new(keys, key_budget) }
+        let (mut records, mut large_responses) = (Shares::new(), Shares::new());
+        for (id, state) in &sessions {
+            records.update(state.client, None, Some(state.charge(*id)));
+            for (sequence, response) in &state.responses {
+                large_responses.update(state.client, None, response.charge(|| (*id, *sequence)));
+            }
+        }
+        Self { time, sessions, ends, records, large_responses, keys: Keys::new(keys), budget, evictions: 0 }
     }
 
     /// Returns a copy of the current contents. This takes the same time for any size of the table.
     pub(super) fn contents(&self) -> Contents<R> {
         let (time, sessions) = (self.time, self.sessions.clone());
-        Contents { time, sessions, key_budget: self.keys.budget, keys: self.keys.remembered() }
+        Contents { time, sessions, budget: self.budget, keys: self.keys.remembered() }
+    }
+
+    pub(super) fn usage(&self) -> SessionUsage {
+        SessionUsage {
+            budget: self.budget,
+            sessions: self.sessions.size() as u64,
+            session_bytes: self.session_bytes(),
+            keys: self.keys.count(),
+            key_bytes: self.keys.bytes(),
+            evictions: self.evictions,
+        }
+    }
+
+    const fn session_bytes(&self) -> u64 {
+        self.records.bytes() + self.large_responses.bytes()
+    }
+
+    pub(super) fn set_budget(&mut self, bytes: u64) {
+        self.budget = bytes;
+        self.evict();
+    }
+
+    /// Ends sessions and discards large responses until the rest fits into the budget.
+    fn evict(&mut self) {
+        let key_limit = self.usage().key_budget();
+        let limit = (self.budget - key_limit).max(SESSIONS_BYTES_MIN);
+        // Only the records decide which sessions end, because the sizes of responses may differ between nodes. They get
+        // half of the room, so that the other half is always free for responses.
+        while self.records.bytes() > limit / 2
+            && let Some((_, id)) = self.records.next_to_evict()
+        {
+            self.close(id);
+            self.evictions += 1;
+        }
+        while self.session_bytes() > limit
+            && let Some((id, sequence)) = self.large_responses.next_to_evict()
+        {
+            self.store(id, sequence, None);
+            self.evictions += 1;
+        }
+        self.evictions += self.keys.evict(key_limit);
     }
 
     /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed, and forgets the
@@ -114,22 +179,17 @@ impl<R: Clone> Table<R> {
         passed_ms
     }
 
-    /// Returns the log's time, in milliseconds.
-    pub(super) fn log_ms(&self) -> u64 {
-        self.time.now_ms
-    }
-
-    /// Opens a session at `index`. If there are too many sessions, ends the ones that were not used for the longest
-    /// time.
-    pub(super) fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
-        let room = usize::try_from(options.max_sessions.max(1)).unwrap_or(usize::MAX);
-        while self.sessions.size() >= room
-            && let Some((_, id)) = self.by_use.pop_first()
-        {
-            self.close(id);
-        }
+    /// Opens a session at `index`. If there is no room for it, another one ends.
+    pub(super) fn open(
+        &mut self,
+        index: LogIndex,
+        nonce: u64,
+        client: u64,
+        options: SessionOptions,
+    ) -> SessionId {
         let id = SessionId { index, nonce };
         let state = SessionState {
+            client,
             timeout_ms: milliseconds(options.timeout),
             window: options.window.max(1),
             heard_ms: self.time.now_ms,
@@ -138,8 +198,9 @@ impl<R: Clone> Table<R> {
             responses: RedBlackTreeMapSync::new_sync(),
         };
         self.ends.insert((state.end_ms(), id));
-        self.by_use.insert(index, id);
+        self.records.update(client, None, Some(state.charge(id)));
         self.sessions.insert_mut(id, state);
+        self.evict();
         id
     }
 
@@ -148,19 +209,30 @@ impl<R: Clone> Table<R> {
         let Some(state) = self.sessions.get(&id) else { return false };
         let was_to_end = self.ends.remove(&(state.end_ms(), id));
         assert!(was_to_end, "{id} has no end");
-        self.by_use.remove(&state.used);
+        self.records.update(state.client, Some(state.charge(id)), None);
+        for (sequence, response) in &state.responses {
+            self.large_responses.update(state.client, response.charge(|| (id, *sequence)), None);
+        }
         self.sessions.remove_mut(&id)
     }
 
     /// Notes a command of a session at `index`.
     pub(super) fn keep_alive(&mut self, id: SessionId, index: LogIndex) -> Result<(), SessionRefusal> {
-        self.hear_of(id, index).map(drop)
+        self.hear_of(id, index, 0).map(drop)
     }
 
-    fn hear_of(&mut self, id: SessionId, index: LogIndex) -> Result<&mut SessionState<R>, SessionRefusal> {
+    /// Notes a command of a session at `index`, which acknowledges the responses below `first_outstanding`.
+    fn hear_of(
+        &mut self,
+        id: SessionId,
+        index: LogIndex,
+        first_outstanding: u64,
+    ) -> Result<&SessionState<R>, SessionRefusal> {
         let state = self.sessions.get_mut(&id).ok_or(SessionRefusal::Expired)?;
-        self.by_use.remove(&std::mem::replace(&mut state.used, index));
-        self.by_use.insert(index, id);
+        let before = state.charge(id);
+        state.used = index;
+        state.acknowledge(id, first_outstanding, &mut self.large_responses);
+        self.records.update(state.client, Some(before), Some(state.charge(id)));
         // Many commands come within one millisecond, and most of them do not change when the session ends.
         if state.heard_ms != self.time.now_ms {
             self.ends.remove(&(state.end_ms(), id));
@@ -172,18 +244,17 @@ impl<R: Clone> Table<R> {
 
     /// Decides what to do with a session's command at `index`.
     pub(super) fn decide(&mut self, index: LogIndex, command: Numbered) -> Decision<R> {
-        let state = match self.hear_of(command.session, index) {
+        let state = match self.hear_of(command.session, index, command.first_outstanding) {
             Ok(state) => state,
             Err(refusal) => return Decision::Refuse(refusal),
         };
-        state.acknowledge(command.first_outstanding);
         // Check this before the responses. The responses below the first outstanding number were forgotten, so their
         // commands would look new.
         if command.sequence < state.first_outstanding {
             return Decision::Refuse(SessionRefusal::Acknowledged);
         }
         if let Some(response) = state.responses.get(&command.sequence) {
-            return Decision::Again(response.clone());
+            return response.repeat();
         }
         if command.sequence - state.first_outstanding >= state.window {
             return Decision::Refuse(SessionRefusal::WindowFull);
@@ -193,25 +264,50 @@ impl<R: Clone> Table<R> {
 
     /// Stores the response to a command that had [to be applied](Decision::Apply).
     pub(super) fn keep(&mut self, command: Numbered, response: R) {
-        let Some(state) = self.sessions.get_mut(&command.session) else { return };
-        let is_new = !state.responses.contains_key(&command.sequence);
+        let is_new = self.store(command.session, command.sequence, Some(response));
         assert!(is_new, "{}: command {} was applied twice", command.session, command.sequence);
-        state.responses.insert_mut(command.sequence, response);
+        self.evict();
+    }
+
+    /// Stores the response to a command of a session, or discards it. Returns whether the command had no record yet.
+    fn store(&mut self, id: SessionId, sequence: u64, response: Option<R>) -> bool {
+        let Some(state) = self.sessions.get_mut(&id) else { return true };
+        let (before, response) = (state.charge(id), Stored::new(response));
+        let old = state.responses.get(&sequence).map(|old| old.charge(|| (id, sequence)));
+        self.large_responses.update(state.client, old.flatten(), response.charge(|| (id, sequence)));
+        state.responses.insert_mut(sequence, response);
+        self.records.update(state.client, Some(before), Some(state.charge(id)));
+        old.is_none()
+    }
+
+    /// Decides what to do with a client's command with a key.
+    pub(super) fn decide_key(&self, client: u64, key: &Bytes) -> Decision<R> {
+        self.keys.decide(client, key, self.usage().key_budget())
+    }
+
+    /// Stores the response to a command with a key that had [to be applied](Decision::Apply).
+    pub(super) fn keep_key(&mut self, client: u64, key: &Bytes, lifetime: Duration, response: R) {
+        self.keys.keep(client, key, self.time.now_ms, lifetime, response);
+        self.evict();
     }
 
     /// Replaces the response that was just stored for `command`.
     pub(super) fn replace_response(&mut self, command: &SessionCommand, response: R) {
-        if let SessionCommand::Once { lifetime, key, .. } = command {
-            self.keys.keep(key, self.time.now_ms, *lifetime, response);
-        } else if let SessionCommand::Apply { session, sequence, .. } = command
-            && let Some(state) = self.sessions.get_mut(session)
-        {
-            state.responses.insert_mut(*sequence, response);
+        if let SessionCommand::Once { key, .. } = command {
+            self.keys.replace_response(key, Some(response));
+        } else if let SessionCommand::Apply { session, sequence, .. } = command {
+            self.store(*session, *sequence, Some(response));
         }
+        self.evict();
     }
 }
 
-impl<R> SessionState<R> {
+impl<R: StoredResponse> SessionState<R> {
+    /// Returns the session's entry in the [`Shares`] of records.
+    fn charge(&self, id: SessionId) -> ((LogIndex, SessionId), u64) {
+        ((self.used, id), SESSION_BYTES + COMMAND_BYTES * self.responses.size() as u64)
+    }
+
     /// Returns the log's time after which the session ends.
     pub(super) fn end_ms(&self) -> u64 {
         self.heard_ms.saturating_add(self.timeout_ms)
@@ -219,12 +315,13 @@ impl<R> SessionState<R> {
 
     /// Forgets the responses below `first_outstanding`. Commands may arrive in a different order than they were sent,
     /// so only a higher number than before counts.
-    fn acknowledge(&mut self, first_outstanding: u64) {
+    fn acknowledge(&mut self, id: SessionId, first_outstanding: u64, large_responses: &mut LargeResponses) {
         if first_outstanding > self.first_outstanding {
             self.first_outstanding = first_outstanding;
-            while let Some((&sequence, _)) = self.responses.first()
+            while let Some((&sequence, response)) = self.responses.first()
                 && sequence < first_outstanding
             {
+                large_responses.update(self.client, response.charge(|| (id, sequence)), None);
                 self.responses.remove_mut(&sequence);
             }
         }
@@ -239,7 +336,7 @@ mod tests {
     fn a_command_while_a_snapshot_is_written_copies_no_other_session() {
         let mut table = Table::<u64>::new();
         let ids: Vec<_> =
-            (1..=100).map(|index| table.open(LogIndex(index), 0, SessionOptions::default())).collect();
+            (1..=100).map(|index| table.open(LogIndex(index), 0, 0, SessionOptions::default())).collect();
         let begun = table.contents().sessions;
         table.keep_alive(ids[50], LogIndex(101)).unwrap();
         let is_copied =

@@ -67,6 +67,10 @@ pub enum CallError {
     /// is too large for a message. The text says why.
     #[error("the command was applied, so do not send it again, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
+    /// The command has taken effect, and was sent again because its reply had not arrived. But the servers have
+    /// discarded the reply, to stay within [their budget](crate::guide::limits#the-session-budget).
+    #[error("{}", SessionError::ResponseDiscarded)]
+    ReplyDiscarded,
     /// [`Replicated::query`] does not answer this command, for example because it changes the state. Nothing was done.
     #[error("`Replicated::query` does not answer this command: use `call`, or answer the command there")]
     NotReadOnly,
@@ -109,6 +113,7 @@ impl CallError {
             | Self::TimedOut
             | Self::TypeMismatch
             | Self::ReplyNotEncoded(_)
+            | Self::ReplyDiscarded
             | Self::AlreadyReturned => true,
             Self::NotAccepted(_)
             | Self::Unreachable(_)

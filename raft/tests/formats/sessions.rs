@@ -56,19 +56,19 @@ fn apply() -> SessionCommand {
 /// A command with a key of its caller's own.
 fn once() -> SessionCommand {
     let lifetime = Duration::from_secs(86_400);
-    SessionCommand::Once { lifetime, key: "order 7".into(), command: "x".into() }
+    SessionCommand::Once { client: 9, lifetime, key: "order 7".into(), command: "x".into() }
 }
 
 fn commands() -> Vec<(&'static str, SessionCommand)> {
-    let options = SessionOptions { timeout: Duration::from_secs(600), window: 1_024, max_sessions: 10_000 };
+    let options = SessionOptions { timeout: Duration::from_secs(600), window: 1_024 };
     vec![
         ("plain", SessionCommand::Plain("x".into())),
-        ("open", SessionCommand::Open { nonce: SESSION.nonce, options }),
+        ("open", SessionCommand::Open { nonce: SESSION.nonce, client: 9, options }),
         ("apply", apply()),
         ("keep alive", SessionCommand::KeepAlive(SESSION)),
         ("close", SessionCommand::Close(SESSION)),
         ("once", once()),
-        ("set key budget", SessionCommand::SetKeyBudget(5_000_000)),
+        ("set budget", SessionCommand::SetBudget(5_000_000)),
         ("pass time", SessionCommand::PassTime),
     ]
 }

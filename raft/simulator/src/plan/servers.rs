@@ -219,8 +219,8 @@ pub enum AdminOp {
     MoveReplica(Target),
     /// Distributes the leaders of the groups evenly. Unless it is interrupted, all faults end first, and its effect is checked.
     BalanceLeaders,
-    /// Sets how many keys the group remembers.
-    SetKeyBudget,
+    /// Sets the group's budget for sessions and keys.
+    SetSessionBudget,
     /// Asks for the reports on all servers and groups.
     Inspect,
     /// Takes a backup of the cluster.
@@ -384,7 +384,7 @@ impl fmt::Display for AdminOp {
             Self::RemoveGroup => f.write_str("remove the group"),
             Self::MoveReplica(target) => write!(f, "move the replica away from {}", machine(*target)),
             Self::BalanceLeaders => f.write_str("balance the leaders"),
-            Self::SetKeyBudget => f.write_str("set the key budget"),
+            Self::SetSessionBudget => f.write_str("set the session budget"),
             Self::Inspect => f.write_str("ask for reports"),
             Self::Backup => f.write_str("take a backup"),
             Self::Misdirected(_) => f.write_str("name a server of another cluster"),

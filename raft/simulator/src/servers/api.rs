@@ -32,8 +32,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 const VERIFY_INTERVALS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
-/// The number of keys that operators let a group remember. It is more than any simulation uses.
-const KEY_BUDGET: u64 = 100_000;
+/// The budget for sessions and keys that operators set. It is more than any simulation uses.
+const SESSION_BUDGET: u64 = 64 << 20;
 
 pub(super) type RemoteClient = Client<Ledger<LATEST>>;
 
@@ -91,7 +91,7 @@ pub(super) enum AdminRequest {
         new: String,
     },
     BalanceLeaders,
-    SetKeyBudget(Option<String>),
+    SetSessionBudget(Option<String>),
     /// Asks for all reports, and fails unless this many servers answer.
     Inspect {
         servers: usize,
@@ -240,7 +240,9 @@ pub(super) fn administer(
         AdminRequest::RemoveGroup(name) => admin.remove_group(name),
         AdminRequest::MoveReplica { group, old, new } => admin.move_replica(group, old, new),
         AdminRequest::BalanceLeaders => admin.balance_leaders(),
-        AdminRequest::SetKeyBudget(group) => return admin.set_key_budget(group.as_deref(), KEY_BUDGET),
+        AdminRequest::SetSessionBudget(group) => {
+            return admin.set_session_budget(group.as_deref(), SESSION_BUDGET);
+        }
         AdminRequest::Inspect { servers } => {
             admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).map(drop))?;
             return have_answered(
@@ -391,8 +393,8 @@ impl<S: AnyLedger> Handle for Group<S> {
         Some(match request {
             AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
             AdminRequest::MoveReplica { old, new, .. } => self.move_replica(old, new).wait(Duration::MAX),
-            AdminRequest::SetKeyBudget(_) => {
-                self.set_key_budget(KEY_BUDGET).map_err(|_| OperationError::Aborted)
+            AdminRequest::SetSessionBudget(_) => {
+                self.set_session_budget(SESSION_BUDGET).map_err(|_| OperationError::Aborted)
             }
             _ => return None,
         })

@@ -233,17 +233,17 @@ impl Admin {
         })
     }
 
-    /// Sets how many keys of `call_once` the main group remembers at most: see [`Group::set_key_budget`]. With the name of
+    /// Sets the main group's budget for sessions and keys, in bytes: see [`Group::set_session_budget`]. With the name of
     /// a `group`, sets the budget of that group instead.
     ///
     /// # Errors
     /// [`OperationError`] if there is no such group, or if there was no answer. It is safe to call this again.
-    pub fn set_key_budget(&self, group: Option<&str>, keys: u64) -> Result<(), OperationError> {
+    pub fn set_session_budget(&self, group: Option<&str>, bytes: u64) -> Result<(), OperationError> {
         let id = group.map_or(Ok(GroupId::MAIN), |name| self.remote.find_group(name))?;
         let route = GroupRoute::new(Target::new("", Some(id)), Arc::clone(&self.remote.pool), None);
         // The type of the state does not matter, because the command is not passed to it.
         let group = Group::<()>::new(route, self.operations.clone(), self.remote.timeout);
-        group.set_key_budget(keys).map_err(|error| match error {
+        group.set_session_budget(bytes).map_err(|error| match error {
             CallError::Unreachable(errors) => OperationError::Unreachable(errors.to_string()),
             CallError::TimedOut => OperationError::Aborted,
             error => OperationError::Refused(error.to_string()),

@@ -8,7 +8,6 @@ use slog::{info, warn};
 use super::Driver;
 use crate::{
     consensus::{NodeId, StepError},
-    state_machine::KeyUsage,
     util::alarm::Alarm,
 };
 
@@ -55,7 +54,7 @@ impl Driver {
         if self.alarms.wrong_messages.clear_if_quiet(now).is_some() {
             info!(self.logger, # "resolved", "no invalid message has arrived for a minute");
         }
-        self.check_key_usage(now);
+        self.check_session_usage(now);
         let Some(leader) = self.raw.leader() else {
             if self.alarms.no_leader.raise(now) {
                 self.warn_of_no_leader();
@@ -89,17 +88,18 @@ impl Driver {
         }
     }
 
-    fn check_key_usage(&mut self, now: Duration) {
-        let Some(usage @ KeyUsage { keys, budget }) = self.key_usage else { return };
+    fn check_session_usage(&mut self, now: Duration) {
+        let Some(usage) = self.session_usage else { return };
+        let percent = usage.keys_used_percent();
         if !usage.is_high() {
             if self.alarms.keys.clear(now).is_some() {
-                info!(self.logger, # "resolved", "`call_once` has enough room again: it uses {keys} of {budget} keys");
+                info!(self.logger, # "resolved", "`call_once` has enough room again: it uses {percent} % of the budget for keys");
             }
         } else if self.alarms.keys.raise(now) {
             warn!(
                 self.logger,
-                "`call_once` uses {keys} of {budget} keys, and refuses new keys when all are used: raise the budget with \
-                 `quorate key-budget` or `set_key_budget`"
+                "`call_once` uses {percent} % of the budget for keys, and will soon refuse new keys or discard replies: raise the budget with \
+                 `quorate session-budget` or `set_session_budget`"
             );
         }
     }

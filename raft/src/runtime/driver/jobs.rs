@@ -16,7 +16,7 @@ use crate::{
         },
         status::failure::Failure,
     },
-    state_machine::KeyUsage,
+    state_machine::SessionUsage,
 };
 
 /// A job for the storage, from [`Driver::take_write_jobs`](super::Driver::take_write_jobs) to
@@ -192,8 +192,8 @@ pub struct ApplyReport {
     pub(crate) epoch: u64,
     /// See [`StateMachine::next_deadline`](crate::StateMachine::next_deadline). Like the next field, it is set only together with `applied`.
     pub(crate) next_deadline: Option<Duration>,
-    /// See [`StateMachine::key_usage`](crate::StateMachine::key_usage).
-    pub(crate) key_usage: Option<KeyUsage>,
+    /// See [`StateMachine::session_usage`](crate::StateMachine::session_usage).
+    pub(crate) session_usage: Option<SessionUsage>,
     /// Why the applier is halted, if it is.
     pub(crate) failure: Option<Arc<Failure>>,
     pub(crate) entries: u64,

@@ -56,7 +56,7 @@ use crate::{
         Config, EntryId, Envelope, HardState, LogIndex, NodeId, RawNode, SnapshotStatus, StepError, Storage,
         StorageWriter,
     },
-    state_machine::{KeyUsage, StateMachine},
+    state_machine::{SessionUsage, StateMachine},
 };
 use memory_budget::BudgetShare;
 
@@ -113,8 +113,8 @@ pub struct Driver {
     apply_stall: Option<Box<ApplyStall>>,
     /// `None` unless the state machine [measures time](StateMachine::time_command).
     log_clock: Option<Box<LogClock>>,
-    /// See [`StateMachine::key_usage`].
-    key_usage: Option<KeyUsage>,
+    /// See [`StateMachine::session_usage`].
+    session_usage: Option<SessionUsage>,
     /// Why the applier is [halted](applier::supervisor), if it is.
     pub(super) failure: Option<Arc<Failure>>,
     /// The last entry that was given to the applier, either by itself or as part of a snapshot.
@@ -142,7 +142,7 @@ struct Machine {
     /// See [`StateMachine::check`].
     check: Check,
     log_clock: Option<Box<LogClock>>,
-    key_usage: Option<KeyUsage>,
+    session_usage: Option<SessionUsage>,
 }
 
 /// The numbers of commands and queries that the applier has not answered yet.
@@ -186,7 +186,7 @@ impl Driver {
             is_durable: state_machine.is_durable(),
             check: S::check,
             log_clock: LogClock::of::<S>(),
-            key_usage: state_machine.key_usage(),
+            session_usage: state_machine.session_usage(),
         };
         let driver = Self::new(config, options, machine, &storage, kept, logger)?;
         let applier = Applier::new(state_machine).containing(contains).telling(Arc::clone(&driver.reached));
@@ -241,7 +241,7 @@ impl Driver {
             alarms,
             apply_stall: None,
             log_clock: machine.log_clock,
-            key_usage: machine.key_usage,
+            session_usage: machine.session_usage,
             failure: None,
             handed_out: applied,
             applied: index,
@@ -439,7 +439,7 @@ impl Driver {
                 "the applier reports only entries that it was given"
             );
             self.applied = index;
-            self.key_usage = report.key_usage;
+            self.session_usage = report.session_usage;
             self.log_clock.iter_mut().for_each(|clock| clock.on_applied(report.next_deadline));
             self.raw.on_applied(index);
             self.settle_membership_changes();

@@ -18,7 +18,7 @@ impl Driver {
             readys_being_written: self.pending_writes.len(),
             entries_being_applied: self.handed_out.index.0.saturating_sub(self.applied.0),
             is_storage_full: self.disk_full.is_short(),
-            key_usage: self.key_usage,
+            session_usage: self.session_usage,
             counters: self.counters,
             is_quiesced: false,
             last_heard: self.last_heard(),

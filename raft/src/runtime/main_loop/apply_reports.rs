@@ -47,7 +47,7 @@ impl ApplyReport {
             applied,
             epoch,
             next_deadline,
-            key_usage,
+            session_usage,
             failure,
             entries,
             batches,
@@ -58,7 +58,7 @@ impl ApplyReport {
             times,
         } = later;
         if applied.is_some() {
-            (self.applied, self.next_deadline, self.key_usage) = (applied, next_deadline, key_usage);
+            (self.applied, self.next_deadline, self.session_usage) = (applied, next_deadline, session_usage);
         }
         self.epoch = self.epoch.max(epoch);
         self.failure = failure;

@@ -176,7 +176,7 @@ fn take_own_call() -> Option<Arc<dyn Runnable>> {
 }
 
 /// Returns whether this thread is running a main loop. It must not wait for a loop then.
-pub(super) fn runs_a_loop() -> bool {
+pub(crate) fn runs_a_loop() -> bool {
     RUNS.get()
 }
 

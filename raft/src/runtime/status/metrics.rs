@@ -4,6 +4,7 @@ use super::{Counters, NodeStatus};
 use crate::{
     consensus::{RoleKind, Status},
     metrics::Page,
+    state_machine::SessionUsage,
 };
 
 impl NodeStatus {
@@ -18,13 +19,8 @@ impl NodeStatus {
         describe_log(&self.core, page);
         page.gauge("quorate_applied_index", "The last entry that was applied", self.applied());
         self.describe_queues(page);
-        if let Some(usage) = self.key_usage {
-            page.gauge("quorate_keys", "Keys of `call_once` that are remembered", usage.keys);
-            page.gauge(
-                "quorate_key_budget",
-                "The number of keys at which new ones are refused",
-                usage.budget,
-            );
+        if let Some(usage) = self.session_usage {
+            describe_sessions(usage, page);
         }
         describe_counters(&self.counters, &self.core, page);
     }
@@ -50,6 +46,16 @@ impl NodeStatus {
         let help = "Reads that wait for a leader's confirmation or for a commit";
         page.gauge("quorate_pending_reads", help, self.core.pending_reads as u64);
     }
+}
+
+fn describe_sessions(usage: SessionUsage, page: &mut Page<'_>) {
+    page.gauge("quorate_sessions", "Client sessions that are open", usage.sessions);
+    page.gauge("quorate_session_bytes", "The part of the budget that sessions use", usage.session_bytes);
+    page.gauge("quorate_keys", "Keys of `call_once` that are remembered", usage.keys);
+    page.gauge("quorate_key_bytes", "The part of the budget that keys use", usage.key_bytes);
+    page.gauge("quorate_session_budget_bytes", "The budget for sessions and keys", usage.budget);
+    let help = "Sessions that were ended and replies that were discarded to stay within the budget";
+    page.counter("quorate_session_evictions", help, usage.evictions);
 }
 
 fn describe_role(core: &Status, page: &mut Page<'_>) {

@@ -12,7 +12,7 @@ use self::failure::Failure;
 use super::{error::StopReason, guard::SharedGuard};
 use crate::{
     consensus::{Membership, NodeId, RoleKind, Status},
-    state_machine::KeyUsage,
+    state_machine::SessionUsage,
 };
 
 /// The status of a node at one moment. It prints as a table of the cluster's members, followed by a list of problems:
@@ -49,7 +49,7 @@ pub struct NodeStatus {
     pub is_storage_full: bool,
     /// How many keys of `call_once` the state machine remembers, if it has [sessions](crate::sessions); at most a tick
     /// old.
-    pub key_usage: Option<KeyUsage>,
+    pub session_usage: Option<SessionUsage>,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,
     /// Whether the node is quiesced because its group is idle. The rest of the status is then from the time when it

@@ -3,10 +3,7 @@
 use std::fmt;
 
 use super::{MemberReport, NodeStatus};
-use crate::{
-    consensus::{NodeId, Progress, ProgressState, RoleKind},
-    state_machine::KeyUsage,
-};
+use crate::consensus::{NodeId, Progress, ProgressState, RoleKind};
 
 const HEADINGS: [&str; 7] = ["member", "address", "role", "matched", "behind", "last heard", "state"];
 /// The columns with numbers, which are aligned to the right.
@@ -119,8 +116,9 @@ impl NodeStatus {
         if self.is_storage_full {
             problems.push("the storage is full: commands are refused until there is free space".to_owned());
         }
-        problems.extend(self.key_usage.filter(|usage| usage.is_high()).map(|KeyUsage { keys, budget }| {
-            format!("`call_once` uses {keys} of {budget} keys: raise the budget with `quorate key-budget`")
+        problems.extend(self.session_usage.filter(|usage| usage.is_high()).map(|usage| {
+ let percent = usage.keys_used_percent();
+            format!("`call_once` uses {percent} % of the budget for keys: raise the budget with `quorate session-budget`")
         }));
         problems
     }

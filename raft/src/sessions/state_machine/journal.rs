@@ -19,7 +19,7 @@ use crate::{
     consensus::{LogIndex, SnapshotWriter},
     sessions::{
         SessionCommand, Sessions, StoredResponse,
-        format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
+        format::{FormatError, read_number, read_run, write_number, write_run},
         snapshot,
         table::Table,
     },
@@ -73,10 +73,7 @@ impl<R: StoredResponse> Journal<R> {
         for Applied { index, head, response } in &self.commands {
             write_number(output, index.0)?;
             write_run(output, head)?;
-            output.write_all(&[response.is_some().into()])?;
-            if let Some(response) = response {
-                snapshot::write_response(response, &mut buffer, output)?;
-            }
+            snapshot::write_response(response.as_ref(), &mut buffer, output)?;
         }
         Ok(())
     }
@@ -107,8 +104,7 @@ fn replay_command<R: StoredResponse>(
     input: &mut dyn Read,
 ) -> Result<(), RestoreError> {
     let (index, head) = (LogIndex(read_number(input)?), read_run(input)?);
-    let response = if read_byte(input)? == 0 { None } else { Some(R::decode(read_run(input)?)?) };
-    sessions.state_machine = Recorded(response);
+    sessions.state_machine = Recorded(snapshot::read_response(input)?);
     sessions.try_apply(index, &head).map(drop).map_err(|_| RestoreError::new(FormatError::Contradiction))
 }
 

@@ -1,4 +1,5 @@
-//! A simple model of sessions. It never forgets anything, and searches through all its data.
+//! A simple model of sessions. It never forgets anything, and searches through all its data. It has too few sessions
+//! to exhaust their part of the budget.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ pub(super) struct Model {
     index: u64,
     now_ms: u64,
     applied: u64,
-    key_budget: Option<u64>,
+    budget: Option<u64>,
     open: BTreeMap<SessionId, Open>,
     /// The first response to each command.
     first: BTreeMap<(SessionId, u64), u64>,
@@ -28,7 +29,6 @@ struct Open {
     timeout_ms: u64,
     window: u64,
     heard_ms: u64,
-    used: u64,
     acknowledged: u64,
 }
 
@@ -41,14 +41,9 @@ impl Model {
         self.keys.retain(|_, known| now_ms <= known.end_ms);
         match command {
             SessionCommand::Plain(_) => SessionResponse::Applied(self.count()),
-            SessionCommand::Open { nonce, options } => {
-                while self.open.len() as u64 >= options.max_sessions {
-                    let oldest = *self.open.iter().min_by_key(|(_, open)| open.used).unwrap().0;
-                    self.open.remove(&oldest);
-                }
+            SessionCommand::Open { nonce, options, .. } => {
                 let (timeout_ms, window) = (milliseconds(options.timeout), options.window);
-                let open =
-                    Open { timeout_ms, window, heard_ms: self.now_ms, used: self.index, acknowledged: 0 };
+                let open = Open { timeout_ms, window, heard_ms: self.now_ms, acknowledged: 0 };
                 let id = SessionId { index: LogIndex(self.index), nonce: *nonce };
                 self.open.insert(id, open);
                 SessionResponse::Opened(id)
@@ -64,14 +59,16 @@ impl Model {
                 self.open.remove(session);
                 SessionResponse::Closed
             }
-            SessionCommand::SetKeyBudget(keys) => {
-                self.key_budget = Some(*keys);
+            SessionCommand::SetBudget(bytes) => {
+                self.budget = Some(*bytes);
                 SessionResponse::Done
             }
             SessionCommand::PassTime => SessionResponse::Done,
             SessionCommand::Once { key, lifetime, .. } => {
                 if !self.keys.contains_key(key) {
-                    if self.key_budget.is_some_and(|budget| self.keys.len() as u64 >= budget) {
+                    // There are too few keys for the limit of a single client, and each has one byte.
+                    let needed = 385 * (self.keys.len() as u64 + 1);
+                    if self.budget.is_some_and(|budget| needed > budget - budget / 8) {
                         return SessionResponse::Refused(SessionRefusal::TooManyKeys);
                     }
                     let known =
@@ -108,7 +105,7 @@ impl Model {
 
     fn hear_of(&mut self, session: SessionId) -> Option<&mut Open> {
         let open = self.open.get_mut(&session)?;
-        (open.heard_ms, open.used) = (self.now_ms, self.index);
+        open.heard_ms = self.now_ms;
         Some(open)
     }
 

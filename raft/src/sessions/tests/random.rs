@@ -21,7 +21,6 @@ enum Step {
     Open {
         timeout_ms: u64,
         window: u64,
-        max_sessions: u64,
     },
     /// A client sends a command; it arrives when it is [delivered](Self::Deliver).
     Send {
@@ -47,8 +46,8 @@ enum Step {
         key: u8,
         lifetime_ms: u64,
     },
-    SetKeyBudget {
-        keys: u64,
+    SetBudget {
+        bytes: u64,
     },
     /// Time passes.
     Pass {
@@ -63,11 +62,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let any = any::<usize>();
     prop_oneof![
-        2 => (200u64..2_000, 1u64..6, 1u64..5).prop_map(|(timeout_ms, window, max_sessions)| Step::Open {
-            timeout_ms,
-            window,
-            max_sessions
-        }),
+        2 => (200u64..2_000, 1u64..6).prop_map(|(timeout_ms, window)| Step::Open { timeout_ms, window }),
         10 => any.prop_map(|client| Step::Send { client }),
         20 => any.prop_map(|which| Step::Deliver { which }),
         6 => any.prop_map(|client| Step::Hear { client }),
@@ -76,7 +71,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Plain),
         6 => (0u8..4, 0u64..1_000).prop_map(|(key, lifetime_ms)| Step::Once { key, lifetime_ms }),
         4 => (1u64..400).prop_map(|ms| Step::Pass { ms }),
-        1 => (0u64..5).prop_map(|keys| Step::SetKeyBudget { keys }),
+        1 => (0u64..2_000).prop_map(|bytes| Step::SetBudget { bytes }),
         1 => Just(Step::Elect),
         2 => Just(Step::Restart),
     ]
@@ -108,10 +103,10 @@ struct World {
 impl World {
     fn run(&mut self, step: &Step) -> Result<(), TestCaseError> {
         match *step {
-            Step::Open { timeout_ms, window, max_sessions } => {
+            Step::Open { timeout_ms, window } => {
                 let timeout = Duration::from_millis(timeout_ms);
-                let options = SessionOptions { timeout, window, max_sessions };
-                let open = SessionCommand::Open { nonce: self.now_ms, options };
+                let options = SessionOptions { timeout, window };
+                let open = SessionCommand::Open { nonce: self.now_ms, client: 0, options };
                 let SessionResponse::Opened(session) = self.commit(&open)? else { panic!("not opened") };
                 self.clients.push(Client { session, next: 1, outstanding: BTreeSet::new() });
             }
@@ -142,10 +137,10 @@ impl World {
             Step::Once { key, lifetime_ms } => {
                 let (key, lifetime) = (vec![key].into(), Duration::from_millis(lifetime_ms));
                 let command = "plain".into();
-                drop(self.commit(&SessionCommand::Once { lifetime, key, command })?);
+                drop(self.commit(&SessionCommand::Once { client: 0, lifetime, key, command })?);
             }
             Step::Pass { ms } => self.now_ms += ms,
-            Step::SetKeyBudget { keys } => drop(self.commit(&SessionCommand::SetKeyBudget(keys))?),
+            Step::SetBudget { bytes } => drop(self.commit(&SessionCommand::SetBudget(bytes))?),
             Step::Elect => self.term = (self.term.0 + 1, self.logged_ms),
             Step::Restart => self.restarting.restart(),
         }

@@ -15,7 +15,10 @@ use super::{
     super::{Session, SessionCommand, SessionError, SessionOptions, SessionResponse, route::Route},
     Replica, Tally, block_on,
 };
-use crate::runtime::{Completion, Outcome, Refusal, RefusalReason, Ticket, UnknownReason};
+use crate::{
+    runtime::{Completion, Outcome, Refusal, RefusalReason, Ticket, UnknownReason},
+    state_machine::StateMachine as _,
+};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -258,6 +261,27 @@ fn a_ticket_that_nobody_waits_for_holds_up_no_later_command() {
             assert_eq!(kept.wait(PATIENCE).map(drop), *result, "{events:?}");
         }
         assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
+    }
+}
+
+#[test]
+fn a_session_is_closed_when_its_handles_are_dropped_and_its_commands_have_ended() {
+    let remote = Arc::new(Remote::default());
+    let open = || remote.replica.lock().sessions.session_usage().unwrap().sessions;
+    let session = narrow_session(&remote);
+    drop(session.clone());
+    *remote.held.lock() = Some(Vec::new());
+    let mut tickets = [(); 3].map(|()| session.propose("command"));
+    drop(session);
+    assert_eq!(open(), 1);
+    // The last command is followed by an attempt to close the session, which is lost.
+    remote.events.lock().extend([Event::Delivered, Event::RequestLost]);
+    remote.stop_holding();
+    assert_eq!(tickets.each_mut().map(|ticket| ticket.wait(PATIENCE)), [Ok(2), Ok(3), Ok(4)]);
+    let begin = Instant::now();
+    while open() > 0 {
+        assert!(begin.elapsed() < PATIENCE, "the session stays open");
+        thread::sleep(Duration::from_millis(10));
     }
 }
 

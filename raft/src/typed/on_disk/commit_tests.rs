@@ -160,6 +160,7 @@ fn log_of(commands: impl IntoIterator<Item = SessionCommand>) -> Vec<Entry> {
 
 fn once(key: u64, lifetime: Duration, command: Command) -> SessionCommand {
     SessionCommand::Once {
+        client: 0,
         lifetime,
         key: Bytes::from(key.to_string()),
         command: typed::encode(&command).unwrap(),
@@ -178,7 +179,7 @@ fn random_log(may_fail: bool) -> Vec<Entry> {
         };
         let (sequence, first_outstanding) = (number / 4 + random.random_range(0..4), number / 8);
         match random.random_range(0..5) {
-            0 => SessionCommand::Open { nonce: number, options: SessionOptions::default() },
+            0 => SessionCommand::Open { nonce: number, client: 0, options: SessionOptions::default() },
             1 | 2 => once(random.random_range(0..12), Duration::from_millis(40), command),
             _ => SessionCommand::Apply {
                 session,
@@ -188,7 +189,7 @@ fn random_log(may_fail: bool) -> Vec<Entry> {
             },
         }
     };
-    let open = SessionCommand::Open { nonce: 7, options: SessionOptions::default() };
+    let open = SessionCommand::Open { nonce: 7, client: 0, options: SessionOptions::default() };
     log_of([open].into_iter().chain((0..160).map(draw)))
 }
 

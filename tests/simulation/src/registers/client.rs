@@ -90,7 +90,8 @@ impl Client {
                 options.timeout = SHORT_LIFE;
                 self.heard = None;
             }
-            return Some(self.say(&SessionCommand::Open { nonce: random.number(), options }, None, now));
+            let open = SessionCommand::Open { nonce: random.number(), client: self.number, options };
+            return Some(self.say(&open, None, now));
         };
         if random.per_mille(KEEP_ALIVE) {
             return Some(self.say(&SessionCommand::KeepAlive(session), None, now));
@@ -116,7 +117,7 @@ impl Client {
             }
             None if sequence.is_multiple_of(2) => {
                 let key = Bytes::copy_from_slice(&author.to_le_bytes());
-                SessionCommand::Once { lifetime: KEY_LIFETIME, key, command }
+                SessionCommand::Once { client: self.number, lifetime: KEY_LIFETIME, key, command }
             }
             None => SessionCommand::Plain(command),
         };

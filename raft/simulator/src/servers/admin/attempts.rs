@@ -74,7 +74,7 @@ impl ServerCluster {
             },
             Goal::BalanceLeaders => AdminRequest::BalanceLeaders,
             Goal::Inspect => AdminRequest::Inspect { servers: self.wanted().len() },
-            Goal::SetKeyBudget => AdminRequest::SetKeyBudget(group),
+            Goal::SetSessionBudget => AdminRequest::SetSessionBudget(group),
             Goal::Backup => AdminRequest::Backup(format!("/backup-{}", self.now().as_micros())),
             Goal::Misdirected(request) => request.clone(),
         }
@@ -84,7 +84,7 @@ impl ServerCluster {
         let job = &self.operators.jobs[number];
         let (request, via, began) = (self.request(job), job.via, self.now());
         let is_of_group =
-            matches!(job.goal, Goal::Transfer(_) | Goal::MoveReplica { .. } | Goal::SetKeyBudget);
+            matches!(job.goal, Goal::Transfer(_) | Goal::MoveReplica { .. } | Goal::SetSessionBudget);
         let group = if is_of_group { job.group } else { 0 };
         let backup = if let AdminRequest::Backup(path) = &request {
             let shared = self.context.lock();

@@ -50,7 +50,7 @@ pub(super) enum Goal {
         new: usize,
     },
     BalanceLeaders,
-    SetKeyBudget,
+    SetSessionBudget,
     Inspect,
     Backup,
     /// Nothing: the request must fail.
@@ -233,7 +233,7 @@ impl ServerCluster {
                 }
             }
             AdminOp::BalanceLeaders => Goal::BalanceLeaders,
-            AdminOp::SetKeyBudget => Goal::SetKeyBudget,
+            AdminOp::SetSessionBudget => Goal::SetSessionBudget,
             AdminOp::Inspect => Goal::Inspect,
             AdminOp::Backup => Goal::Backup,
             AdminOp::Misdirected(choice) => {

@@ -159,8 +159,8 @@ impl<S: StateMachine> Applier<S> {
             report.epoch = self.state_machine.epoch();
             report.failure = self.halt().cloned();
             if report.applied.is_some() && report.failure.is_none() {
-                (report.next_deadline, report.key_usage) =
-                    (self.state_machine.next_deadline(), self.state_machine.key_usage());
+                (report.next_deadline, report.session_usage) =
+                    (self.state_machine.next_deadline(), self.state_machine.session_usage());
             }
             Ok(())
         }));

@@ -80,7 +80,7 @@ fn writes_take_effect_once(group: &Group<Words>) {
     let mut counts: Vec<_> = calls.into_iter().map(|mut call| call.wait(PATIENCE).unwrap()).collect();
     counts.sort_unstable();
     assert_eq!(counts, Vec::from_iter(4..=103));
-    group.set_key_budget(1).unwrap();
+    group.set_session_budget(1).unwrap();
     assert!(matches!(group.call_once("another key", add("write")), Err(CallError::Key(_))));
 }
 

@@ -79,20 +79,21 @@ fn the_budget_of_keys_warns_early_and_is_raised_while_the_server_runs() {
     };
     let pay = |server: &Server<Words>, order: u8| server.call_once([order], add("paid"));
     let server = start();
-    server.set_key_budget(4).unwrap();
+    // Each of these keys is charged 385 bytes, and the keys get seven eighths of the budget.
+    server.set_session_budget(4 * 385 / 7 * 8).unwrap();
     (1..=3).for_each(|order| assert_eq!(pay(&server, order), Ok(order.into())));
-    wait_until("the server warns", || log.count("uses 3 of 4 keys") > 0);
-    wait_until("the status warns", || server.status().problems().concat().contains("3 of 4 keys"));
+    wait_until("the server warns", || log.count("uses 75 % of the budget") > 0);
+    wait_until("the status warns", || server.status().problems().concat().contains("75 % of the budget"));
     let metrics = server.metrics().render();
     let value = |name| metrics.lines().find(|line| line.starts_with(name))?.split(' ').next_back();
-    assert_eq!((value("quorate_keys"), value("quorate_key_budget")), (Some("3"), Some("4")));
+    assert_eq!((value("quorate_keys"), value("quorate_key_bytes")), (Some("3"), Some("1155")));
 
     assert_eq!(pay(&server, 4), Ok(4));
     server.stop().unwrap();
     let server = start();
     assert_eq!(pay(&server, 5), Err(CallError::Key(SessionError::TooManyKeys)));
     assert_eq!(pay(&server, 1), Ok(1));
-    server.set_key_budget(100).unwrap();
+    server.set_session_budget(1 << 20).unwrap();
     assert_eq!(pay(&server, 5), Ok(5));
     wait_until("the warning has ended", || server.status().problems().is_empty());
 }

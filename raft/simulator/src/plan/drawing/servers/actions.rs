@@ -271,7 +271,7 @@ impl Drawing<'_> {
     }
 
     fn group_op(&mut self) -> AdminOp {
-        use AdminOp::{BalanceLeaders, CreateGroup, MoveReplica, RemoveGroup, SetKeyBudget, Transfer};
+        use AdminOp::{BalanceLeaders, CreateGroup, MoveReplica, RemoveGroup, SetSessionBudget, Transfer};
         let target = self.target();
         let (moved, transfer) = (MoveReplica(target), Transfer(self.machine()));
         self.pick(&[
@@ -283,7 +283,7 @@ impl Drawing<'_> {
             moved,
             transfer,
             BalanceLeaders,
-            SetKeyBudget,
+            SetSessionBudget,
         ])
     }
 

@@ -1,5 +1,6 @@
 //! Tests of sessions: single cases, and a comparison with a model.
 
+mod budget;
 mod model;
 mod random;
 mod routes;
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use super::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions};
 use crate::{
     consensus::{LogIndex, SnapshotWriter, Term},
-    state_machine::{KeyUsage, RestoreError, StateMachine, Timestamp},
+    state_machine::{RestoreError, StateMachine, Timestamp},
 };
 
 /// A state machine that counts how often each command was applied. Its response is the number of all commands so far,
@@ -118,7 +119,7 @@ impl Replica {
     }
 
     fn open(&mut self, options: SessionOptions) -> SessionId {
-        let response = self.apply(&SessionCommand::Open { nonce: 7, options });
+        let response = self.apply(&SessionCommand::Open { nonce: 7, client: 0, options });
         let SessionResponse::Opened(id) = response else { panic!("not opened: {response:?}") };
         id
     }
@@ -129,7 +130,7 @@ impl Replica {
 }
 
 fn options() -> SessionOptions {
-    SessionOptions { timeout: Duration::from_millis(1_000), window: 4, max_sessions: 3 }
+    SessionOptions { timeout: Duration::from_millis(1_000), window: 4 }
 }
 
 /// Returns the command with the number `sequence`, from a client that waits for the responses from `first_outstanding`
@@ -140,7 +141,12 @@ fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'s
 
 /// Returns a command with a key that is remembered for a second.
 fn once(key: &'static str, command: &'static str) -> SessionCommand {
-    SessionCommand::Once { lifetime: Duration::from_secs(1), key: key.into(), command: command.into() }
+    SessionCommand::Once {
+        client: 0,
+        lifetime: Duration::from_secs(1),
+        key: key.into(),
+        command: command.into(),
+    }
 }
 
 const EXPIRED: SessionResponse<u64> = SessionResponse::Refused(SessionRefusal::Expired);
@@ -211,19 +217,6 @@ fn the_times_of_successive_leaders_add_up() {
 }
 
 #[test]
-fn the_session_not_used_for_longest_makes_room() {
-    let mut replica = Replica::default();
-    let [first, second, third] = [(); 3].map(|()| replica.open(options()));
-    assert_eq!(replica.apply(&apply(first, 1, 1, "one")), SessionResponse::Applied(1));
-    let fourth = replica.open(options());
-    let alive = SessionCommand::KeepAlive;
-    assert_eq!(replica.apply(&alive(second)), EXPIRED);
-    for session in [first, third, fourth] {
-        assert_eq!(replica.apply(&alive(session)), SessionResponse::KeptAlive, "{session}");
-    }
-}
-
-#[test]
 fn a_client_that_acknowledges_nothing_is_refused_beyond_its_window_and_goes_on_later() {
     let mut replica = Replica::default();
     let session = replica.open(options());
@@ -270,7 +263,7 @@ fn a_command_with_a_key_is_applied_once_for_as_long_as_the_key_is_remembered() {
 
     let key = Bytes::from(vec![b'k'; 257]);
     let lifetime = Duration::from_millis(1_000);
-    let too_long = |key| SessionCommand::Once { lifetime, key, command: "long".into() };
+    let too_long = |key| SessionCommand::Once { client: 0, lifetime, key, command: "long".into() };
     let refused = SessionResponse::Refused(SessionRefusal::KeyTooLong);
     assert_eq!(replica.apply(&too_long(key.clone())), refused);
     assert_eq!(replica.apply(&too_long(key.slice(..256))), SessionResponse::Applied(4));
@@ -282,13 +275,13 @@ fn the_budget_of_keys_is_replicated_and_a_lower_one_forgets_no_key() {
     let (full, done) = (SessionResponse::Refused(SessionRefusal::TooManyKeys), SessionResponse::Done);
     assert_eq!(replica.apply(&once("one", "pay")), SessionResponse::Applied(1));
     assert_eq!(replica.apply(&once("two", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&SessionCommand::SetKeyBudget(1)), done);
+    assert_eq!(replica.apply(&SessionCommand::SetBudget(1)), done);
     replica.restart();
-    assert_eq!(replica.sessions.key_usage(), Some(KeyUsage { keys: 2, budget: 1 }));
+    assert_eq!(replica.sessions.session_usage().map(|usage| (usage.keys, usage.budget)), Some((2, 1)));
     assert_eq!(replica.apply(&once("three", "pay")), full);
     assert_eq!(replica.apply(&once("one", "pay")), SessionResponse::Applied(1));
     assert_eq!(replica.apply(&once("two", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&SessionCommand::SetKeyBudget(3)), done);
+    assert_eq!(replica.apply(&SessionCommand::SetBudget(2_000)), done);
     assert_eq!(replica.apply(&once("three", "pay")), SessionResponse::Applied(3));
 }
 
@@ -330,9 +323,9 @@ fn a_snapshot_shows_the_moment_it_was_begun_though_sessions_go_on() {
 #[test]
 fn options_of_nothing_are_taken_for_one() {
     let mut replica = Replica::default();
-    let least = SessionOptions { timeout: Duration::MAX, window: 0, max_sessions: 0 };
+    let least = SessionOptions { timeout: Duration::MAX, window: 0 };
     let session = replica.at(1, u64::MAX).open(least);
     assert_eq!(replica.apply(&apply(session, 1, 1, "one")), SessionResponse::Applied(1));
-    replica.open(least);
-    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), EXPIRED);
+    assert_eq!(replica.apply(&SessionCommand::SetBudget(0)), SessionResponse::Done);
+    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
 }

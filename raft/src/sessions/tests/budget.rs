@@ -1,0 +1,195 @@
+//! Tests that greedy clients exhaust only their own share of the budget.
+
+use std::{io::Read, time::Duration};
+
+use bytes::Bytes;
+use rand::{Rng as _, SeedableRng as _};
+use rand_pcg::Pcg64;
+
+use super::{
+    super::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions},
+    bytes_of,
+};
+use crate::{
+    consensus::{LogIndex, SnapshotWriter, Term},
+    state_machine::{RestoreError, SessionUsage, StateMachine, Timestamp},
+};
+
+/// Sessions get 128 KiB of this, which is enough for 64 of them. Keys get 896 KiB.
+const BUDGET: u64 = 1 << 20;
+const MODEST: u64 = 1;
+const GREEDY: u64 = 2;
+const DISCARDED: SessionResponse<Bytes> = SessionResponse::Refused(SessionRefusal::ResponseDiscarded);
+
+/// Responds with as many bytes as the command names, and `padding` more.
+#[derive(Default)]
+struct Filler {
+    padding: usize,
+    applied: Vec<LogIndex>,
+}
+
+impl StateMachine for Filler {
+    type Response = Bytes;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Bytes {
+        self.applied.push(index);
+        vec![0; self.padding + str::from_utf8(command).unwrap().parse::<usize>().unwrap()].into()
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn snapshot(&self) -> SnapshotWriter {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        Ok(())
+    }
+}
+
+/// Each entry advances its time by a millisecond.
+struct Replica(Sessions<Filler>, LogIndex);
+
+impl Replica {
+    fn new(padding: usize) -> Self {
+        let mut replica = Self(Sessions::new(Filler { padding, applied: Vec::new() }), LogIndex::ZERO);
+        assert_eq!(replica.apply(&SessionCommand::SetBudget(BUDGET)), SessionResponse::Done);
+        replica
+    }
+
+    fn apply(&mut self, command: &SessionCommand) -> SessionResponse<Bytes> {
+        self.1 = self.1.next();
+        let timestamp = Timestamp { term: Term(1), elapsed_ms: self.1.0 };
+        let response = self.0.apply(self.1, &Sessions::<Filler>::stamp(command.encode(), timestamp));
+        let usage = self.usage();
+        assert!(usage.session_bytes <= BUDGET / 8 && usage.key_bytes <= usage.key_budget(), "{usage:?}");
+        response
+    }
+
+    fn is_answered(&mut self, command: &SessionCommand) -> bool {
+        matches!(self.apply(command), SessionResponse::Applied(_))
+    }
+
+    fn open(&mut self, client: u64) -> SessionId {
+        let SessionResponse::Opened(id) = self.apply(&open(client)) else { panic!("not opened") };
+        id
+    }
+
+    fn restart(&mut self) {
+        let snapshot = bytes_of(&self.0.snapshot());
+        self.0.restore(&mut &snapshot[..]).unwrap();
+    }
+
+    fn usage(&self) -> SessionUsage {
+        self.0.session_usage().unwrap()
+    }
+
+    fn applied(&self) -> &[LogIndex] {
+        &self.0.state_machine().applied
+    }
+}
+
+fn open(client: u64) -> SessionCommand {
+    SessionCommand::Open { nonce: 0, client, options: SessionOptions::default() }
+}
+
+fn call(session: SessionId, sequence: u64, bytes: usize) -> SessionCommand {
+    SessionCommand::Apply { session, sequence, first_outstanding: 0, command: bytes.to_string().into() }
+}
+
+fn once(client: u64, key: u64, bytes: usize) -> SessionCommand {
+    let (key, command) = (key.to_string().into(), bytes.to_string().into());
+    SessionCommand::Once { client, lifetime: Duration::from_secs(5), key, command }
+}
+
+#[test]
+fn huge_responses_are_discarded_but_their_commands_are_not_applied_again() {
+    let mut replica = Replica::new(0);
+    let (modest, greedy) = (replica.open(MODEST), replica.open(GREEDY));
+    let modest = [call(modest, 0, 5_000), once(MODEST, 0, 5_000)];
+    let greedy = (1..20).flat_map(|number| [call(greedy, number, 100_000), once(GREEDY, number, 100_000)]);
+    let greedy: Vec<_> = greedy.collect();
+    assert!(modest.iter().chain(&greedy).all(|command| replica.is_answered(command)));
+    assert!(replica.usage().evictions > 0);
+    replica.restart();
+    assert!(modest.iter().all(|command| replica.is_answered(command)));
+    assert!(greedy[..4].iter().all(|command| replica.apply(command) == DISCARDED));
+    assert_eq!(replica.applied().len(), 40);
+}
+
+#[test]
+fn a_client_with_very_many_sessions_loses_only_its_own() {
+    let mut replica = Replica::new(0);
+    let modest = call(replica.open(MODEST), 0, 1_000);
+    assert!(replica.is_answered(&modest));
+    let greedy: Vec<_> = (0..1_000).map(|_| replica.open(GREEDY)).collect();
+    assert!(replica.is_answered(&modest));
+    assert_eq!(replica.applied().len(), 1);
+    assert_eq!(replica.apply(&call(greedy[0], 0, 0)), SessionResponse::Refused(SessionRefusal::Expired));
+    let newcomer = call(replica.open(3), 0, 0);
+    assert!(replica.is_answered(&newcomer) && replica.is_answered(&call(greedy[999], 0, 0)));
+}
+
+#[test]
+fn the_sessions_of_clients_that_have_crashed_make_room_for_one_that_is_used() {
+    let mut replica = Replica::new(0);
+    let modest = call(replica.open(MODEST), 0, 1_000);
+    for crashed in 100..1_000 {
+        replica.open(crashed);
+        assert!(replica.is_answered(&modest));
+    }
+    assert_eq!(replica.applied().len(), 1);
+}
+
+#[test]
+fn a_client_with_very_many_keys_leaves_room_for_others_and_gets_its_own_back() {
+    let mut replica = Replica::new(0);
+    let refused = (0..4_000).find(|key| !replica.is_answered(&once(GREEDY, *key, 0))).unwrap();
+    replica.restart();
+    assert_eq!(
+        replica.apply(&once(GREEDY, refused, 0)),
+        SessionResponse::Refused(SessionRefusal::TooManyKeys)
+    );
+    assert!((10_000..10_100).all(|key| replica.is_answered(&once(MODEST, key, 0))));
+    replica.1 = LogIndex(100_000);
+    assert!(replica.is_answered(&once(GREEDY, refused, 0)));
+    assert_eq!((replica.usage().keys, replica.usage().key_bytes), (1, 388));
+}
+
+/// A rolling update may add a field to the replies. One replica here has larger responses, and one restarts often.
+#[test]
+fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
+    let mut random = Pcg64::seed_from_u64(1);
+    let mut replicas = [0, 0, 3_000].map(Replica::new);
+    let mut sessions = vec![SessionId { index: LogIndex(2), nonce: 0 }];
+    for step in 0..6_000 {
+        let (client, bytes) = (random.random_range(0..5), 1 << random.random_range(0..16));
+        let session = sessions[sessions.len() - 1 - random.random_range(0..sessions.len().min(60))];
+        let command = match random.random_range(0..100) {
+            0..10 => open(client),
+            10 => SessionCommand::Close(session),
+            11..20 => {
+                let sequence = random.random_range(0..30);
+                SessionCommand::Apply { session, sequence, first_outstanding: sequence, command: "9".into() }
+            }
+            20..50 => call(session, random.random_range(0..30), bytes),
+            _ => once(client, random.random_range(0..20_000), bytes),
+        };
+        let [steady, restarting, _] = replicas.each_mut().map(|replica| replica.apply(&command));
+        assert_eq!(steady, restarting, "step {step}");
+        if let SessionResponse::Opened(session) = steady {
+            sessions.push(session);
+        }
+        if step % 500 == 0 {
+            replicas[1].restart();
+        }
+    }
+    let [steady, restarting, updated] = &mut replicas;
+    assert!(steady.applied() == restarting.applied() && steady.applied() == updated.applied());
+    assert!(updated.usage().evictions > steady.usage().evictions);
+    steady.1 = LogIndex(10_000_000);
+    assert_eq!(steady.apply(&SessionCommand::PassTime), SessionResponse::Done);
+    assert_eq!((steady.usage().session_bytes, steady.usage().key_bytes), (0, 0));
+}
