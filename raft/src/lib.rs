@@ -102,6 +102,7 @@ mod data_dir;
 mod env;
 mod error;
 mod group;
+mod health;
 mod metadata;
 mod protocol;
 mod replica;

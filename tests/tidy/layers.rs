@@ -12,7 +12,7 @@ use super::{
 const LAYERS: [(&str, &str); 6] = [
     (
         "",
-        "consensus env util group logging metrics state_machine wire storage transport runtime \
+        "consensus env util group logging metrics health state_machine wire storage transport runtime \
          task sessions typed metadata protocol error data_dir backup recovery replica client cluster rpc dashboard server \
          internals guide",
     ),
@@ -29,7 +29,7 @@ const LAYERS: [(&str, &str); 6] = [
     ("transport", "heartbeat memory tcp"),
     (
         "transport::tcp",
-        "deadline sockets statistics alarms threads hello security options error handshake frame peer snapshot dial client \
+        "deadline sockets statistics threads hello security options error handshake frame peer snapshot dial client \
          state outbound inbound sender metrics",
     ),
     ("wire", "proto to_wire from_wire tests"),

@@ -13,13 +13,16 @@ const LIST: &str = "raft/src/guide/warnings.md";
 fn runs_in_servers(file: &Source) -> bool {
     ["raft/src/", "raft/consensus/src/"].iter().any(|folder| file.path.starts_with(folder))
         && !file.path.ends_with("tests.rs")
+        // The registry logs the messages that are given to `raise!`.
+        && !file.path.starts_with("raft/src/health/")
 }
 
 /// Returns the warnings and errors that the file logs, with `…` in the place of values.
 fn messages(file: &Source) -> Vec<String> {
     let code = file.lines.iter().take_while(|line| !line.starts_with("#[cfg(test)]"));
     let code: String = code.flat_map(|line| [line.as_str(), "\n"]).collect();
-    let calls = ["warn!(", "error!(", "crit!("].into_iter().flat_map(|call| code.match_indices(call));
+    let calls =
+        ["warn!(", "error!(", "crit!(", "raise!("].into_iter().flat_map(|call| code.match_indices(call));
     // This excludes `compile_error!`.
     let calls = calls.filter(|(start, _)| !code[..*start].ends_with('_'));
     calls.map(|(start, _)| first_text(&code[start..])).collect()

@@ -1,9 +1,13 @@
 //! Combines the reports of all servers of a cluster.
 
-use std::collections::BTreeMap;
-
-use quorate::{client::ServerStatus, runtime::MemberReport, server::ServerReport};
+use quorate::{
+    client::ServerStatus,
+    runtime::{MemberReport, Severity},
+    server::ServerReport,
+};
 use serde::Serialize;
+
+use crate::terminal::table::or_unknown;
 
 /// The answers of all servers of a cluster.
 pub(crate) struct Cluster(pub(crate) Vec<ServerStatus>);
@@ -42,7 +46,7 @@ impl Cluster {
     }
 
     fn voters(&self) -> impl Iterator<Item = &MemberReport> {
-        self.members().iter().filter(|member| member.role != "learner")
+        self.members().iter().filter(|member| votes(member))
     }
 
     /// Returns the member with this address, or with this id, for example `n3`.
@@ -53,7 +57,7 @@ impl Cluster {
     /// Describes how many failures the cluster survives with the server at `added`, which has just become a voter.
     pub(crate) fn tolerance_with(&self, added: &str) -> String {
         // The leader's report may be a moment older than the change, and still show the new server as a learner.
-        let is_voter = |member: &&MemberReport| member.role != "learner" || member.address == added;
+        let is_voter = |member: &&MemberReport| votes(member) || member.address == added;
         tolerance(self.members().iter().filter(is_voter).count())
     }
 
@@ -87,26 +91,25 @@ impl Cluster {
         format!("cluster {id:016x}: {servers}, {leader}")
     }
 
-    /// Describes what is wrong. Each problem is a sentence, with the servers that have reported it.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        for server in &self.0 {
-            if let Err(trouble) = &server.report {
-                let name = server.node.map_or_else(String::new, |node| format!("n{node} at "));
-                problems.push(format!("no answer from {name}{}: {trouble}", server.address));
-            }
+    /// Returns the role of a server: that in the election if it votes, and otherwise that in the membership.
+    pub(crate) fn role(&self, server: &ServerStatus) -> String {
+        let Ok(report) = &server.report else { return "no answer".to_owned() };
+        let member = self.members().iter().find(|member| member.node == report.node);
+        member
+            .filter(|member| !votes(member) && report.role != "stopped")
+            .map_or(&report.role, |member| &member.role)
+            .clone()
+    }
+
+    /// Returns the server's worst condition if it has a critical one, and otherwise what the leader is doing for it.
+    pub(crate) fn state(&self, server: &ServerStatus) -> String {
+        let conditions = server.report.iter().flat_map(|report| &report.conditions);
+        let critical = conditions.into_iter().find(|condition| condition.severity == Severity::Critical);
+        match (critical, self.member(server.node)) {
+            (Some(condition), _) => condition.name.replace('_', " "),
+            (None, Some(member)) if member.state == "this node" => "leading".to_owned(),
+            (None, member) => or_unknown(member.map(|member| &member.state)),
         }
-        let mut said: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for report in self.reports() {
-            for problem in &report.problems {
-                said.entry(problem).or_default().push(format!("n{}", report.node));
-            }
-        }
-        problems.extend(said.into_iter().map(|(problem, by)| {
-            let say = if by.len() == 1 { "says" } else { "say" };
-            format!("{} {say}: {problem}", by.join(", "))
-        }));
-        problems
     }
 
     pub(crate) fn json(&self) -> Vec<ServerJson<'_>> {
@@ -120,6 +123,10 @@ impl Cluster {
             })
             .collect()
     }
+}
+
+fn votes(member: &MemberReport) -> bool {
+    matches!(member.role.as_str(), "leader" | "voter" | "leaving")
 }
 
 /// Describes how many failures a cluster with so many voters survives.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::client::{Admin, ServerStatus};
+use quorate::client::{Admin, Health, ServerStatus};
 use serde_json::json;
 
 use crate::{
@@ -17,26 +17,32 @@ use crate::{
 
 pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), Failure> {
     let cluster = Cluster(admin.reports()?);
-    let problems = cluster.problems();
+    let health = Health::of(&cluster.0);
+    let Health { problems, notices, .. } = &health;
     if json {
         let leader = cluster.leader().map(|leader| leader.node);
-        output.json(&json!({ "leader": leader, "servers": cluster.json(), "problems": problems }))?;
+        let mut status = json!(health);
+        status["leader"] = json!(leader);
+        status["summary"] = json!(health.to_string());
+        status["servers"] = json!(cluster.json());
+        output.json(&status)?;
     } else {
-        output.line(format_args!("{}\n", cluster.headline()))?;
-        output.line(table(&cluster))?;
+        output.line(format_args!("{}\n{health}\n", cluster.headline()))?;
+        output.line(table(&cluster, &health))?;
         if cluster.reports().any(|report| report.replicas_without_digest > 0) {
             output.line("\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them")?;
         }
-        if !problems.is_empty() {
+        if !problems.is_empty() || !notices.is_empty() {
             output.line("")?;
         }
         problems.iter().try_for_each(|problem| output.line(format_args!("! {problem}")))?;
         failed_commands(&cluster).iter().try_for_each(|command| output.line(format_args!("  {command}")))?;
+        notices.iter().try_for_each(|notice| output.line(format_args!("notice: {notice}")))?;
     }
     if problems.is_empty() { Ok(()) } else { Err(Failure::Wrong) }
 }
 
-fn table(cluster: &Cluster) -> Table {
+fn table(cluster: &Cluster, health: &Health) -> Table {
     let mut table = Table::new([
         "server",
         "address",
@@ -52,25 +58,21 @@ fn table(cluster: &Cluster) -> Table {
         "state",
     ]);
     for server in &cluster.0 {
-        table.row(row(server, cluster));
+        table.row(row(server, cluster, health));
     }
     table
 }
 
-fn row(server: &ServerStatus, cluster: &Cluster) -> [String; 12] {
+fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 12] {
     let id = or_unknown(server.node.map(|node| format!("n{node}")));
-    let member = cluster.member(server.node);
-    let behind = or_unknown(member.and_then(|member| member.behind).map(number));
-    let state = or_unknown(member.map(|member| match &member.state[..] {
-        "this node" => "leading",
-        state => state,
-    }));
+    let behind = or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number));
+    let (role, state) = (cluster.role(server), cluster.state(server));
     let unknown = || UNKNOWN.to_owned();
     match &server.report {
         Ok(report) => [
             id,
             report.address.clone(),
-            report.role.clone(),
+            role,
             number(report.applied),
             behind,
             bytes(report.disk.log_bytes),
@@ -86,7 +88,7 @@ fn row(server: &ServerStatus, cluster: &Cluster) -> [String; 12] {
             [
                 id,
                 address,
-                "no answer".to_owned(),
+                role,
                 unknown(),
                 behind,
                 unknown(),

@@ -17,11 +17,10 @@ mod write;
 
 use std::{fmt, ops::Deref, sync::Arc};
 
-#[cfg(feature = "dashboard")]
 pub(crate) use self::admin::report_in;
 use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute};
 pub use self::{
-    admin::{Admin, ServerStatus},
+    admin::{Admin, Health, ServerStatus},
     builder::ConnectionBuilder,
     group::Group,
     leadership::GroupLeadership,

@@ -1,7 +1,7 @@
 //! Keeps the latest important log messages of a server for its reports, independently of the program's logger.
 //!
 //! It keeps warnings and errors. It also keeps messages at the level info that have a tag: `start`, `election`,
-//! `membership`, or `resolved` if the reason for a warning has ended.
+//! `follow`, `membership`, or `resolved` if the reason for a warning has ended.
 
 use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc};
 
@@ -58,7 +58,7 @@ impl Drain for RecordingDrain {
         if let Some(kind) = kind(record) {
             let group = Pairs::of(record, of_logger).take("group");
             // Skip the elections of groups, because there may be thousands of groups.
-            if group.is_none() || !matches!(kind, "election" | "membership") {
+            if group.is_none() || !matches!(kind, "election" | "follow" | "membership") {
                 let of_group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
                 let text = format!("{}{of_group}", record.msg());
                 let (clock_ms, kind) = (env::unix_millis(), kind.to_owned());

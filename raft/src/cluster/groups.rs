@@ -142,10 +142,14 @@ impl Cluster {
         self.replica(group).filter(|replica| replica.node.stop_reason().is_none())
     }
 
+    /// Returns all replicas on this server.
+    pub(super) fn replicas(&self) -> Vec<Arc<Replica>> {
+        self.slots.read().values().filter_map(|slot| slot.replica()).collect()
+    }
+
     /// Returns the status of each replica of a named group on this server.
     pub(super) fn named_statuses(&self) -> Vec<(GroupId, NodeStatus)> {
-        let replicas: Vec<_> = self.slots.read().values().filter_map(|slot| slot.replica()).collect();
-        let named = replicas.into_iter().filter(|replica| replica.group != GroupId::MAIN);
+        let named = self.replicas().into_iter().filter(|replica| replica.group != GroupId::MAIN);
         named.map(|replica| (replica.group, replica.node.status())).collect()
     }
 

@@ -44,10 +44,16 @@ impl MetricSource for ClusterMetrics {
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         page.gauge("quorate_groups_unsettled", help, unsettled as u64);
         cluster.describe_comparisons(page);
-        let disk = *cluster.disk.lock();
+        let disk = cluster.disk.lock().report;
         let help = "Free space on the disk with the server's data, updated every few seconds";
         page.gauge("quorate_disk_free_bytes", help, disk.free_bytes);
         let help = "The size of the log's files, with its snapshots";
-        page.gauge("quorate_disk_log_bytes", help, disk.log_bytes);
+        page.gauge("quorate_disk_log_bytes", help, disk.allocated_bytes);
+        let tolerance = cluster.health().fault_tolerance;
+        let help = "1 if every group has a majority of healthy voters, by the reports that this server gets";
+        page.gauge("quorate_available", help, u64::from(tolerance.is_some()));
+        let help =
+            "How many more servers may fail, for the worst group, by the reports that this server gets";
+        page.gauge("quorate_fault_tolerance", help, tolerance.unwrap_or(0) as u64);
     }
 }

@@ -8,7 +8,8 @@
 //! | [`reconciler`] | makes the replicas and their Raft memberships match the metadata |
 //! | [`upgrade`] | switches groups to new versions of their states |
 //! | [`verification`] | compares the states of replicas |
-//! | [`backup`], [`report`], [`metrics`], [`event_log`] | what operators can read |
+//! | [`watchdog`] | notices what has stopped making progress |
+//! | [`backup`], [`report`], [`health`], [`metrics`], [`event_log`] | what operators can read |
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -16,12 +17,14 @@ mod admin;
 mod backup;
 mod event_log;
 mod groups;
+mod health;
 mod metrics;
 mod reconciler;
 mod report;
 pub(crate) mod startup;
 mod upgrade;
 mod verification;
+mod watchdog;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +32,9 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::{event_log::EventLog, metrics::ClusterMetrics, reconciler::ReconcilerThread};
+pub(crate) use self::{
+    event_log::EventLog, metrics::ClusterMetrics, reconciler::ReconcilerThread, watchdog::WatchdogThreads,
+};
 use crate::{
     client::{ConnectionPool, OperationError},
     consensus::NodeId,
@@ -40,7 +45,7 @@ use crate::{
     },
     group::{GroupId, server_of},
     metadata::{SystemCommand, SystemReply},
-    protocol::{DiskReport, GroupRequest, Reason, Reply, Request, Response, Routing},
+    protocol::{GroupRequest, Reason, Reply, Request, Response, Routing},
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
     runtime::{Outcome, Refusal, RefusalReason, StopReason},
     sessions::SessionResponse,
@@ -69,8 +74,8 @@ pub(crate) struct Cluster {
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     events: EventLog,
     started: Instant,
-    /// The status of the disk when it was last checked.
-    disk: Mutex<DiskReport>,
+    disk: Mutex<watchdog::DiskStatus>,
+    watchdog: Mutex<watchdog::Watchdog>,
     findings: Mutex<verification::Findings>,
 }
 
@@ -84,7 +89,8 @@ impl Cluster {
         events: EventLog,
     ) -> Self {
         let (slots, started) = (RwLock::new([(GroupId::MAIN, slot)].into()), Instant::now());
-        let cluster = Self {
+        Self {
+            watchdog: Mutex::new(watchdog::Watchdog::new(&config)),
             context,
             main,
             pool,
@@ -94,9 +100,7 @@ impl Cluster {
             started,
             disk: Mutex::default(),
             findings: Mutex::default(),
-        };
-        cluster.check_disk();
-        cluster
+        }
     }
 
     /// Waits until this server has applied everything that the main group had committed before this call. Returns false

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Cluster, RESPONSE_TIMEOUT, verification};
+use super::{Cluster, RESPONSE_TIMEOUT};
 use crate::{
     consensus::{NodeId, RoleKind},
     env,
@@ -13,11 +13,10 @@ use crate::{
     },
     replica::Replica,
     runtime::{MemberReport, NodeStatus},
-    state_machine::SessionUsage,
     task::{any, block_on},
 };
 
-/// A report describes at most this many named groups that have failed, and as many in which a method is suspended.
+/// A report describes at most this many named groups that have failed.
 const FAILURES_MAX: usize = 20;
 
 /// The groups that a server leads, each with the number of entries that it has applied since its start.
@@ -37,30 +36,18 @@ impl Cluster {
         }
     }
 
-    /// Checks the free space on the disk. A disk that hangs blocks this.
-    pub(super) fn check_disk(&self) {
-        if let Some(Ok((log_bytes, free_bytes))) =
-            self.context.resources().map(|resources| resources.log.room())
-        {
-            *self.disk.lock() = DiskReport { log_bytes, free_bytes, is_full: false };
-        }
-    }
-
     /// Returns the report on this server, without waiting.
     pub(crate) fn report(&self) -> ServerReport {
+        let impaired = self.check_progress();
         let (status, context, named) = (self.main.node.status(), &self.context, self.named_statuses());
-        let mut totals = self.main.node.totals();
+        let (mut totals, mut connected) = (self.main.node.totals(), Vec::new());
         for peer in context.transport.iter().flat_map(|transport| transport.statistics().peers()) {
             totals.bytes_sent += peer.bytes_sent;
             totals.bytes_received += peer.bytes_received;
+            connected.extend(peer.is_connected.then_some(peer.node.0));
         }
         let failed = named.iter().filter_map(|(_, status)| status.failure.as_deref()).take(FAILURES_MAX);
-        let mut problems = status.problems();
-        problems.extend(failed.clone().map(ToString::to_string));
-        let suspended = context.failures.suspended().into_iter().take(FAILURES_MAX);
-        problems.extend(suspended.filter_map(|group| self.suspension(group)).chain(self.key_problem(&named)));
-        let (core, differences) = (&status.core, self.differences());
-        problems.extend(differences.iter().map(verification::problem));
+        let (core, (quorums, impaired)) = (&status.core, self.quorums(&status, &named, impaired));
         ServerReport {
             cluster: context.initial_members.cluster(),
             node: core.id.0,
@@ -80,12 +67,15 @@ impl Cluster {
             applied: status.applied(),
             members: status.members().into_iter().chain(self.not_yet_members(&status)).collect(),
             groups: self.groups_report(&named),
-            disk: DiskReport { is_full: status.is_storage_full, ..*self.disk.lock() },
+            disk: DiskReport { is_full: status.is_storage_full, ..self.disk.lock().report },
             totals,
-            differences,
+            differences: self.differences(),
             replicas_without_digest: context.digests.without_digest(),
             failures: status.failure.as_deref().into_iter().chain(failed).cloned().collect(),
-            problems,
+            conditions: context.conditions.list(),
+            connected,
+            quorums,
+            impaired,
             events: self.events.list(),
         }
     }
@@ -104,34 +94,6 @@ impl Cluster {
         reports.collect()
     }
 
-    /// Describes the methods of the group's state that a skip has suspended, if there are any.
-    fn suspension(&self, group: GroupId) -> Option<String> {
-        let suspended = self.context.failures.suspended_in(group);
-        let effect = match (suspended.advance_time, suspended.begin_version) {
-            (true, true) => "no time passes and no new version begins",
-            (true, false) => "no time passes",
-            (false, true) => "no new version begins",
-            (false, false) => return None,
-        };
-        let option =
-            self.context.metadata.read().groups.group(group).map(|group| format!(" --group {}", group.name));
-        Some(format!(
-            "{effect} in {}, because such a call has failed and was skipped: correct the cause, then run `quorate resume{}`",
-            self.describe(group),
-            option.unwrap_or_default()
-        ))
-    }
-
-    /// Describes the first named group on this server whose budget of keys is nearly exhausted.
-    fn key_problem(&self, named: &[(GroupId, NodeStatus)]) -> Option<String> {
-        let (group, _) =
-            named.iter().find(|(_, status)| status.session_usage.is_some_and(SessionUsage::is_high))?;
-        let group = self.describe(*group);
-        Some(format!(
-            "`call_once` uses most of the budget for keys of {group}: raise the budget with `quorate session-budget --group`"
-        ))
-    }
-
     fn groups_report(&self, named: &[(GroupId, NodeStatus)]) -> GroupsReport {
         let mut report = GroupsReport::default();
         for (_, status) in named {
@@ -146,14 +108,13 @@ impl Cluster {
     }
 
     pub(crate) fn replica_report(&self, replica: &Replica) -> ReplicaReport {
-        let mut status = replica.node.status();
+        let status = replica.node.status();
         let mut members = status.members();
         // Operators know the ids of servers, not those of replicas.
         for member in &mut members {
             member.node = server_of(NodeId(member.node)).0;
             member.address = self.context.metadata.address_of(NodeId(member.node)).unwrap_or_default();
         }
-        status.silent_members.iter_mut().for_each(|member| *member = server_of(*member));
         let core = &status.core;
         ReplicaReport {
             server: server_of(core.id).0,
@@ -168,12 +129,7 @@ impl Cluster {
             applied: status.applied(),
             members,
             failure: status.failure.as_deref().cloned(),
-            problems: status
-                .problems()
-                .into_iter()
-                .chain(self.suspension(replica.group))
-                .chain(self.difference_problem(replica.group))
-                .collect(),
+            conditions: status.conditions(),
         }
     }
 

@@ -4,8 +4,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use slog::{error, info};
-
 use super::Cluster;
 use crate::{
     client::{Comparer, Contact},
@@ -20,7 +18,7 @@ use crate::{
 const DIFFERENCES_MAX: usize = 20;
 
 /// What an operator must do about a difference.
-const ADVICE: &str = "correct what is not deterministic in the state machine, choose the right replica, and run `quorate rebuild` for the others";
+pub(super) const ADVICE: &str = "correct what is not deterministic in the state machine, choose the right replica, and run `quorate rebuild` for the others";
 
 /// The results of the comparisons in which this server has taken part.
 #[derive(Default)]
@@ -127,15 +125,14 @@ impl Cluster {
     }
 
     fn record_comparison(&self, group: GroupId, comparison: &Comparison) {
-        let (own, logger) = (self.context.server.0, &self.context.logger);
+        let own = self.context.server.0;
         let (change, differs) = {
             let mut findings = self.findings.lock();
             (findings.record(group, own, comparison), findings.differences.contains_key(&group))
         };
-        match change {
-            Some(Change::Found) => error!(logger, "a comparison has found that {comparison}: {ADVICE}"),
-            Some(Change::Resolved) => info!(logger, # "resolved", "{comparison}"),
-            None => {}
+        if change.is_some() {
+            // The watchdog raises and clears the condition.
+            self.check_progress();
         }
         let has_others = !comparison.states.is_empty() || comparison.unchecked.len() > 1;
         if differs || (has_others && comparison.unchecked.contains_key(&own)) {
@@ -178,11 +175,6 @@ impl Cluster {
         self.findings.lock().differences.values().take(DIFFERENCES_MAX).cloned().collect()
     }
 
-    /// Describes the difference between the replicas of a group, if there is one.
-    pub(super) fn difference_problem(&self, group: GroupId) -> Option<String> {
-        self.findings.lock().differences.get(&group).map(problem)
-    }
-
     pub(super) fn describe_comparisons(&self, page: &mut Page<'_>) {
         let (outcomes, differing) = {
             let Findings { equal, different, unchecked, differences, .. } = &*self.findings.lock();
@@ -200,13 +192,9 @@ impl Cluster {
             vec![("group", group.to_owned()), ("servers", it.servers()), ("entries", entries)]
         };
         let help = "1 for each `group` whose replicas differ. Further labels are the `servers` by their states, and the `entries` among which the cause is";
-        page.flags("quorate_replicas_differ", help, self.differences().into_iter().map(labels));
+        let differences = self.differences().into_iter().map(|difference| (labels(difference), 1));
+        page.labelled_gauges("quorate_replicas_differ", help, differences);
     }
-}
-
-/// Describes a difference for an operator.
-pub(super) fn problem(difference: &Comparison) -> String {
-    format!("{difference}: {ADVICE}")
 }
 
 #[cfg(test)]

@@ -18,11 +18,6 @@ function element(tag, properties = {}, ...children) {
 
 const name = (node) => `n${node}`;
 
-function names(nodes) {
-  const all = nodes.map(name);
-  return all.length < 2 ? all.join("") : `${all.slice(0, -1).join(", ")} and ${all.at(-1)}`;
-}
-
 function bytes(count) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   const power = Math.min(Math.floor(Math.log2(Math.max(count, 1)) / 10), units.length - 1);
@@ -46,45 +41,14 @@ function clock(ms) {
 
 const answers = (server) => server.trouble === null;
 
-// Returns the leader. If several servers claim to lead, this is the one with the highest term.
-function leaderOf(servers) {
-  const leaders = servers.filter((server) => answers(server) && server.report.role === "leader");
-  return leaders.sort((one, other) => other.report.term - one.report.term)[0];
-}
-
-// Returns the state of the cluster, as a grade and a sentence. `needsAttention` is true if a server reports a problem.
-function verdict({ servers }, needsAttention) {
-  const [leader, silent] = [leaderOf(servers), servers.filter((server) => !answers(server))];
-  if (!leader) return ["bad", "There is no leader, so the cluster accepts no commands."];
-  if (servers.some((server) => answers(server) && server.report.disk.is_full)) return ["bad", "A disk is full."];
-  if (silent.length > 0) {
-    const voters = leader.report.members.filter((member) => member.role === "voter" || member.role === "leader");
-    const down = voters.filter((voter) => silent.some((server) => server.node === voter.node)).length;
-    // The cluster works only with more than half of its voters.
-    const spare = Math.ceil(voters.length / 2) - 1 - down;
-    const rest = spare > 0 ? `and it can lose ${spare} more` : "but one more failure stops it";
-    return ["fair", `${names(silent.map((server) => server.node))} ${silent.length > 1 ? "do" : "does"} not answer. The cluster works, ${rest}.`];
-  }
-  if (needsAttention) return ["fair", `${name(leader.node)} is the leader, and something needs attention.`];
-  return ["good", servers.length === 1 ? "The only server works." : `All ${servers.length} servers work, and ${name(leader.node)} is the leader.`];
-}
-
-function showVerdict(view) {
-  const silent = view.servers.filter((server) => !answers(server));
-  // The problems, each with the servers that report it. The problem of a server that does not answer is listed once.
-  const problems = new Map();
-  for (const { node, report } of view.servers.filter(answers)) {
-    const news = report.problems.filter((problem) => !silent.some((server) => problem.startsWith(`${name(server.node)} `)));
-    for (const problem of news) problems.set(problem, [...(problems.get(problem) ?? []), node]);
-  }
-  const [grade, text] = verdict(view, problems.size > 0);
+// Shows the health that the server has computed. The page judges nothing itself, so it agrees with `quorate status`.
+function showVerdict({ fault_tolerance, summary, problems, notices }) {
+  const grade = fault_tolerance === null ? "bad" : problems.length > 0 ? "fair" : "good";
+  const text = `${{ good: "All is well. ", fair: "Something needs attention. ", bad: "" }[grade]}${summary}.`;
   byId("verdict").className = grade;
   // Screen readers repeat the text whenever it is set, so set it only if it has changed.
   if (byId("verdict-text").textContent !== text) byId("verdict-text").textContent = text;
-  const lines = [
-    ...silent.map((server) => `${name(server.node)} at ${server.address}: ${server.trouble}`),
-    ...[...problems].map(([problem, nodes]) => `${names(nodes)}: ${problem}`),
-  ];
+  const lines = [...problems, ...notices.map((notice) => `Notice: ${notice}`)];
   byId("problems").replaceChildren(...lines.map((line) => element("li", {}, line)));
   document.title = `${{ good: "", fair: "▲ ", bad: "■ " }[grade]}Quorate`;
 }
@@ -98,7 +62,7 @@ function table(id, headings, rows) {
 }
 
 function showServers(view) {
-  const members = leaderOf(view.servers)?.report.members || [];
+  const members = view.servers.find((server) => server.node === (view.leader ?? view.own))?.report?.members ?? [];
   const headings = [["Server"], ["Role"], ["Behind", "number"], ["Committed", "number"], ["Applied", "number"], ["Log", "number"], ["Free disk", "number"], ["Runs for", "number"]];
   const cell = (column, text, note) =>
     element("td", { className: "number", label: headings[column][0] }, text, note ? element("span", { className: "faint" }, note) : null);
@@ -106,21 +70,22 @@ function showServers(view) {
     const { node, address, report, age_ms } = server;
     const isUp = answers(server);
     const title = element("th", { scope: "row" }, name(node), element("span", { className: "faint" }, address || "no address"));
+    const member = members.find((other) => other.node === node);
+    const votes = ["leader", "voter", "leaving"].includes(member?.role ?? "voter");
     const role = isUp ? report.role : "down";
     const seen = report ? `seen ${duration(age_ms)} ago` : "never seen";
-    const badge = element("span", { className: `badge ${role}` }, isUp ? role : "does not answer");
+    const badge = element("span", { className: `badge ${role}` }, isUp ? (votes ? role : member.role) : "does not answer");
     const note = element("span", { className: "faint" }, isUp ? `term ${report.term}` : seen);
     const state = element("td", { label: "Role" }, badge, note);
     if (!report) return [title, state];
-    const member = members.find((other) => other.node === node);
-    const behind = member?.behind ?? null;
+    const behind = view.behind[node] ?? null;
     const progress = ["replicating", "this node", "silent", ""].includes(member?.state ?? "") ? "" : member.state;
     return [
       title, state,
       cell(2, behind === null ? "unknown" : number.format(behind), progress),
       cell(3, number.format(report.committed)),
       cell(4, number.format(report.applied)),
-      cell(5, bytes(report.disk.log_bytes)),
+      cell(5, bytes(report.disk.log_bytes), `in ${bytes(report.disk.allocated_bytes)} of files`),
       cell(6, bytes(report.disk.free_bytes), report.disk.is_full ? "full" : ""),
       cell(7, isUp ? duration(report.uptime_ms) : "–", `version ${report.library_version}`),
     ];
@@ -145,7 +110,7 @@ function showGroups(view) {
 const FILTERS = {
   all: () => true,
   trouble: (event) => ["warning", "error", "resolved"].includes(event.kind),
-  change: (event) => ["election", "membership", "start"].includes(event.kind),
+  change: (event) => ["election", "follow", "membership", "start"].includes(event.kind),
 };
 
 // The number of events that are shown at first.

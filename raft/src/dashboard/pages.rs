@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     env::{Instant, random_u64},
+    health::Condition,
     metrics,
 };
 
@@ -46,6 +47,12 @@ impl Pages {
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {
+        // Load balancers use any host name, and the names of conditions give nothing away.
+        match request.path.as_str() {
+            "/livez" => return probe(self.cluster.report().liveness_failures()),
+            "/readyz" => return probe(self.cluster.report().readiness_failures()),
+            _ => {}
+        }
         if !self.is_own_name(&request.host) {
             return Response::text(
                 "421 Misdirected Request",
@@ -63,8 +70,7 @@ impl Pages {
             },
             _ => Response::text(
                 "404 Not Found",
-                "There is no such page. The pages are /, /metrics and \
-                /status.json.\n",
+                "There is no such page. The pages are /, /metrics, /status.json, /livez and /readyz.\n",
             ),
         }
     }
@@ -101,6 +107,16 @@ impl Pages {
 fn name_of(host: &str) -> &str {
     // The colons in an IPv6 address such as `[::1]` do not separate a port.
     if host.ends_with(']') { host } else { host.rsplit_once(':').map_or(host, |(name, _)| name) }
+}
+
+/// Answers a probe with `ok`, or with the names of the conditions because of which it fails.
+fn probe<'a>(failures: impl Iterator<Item = &'a Condition>) -> Response {
+    let names: Vec<_> = failures.map(|condition| condition.name.as_str()).collect();
+    if names.is_empty() {
+        Response::text("200 OK", "ok\n")
+    } else {
+        Response::text("503 Service Unavailable", names.join("\n") + "\n")
+    }
 }
 
 fn json(body: Bytes) -> Response {

@@ -9,6 +9,7 @@ use super::{
     history::{History, Point, STEP, Work},
 };
 use crate::{
+    client::{Health, ServerStatus},
     consensus::NodeId,
     env::{Instant, sync::Mutex, unix_millis},
     protocol::{EventReport, GroupOverview, ServerReport},
@@ -32,7 +33,7 @@ pub(super) struct View {
     cluster: Arc<dyn DataSource>,
     /// The node id of this server.
     own: u64,
-    /// The state of the other servers. Other threads update it when answers arrive.
+    /// The state of the servers. Other threads update it when answers arrive.
     known: Arc<Mutex<BTreeMap<u64, Known>>>,
     /// The totals of each server at the last point of the history, with its uptime.
     counted: BTreeMap<u64, (u64, Totals)>,
@@ -40,7 +41,7 @@ pub(super) struct View {
     last_point: Instant,
 }
 
-/// The state of another server.
+/// The state of a server.
 #[derive(Clone, Default)]
 struct Known {
     /// The latest report, and when it arrived.
@@ -56,7 +57,8 @@ pub(super) struct Shown {
     clock_ms: u64,
     /// The node id of this server.
     own: u64,
-    servers: Vec<ShownServer>,
+    #[serde(flatten)]
+    status: Status,
     events: Vec<ShownEvent>,
     groups: Vec<ShownGroup>,
     /// The number of all groups, including those that are not shown.
@@ -64,6 +66,17 @@ pub(super) struct Shown {
     /// The points of the history, each as `[clock_ms, [commands, queries, median_ms, slowest_ms]]`. Arrays keep the
     /// page small, because there are many points.
     history: Vec<(u64, [Option<f64>; 4])>,
+}
+
+/// The data of `status.json`, which is the same as that of `quorate status --json`.
+#[derive(Serialize)]
+pub(super) struct Status {
+    leader: Option<u64>,
+    /// The health as one sentence.
+    summary: String,
+    #[serde(flatten)]
+    health: Health,
+    servers: Vec<ShownServer>,
 }
 
 /// A server, as the page and `status.json` show it.
@@ -122,6 +135,9 @@ impl View {
         }
         let addresses = self.cluster.addresses();
         self.known.lock().retain(|node, _| addresses.contains_key(&NodeId(*node)));
+        // The numbers of the servers can be compared only if they are from the same moment.
+        let own = self.cluster.report();
+        self.known.lock().entry(self.own).or_default().note(Ok(own));
         for (NodeId(node), address) in addresses.into_iter().filter(|(node, _)| node.0 != self.own) {
             let known = Arc::clone(&self.known);
             let note = move |answer| known.lock().entry(node).or_default().note(answer);
@@ -149,22 +165,23 @@ impl View {
         self.counted = counted;
     }
 
-    /// Returns the state of all servers, with a new report of this one.
+    /// Returns the state of all servers, as of the last round.
     fn servers(&self) -> Vec<ShownServer> {
         let mut known = self.known.lock().clone();
-        known
-            .insert(self.own, Known { report: Some((Instant::now(), self.cluster.report())), trouble: None });
+        known.entry(self.own).or_insert_with(|| Known {
+            report: Some((Instant::now(), self.cluster.report())),
+            trouble: None,
+        });
         let addresses = self.cluster.addresses().into_iter();
         addresses
             .map(|(NodeId(node), address)| known.remove(&node).unwrap_or_default().shown(node, address))
             .collect()
     }
 
-    /// Returns the data of `status.json`, which is the same as that of `quorate status --json`.
-    pub(super) fn status(&self) -> Vec<ShownServer> {
+    pub(super) fn status(&self) -> Status {
         let mut servers = self.servers();
         servers.iter_mut().filter(|server| server.trouble.is_some()).for_each(|server| server.report = None);
-        servers
+        Status::of(servers)
     }
 
     pub(super) fn shown(&self) -> Shown {
@@ -175,12 +192,27 @@ impl View {
         Shown {
             clock_ms: unix_millis(),
             own: self.own,
-            servers,
+            status: Status::of(servers),
             events,
             groups: shown_groups(groups),
             group_count,
             history,
         }
+    }
+}
+
+impl Status {
+    fn of(servers: Vec<ShownServer>) -> Self {
+        let answer = |server: &ShownServer| {
+            let report = server.report.clone().filter(|_| server.trouble.is_none());
+            let report = report.ok_or_else(|| server.trouble.clone().unwrap_or_default());
+            ServerStatus { node: Some(server.node), address: server.address.clone(), report }
+        };
+        let answers: Vec<_> = servers.iter().map(answer).collect();
+        let reports = answers.iter().filter_map(|server| server.report.as_ref().ok());
+        let leader = reports.filter(|report| report.role == "leader").max_by_key(|report| report.term);
+        let health = Health::of(&answers);
+        Self { leader: leader.map(|leader| leader.node), summary: health.to_string(), health, servers }
     }
 }
 

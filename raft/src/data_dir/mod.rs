@@ -95,6 +95,19 @@ impl DataDir {
     }
 
     /// Returns the path of a file or folder in the directory.
+    pub(crate) fn shared_files(&self) -> Arc<dyn FileSystem> {
+        Arc::clone(&self.files)
+    }
+
+    /// Creates a file without a name on the directory's disk.
+    pub(crate) fn scratch_file(&self) -> io::Result<Box<dyn crate::env::File>> {
+        let path = self.path.join("arriving").join("scratch");
+        // A crash may have left the name behind.
+        let _absent = self.files.remove(&path);
+        let file = self.files.open(&path, crate::env::OpenMode::CreateNew)?;
+        self.files.remove(&path).map(|()| file)
+    }
+
     pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }

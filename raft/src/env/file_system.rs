@@ -186,6 +186,13 @@ pub trait File: Send + Sync {
     /// # Errors
     /// Returns the error of the operating system.
     fn set_size(&self, size: u64) -> io::Result<()>;
+
+    /// Returns whether `path` certainly no longer names this file, because the file or a directory above it was deleted,
+    /// moved or replaced. Writes to such a file succeed, but a restart does not find them. The default implementation
+    /// returns `false`.
+    fn is_gone_from(&self, _path: &Path) -> bool {
+        false
+    }
 }
 
 /// Flushes all parents of a directory, so that the directory itself is durable. If this fails, returns the parent that
@@ -293,6 +300,16 @@ impl File for fs::File {
 
     fn set_size(&self, size: u64) -> io::Result<()> {
         self.set_len(size)
+    }
+
+    fn is_gone_from(&self, path: &Path) -> bool {
+        use std::os::unix::fs::MetadataExt as _;
+
+        use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
+        match self.metadata().and_then(|own| Ok((own, fs::metadata(path)?))) {
+            Ok((own, named)) => (own.dev(), own.ino()) != (named.dev(), named.ino()),
+            Err(error) => matches!(error.kind(), NotFound | NotADirectory | StaleNetworkFileHandle),
+        }
     }
 }
 

@@ -63,15 +63,17 @@ impl<'a> Page<'a> {
         self.write_each(name, help, MetricType::Gauge, label, values, encode);
     }
 
-    /// Writes a gauge with the value 1 for each list of labels.
-    pub(crate) fn flags(
+    /// Writes a gauge with a value for each list of labels.
+    pub(crate) fn labelled_gauges(
         &mut self,
         name: &str,
         help: &str,
-        flags: impl IntoIterator<Item = Vec<(&'static str, String)>>,
+        values: impl IntoIterator<Item = (Vec<(&'static str, String)>, u64)>,
     ) {
         self.write(name, help, MetricType::Gauge, |metric| {
-            flags.into_iter().try_for_each(|labels| metric.encode_family(&labels)?.encode_gauge(&1_u64))
+            values
+                .into_iter()
+                .try_for_each(|(labels, value)| metric.encode_family(&labels)?.encode_gauge(&value))
         });
     }
 

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use self::digest::Comparison;
 pub use self::report::{
-    DiskReport, EventReport, GroupOverview, GroupsReport, ReplicaReport, ServerLoad, ServerReport,
+    DiskReport, EventReport, GroupOverview, GroupsReport, QuorumReport, ReplicaReport, ServerLoad,
+    ServerReport,
 };
 pub(crate) use self::{
     admin::AdminRequest,

@@ -12,6 +12,7 @@ use super::Comparison;
 use crate::{
     consensus::NodeId,
     group::GroupId,
+    health::{Condition, Kind, Severity},
     runtime::{Failure, MemberReport, Totals},
 };
 
@@ -66,17 +67,40 @@ pub struct ServerReport {
     pub disk: DiskReport,
     /// Counters since the start of the server, for all its groups together.
     pub totals: Totals,
-    /// The groups on this server whose replicas have different states, at most 20. Each is among the problems too.
+    /// The groups on this server whose replicas have different states, at most 20. Each is among the conditions too.
     pub differences: Vec<Comparison>,
     /// The replicas on this server that are never compared with others, because their states supply no digest.
     pub replicas_without_digest: u64,
     /// The replicas on this server whose states have failed: that of the main group, and those of at most 20 other groups. Each is
-    /// also one of the problems.
+    /// also one of the conditions.
     pub failures: Vec<Failure>,
-    /// The current problems, each with advice on what to do.
-    pub problems: Vec<String>,
+    /// What is wrong with the server now, the most severe first. There are at most 20 conditions of one kind.
+    pub conditions: Vec<Condition>,
+    /// The node ids of the servers to which this one has a working connection.
+    pub connected: Vec<u64>,
+    /// The voters of the cluster's groups. Groups with the same voters share one item, unless a replica is impaired.
+    pub quorums: Vec<QuorumReport>,
+    /// The node ids of the servers that must count as impaired in every group: this one if its disk hangs, and any that is
+    /// impaired in more than 100 groups.
+    pub impaired: Vec<u64>,
     /// The latest events, in the order in which they happened.
     pub events: Vec<EventReport>,
+}
+
+/// The voters of a group, from which [`Health`](crate::client::Health) computes how many failures it can take. All numbers are
+/// the node ids of servers.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct QuorumReport {
+    /// The name of the group, or of the first one with these voters. Empty for the main group.
+    pub group: String,
+    /// The servers whose replicas vote.
+    pub voters: Vec<u64>,
+    /// During a change of the membership, the earlier voters, which need a majority too. Otherwise empty.
+    pub outgoing: Vec<u64>,
+    /// The servers whose replicas do not do their part, as far as the reporting server knows.
+    pub impaired: Vec<u64>,
 }
 
 /// The number of replicas on a server, without that of the main group.
@@ -103,8 +127,10 @@ pub struct GroupsReport {
 #[serde(default)]
 #[non_exhaustive]
 pub struct DiskReport {
-    /// The size of the log's files and of its snapshots.
+    /// The size of the log's entries and of its snapshots.
     pub log_bytes: u64,
+    /// The size of the log's files. They are created with their full size in advance, so even an empty log has one segment.
+    pub allocated_bytes: u64,
     /// The free space on the disk.
     pub free_bytes: u64,
     /// Whether the disk is full. A leader with a full disk refuses commands.
@@ -118,7 +144,8 @@ pub struct DiskReport {
 pub struct EventReport {
     /// The time of the event by the machine's clock, in milliseconds since 1970.
     pub clock_ms: u64,
-    /// `start`, `election`, `membership`, `warning`, `error`, or `resolved` if the reason for a warning has ended.
+    /// `start`, `election`, `follow` if the server has learned who leads, `membership`, `warning`, `error`, or `resolved` if
+    /// the reason for a warning has ended.
     pub kind: String,
     /// The description of the event.
     pub text: String,
@@ -154,8 +181,8 @@ pub struct ReplicaReport {
     pub members: Vec<MemberReport>,
     /// Why the replica no longer applies commands, if its state has failed.
     pub failure: Option<Failure>,
-    /// The current problems, each with advice on what to do.
-    pub problems: Vec<String>,
+    /// What is wrong with the replica and its server now, the most severe first.
+    pub conditions: Vec<Condition>,
 }
 
 /// A group as one server knows it. [`Server::groups`](crate::Server::groups) and [`Admin::groups`](crate::client::Admin::groups) return it.
@@ -199,6 +226,23 @@ pub struct ServerLoad {
 /// Encodes a report as JSON. This cannot fail, because reports contain only strings, numbers and lists.
 pub(crate) fn to_json(report: &impl Serialize) -> Bytes {
     serde_json::to_vec(report).unwrap_or_default().into()
+}
+
+impl ServerReport {
+    /// Returns the conditions because of which clients should not be sent to this server: the critical ones of the server and of
+    /// its main group. The server is **ready** if there is none. [The guide](crate::guide::health#probes) says more.
+    pub fn readiness_failures(&self) -> impl Iterator<Item = &Condition> {
+        self.conditions
+            .iter()
+            .filter(|condition| condition.severity == Severity::Critical && condition.group.is_empty())
+    }
+
+    /// Returns the conditions that only a restart may end: the server has stopped, or its main group is stuck. The server is
+    /// **live** if there is none.
+    pub fn liveness_failures(&self) -> impl Iterator<Item = &Condition> {
+        let names = [Kind::Stopped.name(), Kind::ReplicaStalled.name()];
+        self.readiness_failures().filter(move |condition| names.contains(&condition.name.as_str()))
+    }
 }
 
 impl ReplicaReport {

@@ -10,6 +10,7 @@ use crate::{
     data_dir::Versions,
     env::sync::RwLock,
     group::GroupId,
+    health::Conditions,
     metadata::InitialMembers,
     runtime::{Host, Options},
     storage::DiskLog,
@@ -61,6 +62,7 @@ pub(crate) struct ServerContext {
     pub(crate) read_threads: Arc<BlockingPool>,
     pub(crate) failures: Arc<Failures>,
     pub(crate) seed: u64,
+    pub(crate) conditions: Conditions,
     pub(crate) logger: Logger,
 }
 

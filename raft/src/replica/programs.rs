@@ -17,16 +17,14 @@ use std::{
     time::Duration,
 };
 
-use slog::{Logger, warn};
-
 use crate::{
     consensus::{Membership, NodeId},
     env::{Instant, sync::Mutex},
     group::{GroupId, server_of},
+    health::{Conditions, Kind, raise},
     protocol::CommandTypes,
     runtime::RefusalReason,
     typed::{Schema, State},
-    util::alarm::Alarm,
 };
 
 /// After its start, a server holds commands back for at most this time to hear from all replicas of their group. Later, a
@@ -39,8 +37,7 @@ pub(crate) struct Programs {
     table: Mutex<Table>,
     /// Whether commands need no check, which is nearly always the case. This spares them the lock.
     are_equal: AtomicBool,
-    started: Instant,
-    logger: Logger,
+    conditions: Conditions,
 }
 
 #[derive(Default)]
@@ -55,7 +52,6 @@ struct Table {
     asking_since: Option<Instant>,
     /// Whether all servers were asked once while a majority was running.
     has_asked_all: bool,
-    alarm: Alarm,
 }
 
 /// What another server has last said.
@@ -67,9 +63,9 @@ struct Other {
 }
 
 impl Programs {
-    pub(crate) fn new(server: NodeId, logger: Logger) -> Arc<Self> {
+    pub(crate) fn new(server: NodeId, conditions: Conditions) -> Arc<Self> {
         let (table, are_equal) = (Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { server, table, are_equal, started: Instant::now(), logger })
+        Arc::new(Self { server, table, are_equal, conditions })
     }
 
     /// Records that the program has started `group` with a state of type `S`.
@@ -151,7 +147,7 @@ impl Programs {
         members: &Membership,
         command: &[u8],
     ) -> Result<(), RefusalReason> {
-        let mut table = self.table.lock();
+        let table = self.table.lock();
         let is_known = |node| server_of(node) == self.server || table.others.contains_key(&server_of(node));
         let has_waited = table.asking_since.is_some_and(|since| since.elapsed() >= WAIT_FOR_ALL);
         let knows_enough =
@@ -166,13 +162,12 @@ impl Programs {
             Some((server, schema.unknown_part(command)?))
         });
         let Some((server, part)) = unknown else { return Ok(()) };
-        if table.alarm.raise(self.started.elapsed()) {
-            warn!(
-                self.logger,
-                "refused a command, because the program on {server} cannot decode its part {part:?}: update that \
+        raise!(
+            self.conditions,
+            Kind::CommandUnknown,
+            "refused a command, because the program on {server} cannot decode its part {part:?}: update that \
                  server, or remove it if it is lost"
-            );
-        }
+        );
         Err(RefusalReason::VersionPending)
     }
 }
@@ -195,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_command_waits_for_the_schemas_and_for_every_member_that_cannot_decode_it() {
-        let (programs, group) = (Programs::new(NodeId(1), discard()), GroupId::MAIN);
+        let (programs, group) = (Programs::new(NodeId(1), Conditions::new(discard())), GroupId::MAIN);
         programs.register::<Wide>(group);
         let servers = [1, 2, 3].map(NodeId);
         let check =

@@ -5,8 +5,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use slog::{Logger, o};
-
 use super::{
     Replica,
     context::{GroupConfig, NodeResources, ReplicaSpec, ServerContext},
@@ -19,6 +17,7 @@ use crate::{
     env::sync::{Mutex, RwLock},
     error::ProgramTooOld,
     group::GroupId,
+    health::Conditions,
     metadata::SystemState,
     runtime::{Handle, RefusalReason, StartError, StopReason},
     sessions::Sessions,
@@ -74,14 +73,11 @@ impl ReplicaSlot {
         config: GroupConfig,
         initial: S,
     ) -> Self {
-        let logger = match group {
-            GroupId::MAIN => context.logger.clone(),
-            _ => context.logger.new(o!("group" => name.to_owned())),
-        };
+        let conditions = context.conditions.of_group(name);
         context.programs.register::<S>(group);
         let initial = Arc::new(Mutex::new(initial));
         let start = move |context: &ServerContext, resources: &NodeResources, spec: &ReplicaSpec| {
-            start_node(context, resources, group, spec, &initial, &config, &logger)
+            start_node(context, resources, group, spec, &initial, &config, &conditions)
         };
         Self {
             group,
@@ -192,7 +188,7 @@ fn start_node<S: State>(
     spec: &ReplicaSpec,
     initial: &Arc<Mutex<S>>,
     config: &GroupConfig,
-    logger: &Logger,
+    conditions: &Conditions,
 ) -> Result<StartedNode, StartReplicaError> {
     let state = initial.lock().clone();
     let user = S::Machine::begin(state, context.states.place(group, spec.node)).map_err(StartError::from)?;
@@ -219,7 +215,7 @@ fn start_node<S: State>(
         (machine, Some(Box::new(supervisor))),
         storage,
         context.network(group),
-        logger,
+        conditions,
     )?;
     Ok((node.handle().cast(), Box::new(|| node.stop())))
 }

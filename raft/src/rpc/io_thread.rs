@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use slog::{Logger, debug, error, info, warn};
+use slog::{debug, error};
 
 use super::{
     connection::{Connection, Next},
@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
+    health::{Conditions, Kind, raise},
     runtime::simulated::panic_message,
     transport::tcp::ClientConnection,
-    util::alarm::Alarm,
 };
 
 /// The maximum number of bytes that are read from one connection at a time.
@@ -45,10 +45,7 @@ pub(super) struct IoThread {
     members: Vec<String>,
     max_connections: usize,
     max_bytes: usize,
-    opened: Instant,
-    /// Raised if a new client cannot be served.
-    lost_clients: Alarm,
-    logger: Logger,
+    conditions: Conditions,
 }
 
 /// The new clients of an I/O thread.
@@ -79,25 +76,22 @@ impl IoThread {
         service: Arc<dyn Service>,
         max_connections: usize,
         max_bytes: usize,
-        logger: Logger,
+        conditions: Conditions,
     ) -> io::Result<Self> {
         let (poll, waker) = Poller::new()?;
         let wakeups = Arc::new(Wakeups::new(waker));
         let queue = Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), wakeups });
         let connections = BTreeMap::new();
-        let (next_number, opened, lost_clients) = (0, Instant::now(), Alarm::default());
         Ok(Self {
             poll,
             queue,
             connections,
-            next_number,
+            next_number: 0,
             members: service.members(),
             service,
             max_connections,
             max_bytes,
-            opened,
-            lost_clients,
-            logger,
+            conditions,
         })
     }
 
@@ -115,7 +109,7 @@ impl IoThread {
                 && error.kind() != io::ErrorKind::Interrupted
             {
                 return error!(
-                    self.logger,
+                    self.conditions.logger(),
                     "this server no longer serves clients, because polling their connections has failed: {error}; restart it"
                 );
             }
@@ -146,9 +140,6 @@ impl IoThread {
             if last_tick.elapsed() >= TICK {
                 last_tick = Instant::now();
                 self.tick(last_tick, &mut yielded);
-                if self.lost_clients.clear_if_quiet(self.opened.elapsed()).is_some() {
-                    info!(self.logger, # "resolved", "for a minute, all new clients were served");
-                }
             }
         }
     }
@@ -188,10 +179,8 @@ impl IoThread {
         true
     }
 
-    fn warn_of_lost_client(&mut self, why: &dyn fmt::Display) {
-        if self.lost_clients.raise(self.opened.elapsed()) {
-            warn!(self.logger, "closed the connection of a new client: {why}");
-        }
+    fn warn_of_lost_client(&self, why: &dyn fmt::Display) {
+        raise!(self.conditions, Kind::ClientRefused, "closed the connection of a new client: {why}");
     }
 
     /// Serves a connection as far as possible without blocking. Returns whether there is more to do immediately.
@@ -208,11 +197,13 @@ impl IoThread {
                 return next == Next::Yield;
             }
             Ok(Ok(Next::Close)) => {}
-            Ok(Err(error)) => debug!(self.logger, "{error} -> closing the connection of a client"),
+            Ok(Err(error)) => {
+                debug!(self.conditions.logger(), "{error} -> closing the connection of a client")
+            }
             Err(panic) => {
                 let message = panic_message(&*panic);
                 error!(
-                    self.logger,
+                    self.conditions.logger(),
                     "a request has caused a panic: {message} -> closing the client's connection"
                 );
             }
@@ -240,7 +231,7 @@ impl IoThread {
             && let Some((_, largest)) = sizes.max()
         {
             debug!(
-                self.logger,
+                self.conditions.logger(),
                 "closing the connection of a client: incomplete requests take too much memory"
             );
             self.connections.remove(&largest);
@@ -250,7 +241,7 @@ impl IoThread {
     /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
     fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
         let have_changed = mem::replace(&mut self.members, self.service.members()) != self.members;
-        let (logger, members) = (&self.logger, &self.members);
+        let (logger, members) = (&self.conditions.logger(), &self.members);
         self.connections.retain(|number, connection| {
             let has_news = have_changed && connection.announce(members);
             if connection.tick() || has_news {

@@ -35,12 +35,11 @@ use std::{
     },
 };
 
-use slog::Logger;
-
 use self::io_thread::{IoThread, Queue};
 pub(crate) use self::{requests::Service, service::RpcService};
 use crate::{
     env::thread,
+    health::Conditions,
     transport::tcp::{ClientAcceptor, ClientConnection},
 };
 
@@ -63,13 +62,13 @@ impl RpcServer {
         service: Arc<dyn Service>,
         max_connections: usize,
         max_bytes: usize,
-        logger: &Logger,
+        conditions: &Conditions,
     ) -> io::Result<Self> {
         let threads = (thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, THREADS_MAX);
         let mut server = Self { queues: Vec::new(), next: AtomicUsize::new(0), service };
         for number in 0..threads {
             let max = (max_connections / threads).max(1);
-            let io = IoThread::new(Arc::clone(&server.service), max, max_bytes, logger.clone())?;
+            let io = IoThread::new(Arc::clone(&server.service), max, max_bytes, conditions.clone())?;
             let queue = io.queue();
             thread::Builder::new().name(format!("quorate-rpc-{number}")).spawn(move || io.run())?;
             // If one of the next threads cannot be started, `server` is dropped, and this one ends.

@@ -68,9 +68,11 @@ mod status;
 #[cfg(test)]
 mod test_state_machine;
 
+pub use crate::health::{Condition, Severity};
 pub(crate) use clock::{Clock, SystemClock};
 pub(crate) use driver::{
     applier::supervisor::Supervisor,
+    call_times::TimedCall,
     snapshot::checkpoint::{apply_and_commit, open_checkpoint_marker},
 };
 pub use driver::{membership::goal::MembershipGoal, requests::exports::Export};

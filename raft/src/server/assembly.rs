@@ -2,12 +2,12 @@
 
 use std::{io, sync::Arc};
 
-use slog::{Logger, warn};
+use slog::warn;
 
 use super::{Server, builder::Settings, log_addresses::LogAddresses};
 use crate::{
     client::{ClusterPin, ConnectionPool, Group, Operations},
-    cluster::{Cluster, ClusterMetrics, EventLog, ReconcilerThread},
+    cluster::{Cluster, ClusterMetrics, EventLog, ReconcilerThread, WatchdogThreads},
     data_dir::DataDir,
     env::{
         self,
@@ -15,6 +15,7 @@ use crate::{
     },
     error::ServerError,
     group::GroupId,
+    health::Conditions,
     metadata::Admission,
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
@@ -51,6 +52,7 @@ pub(super) struct Threads {
     cluster: Arc<Cluster>,
     service: Arc<RpcService>,
     reconciler: Option<ReconcilerThread>,
+    watchdog: Option<WatchdogThreads>,
 }
 
 impl Threads {
@@ -59,6 +61,7 @@ impl Threads {
         #[cfg(feature = "dashboard")]
         drop(self.dashboard.take());
         self.service.stop();
+        self.watchdog.iter_mut().for_each(WatchdogThreads::stop);
         self.reconciler.iter_mut().for_each(ReconcilerThread::begin_stop);
         let stopped = self.cluster.stop_replicas();
         self.reconciler.iter_mut().for_each(ReconcilerThread::join);
@@ -95,12 +98,13 @@ impl Admitted {
     fn open_context(&mut self) -> Result<ServerContext, ServerError> {
         let addresses = LogAddresses::default();
         let logger = addresses.logger(self.settings.logger.clone());
+        let conditions = Conditions::new(logger.clone());
         let (files, path) = (Arc::clone(&self.settings.file_system), self.directory.join("log"));
-        let log = DiskLog::open_in(files, path, self.settings.config.disk, logger.clone())?;
+        let log = DiskLog::open_with(files, path, self.settings.config.disk, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
         let transport =
-            self.settings.listen.as_ref().map(|listen| self.listen(listen, &logger)).transpose()?;
+            self.settings.listen.as_ref().map(|listen| self.listen(listen, &conditions)).transpose()?;
         if let Some(transport) = transport.as_ref().filter(|_| self.address.ends_with(":0")) {
             self.address = transport.local_address().to_string();
         }
@@ -114,7 +118,7 @@ impl Admitted {
             initial_members: self.admission.initial_members.clone(),
             metadata,
             versions: Arc::new(self.directory.versions()?),
-            programs: Programs::new(self.admission.node(), logger.clone()),
+            programs: Programs::new(self.admission.node(), conditions.clone()),
             resources: RwLock::new(Some(NodeResources { log, host })),
             transport,
             states: self.directory.states(),
@@ -122,6 +126,7 @@ impl Admitted {
             digests: Digests::new(self.settings.config.verify_interval),
             failures,
             seed: env::random_u64(),
+            conditions,
             logger,
         })
     }
@@ -130,14 +135,15 @@ impl Admitted {
     ///
     /// The server can do without this file. It shows whether another server has lost its data, but such a server never
     /// comes back with its old node id, because it has lost that too: both are in its file `identity`.
-    fn listen(&self, address: &str, logger: &Logger) -> Result<TcpTransport, ServerError> {
+    fn listen(&self, address: &str, conditions: &Conditions) -> Result<TcpTransport, ServerError> {
         let (cluster, node) = (self.admission.cluster(), self.admission.node());
         let identity = Identity { cluster, node, incarnation: self.directory.identity().store };
-        let bind = || TcpTransport::bind(address, identity, self.settings.config.tcp.clone(), logger.clone());
+        let bind =
+            || TcpTransport::bind_with(address, identity, self.settings.config.tcp.clone(), conditions);
         let bound = match bind() {
             Err(TcpError::Incarnations { path, source }) if source.kind() == io::ErrorKind::InvalidData => {
                 warn!(
-                    logger,
+                    conditions.logger(),
                     "{} is damaged, so this server begins a new one: check the disk and the memory of this machine",
                     path.display()
                 );
@@ -181,7 +187,10 @@ impl Admitted {
             cluster: Arc::clone(&cluster),
             service: Arc::new(RpcService::new(&cluster, config.tcp.max_message_bytes)),
             reconciler: None,
+            watchdog: None,
         };
+        threads.watchdog =
+            Some(WatchdogThreads::start(&cluster, &self.directory).map_err(ServerError::Thread)?);
         let (context, metrics) = (&cluster.context, cluster.main.node.metrics());
         metrics.add(ClusterMetrics(Arc::downgrade(&cluster)));
         if let Some(transport) = &context.transport {
@@ -189,7 +198,8 @@ impl Admitted {
             let free = || free_descriptors(&context.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
             let (service, max_clients) =
                 (Arc::clone(&threads.service), config.max_clients.unwrap_or_else(free));
-            let rpc = RpcServer::start(service, max_clients, config.tcp.max_message_bytes, &context.logger);
+            let rpc =
+                RpcServer::start(service, max_clients, config.tcp.max_message_bytes, &context.conditions);
             transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         }
         let reconciler = ReconcilerThread::start(&cluster, self.directory, self.address, config.join_timeout);

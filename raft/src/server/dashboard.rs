@@ -24,7 +24,8 @@ impl<R> ServerBuilder<R> {
     ///
     /// The page shows the whole cluster: role, log positions, lag and disk of each server; the rate and the latency of
     /// commands in the last hour; elections, changes of the membership and warnings; and the groups. The same port
-    /// serves `/metrics` for Prometheus and `/status.json` for scripts. One server with a dashboard is enough. If each
+    /// serves `/metrics` for Prometheus, `/status.json` for scripts, and the [probes](crate::guide::health#probes)
+    /// `/livez` and `/readyz`. One server with a dashboard is enough. If each
     /// server has one, a dashboard is available as long as any server is running.
     ///
     /// Everyone who can reach the address can read this information, but cannot change anything. There is no password.

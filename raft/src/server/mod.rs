@@ -100,8 +100,8 @@ pub use crate::{
     data_dir::RestoredClusterError,
     error::{GroupError, JoinError, ProgramTooOld, ServerError},
     protocol::{
-        Comparison, DiskReport, EventReport, GroupOverview, GroupsReport, ReplicaReport, ServerLoad,
-        ServerReport,
+        Comparison, DiskReport, EventReport, GroupOverview, GroupsReport, QuorumReport, ReplicaReport,
+        ServerLoad, ServerReport,
     },
     replica::GroupConfig,
 };
@@ -274,8 +274,8 @@ impl<R: State> Server<R> {
         self.cluster.loads()
     }
 
-    /// Returns the latest status of the server. It prints as a table of the cluster's members, followed by the current
-    /// problems: see [`NodeStatus`].
+    /// Returns the latest status of the server. It prints as a table of the cluster's members, followed by its
+    /// conditions: see [`NodeStatus`].
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.cluster.main.node.status()
@@ -288,13 +288,15 @@ impl<R: State> Server<R> {
         self.cluster.main.node.status_changes()
     }
 
-    /// Returns a report on the server: its role, the other members, the disk, and current problems.
+    /// Returns a report on the server: its role, the other members, the disk, and its [conditions](crate::guide::health).
+    /// Does not wait, even if the disk or a state machine hangs.
     #[must_use]
     pub fn report(&self) -> ServerReport {
         self.cluster.report()
     }
 
-    /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`.
+    /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`. Rendering them asks the other servers for
+    /// their reports, and waits up to half a second if one does not answer.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.cluster.main.node.metrics()

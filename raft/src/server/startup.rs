@@ -15,6 +15,7 @@ use crate::{
     },
     data_dir::{DataDir, Identity, Stage, read_identity},
     error::ServerError,
+    health::Conditions,
     metadata::Admission,
     rpc::{RpcServer, Service},
     transport::TcpTransport,
@@ -96,7 +97,7 @@ impl Settings {
             Arc::new(service),
             CONNECTIONS_MAX,
             self.config.tcp.max_message_bytes,
-            &self.logger,
+            &Conditions::new(self.logger.clone()),
         );
         port.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         Ok(Some(port))

@@ -1,6 +1,6 @@
 //! The log of a server, with methods to create, open and remove its groups.
 
-use std::{io, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use super::{
     disk_storage::DiskStorage,
@@ -12,7 +12,6 @@ use super::{
     },
     groups::GroupLog,
     log_state::LogState,
-    shared::Shared,
     writer::{LogWriter, RESERVE_BYTES, open_log::OpenLog},
 };
 use crate::{
@@ -43,6 +42,15 @@ pub struct DiskLog {
     pub(super) open: Arc<OpenLog>,
 }
 
+/// The size of a log, and the room for it.
+pub(crate) struct Room {
+    /// The size of the entries and snapshots.
+    pub(crate) used_bytes: u64,
+    /// The size of the files, which are created with their full size in advance.
+    pub(crate) allocated_bytes: u64,
+    pub(crate) free_bytes: u64,
+}
+
 impl DiskLog {
     /// Returns the id of this log, a random number that was chosen when the log was created. If a server's log has a
     /// different id than before, the server has lost its disk.
@@ -51,10 +59,32 @@ impl DiskLog {
         self.open.shared.log
     }
 
-    /// Returns the size of the log's files and the free space on the disk, both in bytes.
-    pub(crate) fn room(&self) -> io::Result<(u64, u64)> {
-        let Shared { files, directory, .. } = &*self.open.shared;
-        Ok((files.used_bytes(directory)?, files.free_bytes(directory)?))
+    /// Measures the log and its disk, and warns if that is almost full. A disk that hangs blocks this.
+    pub(crate) fn room(&self) -> Option<Room> {
+        let (unused_bytes, segment_bytes) = {
+            let writer = self.open.writer().ok()?;
+            let rest = writer.staged.segment().size.saturating_sub(writer.staged.end());
+            (rest + writer.background.spare_bytes(), writer.background.segment_bytes())
+        };
+        let shared = &self.open.shared;
+        let (allocated_bytes, free_bytes) =
+            (shared.files.used_bytes(&shared.directory).ok()?, shared.check_free_space(segment_bytes)?);
+        Some(Room { used_bytes: allocated_bytes.saturating_sub(unused_bytes), allocated_bytes, free_bytes })
+    }
+
+    /// Checks that the log has not failed, and that a restart would find its segments. Waits for the write that is in progress.
+    pub(crate) fn check(&self) -> Result<(), StorageError> {
+        let writer = self.open.writer()?;
+        Ok(writer
+            .segments
+            .iter()
+            .try_for_each(|segment| segment.check_name())
+            .map_err(|error| self.open.shared.fail(error))?)
+    }
+
+    /// Stops all further writes, because a file is gone without which the log cannot be used after a restart.
+    pub(crate) fn fail_without(&self, path: &Path) -> StorageError {
+        self.open.shared.fail(OpenError::Gone(path.to_owned())).into()
     }
 
     /// Returns the ids of all groups in the log, in ascending order.

@@ -53,6 +53,13 @@ pub enum OpenError {
         /// The minimum.
         min: u64,
     },
+    /// This file disappeared while the log was open.
+    #[error(
+        "{} was deleted, moved or replaced while the server was running, so a restart would not find what it writes. If the \
+         data directory was moved, put it back. If it is lost, start the server with an empty one, as a replacement of itself",
+        .0.display()
+    )]
+    Gone(PathBuf),
     /// An operation on a file failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
@@ -112,6 +119,7 @@ impl OpenError {
     fn into_io(self) -> io::Error {
         let kind = match &self {
             Self::Io { source, .. } => source.kind(),
+            Self::Gone(_) => io::ErrorKind::NotFound,
             Self::Damaged(_) | Self::Version { .. } => io::ErrorKind::InvalidData,
             Self::InUse(_) | Self::GroupInUse(_) => io::ErrorKind::WouldBlock,
             Self::SegmentTooSmall { .. } | Self::GroupRemoved { .. } | Self::OtherServer { .. } => {

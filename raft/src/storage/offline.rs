@@ -13,6 +13,7 @@ use crate::{
     consensus::{EntryId, NodeId},
     env::{FileSystem, OpenMode},
     group::GroupId,
+    health::Conditions,
     logging,
 };
 
@@ -42,7 +43,8 @@ impl OfflineLog {
         let opened = Opened::open(&*files, directory, &listing, OpenMode::Read)?;
         let mut groups = Groups::new(FIRST_SEQUENCE);
         let damage = opened.replay(directory, &mut groups).err();
-        let shared = Shared::new(files, directory.to_owned(), opened.log, logging::discard());
+        let shared =
+            Shared::new(files, directory.to_owned(), opened.log, Conditions::new(logging::discard()));
         Ok(Self { shared, groups, damage })
     }
 

@@ -34,6 +34,7 @@ use crate::{
     consensus::{Membership, StorageWriter as _},
     env::{FileSystem, OpenMode, file_system, random_u64, sync_directories_above},
     group::GroupId,
+    health::Conditions,
 };
 
 impl DiskLog {
@@ -62,8 +63,17 @@ impl DiskLog {
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
-        let (directory, bytes, min) =
-            (directory.into(), options.segment_bytes, DiskOptions::SEGMENT_BYTES_MIN);
+        Self::open_with(files, directory.into(), options, Conditions::new(logger))
+    }
+
+    /// Like [`open_in`](Self::open_in), for a log that shares a registry of conditions.
+    pub(crate) fn open_with(
+        files: Arc<dyn FileSystem>,
+        directory: PathBuf,
+        options: DiskOptions,
+        conditions: Conditions,
+    ) -> Result<Self, OpenError> {
+        let (bytes, min) = (options.segment_bytes, DiskOptions::SEGMENT_BYTES_MIN);
         if bytes < min {
             return Err(OpenError::SegmentTooSmall { bytes, min });
         }
@@ -84,7 +94,7 @@ impl DiskLog {
             create(&*files, &directory, options)?;
             listing = Listing::read(&*files, &directory)?;
         }
-        let writer = recover(files, directory, &listing, options, logger)?;
+        let writer = recover(files, directory, &listing, options, conditions)?;
         Ok(Self { open: Arc::new(OpenLog::new(writer, lock)) })
     }
 }
@@ -133,7 +143,7 @@ fn recover(
     directory: PathBuf,
     listing: &Listing,
     options: DiskOptions,
-    logger: Logger,
+    conditions: Conditions,
 ) -> Result<LogWriter, OpenError> {
     let Recovered { log, groups, segments, tail, unneeded } =
         recovery::recover(&*files, &directory, listing, OpenMode::ReadWrite)?;
@@ -149,10 +159,10 @@ fn recover(
         rename_again(&*files, &segment.path)?;
         files.sync_directory(&directory).context("flush directory", &directory)?;
     }
-    log_recovery(&logger, &directory, &groups);
+    log_recovery(conditions.logger(), &directory, &groups);
     let (spares, next_number) = reusable_spares(&*files, &directory, listing, options.segment_bytes);
     let staged = StagedFrames::new(segment, tail.end);
-    let shared = Shared::new(files, directory, log, logger);
+    let shared = Shared::new(files, directory, log, conditions);
     let (bytes, background) = (options.segment_bytes, options.background);
     let background = BackgroundWorker::new(Arc::clone(&shared), bytes, background, spares, next_number)?;
     if staged.is_half_full() {

@@ -60,6 +60,11 @@ impl Segment {
         let (size, seed) = (header.size, seed(header.log, sequence));
         Ok((Self { sequence, path, file, seed, start, size }, header))
     }
+
+    /// Checks that a restart would find this file.
+    pub(super) fn check_name(&self) -> Result<(), OpenError> {
+        if self.file.is_gone_from(&self.path) { Err(OpenError::Gone(self.path.clone())) } else { Ok(()) }
+    }
 }
 
 /// Reads the header of a segment. Also returns the offset of the first frame.

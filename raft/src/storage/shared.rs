@@ -9,7 +9,7 @@ use std::{
 use slog::{Logger, error};
 
 use super::error::{IoContext, OpenError};
-use crate::{consensus::StorageError, env::FileSystem};
+use crate::{consensus::StorageError, env::FileSystem, health::Conditions};
 
 /// The shared data of an open log.
 pub(super) struct Shared {
@@ -18,6 +18,7 @@ pub(super) struct Shared {
     /// The id of the log.
     pub(super) log: u64,
     pub(super) logger: Logger,
+    pub(super) conditions: Conditions,
     /// The number of snapshots that were started. It gives each temporary file its own name.
     pub(super) snapshots_begun: AtomicU64,
     /// The first error of a write or a flush. After it, the log does not know which data is durable, and allows no more
@@ -26,9 +27,22 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(files: Arc<dyn FileSystem>, directory: PathBuf, log: u64, logger: Logger) -> Arc<Self> {
+    pub(super) fn new(
+        files: Arc<dyn FileSystem>,
+        directory: PathBuf,
+        log: u64,
+        conditions: Conditions,
+    ) -> Arc<Self> {
         let (snapshots_begun, failure) = (AtomicU64::new(0), OnceLock::new());
-        Arc::new(Self { files, directory, log, logger, snapshots_begun, failure })
+        Arc::new(Self {
+            files,
+            directory,
+            log,
+            logger: conditions.logger().clone(),
+            conditions,
+            snapshots_begun,
+            failure,
+        })
     }
 
     /// Checks that the log can still be written.

@@ -1,6 +1,5 @@
 //! Small tools that know nothing about Raft.
 
-pub(crate) mod alarm;
 pub(crate) mod atomic_file;
 pub(crate) mod backoff;
 pub(crate) mod blocking_pool;

@@ -19,6 +19,21 @@ impl Table {
     pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
         self.rows.push(Vec::from(cells));
     }
+
+    /// Removes the columns with the `optional` headings, in this order, until no line is wider than `width`.
+    pub(crate) fn fit(&mut self, width: usize, optional: &[&str]) {
+        for heading in optional {
+            if self.to_string().lines().all(|line| line.chars().count() <= width) {
+                return;
+            }
+            if let Some(column) =
+                self.headings.iter().position(|other| other.trim_start_matches('>') == *heading)
+            {
+                self.headings.remove(column);
+                self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+            }
+        }
+    }
 }
 
 impl fmt::Display for Table {

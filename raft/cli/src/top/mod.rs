@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::client::{Admin, OperationError, ServerStatus};
+use quorate::client::{Admin, Health, OperationError, ServerStatus};
 
 use self::{
     rates::{Rates, Samples},
@@ -28,6 +28,9 @@ use crate::{
 
 /// The answers of all servers, or the reason why none has answered.
 type Answers = Result<Vec<ServerStatus>, OperationError>;
+
+/// The columns that a narrow terminal does without, the least important first.
+const OPTIONAL: [&str; 6] = ["applied/s", "address", "median", "reads/s", "disk 99 %", "99 %"];
 
 /// How often the keyboard is checked.
 const KEYS: Duration = Duration::from_millis(50);
@@ -48,7 +51,8 @@ pub(crate) fn run(
         return watch(&answers, count);
     }
     let mut samples = Samples::default();
-    let pages = answers.iter().map(|answers| page(answers, &mut samples));
+    let width = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok()).unwrap_or(usize::MAX);
+    let pages = answers.iter().map(|answers| Page::new(answers, &mut samples).text(width));
     // The first table has no rates, so it is left out.
     pages.skip(1).take(count).try_for_each(|page| output.line(format_args!("{page}\n")))
 }
@@ -71,10 +75,10 @@ fn poll(admin: Admin, every: Duration) -> Receiver<Answers> {
 /// Shows the table on the terminal until the user ends it.
 fn watch(answers: &Receiver<Answers>, mut count: usize) -> Result<(), Failure> {
     let (mut samples, mut screen) = (Samples::default(), Screen::open()?);
-    let mut shown = String::from("asking the servers …");
+    let mut shown = Page::Message("asking the servers …".to_owned());
     let mut is_first = true;
     loop {
-        screen.show(&shown)?;
+        screen.show(|width| shown.text(width))?;
         let news = loop {
             match screen.input()? {
                 Some(Input::End) => return Ok(()),
@@ -88,7 +92,7 @@ fn watch(answers: &Receiver<Answers>, mut count: usize) -> Result<(), Failure> {
             }
         };
         let Some(news) = news else { continue };
-        shown = page(news, &mut samples);
+        shown = Page::new(news, &mut samples);
         if !std::mem::take(&mut is_first) {
             count -= 1;
             if count == 0 {
@@ -98,12 +102,54 @@ fn watch(answers: &Receiver<Answers>, mut count: usize) -> Result<(), Failure> {
     }
 }
 
-fn page(answers: Answers, samples: &mut Samples) -> String {
-    let cluster = match answers {
-        Ok(servers) => Cluster(servers),
-        Err(error) => return format!("{error}"),
-    };
-    let rates = samples.add(&cluster);
+/// What the command shows.
+enum Page {
+    Message(String),
+    Servers(Cluster, Vec<Option<Rates>>),
+}
+
+impl Page {
+    fn new(answers: Answers, samples: &mut Samples) -> Self {
+        match answers.map(Cluster) {
+            Ok(cluster) => {
+                let rates = samples.add(&cluster);
+                Self::Servers(cluster, rates)
+            }
+            Err(error) => Self::Message(error.to_string()),
+        }
+    }
+
+    fn text(&self, width: usize) -> String {
+        let (cluster, rates) = match self {
+            Self::Message(message) => return wrap(message, width),
+            Self::Servers(cluster, rates) => (cluster, rates),
+        };
+        let health = Health::of(&cluster.0);
+        let mut table = table(cluster, rates, &health);
+        table.fit(width, &OPTIONAL);
+        let total = rates.iter().flatten().cloned().reduce(|total, rates| total.and(&rates));
+        let [commands, median, slowest, queries, ..] = cells(total.as_ref());
+        let load = format!("{commands} commands/s (median {median}, 99 % {slowest}), {queries} reads/s");
+        let head = [cluster.headline(), health.to_string(), load].map(|line| wrap(&line, width)).join("\n");
+        let problems = health.problems.iter().map(|problem| wrap(&format!("! {problem}"), width));
+        [head, String::new(), table.to_string()].into_iter().chain(problems).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Breaks a line between its words, and indents the further lines.
+fn wrap(line: &str, width: usize) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in line.split(' ') {
+        match lines.last_mut() {
+            Some(last) if last.chars().count() + word.chars().count() < width => last.extend([" ", word]),
+            Some(_) => lines.push(format!("  {word}")),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n")
+}
+
+fn table(cluster: &Cluster, rates: &[Option<Rates>], health: &Health) -> Table {
     let mut table = Table::new([
         "server",
         "address",
@@ -117,34 +163,23 @@ fn page(answers: Answers, samples: &mut Samples) -> String {
         ">behind",
         "state",
     ]);
-    for (server, rates) in cluster.0.iter().zip(&rates) {
-        let member = cluster.member(server.node);
-        let role = server.report.as_ref().map_or("no answer", |report| &report.role);
+    for (server, rates) in cluster.0.iter().zip(rates) {
         let [commands, median, slowest, queries, applied, disk] = cells(rates.as_ref());
         table.row([
             or_unknown(server.node.map(|node| format!("n{node}"))),
             server.address.clone(),
-            role.to_owned(),
+            cluster.role(server),
             commands,
             median,
             slowest,
             queries,
             applied,
             disk,
-            or_unknown(member.and_then(|member| member.behind).map(number)),
-            member
-                .map(|member| member.state.clone())
-                .filter(|state| state != "this node")
-                .unwrap_or_default(),
+            or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number)),
+            cluster.state(server),
         ]);
     }
-    let total = rates.into_iter().flatten().reduce(|total, rates| total.and(&rates));
-    let [commands, median, slowest, queries, ..] = cells(total.as_ref());
-    let problems: String = cluster.problems().iter().map(|problem| format!("\n! {problem}")).collect();
-    let head = cluster.headline();
-    format!(
-        "{head}\n{commands} commands/s (median {median}, 99 % {slowest}), {queries} reads/s\n\n{table}{problems}"
-    )
+    table
 }
 
 fn cells(rates: Option<&Rates>) -> [String; 6] {

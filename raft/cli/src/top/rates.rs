@@ -7,6 +7,7 @@ use quorate::{metrics::Durations, server::ServerReport};
 use crate::cluster::Cluster;
 
 /// What a server has done per second since its last report.
+#[derive(Clone)]
 pub(super) struct Rates {
     pub(super) commands: u64,
     pub(super) queries: u64,

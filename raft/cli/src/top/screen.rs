@@ -32,10 +32,12 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Replaces the shown text, as far as the new one fits. It is written over the old text in one piece, so that the
+    /// Replaces the shown text by the one that `text` returns for the terminal's width, as far as it fits. It is written
+    /// over the old text in one piece, so that the
     /// terminal does not flicker.
-    pub(super) fn show(&mut self, text: &str) -> io::Result<()> {
+    pub(super) fn show(&mut self, text: impl FnOnce(usize) -> String) -> io::Result<()> {
         let (width, height) = size()?;
+        let text = text(width.into());
         let mut frame = Vec::new();
         queue!(frame, BeginSynchronizedUpdate, MoveTo(0, 0))?;
         for (row, line) in (0..height).zip(text.lines()) {

@@ -158,7 +158,8 @@ impl Raft {
             self.forwards.on_new_leader(self.now + self.config.heartbeat_ticks);
         }
         match leader {
-            Some(leader) => info!(self.logger, # "election", "{leader} leads term {term} -> follow"),
+            // This is not tagged as an election, because a node that was restarted learns of the old leader here too.
+            Some(leader) => info!(self.logger, # "follow", "{leader} leads term {term} -> follow"),
             None => debug!(self.logger, "nobody is known to lead term {term} -> follow"),
         }
     }

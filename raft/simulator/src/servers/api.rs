@@ -300,11 +300,8 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 
     fn suspended(&self) -> Vec<usize> {
-        let group = |problem: &String| match problem.split_once("`quorate resume")?.1.strip_suffix('`')? {
-            "" => Some(0),
-            option => option.strip_prefix(" --group g")?.parse().ok(),
-        };
-        self.server.report().problems.iter().filter_map(group).collect()
+        let suspended = self.server.report().conditions.into_iter().filter(|it| it.name == "suspended");
+        suspended.map(|it| it.group.trim_start_matches('g').parse().unwrap_or(0)).collect()
     }
 
     fn stop(&self) -> Result<(), StopReason> {

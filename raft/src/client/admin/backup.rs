@@ -38,9 +38,13 @@ impl RemoteAdmin {
     ) -> Result<(), OperationError> {
         let mut servers = self.reports()?;
         servers.retain(|server| server.report.is_ok());
-        // Prefer a follower, and ask a server that knows no leader last, because it would make this program wait.
+        // Prefer a follower, and ask a server that is not ready last, because it would make this program wait.
         servers.sort_by_key(|server| {
-            server.report.as_ref().ok().map(|report| (report.leader.is_none(), report.role == "leader"))
+            server
+                .report
+                .as_ref()
+                .ok()
+                .map(|report| (report.readiness_failures().count(), report.role == "leader"))
         });
         let mut failure = "no server can be reached".to_owned();
         for server in servers {

@@ -2,6 +2,7 @@
 
 mod backup;
 mod comparer;
+mod health;
 mod remote;
 mod reports;
 mod verify;
@@ -11,9 +12,8 @@ use std::{fmt, path::Path, sync::Arc, time::Duration};
 pub(crate) use self::backup::Download;
 pub(crate) use self::comparer::{Comparer, Contact};
 pub(super) use self::remote::RemoteAdmin;
-pub use self::reports::ServerStatus;
-#[cfg(feature = "dashboard")]
 pub(crate) use self::reports::report_in;
+pub use self::{health::Health, reports::ServerStatus};
 use super::{
     builder::ConnectionBuilder,
     connection::Target,
@@ -92,6 +92,14 @@ impl Admin {
     /// [`OperationError::Unreachable`] if no server has answered.
     pub fn reports(&self) -> Result<Vec<ServerStatus>, OperationError> {
         self.remote.reports()
+    }
+
+    /// Asks all servers for their reports, and returns how many more failures the cluster can take, and what is wrong.
+    ///
+    /// # Errors
+    /// [`OperationError::Unreachable`] if no server has answered.
+    pub fn health(&self) -> Result<Health, OperationError> {
+        Ok(Health::of(&self.reports()?))
     }
 
     /// Returns the named groups of the cluster in the order in which they were created.

@@ -50,7 +50,7 @@ impl Cluster {
     /// commit indexes after the earlier commands.
     pub(crate) async fn pause_replicas(&self, time: Duration) -> Vec<(GroupId, u64)> {
         let time = time.min(PAUSE_MAX);
-        let replicas: Vec<_> = self.slots.read().values().filter_map(|slot| slot.replica()).collect();
+        let replicas = self.replicas();
         let tickets: Vec<_> =
             replicas.iter().map(|replica| (replica.group, replica.node.pause_commands(time))).collect();
         // A replica answers after half of the time, unless its state machine blocks it.

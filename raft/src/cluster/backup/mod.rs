@@ -65,10 +65,13 @@ impl Cluster {
             let servers = servers.into_iter().chain([self.context.server]).collect();
             let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
             let (problem, paused) = match sources.awaited() {
-                Some((group, refusal)) if group == GroupId::MAIN || waited < TIMEOUT => (
-                    format!("no server has a current state of {}: {refusal}", self.describe(group)),
-                    Duration::ZERO,
-                ),
+                Some((group, refusal)) if group == GroupId::MAIN || waited < TIMEOUT => {
+                    let cause = self.explain(group, refusal, &self.reports());
+                    (
+                        format!("no server has a current state of {}: {cause}", self.describe(group)),
+                        Duration::ZERO,
+                    )
+                }
                 _ => {
                     let pause = Instant::now();
                     match block_on(self.cut(&mut sources, &servers)) {
@@ -97,10 +100,11 @@ impl Cluster {
         };
         let mut backup = BackupWriter::begin(output, &cluster)?;
         let metadata = self.context.metadata.read().clone();
+        let servers = if sources.unavailable.is_empty() { Vec::new() } else { self.reports() };
         for (group, reason) in
             sources.unavailable.iter().filter(|(group, _)| !metadata.groups.was_removed(**group))
         {
-            let reason = Refusal::from(*reason).to_string();
+            let reason = self.explain(*group, Refusal::from(*reason), &servers);
             backup.add_group(&self.empty_summary(*group), |_| Err(io::Error::other(reason)))?;
         }
         local.add_to(&mut backup)?;

@@ -7,19 +7,17 @@ use std::{
     time::Duration,
 };
 
-use slog::warn;
-
 use super::periodic::Periodic;
 use crate::{
     client::{Operation, OperationError, spawn_operation},
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     consensus::NodeId,
     group::{GroupId, server_of},
+    health::{Kind, raise},
     protocol::{GroupRequest, ReplicaReport, Response},
     replica::Replica,
     runtime::Failure,
     task::{any, timeout},
-    util::alarm::Alarm,
 };
 
 /// The shortest and the longest pause before the other replicas are asked again how far they have got.
@@ -35,13 +33,12 @@ pub(super) struct HaltedReplicas {
     rebuild: Option<Operation>,
     /// The number of rebuilds so far. They take turns, so that one that always fails does not block the others.
     rebuilds: usize,
-    alarm: Alarm,
 }
 
 impl HaltedReplicas {
     pub(super) fn new(cluster: &Arc<Cluster>) -> Self {
         let survey = Periodic::new(PAUSE, cluster.context.seed);
-        Self { cluster: Arc::clone(cluster), survey, rebuild: None, rebuilds: 0, alarm: Alarm::default() }
+        Self { cluster: Arc::clone(cluster), survey, rebuild: None, rebuilds: 0 }
     }
 
     pub(super) fn reconcile(&mut self) {
@@ -49,10 +46,10 @@ impl HaltedReplicas {
             Some(Err(OperationError::InProgress(_))) | None => {}
             Some(end) => {
                 self.rebuild = None;
-                if let Some(error) = end.err().filter(|_| self.alarm.raise(self.cluster.uptime())) {
-                    let logger = &self.cluster.context.logger;
-                    warn!(
-                        logger,
+                if let Err(error) = end {
+                    raise!(
+                        self.cluster.context.conditions,
+                        Kind::RebuildFailed,
                         "cannot rebuild a replica that has applied a skipped command, and will try again: {error}"
                     );
                 }

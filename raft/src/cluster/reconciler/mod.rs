@@ -32,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-use slog::{Logger, info, o, warn};
+use slog::o;
 
 use self::{
     failures::HaltedReplicas,
@@ -48,10 +48,10 @@ use crate::{
     data_dir::DataDir,
     env::{Instant, thread},
     group::GroupId,
+    health::{Conditions, Kind, raise},
     metadata::MemberState,
     runtime::{Completion, Ticket},
     task::{BoxFuture, block_on_timeout},
-    util::alarm::Alarm,
     util::backoff::Backoff,
 };
 
@@ -67,15 +67,6 @@ const CHANGE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration
 
 /// The shortest and the longest pause before the other servers are asked again which versions they support.
 const UPGRADE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
-
-/// A warning is logged if members cannot be changed for this time.
-const CHANGE_ALARM: Duration = Duration::from_secs(10);
-
-/// A warning is logged if the groups need longer than this to leave a server that is being removed.
-const DRAIN_ALARM: Duration = Duration::from_secs(30);
-
-/// A warning is logged if an update of all servers takes longer than this.
-const UPGRADE_ALARM: Duration = Duration::from_secs(3600);
 
 /// The thread of a reconciler.
 pub(crate) struct ReconcilerThread {
@@ -102,13 +93,10 @@ impl ReconcilerThread {
             exchanges: Exchanges::default(),
             changes: BTreeMap::new(),
             retries: BTreeMap::new(),
-            change_alarm: Alarm::after(CHANGE_ALARM),
-            drain_alarm: Alarm::after(DRAIN_ALARM),
             upgrade: Periodic::new(UPGRADE_PAUSE, cluster.context.seed),
-            upgrade_alarm: Alarm::after(UPGRADE_ALARM),
             comparison: None,
             cluster: Arc::clone(cluster),
-            logger,
+            conditions: cluster.context.conditions.with_logger(logger),
         };
         let thread = thread::Builder::new().name("quorate-reconciler".to_owned());
         Ok(Self { stop: Some(stop), thread: Some(thread.spawn(move || reconciler.run(stopped))?) })
@@ -137,14 +125,11 @@ struct Reconciler {
     changes: BTreeMap<GroupId, BoxFuture<Result<(), String>>>,
     /// When to repeat the changes that have failed.
     retries: BTreeMap<GroupId, (Instant, Backoff)>,
-    change_alarm: Alarm,
-    drain_alarm: Alarm,
     /// Returns what prevents a new version, if anything does.
     upgrade: Periodic<Option<String>>,
-    upgrade_alarm: Alarm,
     /// The comparison of replicas that this server has begun.
     comparison: Option<BoxFuture<()>>,
-    logger: Logger,
+    conditions: Conditions,
 }
 
 impl Reconciler {
@@ -181,14 +166,18 @@ impl Reconciler {
         });
         ended.into_iter().for_each(|(group, end)| self.end_change(group, end));
         match self.upgrade.poll(context) {
-            Poll::Ready(Some(obstacle)) if self.upgrade_alarm.raise(self.cluster.uptime()) => {
-                warn!(self.logger, "a new version of the state cannot begin yet: {obstacle}");
+            Poll::Ready(Some(obstacle)) => {
+                raise!(
+                    self.conditions,
+                    Kind::UpgradeDelayed,
+                    "a new version of the state cannot begin yet: {obstacle}"
+                );
             }
             Poll::Ready(None) => {
-                self.upgrade_alarm.clear(self.cluster.uptime());
+                self.conditions.clear(Kind::UpgradeDelayed);
                 self.upgrade.reset();
             }
-            Poll::Ready(Some(_)) | Poll::Pending => {}
+            Poll::Pending => {}
         }
     }
 
@@ -201,6 +190,9 @@ impl Reconciler {
             main.into_iter().chain(metadata.groups.unsettled().map(|(group, _)| group)).collect()
         };
         self.retries.retain(|group, _| unsettled.binary_search(group).is_ok());
+        if self.retries.is_empty() {
+            self.conditions.clear(Kind::MembershipDelayed);
+        }
         // Groups that fail again and again must not take the places of the others.
         unsettled
             .sort_by_key(|group| (*group != GroupId::MAIN, self.retries.get(group).map(|(due, _)| *due)));
@@ -221,34 +213,36 @@ impl Reconciler {
     fn end_change(&mut self, group: GroupId, end: Result<(), String>) {
         let Err(reason) = end else {
             self.retries.remove(&group);
-            if self.retries.is_empty() && self.change_alarm.clear(self.cluster.uptime()).is_some() {
-                info!(self.logger, # "resolved", "the delayed changes of members are done");
-            }
             return;
         };
         let new = || (Instant::now(), Backoff::new(CHANGE_PAUSE.0, CHANGE_PAUSE.1, group.0.into()));
         let (due, pauses) = self.retries.entry(group).or_insert_with(new);
         *due = Instant::now() + pauses.next();
-        if self.change_alarm.raise(self.cluster.uptime()) {
-            let group = self.cluster.describe(group);
-            warn!(self.logger, "cannot change the members of {group} now, and will try again: {reason}");
-        }
+
+        let group = self.cluster.describe(group);
+        raise!(
+            self.conditions,
+            Kind::MembershipDelayed,
+            "cannot change the members of {group} now, and will try again: {reason}"
+        );
     }
 
     /// Warns if the groups take long to leave a server that is being removed.
-    fn check_leaving(&mut self) {
+    fn check_leaving(&self) {
         let needed = {
             let metadata = self.cluster.context.metadata.read();
             let mut leaving = metadata.members.in_state(MemberState::Leaving);
             leaving.find_map(|node| Some((node, metadata.groups.why_needed(node)?)))
         };
-        let now = self.cluster.uptime();
         match needed.filter(|_| self.cluster.main.leads()) {
-            Some((node, reason)) if self.drain_alarm.raise(now) => {
-                warn!(self.logger, "the cluster cannot remove {node} yet: {reason}");
+            Some((node, reason)) => {
+                raise!(
+                    self.conditions,
+                    Kind::RemovalDelayed,
+                    "the cluster cannot remove {node} yet: {reason}"
+                );
             }
-            Some(_) => {}
-            None => drop(self.drain_alarm.clear(now)),
+            None => drop(self.conditions.clear(Kind::RemovalDelayed)),
         }
     }
 
@@ -262,7 +256,12 @@ impl Reconciler {
     }
 
     fn begin_upgrade(&mut self) {
-        if self.upgrade.is_due() && !self.cluster.outdated_groups().is_empty() {
+        if !self.upgrade.is_due() {
+            return;
+        }
+        if self.cluster.outdated_groups().is_empty() {
+            self.conditions.clear(Kind::UpgradeDelayed);
+        } else {
             self.upgrade.start(Arc::clone(&self.cluster).upgrade());
         }
     }

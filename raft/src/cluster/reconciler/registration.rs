@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use slog::{Logger, info, warn};
+use slog::{Logger, info};
 
 use super::periodic::Periodic;
 use crate::{
@@ -16,11 +16,11 @@ use crate::{
     data_dir::{DataDir, Stage},
     env::{self, Instant},
     error::ServerError,
+    health::{Kind, raise},
     metadata::{Admission, MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
     protocol::{Request, Response},
-    runtime::Outcome,
+    runtime::{Outcome, StopReason},
     task::timeout,
-    util::alarm::Alarm,
 };
 
 /// The shortest and the longest pause before a server registers itself again. The pause is not shortened after a success,
@@ -44,8 +44,6 @@ pub(super) struct Registration {
     was_removed: bool,
     /// A counter that selects the server to ask next.
     turn: usize,
-    /// Raised if the data directory cannot be written to.
-    write_alarm: Alarm,
     logger: Logger,
 }
 
@@ -61,7 +59,6 @@ impl Registration {
             register: Periodic::new(PAUSE, cluster.context.seed),
             was_removed: false,
             turn: 0,
-            write_alarm: Alarm::default(),
             logger,
         }
     }
@@ -81,7 +78,7 @@ impl Registration {
             let written = self.directory.set_stage(Stage::Removed);
             self.record_write(written);
             // The node logs why it stops.
-            cluster.main.node.end_removed();
+            cluster.main.node.fail(StopReason::Removed);
             return false;
         }
         let core = cluster.main.node.status().core;
@@ -144,18 +141,15 @@ impl Registration {
     }
 
     fn record_write(&mut self, written: Result<(), ServerError>) {
-        let now = self.cluster.uptime();
-        match written {
-            Ok(()) if self.write_alarm.clear(now).is_some() => {
-                info!(self.logger, # "resolved", "this server can write to its directory again");
-            }
-            Err(error) if self.write_alarm.raise(now) => {
-                warn!(
-                    self.logger,
-                    "this server cannot store a change of the cluster in its directory, and will try again: {error}"
-                );
-            }
-            Ok(()) | Err(_) => {}
+        let conditions = &self.cluster.context.conditions;
+        if let Err(error) = written {
+            raise!(
+                conditions,
+                Kind::DirectoryUnwritable,
+                "this server cannot store a change of the cluster in its directory, and will try again: {error}"
+            );
+        } else {
+            conditions.clear(Kind::DirectoryUnwritable);
         }
     }
 }

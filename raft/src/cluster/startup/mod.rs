@@ -6,7 +6,7 @@ mod rejoin;
 
 use std::{sync::Arc, time::Duration};
 
-use slog::{Logger, warn};
+use slog::Logger;
 
 pub(crate) use self::{
     join::{Join, JoinService, check_clocks},
@@ -16,18 +16,15 @@ use crate::{
     client::{ClusterPin, ConnectionPool, RpcError},
     env::{self, Instant, thread},
     error::ServerError,
+    health::{Conditions, Kind, raise},
     protocol::{Request, Response},
     task::block_on,
     transport::TcpOptions,
-    util::alarm::Alarm,
     util::backoff::Backoff,
 };
 
 /// The timeout for the response of another server. It is longer than an election.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A server waits this long for the others before it logs a warning, because they may be starting too.
-const WAIT_ALARM: Duration = Duration::from_secs(10);
 
 /// How a server that is starting talks to the others.
 pub(crate) struct Startup {
@@ -42,7 +39,8 @@ struct Wait<'a> {
     startup: &'a Startup,
     since: Instant,
     pauses: Backoff,
-    alarm: Alarm,
+    /// The server has no registry yet.
+    conditions: Conditions,
 }
 
 impl Startup {
@@ -64,7 +62,12 @@ impl Startup {
     /// Begins a wait with this shortest and longest pause between two attempts.
     fn begin_wait(&self, pauses: (Duration, Duration)) -> Wait<'_> {
         let pauses = Backoff::new(pauses.0, pauses.1, env::random_u64());
-        Wait { startup: self, since: Instant::now(), pauses, alarm: Alarm::after(WAIT_ALARM) }
+        Wait {
+            startup: self,
+            since: Instant::now(),
+            pauses,
+            conditions: Conditions::new(self.logger.clone()),
+        }
     }
 }
 
@@ -81,9 +84,7 @@ impl Wait<'_> {
         if self.startup.timeout.is_some_and(|timeout| waited >= timeout) {
             return Err(ServerError::TimedOut(format!("it has waited for {what}")));
         }
-        if self.alarm.raise(waited) {
-            warn!(self.startup.logger, "still waiting for {what}");
-        }
+        raise!(self.conditions, Kind::WaitingForServers, "still waiting for {what}");
         thread::sleep(self.pauses.next());
         Ok(())
     }

@@ -13,7 +13,7 @@ pub(crate) enum TimedCall {
     Snapshot,
     /// [`StateMachine::restore`](crate::StateMachine::restore).
     Restore,
-    /// The [`StorageWriter`](crate::StorageWriter).
+    /// The [`StorageWriter`](crate::StorageWriter), or the sync of a state on disk.
     Write,
 }
 
@@ -23,6 +23,17 @@ pub(crate) struct CallTimes([Duration; 5]);
 
 impl TimedCall {
     pub(crate) const ALL: [Self; 5] = [Self::Apply, Self::Query, Self::Snapshot, Self::Restore, Self::Write];
+
+    /// Returns the name of the method.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Apply => "apply",
+            Self::Query => "query",
+            Self::Snapshot => "snapshot",
+            Self::Restore => "restore",
+            Self::Write => "sync",
+        }
+    }
 
     /// Returns the name of this work for a warning, and advice on how to make it faster.
     pub(crate) fn describe(self) -> (&'static str, &'static str) {

@@ -1,8 +1,8 @@
 //! The logic of a node and of the clients that wait for it, without threads, channels or clocks.
 
-pub(crate) mod alarms;
 pub(crate) mod applier;
 pub(crate) mod call_times;
+mod conditions;
 pub(crate) mod handle_ready;
 pub(crate) mod jobs;
 pub(crate) mod last_contact;
@@ -22,8 +22,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 use slog::{Logger, debug};
 
 use self::{
-    alarms::Alarms,
-    applier::Applier,
+    applier::{Applier, activity::Activity},
     jobs::{ApplyJob, ApplyReport, WriteJob, WriteReport},
     last_contact::LastContact,
     leader_transfer::ApplyStall,
@@ -56,6 +55,7 @@ use crate::{
         Config, EntryId, Envelope, HardState, LogIndex, NodeId, RawNode, SnapshotStatus, StepError, Storage,
         StorageWriter,
     },
+    health::Conditions,
     state_machine::{SessionUsage, StateMachine},
 };
 use memory_budget::BudgetShare;
@@ -109,7 +109,9 @@ pub struct Driver {
     pub(super) unknown_commands: UnknownCommands,
     pub(super) guards: GuardIssuer,
     pub(super) last_contact: LastContact,
-    alarms: Alarms,
+    pub(super) conditions: Conditions,
+    /// The number of requests and messages that were dropped because of overload, as of the last tick.
+    rejected_count: u64,
     apply_stall: Option<Box<ApplyStall>>,
     /// `None` unless the state machine [measures time](StateMachine::time_command).
     log_clock: Option<Box<LogClock>>,
@@ -123,6 +125,7 @@ pub struct Driver {
     pub(super) applied: LogIndex,
     /// The same index, which the applier updates at once. So it may be ahead of `applied`.
     pub(super) reached: Arc<AtomicU64>,
+    pub(super) activity: Arc<Activity>,
     /// The commit index that the node knew when it was started.
     pub(super) known_before: LogIndex,
     /// Commands and queries that the applier has, together with their clients.
@@ -189,7 +192,9 @@ impl Driver {
             session_usage: state_machine.session_usage(),
         };
         let driver = Self::new(config, options, machine, &storage, kept, logger)?;
-        let applier = Applier::new(state_machine).containing(contains).telling(Arc::clone(&driver.reached));
+        let mut applier =
+            Applier::new(state_machine).containing(contains).telling(Arc::clone(&driver.reached));
+        applier.activity = Arc::clone(&driver.activity);
         Ok((driver, Writer::new(storage), applier))
     }
 
@@ -203,7 +208,6 @@ impl Driver {
         logger: Logger,
     ) -> Result<Self, StartError> {
         let reader = storage.reader();
-        let alarms = Alarms::new(options.tick, config.election_ticks);
         let (seed, copies) = (config.seed, StreamedSnapshots::default());
         let guards = GuardIssuer::new(&options, &config, machine.epoch);
         let last_contact = LastContact::new(&config);
@@ -238,7 +242,8 @@ impl Driver {
             unknown_commands: UnknownCommands::new(machine.check),
             guards,
             last_contact,
-            alarms,
+            conditions: Conditions::new(logger.clone()),
+            rejected_count: 0,
             apply_stall: None,
             log_clock: machine.log_clock,
             session_usage: machine.session_usage,
@@ -246,6 +251,7 @@ impl Driver {
             handed_out: applied,
             applied: index,
             reached: Arc::new(AtomicU64::new(index.0)),
+            activity: Arc::default(),
             known_before,
             unanswered: Unanswered::default(),
             counters: Counters::default(),
@@ -294,7 +300,7 @@ impl Driver {
             exports.ask_again();
         }
         self.tick_disk_full();
-        self.tick_alarms();
+        self.tick_conditions();
         self.tick_apply_stall();
         self.tick_log_time();
         if self.compaction.is_discard_due() {
@@ -359,6 +365,7 @@ impl Driver {
         let has_new_leader = ready.leadership.is_some();
         if has_new_leader {
             self.queries.ask_again();
+            self.check_leader();
         }
         self.log_clock.iter_mut().for_each(|clock| clock.on_ready(&ready));
         self.handle_ready(ready, outbox);
@@ -463,6 +470,7 @@ impl Driver {
     /// calls the clients' callbacks, so it is safe after a panic.
     pub fn stop(&mut self) {
         self.guards.end();
+        self.conditions.forget();
         self.apply_jobs.clear();
         self.rebuild = None;
         self.pause = None;

@@ -27,6 +27,7 @@ impl Driver {
             guard: self.guard().cloned(),
             failure: self.failure.clone(),
             stopped: None,
+            conditions: self.conditions.clone(),
         }
     }
 }

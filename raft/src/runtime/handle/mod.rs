@@ -2,6 +2,7 @@
 
 mod rebuild;
 pub(crate) mod status_changes;
+mod watchdog;
 
 use std::{
     collections::BTreeMap,
@@ -432,11 +433,6 @@ impl<S: StateMachine> Handle<S> {
     /// nodes at the same time.
     pub(crate) fn begin_stop(&self) {
         self.tell(Control::TransferAndStop);
-    }
-
-    /// Stops the node, because it was removed from its cluster.
-    pub(crate) fn end_removed(&self) {
-        self.tell(Control::Failed(StopReason::Removed));
     }
 
     pub(crate) fn hung(&self) -> Option<Part> {

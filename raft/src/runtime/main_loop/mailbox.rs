@@ -25,6 +25,7 @@ use crate::{
     runtime::{
         driver::{
             Driver,
+            applier::activity::Activity,
             jobs::{Questions, WriteReport},
             membership::goal::MembershipGoal,
             requests::{exports::Export, unknown_commands::Check},
@@ -197,6 +198,7 @@ pub(crate) struct Shared {
     status: Mutex<NodeStatus>,
     /// The index of the last entry that the state machine has applied, also since the status was published.
     reached: Arc<AtomicU64>,
+    pub(crate) activity: Arc<Activity>,
     stopped: OnceLock<StopReason>,
     /// The part that did not end in time when the node was stopped.
     hung: OnceLock<Part>,
@@ -229,6 +231,7 @@ pub(crate) fn channels_with_metrics(
     let ((to_peers, peers), (sender, requests), (to_control, control)) = (channel(), channel(), channel());
     let shared = Arc::new(Shared {
         reached: Arc::clone(&driver.reached),
+        activity: Arc::clone(&driver.activity),
         status: Mutex::new(status),
         stopped: OnceLock::new(),
         hung: OnceLock::new(),
@@ -404,6 +407,12 @@ impl Shared {
     /// See [`Handle::reached`](crate::Handle::reached).
     pub(crate) fn reached(&self) -> LogIndex {
         LogIndex(self.reached.load(Ordering::Relaxed))
+    }
+
+    /// See [`Handle::is_idle`](crate::Handle::is_idle).
+    pub(crate) fn is_idle(&self) -> bool {
+        let status = self.status.lock();
+        status.is_quiesced && status.failure.is_none() && self.stopped.get().is_none()
     }
 
     /// Returns the node's id.

@@ -154,7 +154,7 @@ impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
         let end = self.effects.now();
         let took = end.saturating_sub(begin);
         self.shared.metrics.on_turn(took);
-        self.effects.stall_detector.end_turn(took, end, self.main_loop.driver().raw().leader().is_some());
+        self.effects.stall_detector.end_turn(took, self.main_loop.driver().raw().leader().is_some());
         Ok(end)
     }
 

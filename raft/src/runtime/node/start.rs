@@ -16,6 +16,7 @@ use crate::{
     consensus::{Config, StorageWriter},
     env::thread::ThreadId,
     group::GroupId,
+    health::Conditions,
     runtime::{
         clock::{Clock as _, SystemClock},
         driver::{
@@ -50,16 +51,18 @@ fn start<S: StateMachine>(
     (state_machine, supervisor): Supervised<S>,
     storage: impl StorageWriter + 'static,
     transport: impl Transport + 'static,
-    logger: &Logger,
+    conditions: &Conditions,
 ) -> Result<Node<S>, StartError> {
-    let logger = logger.new(o!("node" => config.id.to_string()));
+    let logger = conditions.logger().new(o!("node" => config.id.to_string()));
+    let conditions = conditions.with_logger(logger.clone());
     check_message_size(&config, &transport)?;
     check_storage_is_not_lost(config.id, &storage, &transport)?;
     check_descriptors(&transport, &logger);
     let heartbeat = options.tick.saturating_mul(config.heartbeat_ticks);
-    let stall_detector = StallDetector::new(heartbeat, logger.clone());
+    let stall_detector = StallDetector::new(heartbeat, conditions.clone());
     let (mut driver, writer, mut applier) =
         Driver::open(config, Arc::clone(options), state_machine, storage, logger)?;
+    driver.conditions = conditions;
     if let Some(supervisor) = supervisor {
         applier.supervise(supervisor, &mut driver);
     }
@@ -158,10 +161,6 @@ impl Host {
     ///
     /// # Panics
     /// If the state machine panics while it is restored.
-    #[expect(
-        clippy::needless_pass_by_value,
-        reason = "what a node is started with is given away; a logger is a handle, given as `RawNode::new` takes it"
-    )]
     pub fn start<S: StateMachine>(
         &self,
         config: Config,
@@ -171,10 +170,17 @@ impl Host {
         transport: impl Transport + 'static,
         logger: Logger,
     ) -> Result<Node<S>, StartError> {
-        self.start_supervised(config, options, (state_machine, None), storage, transport, &logger)
+        self.start_supervised(
+            config,
+            options,
+            (state_machine, None),
+            storage,
+            transport,
+            &Conditions::new(logger),
+        )
     }
 
-    /// Like [`start`](Self::start), for a state machine that may have a supervisor.
+    /// Like [`start`](Self::start), for a state machine that may have a supervisor, and a node that shares a registry of conditions.
     pub(crate) fn start_supervised<S: StateMachine>(
         &self,
         config: Config,
@@ -182,8 +188,8 @@ impl Host {
         state_machine: Supervised<S>,
         storage: impl StorageWriter + 'static,
         transport: impl Transport + 'static,
-        logger: &Logger,
+        conditions: &Conditions,
     ) -> Result<Node<S>, StartError> {
-        start(self, config, &self.share(options), state_machine, storage, transport, logger)
+        start(self, config, &self.share(options), state_machine, storage, transport, conditions)
     }
 }

@@ -309,7 +309,8 @@ impl fmt::Display for RefusalReason {
                 f.write_str("the leader refused it: send fewer commands, or update the leader if it runs an older version")
             }
             Self::ReadTimeout => f.write_str(
-                "no leader confirmed the read in time: check that a majority of the voters is running",
+                "no leader confirmed the read in time: check that a majority of the voters is running, and that no \
+                 state machine is stuck",
             ),
             Self::ConfChange(error) => error.fmt(f),
             Self::Membership(error) => error.fmt(f),

@@ -23,6 +23,7 @@ impl NodeStatus {
             describe_sessions(usage, page);
         }
         describe_counters(&self.counters, &self.core, page);
+        self.conditions.describe(page);
     }
 
     fn describe_queues(&self, page: &mut Page<'_>) {

@@ -12,10 +12,11 @@ use self::failure::Failure;
 use super::{error::StopReason, guard::SharedGuard};
 use crate::{
     consensus::{Membership, NodeId, RoleKind, Status},
+    health::Conditions,
     state_machine::SessionUsage,
 };
 
-/// The status of a node at one moment. It prints as a table of the cluster's members, followed by a list of problems:
+/// The status of a node at one moment. It prints as a table of the cluster's members, followed by its [conditions](Self::conditions):
 ///
 /// ```text
 /// n1 (leader, term 7): log up to 1210, committed 1204, applied 1204
@@ -71,6 +72,7 @@ pub struct NodeStatus {
     pub failure: Option<Arc<Failure>>,
     /// The reason why the node has stopped, or `None` while it is running.
     pub stopped: Option<StopReason>,
+    pub(crate) conditions: Conditions,
 }
 
 /// Counts of events since the node was started.

@@ -1,9 +1,12 @@
-//! Prints a node's status as text: a line for the node, a row for each member, and a line for each problem.
+//! Prints a node's status as text: a line for the node, a row for each member, and a line for each condition.
 
 use std::fmt;
 
 use super::{MemberReport, NodeStatus};
-use crate::consensus::{NodeId, Progress, ProgressState, RoleKind};
+use crate::{
+    consensus::{NodeId, Progress, ProgressState, RoleKind},
+    health::Condition,
+};
 
 const HEADINGS: [&str; 7] = ["member", "address", "role", "matched", "behind", "last heard", "state"];
 /// The columns with numbers, which are aligned to the right.
@@ -27,7 +30,7 @@ impl fmt::Display for NodeStatus {
         write!(f, "{} ({}, term {}{quiesced}): ", core.id, core.role, core.hard_state.term)?;
         write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
         self.write_members(f)?;
-        self.problems().iter().try_for_each(|problem| write!(f, "\n  ! {problem}"))
+        self.conditions().iter().try_for_each(|condition| write!(f, "\n  ! {condition}"))
     }
 }
 
@@ -95,32 +98,11 @@ impl NodeStatus {
         }
     }
 
-    /// Returns the current problems of the cluster, each with advice on what to do.
+    /// Returns what is wrong with the node, the most severe first. On a [`Server`](crate::Server), this includes what is wrong
+    /// with its disk and its connections. Unlike the fields, the list is that of the time of this call.
     #[must_use]
-    pub fn problems(&self) -> Vec<String> {
-        if let Some(reason) = &self.stopped {
-            return vec![reason.to_string()];
-        }
-        let mut problems = Vec::from_iter(self.failure.as_ref().map(ToString::to_string));
-        if self.core.leader.is_none() {
-            problems.push(
-                "no leader is known: a majority of the voters must be running and able to reach each other"
-                    .to_owned(),
-            );
-        }
-        problems.extend(self.silent_members.iter().map(|member| {
-            format!(
-                "{member} does not answer: check that it is running, and that it and this node can reach each other"
-            )
-        }));
-        if self.is_storage_full {
-            problems.push("the storage is full: commands are refused until there is free space".to_owned());
-        }
-        problems.extend(self.session_usage.filter(|usage| usage.is_high()).map(|usage| {
- let percent = usage.keys_used_percent();
-            format!("`call_once` uses {percent} % of the budget for keys: raise the budget with `quorate session-budget`")
-        }));
-        problems
+    pub fn conditions(&self) -> Vec<Condition> {
+        self.conditions.list()
     }
 }
 

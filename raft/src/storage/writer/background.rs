@@ -15,7 +15,6 @@ use std::{
 
 use slog::debug;
 
-use super::free_space::FreeSpace;
 use crate::{
     consensus::EntryId,
     env::{
@@ -24,6 +23,7 @@ use crate::{
         thread::{self, JoinHandle},
     },
     group::GroupId,
+    health::{Kind, raise},
     storage::{
         error::{IoContext, OpenError},
         format::file_names::FileName,
@@ -59,13 +59,12 @@ struct TaskRunner {
     changed: Condvar,
     /// Whether the log is being closed. In that case, making a spare file can be abandoned.
     is_closing: AtomicBool,
-    free_space: FreeSpace,
 }
 
 struct Spares {
     ready: VecDeque<SpareFile>,
     in_progress: bool,
-    /// Why the last attempt to make a spare file failed. Reset when one is ready.
+    /// The shortage because of which the last attempt to make a spare file failed. Reset when one is ready.
     failure: Option<String>,
     /// The number in the name of the next spare file.
     next_number: u64,
@@ -83,9 +82,8 @@ impl BackgroundWorker {
     ) -> Result<Self, OpenError> {
         let spares = Mutex::new(Spares { ready, in_progress: false, failure: None, next_number });
         let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
-        let free_space = FreeSpace::new();
-        free_space.look(&shared, segment_bytes);
-        let runner = Arc::new(TaskRunner { shared, segment_bytes, spares, changed, is_closing, free_space });
+        shared.check_free_space(segment_bytes);
+        let runner = Arc::new(TaskRunner { shared, segment_bytes, spares, changed, is_closing });
         if !background {
             return Ok(Self { runner, tasks: None, thread: None });
         }
@@ -140,6 +138,15 @@ impl BackgroundWorker {
     pub(crate) fn failure(&self) -> Option<String> {
         let spares = self.runner.spares.lock();
         spares.failure.clone().filter(|_| spares.ready.is_empty())
+    }
+
+    /// Returns the size of the spare files that are ready.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.runner.spares.lock().ready.iter().map(|spare| spare.size).sum()
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.runner.segment_bytes
     }
 
     /// Reuses or removes segments that are no longer needed.
@@ -220,11 +227,11 @@ impl TaskRunner {
             }
             Task::RemoveSnapshots(group, snapshots) => {
                 if let Err(error) = snapshot::remove(&self.shared, group, &snapshots) {
-                    self.free_space.record_leftover(&self.shared, &error);
+                    self.shared.record_leftover(&error);
                 }
             }
         }
-        self.free_space.look(&self.shared, self.segment_bytes);
+        self.shared.check_free_space(self.segment_bytes);
     }
 
     fn prepare_spare(&self) {
@@ -244,7 +251,16 @@ impl TaskRunner {
     fn prepare(&self, number: u64, size: u64) -> Result<SpareFile, OpenError> {
         let (files, directory) = (&*self.shared.files, &*self.shared.directory);
         let prepared = SpareFile::new(files, directory, number, size, &self.is_closing);
-        self.spares.lock().failure = prepared.as_ref().err().map(ToString::to_string);
+        let error = prepared.as_ref().err();
+        self.spares.lock().failure = error.filter(|error| error.is_shortage()).map(ToString::to_string);
+        match error.filter(|error| !error.is_shortage() && !self.is_closing.load(Ordering::Relaxed)) {
+            Some(error) => raise!(
+                self.shared.conditions,
+                Kind::LogNotExtended,
+                "cannot prepare the next file of the log, so this server may stop when the current one is full: {error}"
+            ),
+            None => drop(self.shared.conditions.clear(Kind::LogNotExtended)),
+        }
         prepared
     }
 
@@ -260,7 +276,7 @@ impl TaskRunner {
         };
         match retired {
             Ok(()) => debug!(self.shared.logger, "segment {sequence} is no longer needed -> free it"),
-            Err(error) => self.free_space.record_leftover(&self.shared, &error),
+            Err(error) => self.shared.record_leftover(&error),
         }
     }
 

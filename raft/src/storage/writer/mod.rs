@@ -61,6 +61,8 @@ impl LogWriter {
 
     /// Changes to another segment that has room for a frame of `bytes`.
     fn next_segment(&mut self, bytes: u64) -> Result<(), StorageError> {
+        // Otherwise the next segment could be created in a directory that has taken the place of this log's.
+        self.staged.segment().check_name().map_err(|error| self.shared.fail(error))?;
         let header = self.staged.segment().start;
         let size = header.saturating_add(bytes).saturating_add(RESERVE_BYTES);
         let prepared =

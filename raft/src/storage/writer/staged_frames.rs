@@ -154,9 +154,10 @@ impl StagedFrames {
         written.context("write to", &self.segment.path)
     }
 
-    /// Makes the written frames durable.
+    /// Makes the written frames durable. They are not if the file has lost its name, although the flush succeeds.
     pub(crate) fn sync(&self) -> Result<(), OpenError> {
-        self.segment.file.sync_data().context("flush", &self.segment.path)
+        self.segment.file.sync_data().context("flush", &self.segment.path)?;
+        self.segment.check_name()
     }
 
     /// Returns whether only some of the frames may be in the file. Writing other frames in their place would not be

@@ -111,7 +111,6 @@
 //! # }
 //! ```
 
-mod alarms;
 mod client;
 mod deadline;
 mod dial;
@@ -146,8 +145,14 @@ use slog::{Logger, info, o, warn};
 
 #[cfg(feature = "tls")]
 pub use self::security::tls::{Tls, TlsError};
+pub(crate) use self::{
+    client::{ClientAcceptor, ClientConnection, ServerConnection, connect_to_server},
+    dial::DialError,
+    hello::error::HandshakeError,
+    security::{Codec, Reading, Writing},
+    sockets::Socket,
+};
 use self::{
-    alarms::Alarms,
     deadline::Deadline,
     handshake::{duplicate_nodes::DuplicateDetector, incarnations::Incarnations},
     snapshot::{partial::PartialSnapshots, spool::Spools},
@@ -155,13 +160,6 @@ use self::{
     state::{Shared, connections::IncomingConnections, inboxes::Inboxes},
     statistics::Counters,
     threads::Threads,
-};
-pub(crate) use self::{
-    client::{ClientAcceptor, ClientConnection, ServerConnection, connect_to_server},
-    dial::DialError,
-    hello::error::HandshakeError,
-    security::{Codec, Reading, Writing},
-    sockets::Socket,
 };
 pub use self::{
     error::TcpError,
@@ -183,6 +181,7 @@ use crate::{
         sync::{Mutex, RwLock},
     },
     group::GroupId,
+    health::Conditions,
 };
 
 /// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to the same
@@ -202,15 +201,21 @@ impl TcpTransport {
     ///
     /// # Errors
     /// Returns a [`TcpError`] if the transport cannot be started. No thread is left running then.
-    #[expect(
-        clippy::needless_pass_by_value,
-        reason = "a logger is a handle, given as `Node::start` takes it"
-    )]
     pub fn bind(
         listen: impl ToSocketAddrs,
         identity: Identity,
         options: TcpOptions,
         logger: Logger,
+    ) -> Result<Self, TcpError> {
+        Self::bind_with(listen, identity, options, &Conditions::new(logger))
+    }
+
+    /// Like [`bind`](Self::bind), for a transport that shares a registry of conditions.
+    pub(crate) fn bind_with(
+        listen: impl ToSocketAddrs,
+        identity: Identity,
+        options: TcpOptions,
+        conditions: &Conditions,
     ) -> Result<Self, TcpError> {
         if identity.node == NodeId(0) {
             return Err(TcpError::Identity);
@@ -218,7 +223,7 @@ impl TcpTransport {
         if options.incarnations.is_none() && !options.incarnations_in_memory {
             return Err(TcpError::NoIncarnationsFile);
         }
-        Self::listen(listen, identity, options, &logger)
+        Self::listen(listen, identity, options, conditions)
     }
 
     /// Creates a transport that only accepts clients, for a server that does not know yet which node it will be.
@@ -227,17 +232,22 @@ impl TcpTransport {
         options: TcpOptions,
         logger: &Logger,
     ) -> Result<Self, TcpError> {
-        Self::listen(listen, Identity { cluster: 0, node: NodeId(0), incarnation: 0 }, options, logger)
+        Self::listen(
+            listen,
+            Identity { cluster: 0, node: NodeId(0), incarnation: 0 },
+            options,
+            &Conditions::new(logger.clone()),
+        )
     }
 
     fn listen(
         listen: impl ToSocketAddrs,
         identity: Identity,
         options: TcpOptions,
-        logger: &Logger,
+        conditions: &Conditions,
     ) -> Result<Self, TcpError> {
         options.validate()?;
-        let logger = logger.new(o!("node" => identity.node.to_string()));
+        let logger = conditions.logger().new(o!("node" => identity.node.to_string()));
         let wanted = options.max_connections;
         let options = options.fitted(max_descriptors());
         if options.max_connections < wanted {
@@ -276,6 +286,7 @@ impl TcpTransport {
                 options.max_backoff.max(options.handshake_timeout).saturating_mul(4),
             ),
             removed: RwLock::default(),
+            former_peers: RwLock::default(),
             predecessors: RwLock::default(),
             claimed_by: AtomicU64::new(0),
             unauthenticated: Sockets::default(),
@@ -283,7 +294,7 @@ impl TcpTransport {
             spools,
             partial_snapshots: PartialSnapshots::default(),
             counters: Counters::default(),
-            alarms: Alarms::new(),
+            conditions: conditions.with_logger(logger.clone()),
             threads: Arc::new(Threads::new(logger.clone())),
             starting: Mutex::default(),
             options,

@@ -97,6 +97,13 @@ impl ConnectionRefusal {
         Self::ALL.iter().copied().find(|reason| reason.code() == code).unwrap_or(Self::Unknown)
     }
 
+    /// Returns how long connections must fail for this reason until there is a warning. Some reasons may only mean that one of
+    /// the two nodes is starting.
+    pub(super) const fn delay(self) -> Duration {
+        let may_be_starting = matches!(self, Self::Unanswered | Self::Broken | Self::Silent | Self::NotReady);
+        Duration::from_secs(if may_be_starting { 5 } else { 0 })
+    }
+
     /// Returns an explanation for the operator of the refused node, and what to do.
     pub(super) const fn advice(self) -> &'static str {
         match self {

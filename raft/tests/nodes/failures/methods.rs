@@ -46,7 +46,7 @@ impl<const VERSION: u32> Replicated for Alarm<VERSION> {
 }
 
 fn has_problem<S: State>(server: &Server<S>, text: &str) -> bool {
-    server.report().problems.iter().any(|problem| problem.contains(text))
+    server.report().conditions.iter().any(|it| it.message.contains(text))
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn admin_tells_of_all_servers_though_it_was_given_one_and_one_is_down() {
             && reports
                 .iter()
                 .flat_map(|server| &server.report)
-                .any(|report| report.problems.iter().any(|problem| problem.starts_with("n3 does not answer")))
+                .any(|report| report.conditions.iter().any(|it| it.message.starts_with("n3 does not answer")))
     });
     drop((first, second));
 }

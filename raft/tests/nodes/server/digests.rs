@@ -141,8 +141,10 @@ fn a_command_that_depends_on_the_order_of_a_hash_map_is_found_without_an_operato
     assert!(before.index <= equal_at && equal_at < index, "{before:?}, then {report:?}");
     let text =
         format!("the main group differ (n1 | n2 | n3) since an entry from {} to {index}", equal_at + 1);
-    assert!(report.problems.iter().any(|problem| problem.contains(&text)), "{:?}", report.problems);
-    assert!(report.events.iter().any(|event| event.kind == "error" && event.text.contains("since an entry")));
+    assert!(report.conditions.iter().any(|it| it.message.contains(&text)), "{:?}", report.conditions);
+    assert!(
+        report.events.iter().any(|event| event.kind == "warning" && event.text.contains("since an entry"))
+    );
     let labels =
         format!("group=\"(main)\",servers=\"n1 | n2 | n3\",entries=\"{} to {index}\"}} 1", equal_at + 1);
     let metrics = servers[1].metrics().render();

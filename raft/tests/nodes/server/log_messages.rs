@@ -8,12 +8,14 @@ use super::*;
 use crate::log::Log;
 
 /// What only the log of a busy machine has: servers wait for each other, miss heartbeats, and elect more than once.
-const OF_BUSY_MACHINES: [&str; 8] = [
+const OF_BUSY_MACHINES: [&str; 10] = [
     "there is no leader",
     "still waiting",
     "cannot talk to",
     "cannot connect to",
-    "without success",
+    "again, after ",
+    "does not answer",
+    "silent member",
     "kept the node busy",
     "no quorum was heard",
     "without a leader",

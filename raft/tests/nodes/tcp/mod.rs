@@ -3,8 +3,8 @@
 //! No test expects that something happens within a certain time. Each one waits until it has happened, and fails only
 //! after [`PATIENCE`](wait::PATIENCE).
 
-mod alarms;
 mod clusters;
+mod conditions;
 mod duplicate_nodes;
 mod groups;
 mod handshakes;

@@ -1,5 +1,6 @@
 //! Executes jobs with the state machine: applies batches, answers queries, and begins snapshots.
 
+pub(crate) mod activity;
 pub(crate) mod supervisor;
 
 use std::{
@@ -13,7 +14,7 @@ use std::{
     },
 };
 
-use self::supervisor::Supervisor;
+use self::{activity::Activity, supervisor::Supervisor};
 use super::{
     jobs::{ApplyJob, ApplyReport, CommittedEntries, TypedQuestions},
     requests::{
@@ -57,6 +58,7 @@ pub struct Applier<S: StateMachine> {
     durability: Durability,
     /// The index of the last entry that was applied. It is updated before the clients get their answers.
     reached: Arc<AtomicU64>,
+    pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
     failure: Option<StopReason>,
@@ -101,6 +103,7 @@ impl<S: StateMachine> Applier<S> {
             contains: EntryId::default(),
             durability: Durability::Synced,
             reached: Arc::default(),
+            activity: Arc::default(),
             is_in_batch: false,
             failure: None,
             supervisor: None,
@@ -164,6 +167,7 @@ impl<S: StateMachine> Applier<S> {
             }
             Ok(())
         }));
+        self.activity.end();
         let panicked = |payload: Box<dyn Any + Send>| match self.applying {
             Some(index) => StopReason::command_panicked(index, &*payload),
             None => StopReason::panicked(Part::StateMachine, &*payload),
@@ -194,6 +198,8 @@ impl<S: StateMachine> Applier<S> {
             ApplyJob::Restore { .. } | ApplyJob::Rebuild(_) => Some(TimedCall::Restore),
             ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => Some(TimedCall::Snapshot),
         };
+        let untimed = if matches!(job, ApplyJob::Sync) { TimedCall::Write } else { TimedCall::Apply };
+        self.activity.begin(call.unwrap_or(untimed));
         let timed = call.map(|call| (call, SystemClock::new()));
         match job {
             ApplyJob::Apply(batch) => self.apply(batch, report)?,

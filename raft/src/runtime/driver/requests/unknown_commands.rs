@@ -1,13 +1,12 @@
 //! Refuses forwarded commands that this leader's version of the state machine does not know.
 
 use bytes::Bytes;
-use slog::warn;
 
 use crate::{
     consensus::{EntryKind, Envelope, ForwardId, Message, RoleKind},
+    health::{Kind, raise},
     runtime::driver::Driver,
     state_machine::UnknownCommand,
-    util::alarm::Alarm,
 };
 
 /// Counts the refused commands, and keeps the answers to the followers until they are sent.
@@ -15,7 +14,6 @@ pub(crate) struct UnknownCommands {
     check: Check,
     refusals: Vec<Envelope>,
     refused: u64,
-    alarm: Alarm,
 }
 
 /// The function [`StateMachine::check`](crate::StateMachine::check) of a node's state machine.
@@ -23,7 +21,7 @@ pub(crate) type Check = fn(&Bytes) -> Result<(), UnknownCommand>;
 
 impl UnknownCommands {
     pub(crate) fn new(check: Check) -> Self {
-        Self { check, refusals: Vec::new(), refused: 0, alarm: Alarm::default() }
+        Self { check, refusals: Vec::new(), refused: 0 }
     }
 
     pub(crate) fn check(&self) -> Check {
@@ -44,8 +42,7 @@ impl Driver {
     /// never get into the log. The consensus algorithm cannot do this, because it does not know the state machine.
     pub(crate) fn refuse_unknown_commands(&mut self, envelope: &mut Envelope) {
         let Message::Propose { proposals } = &mut envelope.message else { return };
-        let now = self.time();
-        let (from, unknown, logger) = (envelope.from, &mut self.unknown_commands, &self.logger);
+        let (from, unknown, conditions) = (envelope.from, &mut self.unknown_commands, &self.conditions);
         let mut sequences = Vec::new();
         proposals.retain(|proposal| {
             if proposal.kind != EntryKind::Normal {
@@ -53,14 +50,13 @@ impl Driver {
             }
             let Err(error) = (unknown.check)(&proposal.data) else { return true };
             unknown.refused += 1;
-            if unknown.alarm.raise(now) {
-                warn!(
-                    logger,
+            raise!(
+conditions,
+Kind::CommandUnknown,
                     "refused a command that {from} has forwarded: {error}; update this server if {from} runs a newer \
                      version";
                     "refused" => unknown.refused
                 );
-            }
             let id = ForwardId::from_context(&proposal.context).filter(|id| id.origin == from);
             sequences.extend(id.map(|id| id.sequence));
             false

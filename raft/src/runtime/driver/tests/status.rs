@@ -80,7 +80,10 @@ fn a_node_that_is_alone_says_that_there_is_no_leader() {
     cluster.tick(60);
     assert_eq!(
         text(&mut cluster, 2).lines().last(),
-        Some("  ! no leader is known: a majority of the voters must be running and able to reach each other")
+        Some(
+            "  ! there is no leader, so commands are refused: check that a majority of the voters is running, and that they can \
+             reach each other"
+        )
     );
 }
 

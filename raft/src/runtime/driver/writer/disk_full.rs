@@ -1,12 +1,12 @@
 //! Handles a full storage: the node refuses commands, tries to transfer leadership, and checks for free space now and
 //! then. Reads, elections and changes of membership go on.
 
-use slog::{debug, info, warn};
+use slog::debug;
 
 use crate::{
     consensus::RoleKind,
+    health::{Kind, raise},
     runtime::driver::{Driver, jobs::WriteJob},
-    util::alarm::Alarm,
 };
 
 /// The maximum number of ticks between two attempts to free space. Each attempt may write as much as a whole segment of
@@ -18,7 +18,6 @@ const WAIT_MAX: u64 = 64;
 pub(crate) struct DiskFull {
     /// `None` while there is room. Boxed, because that is usual.
     shortage: Option<Box<Shortage>>,
-    alarm: Alarm,
 }
 
 /// A full storage, and when to check again.
@@ -67,17 +66,16 @@ impl Driver {
             return self.warn_of_full_storage();
         }
         self.disk_full.shortage = None;
-        if let Some(lasted) = self.disk_full.alarm.clear(self.time()) {
-            info!(self.logger, # "resolved", "the disk has free space again, after {lasted:.0?}: commands are accepted");
-        }
+        self.conditions.clear(Kind::DiskFull);
     }
 
-    fn warn_of_full_storage(&mut self) {
-        let now = self.time();
-        if let Some(Shortage { reason, .. }) = self.disk_full.shortage.as_deref()
-            && self.disk_full.alarm.raise(now)
-        {
-            warn!(self.logger, "the disk is full, so this node refuses commands: free some space ({reason})");
+    fn warn_of_full_storage(&self) {
+        if let Some(Shortage { reason, .. }) = self.disk_full.shortage.as_deref() {
+            raise!(
+                self.conditions,
+                Kind::DiskFull,
+                "the disk is full, so this node refuses commands: free some space ({reason})"
+            );
         }
     }
 

@@ -106,7 +106,7 @@ impl Bench {
             to_control: senders.control.clone(),
             clock: FailureDetector::default(),
             metrics: Arc::clone(&senders.shared.metrics),
-            stall_detector: StallDetector::new(TICK, logger),
+            stall_detector: StallDetector::new(TICK, crate::health::Conditions::new(logger)),
             snapshots: BlockingPool::new("test".to_owned(), 1),
             snapshot: None,
             registration: None,

@@ -2,11 +2,11 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use slog::{info, warn};
+use slog::info;
 
 use crate::{
-    transport::tcp::{deadline::Stopwatch, state::Shared},
-    util::alarm::Alarm,
+    health::{Kind, raise},
+    transport::tcp::state::Shared,
 };
 
 /// The interval at which the files are read. Unlike notifications, this works on all file systems, and for the symbolic
@@ -23,9 +23,7 @@ pub(crate) fn watch(shared: &Arc<Shared>) -> io::Result<()> {
 }
 
 fn run(shared: &Shared) {
-    // A certificate and its key are not replaced at the same moment, so one failure is no reason for a warning.
-    let (mut unusable, mut expiring) = (Alarm::after(INTERVAL), Alarm::default());
-    let (since, mut reloads) = (Stopwatch::start(), 0);
+    let mut reloads = 0;
     while !shared.threads.are_stopping() {
         shared.options.reload_credentials();
         let Some(status) = shared.options.credential_status() else { return };
@@ -33,24 +31,25 @@ fn run(shared: &Shared) {
             info!(shared.logger, "reloaded the credentials: {}", status.summary);
         }
         match &status.error {
-            Some(error) if unusable.raise(since.elapsed()) => {
-                warn!(
-                    shared.logger,
+            Some(error) => {
+                // A certificate and its key are not replaced at the same moment, so this kind has a delay.
+                raise!(
+                    shared.conditions,
+                    Kind::CredentialsUnusable,
                     "cannot reload the credentials, and keeps using the earlier ones: {error}"
                 );
             }
-            Some(_) => {}
-            None => drop(unusable.clear(since.elapsed())),
+            None => drop(shared.conditions.clear(Kind::CredentialsUnusable)),
         }
         match status.expiry.filter(|expiry| expiry.is_near()) {
-            Some(expiry) if expiring.raise(since.elapsed()) => {
-                warn!(
-                    shared.logger,
+            Some(expiry) => {
+                raise!(
+                    shared.conditions,
+                    Kind::CertificateExpiring,
                     "the certificate of this server {expiry}: replace its files, which needs no restart"
                 );
             }
-            Some(_) => {}
-            None => drop(expiring.clear(since.elapsed())),
+            None => drop(shared.conditions.clear(Kind::CertificateExpiring)),
         }
         shared.threads.sleep(INTERVAL);
     }

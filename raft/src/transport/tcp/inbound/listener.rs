@@ -7,8 +7,6 @@ use std::{
     time::Duration,
 };
 
-use slog::{info, warn};
-
 use super::messages;
 use crate::{
     env::{
@@ -16,7 +14,8 @@ use crate::{
         net::{TcpListener, TcpStream},
         thread,
     },
-    transport::tcp::{alarms::Problem, deadline::Deadline, sockets::Socket, state::Shared, statistics::add},
+    health::{Kind, raise},
+    transport::tcp::{deadline::Deadline, sockets::Socket, state::Shared, statistics::add},
 };
 
 /// How long to wait for the connection that wakes the listening thread.
@@ -47,9 +46,7 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
         match listener.accept().and_then(|(socket, _)| take(shared, socket)) {
             Ok(()) => {
                 backoff.reset();
-                if let Some(lasted) = shared.alarms.clear(|problem| problem == Problem::Listening) {
-                    info!(shared.logger, # "resolved", "other nodes can connect to this one again, after {lasted:.0?}");
-                }
+                shared.conditions.clear(Kind::NotListening);
             }
             // The caller has already closed the connection. This does not affect later ones.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -60,12 +57,12 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
                     let closed = shared.unauthenticated.close_oldest_beyond(shared.unauthenticated.len() / 2);
                     add(&shared.counters.unauthenticated_closed, closed);
                 }
-                if shared.alarms.raise(Problem::Listening) {
-                    warn!(
-                        shared.logger,
-                        "other nodes cannot connect to this one: {error}; raise the limits of this process (`ulimit -n`, `ulimit -u`)"
-                    );
-                }
+
+                raise!(
+                    shared.conditions,
+                    Kind::NotListening,
+                    "other nodes cannot connect to this one: {error}; raise the limits of this process (`ulimit -n`, `ulimit -u`)"
+                );
                 shared.threads.sleep(backoff.next());
             }
         }

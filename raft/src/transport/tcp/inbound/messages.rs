@@ -8,16 +8,16 @@ use std::{
 };
 
 use bytes::BytesMut;
-use slog::{debug, warn};
+use slog::debug;
 
 use super::snapshots;
 use crate::{
     consensus::{Envelope, NodeId},
     group::GroupId,
+    health::{self, raise},
     transport::{
         heartbeat::ServerHeartbeat,
         tcp::{
-            alarms::Problem,
             client::ClientConnection,
             deadline::Deadline,
             frame::{self, FrameError, FrameReader, Kind},
@@ -73,9 +73,10 @@ fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
         // Callers will try again, so this needs no warning.
         return shared.record_claim(*cluster);
     }
-    if !shared.threads.are_stopping() && shared.alarms.raise(Problem::Caller(error.refusal())) {
+    if !shared.threads.are_stopping() {
         let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
-        warn!(shared.logger, "refused a connection from {from}: {error}"; "times" => count);
+        let (reason, kind) = (error.refusal(), health::Kind::CallerRefused);
+        raise!(shared.conditions.about(reason.name()), kind.after(reason.delay()), "refused a connection from {from}: {error}"; "times" => count);
     }
 }
 
@@ -240,9 +241,8 @@ impl Receiver<'_> {
             return debug!(logger, "{error} -> wait until the peer connects again"; "peer" => %self.node);
         }
         let count = self.shared.counters.malformed.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.shared.alarms.raise(Problem::Malformed) {
-            warn!(logger, "closed a connection from {}: {error}", self.node; "peer" => %self.node, "purpose" => ?purpose,
+
+        raise!(self.shared.conditions, health::Kind::InvalidData, "closed a connection from {}: {error}", self.node; "peer" => %self.node, "purpose" => ?purpose,
                 "times" => count);
-        }
     }
 }

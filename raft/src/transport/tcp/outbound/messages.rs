@@ -50,6 +50,7 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>) {
             peer.queue.pause(backoff.next());
         }
     }
+    peer.conditions.forget();
 }
 
 /// Connects to the peer, and sends messages until the connection breaks.
@@ -129,7 +130,7 @@ impl Link {
             let is_time = next_ping.has_passed();
             if is_time {
                 self.shared.partial_snapshots.drop_old();
-                self.shared.clear_resolved_alarms();
+                self.shared.conditions.expire();
                 next_ping = Deadline::after(ping_interval);
             } else {
                 match self.peer.queue.wait(next_ping) {

@@ -5,10 +5,9 @@ pub(crate) mod snapshots;
 
 use std::{io, sync::Arc};
 
-use slog::{info, warn};
+use slog::warn;
 
 use super::{
-    alarms::Problem,
     dial::{DialError, reach},
     handshake::{PeerLimits, secure_outbound},
     hello::{Purpose, error::HandshakeError},
@@ -17,7 +16,7 @@ use super::{
     sockets::{OpenSocket, Socket},
     state::Shared,
 };
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, health::Kind};
 
 /// The maximum number of peers up to which this node adds a peer that it knows only from an incoming connection.
 /// Without this limit, a caller that invents node ids could start any number of threads here.
@@ -60,13 +59,11 @@ impl Shared {
             return;
         }
         self.removed.write().remove(&node);
-        if self.alarms.clear(|problem| problem == Problem::Unaddressed(node)).is_some() {
-            info!(self.logger, # "resolved", "the address of {node} is known now: {address}"; "peer" => %node);
-        }
+        self.conditions.about(node).clear(Kind::AddressUnknown);
         if let Some(peer) = self.peer(node) {
             return peer.move_to(address);
         }
-        let peer = Arc::new(Peer::new(node, address, &self.options, &self.logger));
+        let peer = Arc::new(Peer::new(node, address, &self.options, &self.conditions));
         match self.start_peer(&peer) {
             Ok(()) => drop(self.peers.write().insert(node, peer)),
             Err(error) => {

@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::{BufMut, BytesMut};
-use slog::{debug, info, warn};
+use slog::{debug, info};
 
 use crate::{
     consensus::{Message, SnapshotStatus},
@@ -25,8 +25,8 @@ use crate::{
         sync::Mutex,
         thread,
     },
+    health::{self, raise},
     transport::tcp::{
-        alarms::Problem,
         deadline::{Deadline, Stopwatch},
         dial::DialError,
         frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
@@ -62,7 +62,7 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
         match end {
             Ok(bytes) => {
                 add(&peer.counters.snapshots_sent, 1);
-                peer.alarms.clear(|problem| problem == Problem::Snapshot);
+                peer.conditions.clear(health::Kind::SnapshotNotSent);
                 info!(peer.logger, "{} has received a snapshot of {bytes} bytes", peer.id);
                 shared.report_snapshot(&snapshot, SnapshotStatus::Arrived);
             }
@@ -71,10 +71,13 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
             }
             Err(error) => {
                 add(&peer.counters.snapshots_failed, 1);
-                if peer.alarms.raise(Problem::Snapshot) {
-                    let (id, address) = (peer.id, peer.address());
-                    warn!(peer.logger, "cannot send a snapshot to {id} at {address}, trying again: {error}");
-                }
+
+                let (id, address) = (peer.id, peer.address());
+                raise!(
+                    peer.conditions,
+                    health::Kind::SnapshotNotSent,
+                    "cannot send a snapshot to {id} at {address}, trying again: {error}"
+                );
                 // Wait before reporting, because the node offers the snapshot again as soon as it gets this report.
                 shared.threads.sleep(backoff.next());
                 shared.report_snapshot(&snapshot, SnapshotStatus::Lost);

@@ -8,10 +8,9 @@ pub(crate) mod writer;
 
 use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
 
-use slog::{Logger, debug, info, o, warn};
+use slog::{Logger, debug, info, o};
 
 use super::{
-    alarms::{Alarms, Problem},
     options::TcpOptions,
     sockets::{OpenSocket, Socket, Sockets},
     statistics::{ConnectionRefusal, Dropped, PeerCounters, PeerStatistics, add},
@@ -19,6 +18,7 @@ use super::{
 use crate::{
     consensus::NodeId,
     env::sync::{Condvar, Mutex},
+    health::{Conditions, Kind, raise},
 };
 use message::{GroupMessage, Queued};
 use queue::Queue;
@@ -35,7 +35,7 @@ pub(crate) struct Peer {
     /// The open connections to the peer.
     pub(super) sockets: Sockets,
     pub(super) counters: PeerCounters,
-    pub(super) alarms: Alarms,
+    pub(super) conditions: Conditions,
     /// The maximum time until the next attempt to connect.
     max_backoff: Duration,
     pub(super) logger: Logger,
@@ -73,7 +73,8 @@ struct SlotState {
 }
 
 impl Peer {
-    pub(super) fn new(id: NodeId, address: String, options: &TcpOptions, logger: &Logger) -> Self {
+    pub(super) fn new(id: NodeId, address: String, options: &TcpOptions, conditions: &Conditions) -> Self {
+        let logger = conditions.logger().new(o!("peer" => id.to_string()));
         Self {
             id,
             addresses: Mutex::new(Addresses { set: address, announced: None, uses_announced: false }),
@@ -82,9 +83,9 @@ impl Peer {
             snapshot: SnapshotSlot::default(),
             sockets: Sockets::default(),
             counters: PeerCounters::default(),
-            alarms: Alarms::new(),
+            conditions: conditions.about(id).with_logger(logger.clone()),
             max_backoff: options.max_backoff,
-            logger: logger.new(o!("peer" => id.to_string())),
+            logger,
         }
     }
 
@@ -166,13 +167,13 @@ impl Peer {
     pub(super) fn record_failure(&self, reason: ConnectionRefusal, error: &dyn std::error::Error) {
         add(&self.counters.failed_attempts, 1);
         self.counters.refused.add(reason.code(), 1);
-        if self.alarms.raise(Problem::Disconnected(reason)) {
-            let (peer, address, interval) = (self.id, self.address(), self.max_backoff);
-            warn!(
-                self.logger,
-                "cannot connect to {peer} at {address}, retrying every {interval:.0?}: {error}"
-            );
-        }
+
+        let (peer, address, interval) = (self.id, self.address(), self.max_backoff);
+        raise!(
+            self.conditions,
+            Kind::Disconnected.after(reason.delay()),
+            "cannot connect to {peer} at {address}, retrying every {interval:.0?}: {error}"
+        );
     }
 
     /// Records a successful attempt to connect.
@@ -180,14 +181,13 @@ impl Peer {
         let is_first = self.counters.connections.fetch_add(1, Ordering::Relaxed) == 0;
         self.set_connected(true);
         let (peer, address) = (self.id, self.address());
-        match self.alarms.clear(|problem| matches!(problem, Problem::Disconnected(_))) {
-            Some(lasted) => {
-                info!(self.logger, # "resolved", "connected to {peer} at {address}, after {lasted:.0?} without success");
-            }
-            // In a healthy cluster, every server connects to every other, so the first connection is not worth a
-            // message at a higher level.
-            None if is_first => debug!(self.logger, "connected to {peer} at {address}"),
-            None => info!(self.logger, # "resolved", "connected to {peer} at {address} again"),
+        let is_logged = self.conditions.clear(Kind::Disconnected);
+        // In a healthy cluster, every server connects to every other, so the first connection is not worth a message at a
+        // higher level.
+        if is_first || is_logged {
+            debug!(self.logger, "connected to {peer} at {address}");
+        } else {
+            info!(self.logger, # "resolved", "connected to {peer} at {address} again");
         }
     }
 
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn a_connection_to_the_old_address_is_not_used_if_the_peer_has_moved_meanwhile() {
         let logger = Logger::root(Discard, o!());
-        let peer = Peer::new(NodeId(2), "old".to_owned(), &TcpOptions::default(), &logger);
+        let peer = Peer::new(NodeId(2), "old".to_owned(), &TcpOptions::default(), &Conditions::new(logger));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Socket::new(
             TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(60)).unwrap(),

@@ -6,18 +6,18 @@
 
 use std::io;
 
-use slog::warn;
-
 use super::{
     Peer,
     message::{Content, GroupMessage, Queued},
     write_buffer::{FrameBuffer, TooLarge},
 };
-use crate::transport::tcp::{
-    alarms::Problem,
-    frame::Kind,
-    security::Writing,
-    statistics::{Dropped, add},
+use crate::{
+    health::{self, raise},
+    transport::tcp::{
+        frame::Kind,
+        security::Writing,
+        statistics::{Dropped, add},
+    },
 };
 
 /// The maximum size of the messages that are encoded for one write.
@@ -96,10 +96,9 @@ impl PeerWriter {
 
 fn record_too_large(peer: &Peer, message: &GroupMessage, error: &TooLarge) {
     let count = peer.counters.dropped.add(Dropped::TooLarge.code(), 1);
-    if peer.alarms.raise(Problem::TooLarge) {
-        let message = message.envelope.message.name();
-        warn!(peer.logger, "cannot send a message to {}: {error}", peer.id; "times" => count, "message" => message);
-    }
+
+    let message = message.envelope.message.name();
+    raise!(peer.conditions, health::Kind::MessageTooLarge, "cannot send a message to {}: {error}", peer.id; "times" => count, "message" => message);
 }
 
 #[cfg(test)]
@@ -146,7 +145,8 @@ mod tests {
 
     fn peer(room: usize) -> Peer {
         let logger = Logger::root(Discard, o!());
-        let peer = Peer::new(NodeId(2), String::new(), &TcpOptions::default(), &logger);
+        let peer =
+            Peer::new(NodeId(2), String::new(), &TcpOptions::default(), &health::Conditions::new(logger));
         *peer.writer.lock() = Some(PeerWriter::new(Box::new(Narrow(room)), 1 << 20));
         peer
     }

@@ -12,10 +12,9 @@ use std::{
     },
 };
 
-use slog::{Logger, info, warn};
+use slog::Logger;
 
 use super::{
-    alarms::{Alarms, Problem},
     client::ClientAcceptor,
     deadline::Deadline,
     handshake::{Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations},
@@ -34,6 +33,7 @@ use crate::{
     consensus::{Envelope, NodeId, SnapshotStatus},
     env::sync::{Mutex, RwLock},
     group::GroupId,
+    health::{Conditions, Kind, raise},
     transport::heartbeat::{HeartbeatInbox, ServerHeartbeat},
     util::backoff::Backoff,
 };
@@ -56,6 +56,8 @@ pub(crate) struct Shared {
     pub(super) duplicates: DuplicateDetector,
     /// Nodes that are refused.
     pub(super) removed: RwLock<BTreeSet<NodeId>>,
+    /// Nodes that are no longer peers. They may not know that yet, so messages to them cause no warning.
+    pub(super) former_peers: RwLock<BTreeSet<NodeId>>,
     /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
     pub(super) predecessors: RwLock<BTreeSet<u64>>,
     /// The cluster whose node has called this server although the server belongs to no cluster, or 0.
@@ -69,7 +71,7 @@ pub(crate) struct Shared {
     /// The partly received snapshots.
     pub(super) partial_snapshots: PartialSnapshots,
     pub(super) counters: Counters,
-    pub(super) alarms: Alarms,
+    pub(super) conditions: Conditions,
     pub(super) threads: Arc<Threads>,
     /// Locked while the threads of a peer are started, so that none is started after the transport has stopped.
     pub(super) starting: Mutex<()>,
@@ -112,8 +114,8 @@ impl Shared {
         let count = self.counters.unattached.fetch_add(1, Ordering::Relaxed) + 1;
         // Do not warn about other groups. They are created and removed at run time, so messages for missing groups are
         // normal.
-        if group == GroupId::MAIN && self.alarms.raise(Problem::Unattached) {
-            warn!(self.logger, "received messages are dropped, because no node is attached: pass the handle of the \
+        if group == GroupId::MAIN {
+            raise!(self.conditions, Kind::Unattached, "received messages are dropped, because no node is attached: pass the handle of the \
                 node to `TcpTransport::attach`";
                 "from" => %from, "dropped" => count);
         }
@@ -129,27 +131,14 @@ impl Shared {
 
     /// Ends the warnings about missing nodes, because a node was attached.
     pub(super) fn record_attached(&self) {
-        if self.alarms.clear(|problem| problem == Problem::Unattached).is_some() {
-            info!(self.logger, # "resolved", "the node was attached, and gets the messages that come");
-        }
-    }
-
-    /// Ends the warnings about callers if there was no such event for a minute. Called from time to time.
-    pub(super) fn clear_resolved_alarms(&self) {
-        if self.alarms.clear_quiet(|problem| matches!(problem, Problem::Caller(_) | Problem::Malformed)) {
-            info!(
-                self.logger,
-                # "resolved",
-                "the problems with connections to this node seem to be solved: there was none for a minute"
-            );
-        }
+        self.conditions.clear(Kind::Unattached);
     }
 
     /// Records that a message was dropped because the address of its receiver is not known.
     pub(super) fn record_unaddressed(&self, node: NodeId) {
         let count = self.counters.unaddressed.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.alarms.raise(Problem::Unaddressed(node)) {
-            warn!(self.logger, "cannot send messages to {node}, because its address is not known: pass it to \
+        if !self.former_peers.read().contains(&node) {
+            raise!(self.conditions.about(node), Kind::AddressUnknown, "cannot send messages to {node}, because its address is not known: pass it to \
                 `TcpTransport::set_peer`";
                 "peer" => %node, "dropped" => count);
         }
@@ -221,9 +210,7 @@ impl Shared {
         if let Some(peer) = self.peers.write().remove(&node) {
             peer.close();
         }
-        // Do not warn about missing addresses for this node. It may not know yet that it was removed, and this node
-        // then tries to answer its vote requests.
-        self.alarms.mute(Problem::Unaddressed(node));
+        self.former_peers.write().insert(node);
         self.incoming.close_of(node);
     }
 

@@ -83,7 +83,7 @@ fn the_budget_of_keys_warns_early_and_is_raised_while_the_server_runs() {
     server.set_session_budget(4 * 385 / 7 * 8).unwrap();
     (1..=3).for_each(|order| assert_eq!(pay(&server, order), Ok(order.into())));
     wait_until("the server warns", || log.count("uses 75 % of the budget") > 0);
-    wait_until("the status warns", || server.status().problems().concat().contains("75 % of the budget"));
+    wait_until("the status warns", || server.status().to_string().contains("75 % of the budget"));
     let metrics = server.metrics().render();
     let value = |name| metrics.lines().find(|line| line.starts_with(name))?.split(' ').next_back();
     assert_eq!((value("quorate_keys"), value("quorate_key_bytes")), (Some("3"), Some("1155")));
@@ -95,5 +95,5 @@ fn the_budget_of_keys_warns_early_and_is_raised_while_the_server_runs() {
     assert_eq!(pay(&server, 1), Ok(1));
     server.set_session_budget(1 << 20).unwrap();
     assert_eq!(pay(&server, 5), Ok(5));
-    wait_until("the warning has ended", || server.status().problems().is_empty());
+    wait_until("the warning has ended", || !server.status().to_string().contains("keys"));
 }

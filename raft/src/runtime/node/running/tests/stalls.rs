@@ -5,7 +5,7 @@ use std::thread;
 use slog::{Drain, Never, OwnedKVList, Record};
 
 use super::*;
-use crate::runtime::driver::call_times::TimedCall;
+use crate::{health::Conditions, runtime::driver::call_times::TimedCall};
 
 /// Collects the logged messages. This uses a mutex of the standard library because a drain must be unwind safe.
 #[derive(Clone, Default)]
@@ -28,7 +28,7 @@ impl Lines {
     }
 
     fn stall_detector(&self) -> StallDetector {
-        StallDetector::new(TICK, Logger::root(self.clone(), o!()))
+        StallDetector::new(TICK, Conditions::new(Logger::root(self.clone(), o!())))
     }
 }
 
@@ -67,9 +67,9 @@ fn each_kind_of_call_is_named_and_warnings_are_rare() {
         [TimedCall::Apply, TimedCall::Query, TimedCall::Snapshot, TimedCall::Restore, TimedCall::Write]
     {
         let mut stall_detector = lines.stall_detector();
-        for turn in 1..=10 {
+        for _ in 1..=10 {
             stall_detector.times.add(call, SLOW);
-            stall_detector.end_turn(SLOW, SLOW * turn, true);
+            stall_detector.end_turn(SLOW, true);
         }
     }
     let mut lines = lines.take();
@@ -80,23 +80,10 @@ fn each_kind_of_call_is_named_and_warnings_are_rare() {
 }
 
 #[test]
-fn when_no_turn_was_slow_for_a_minute_that_is_told_once() {
-    let lines = Lines::default();
-    let mut stall_detector = lines.stall_detector();
-    stall_detector.end_turn(SLOW, SLOW, true);
-    assert_eq!(lines.take().len(), 1);
-    for second in 1..100 {
-        stall_detector.end_turn(Duration::ZERO, SLOW + Duration::from_secs(second), true);
-    }
-    let told = lines.take();
-    assert!(told.len() == 1 && told[0].contains("keeps up again"), "{told:?}");
-}
-
-#[test]
 fn a_node_without_a_leader_keeps_nobody_waiting() {
     let lines = Lines::default();
-    lines.stall_detector().end_turn(SLOW, SLOW, false);
+    lines.stall_detector().end_turn(SLOW, false);
     assert!(lines.take().is_empty());
-    lines.stall_detector().end_turn(SLOW, SLOW, true);
+    lines.stall_detector().end_turn(SLOW, true);
     assert!(lines.take().concat().contains("lack of processor time"));
 }

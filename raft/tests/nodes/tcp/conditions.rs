@@ -47,7 +47,7 @@ fn a_peer_without_an_address_is_named_until_there_is_one() {
     });
     transport.set_peer(NodeId(2), "127.0.0.1:1");
     transport.set_peer(NodeId(2), "127.0.0.1:2");
-    assert_eq!((log.count("is not known"), log.count("the address of n2 is known now: 127.0.0.1:1")), (1, 1));
+    assert_eq!((log.count("is not known"), log.count("messages to n2 no longer lack an address")), (1, 1));
 }
 
 #[test]
@@ -64,9 +64,9 @@ fn a_peer_that_is_absent_for_seconds_is_one_warning_until_it_is_there() {
     let peer =
         TcpTransport::bind(&address, identity(2), in_memory(TcpOptions::default()), Log::default().logger())
             .unwrap();
-    let connected = format!("connected to n2 at {address}, after ");
-    eventually("it says that the peer is there", || (log.count(&connected) > 0).then_some(()));
-    assert_eq!((log.count("cannot connect"), log.count(&connected)), (1, 1), "{:#?}", log.lines());
+    let connected = "connected to n2 again, after ";
+    eventually("it says that the peer is there", || (log.count(connected) > 0).then_some(()));
+    assert_eq!((log.count("cannot connect"), log.count(connected)), (1, 1), "{:#?}", log.lines());
     drop(peer);
     eventually("it says that the connection is lost", || {
         (log.count("lost the connection to n2") > 0).then_some(())

@@ -1,0 +1,133 @@
+//! Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
+//! would show only at the next command.
+
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use super::{Check, progress::Standstill};
+use crate::{
+    cluster::Cluster,
+    consensus::StorageError,
+    data_dir::DataDir,
+    env::{File, FileSystem, OpenMode},
+    health::{Kind, raise},
+    protocol::DiskReport,
+    util::resource_errors::is_shortage,
+};
+
+/// The time between two probes.
+pub(super) const INTERVAL: Duration = Duration::from_secs(2);
+
+/// The sizes are measured in one of this many probes, because there may be thousands of files.
+const PROBES_TO_MEASURE: u64 = 5;
+
+/// What the probes have found.
+#[derive(Clone, Default)]
+pub(in crate::cluster) struct DiskStatus {
+    /// The number of the probe that is in progress.
+    running: Option<u64>,
+    /// The error of the last probe.
+    error: Option<String>,
+    pub(in crate::cluster) report: DiskReport,
+}
+
+pub(super) struct DiskProbe {
+    cluster: Weak<Cluster>,
+    files: Arc<dyn FileSystem>,
+    identity: PathBuf,
+    /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room for it.
+    scratch: Option<Box<dyn File>>,
+    count: u64,
+}
+
+impl DiskProbe {
+    pub(super) fn new(cluster: &Arc<Cluster>, directory: &DataDir) -> Self {
+        measure(cluster);
+        let (files, identity) = (directory.shared_files(), directory.join("identity"));
+        Self {
+            cluster: Arc::downgrade(cluster),
+            files,
+            identity,
+            scratch: directory.scratch_file().ok(),
+            count: 0,
+        }
+    }
+
+    pub(super) fn run(&mut self) {
+        let Some(cluster) = self.cluster.upgrade() else { return };
+        self.count += 1;
+        cluster.disk.lock().running = Some(self.count);
+        let error = match self.check_log(&cluster) {
+            Ok(()) => self.write().err().map(|error| error.to_string()),
+            Err(error) => {
+                let text = error.to_string();
+                // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
+                let reason = error.into();
+                cluster.replicas().iter().for_each(|replica| replica.node.fail(Clone::clone(&reason)));
+                Some(text)
+            }
+        };
+        if self.count.is_multiple_of(PROBES_TO_MEASURE) {
+            measure(&cluster);
+        }
+        let mut status = cluster.disk.lock();
+        (status.running, status.error) = (None, error);
+    }
+
+    /// Checks that a restart would find the log and the identity. This waits for the write that is in progress.
+    fn check_log(&self, cluster: &Cluster) -> Result<(), StorageError> {
+        let Some(resources) = cluster.context.resources() else { return Ok(()) };
+        resources.log.check()?;
+        match self.files.open(&self.identity, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(resources.log.fail_without(&self.identity))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let Some(file) = &self.scratch else { return Ok(()) };
+        match file.write_all_at(&[0], 0).and_then(|()| file.sync_data()) {
+            // The log has reserved its room, and says itself when that is used up.
+            Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            written => written,
+        }
+    }
+}
+
+fn measure(cluster: &Cluster) {
+    if let Some(room) = cluster.context.resources().and_then(|resources| resources.log.room()) {
+        let (log_bytes, allocated_bytes, free_bytes) =
+            (room.used_bytes, room.allocated_bytes, room.free_bytes);
+        cluster.disk.lock().report = DiskReport { log_bytes, allocated_bytes, free_bytes, is_full: false };
+    }
+}
+
+impl Check<'_> {
+    pub(super) fn disk(&mut self, probes: &mut Standstill) {
+        let DiskStatus { running, error, .. } = self.cluster.disk.lock().clone();
+        let conditions = &self.cluster.context.conditions;
+        let stall = probes.observe(running, self.moment);
+        self.impaired.is_server_impaired |= stall.is_some() || error.is_some();
+        if let Some(lasted) = stall {
+            raise!(
+                conditions,
+                Kind::DiskStalled,
+                "the disk has finished no write for {lasted:.0?}, so this server acknowledges nothing: check the disk, and \
+                 replace this server if it does not recover"
+            );
+        } else {
+            conditions.clear(Kind::DiskStalled);
+        }
+        if let Some(error) = error {
+            raise!(conditions, Kind::DiskFailed, "this server cannot store its data: {error}");
+        } else {
+            conditions.clear(Kind::DiskFailed);
+        }
+    }
+}

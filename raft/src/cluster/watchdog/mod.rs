@@ -1,0 +1,264 @@
+//! The watchdog, which notices what has stopped making progress.
+//!
+//! A thread that hangs cannot say so. Therefore the watchdog only looks at counters that the other threads publish, and never
+//! waits for a main loop, a state machine or the disk. It checks once a second, and before each report. What it finds
+//! goes into the [registry of conditions](crate::health).
+//!
+//! | module | what |
+//! |---|---|
+//! | [`disk`] | a second thread that uses the disk regularly, so that a fault shows on an idle server too |
+//! | [`replica`] | judges one replica, and on a leader also its followers |
+//! | [`progress`] | measures for how long a counter stands still or stays behind |
+
+mod disk;
+mod progress;
+mod replica;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+pub(super) use self::disk::DiskStatus;
+use self::{
+    disk::DiskProbe,
+    progress::{Moment, Standstill},
+    replica::ReplicaWatch,
+};
+use super::{Cluster, verification};
+use crate::{
+    consensus::NodeId,
+    data_dir::DataDir,
+    env::{Instant, thread},
+    group::GroupId,
+    health::{Conditions, Kind, raise},
+    replica::GroupConfig,
+    util::latch::{Ended, LatchGuard},
+};
+
+/// The time between two checks.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Work counts as stalled after this many election timeouts without progress, but not before [`STALL_TIME_MIN`].
+const STALL_TIMEOUTS: u32 = 5;
+const STALL_TIME_MIN: Duration = Duration::from_secs(5);
+
+/// How long a server that stops waits for the threads of the watchdog. One of them may hang with the disk.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the watchdog remembers between its checks.
+pub(super) struct Watchdog {
+    moment: Moment,
+    last_check: Instant,
+    disk: Standstill,
+    replicas: BTreeMap<GroupId, ReplicaWatch>,
+    /// The conditions of groups that the last check has raised.
+    raised: BTreeSet<(String, Kind)>,
+}
+
+/// The servers that cannot do their part, as far as this one knows.
+#[derive(Default)]
+pub(super) struct Impaired {
+    /// Whether this server can do it in no group.
+    pub(super) is_server_impaired: bool,
+    pub(super) in_groups: BTreeMap<GroupId, BTreeSet<u64>>,
+}
+
+/// One check.
+struct Check<'a> {
+    cluster: &'a Cluster,
+    moment: Moment,
+    raised: BTreeSet<(String, Kind)>,
+    impaired: Impaired,
+    /// For each server, the groups that this one leads and in which the other is behind, with the number of entries.
+    behind: BTreeMap<NodeId, Vec<(GroupId, u64)>>,
+}
+
+/// The threads of a watchdog. They end when this is dropped.
+pub(crate) struct WatchdogThreads {
+    running: Vec<LatchGuard>,
+    ends: Vec<Ended>,
+}
+
+impl WatchdogThreads {
+    pub(crate) fn start(cluster: &Arc<Cluster>, directory: &DataDir) -> io::Result<Self> {
+        let mut threads = Self { running: Vec::new(), ends: Vec::new() };
+        let mut probe = DiskProbe::new(cluster, directory);
+        threads.repeat("quorate-disk-probe", disk::INTERVAL, move || probe.run())?;
+        let cluster = Arc::downgrade(cluster);
+        threads.repeat("quorate-watchdog", INTERVAL, move || {
+            if let Some(cluster) = cluster.upgrade() {
+                cluster.check_progress();
+                cluster.context.conditions.expire();
+            }
+        })?;
+        Ok(threads)
+    }
+
+    fn repeat(
+        &mut self,
+        name: &str,
+        interval: Duration,
+        mut step: impl FnMut() + Send + 'static,
+    ) -> io::Result<()> {
+        let ((running, stopped), (alive, end)) = (LatchGuard::new(), LatchGuard::new());
+        thread::Builder::new().name(name.to_owned()).spawn(move || {
+            while !stopped.wait(interval) {
+                step();
+            }
+            drop((step, alive));
+        })?;
+        self.running.push(running);
+        self.ends.push(end);
+        Ok(())
+    }
+
+    /// Ends the threads, and waits for them, because the probe keeps the log open while it runs.
+    pub(crate) fn stop(&mut self) {
+        self.running.clear();
+        for end in self.ends.drain(..) {
+            end.wait(STOP_TIMEOUT);
+        }
+    }
+}
+
+impl Watchdog {
+    pub(super) fn new(config: &GroupConfig) -> Self {
+        let election_timeout = config.node.tick.saturating_mul(config.raft.election_ticks);
+        let stall_time = election_timeout.saturating_mul(STALL_TIMEOUTS).max(STALL_TIME_MIN);
+        Self {
+            moment: Moment { now: Duration::ZERO, stall_time },
+            last_check: Instant::now(),
+            disk: Standstill::default(),
+            replicas: BTreeMap::new(),
+            raised: BTreeSet::new(),
+        }
+    }
+
+    /// Advances the time. If the whole process was paused, the other threads could not make progress either, so most of
+    /// that time does not count.
+    fn advance(&mut self) -> Moment {
+        let before = std::mem::replace(&mut self.last_check, Instant::now());
+        self.moment.now += self.last_check.saturating_duration_since(before).min(2 * INTERVAL);
+        self.moment
+    }
+}
+
+impl Cluster {
+    /// Brings the conditions up to date that no other thread can raise, and returns who cannot do their part.
+    pub(super) fn check_progress(&self) -> Impaired {
+        let watchdog = &mut *self.watchdog.lock();
+        let (moment, raised, behind) = (watchdog.advance(), BTreeSet::new(), BTreeMap::new());
+        let mut check = Check { cluster: self, moment, raised, impaired: Impaired::default(), behind };
+        check.disk(&mut watchdog.disk);
+        check.replicas(&mut watchdog.replicas);
+        check.followers();
+        check.states();
+        for (group, kind) in watchdog.raised.difference(&check.raised) {
+            self.context.conditions.of_group(group).clear(*kind);
+        }
+        watchdog.raised = check.raised;
+        check.impaired
+    }
+}
+
+impl Check<'_> {
+    /// Returns the handle with which to raise a condition of a group. The first check that does not ask for it clears it.
+    fn found(&mut self, group: &str, kind: Kind) -> Conditions {
+        self.raised.insert((group.to_owned(), kind));
+        self.cluster.context.conditions.of_group(group)
+    }
+
+    fn impair(&mut self, group: GroupId, server: NodeId) {
+        self.impaired.in_groups.entry(group).or_default().insert(server.0);
+    }
+
+    fn replicas(&mut self, watches: &mut BTreeMap<GroupId, ReplicaWatch>) {
+        let (cluster, own) = (self.cluster, self.cluster.context.server);
+        let slots: Vec<_> = cluster.slots.read().values().cloned().collect();
+        let mut running = Vec::with_capacity(slots.len());
+        for slot in slots {
+            let main = || (slot.group == GroupId::MAIN).then(|| Arc::clone(&cluster.main));
+            let Some(replica) = slot.replica().or_else(main) else { continue };
+            running.push(slot.group);
+            if !self.replica(&slot.name, &replica, watches.entry(slot.group).or_default()) {
+                self.impair(slot.group, own);
+            }
+        }
+        watches.retain(|group, _| running.binary_search(group).is_ok());
+        let missing: Vec<_> = {
+            let groups = &cluster.context.metadata.read().groups;
+            let here = groups.groups().filter(|(_, placement)| placement.replica_on(own).is_some());
+            let missing = here.filter(|(group, _)| running.binary_search(group).is_err());
+            missing.map(|(group, placement)| (group, placement.name.clone())).collect()
+        };
+        for (group, name) in missing {
+            self.impair(group, own);
+            if cluster.slot(group).is_some() {
+                raise!(
+                    self.found(&name, Kind::CatchingUp),
+                    Kind::CatchingUp,
+                    "this replica has not been started yet"
+                );
+            } else {
+                raise!(
+                    self.found(&name, Kind::GroupNotStarted),
+                    Kind::GroupNotStarted,
+                    "the group {name} must have a replica on this server, but this program does not start it: call \
+                    `server.group({name:?}).start(…)` on every server"
+                );
+            }
+        }
+    }
+
+    /// Raises one condition for each server that is behind, in however many groups.
+    fn followers(&self) {
+        let conditions = &self.cluster.context.conditions;
+        let is_behind =
+            |subject: Option<&str>| self.behind.keys().any(|server| subject == Some(&server.to_string()));
+        conditions.clear_unless(Kind::FollowerBehind, is_behind);
+        for (server, groups) in &self.behind {
+            let Some((group, entries)) = groups.iter().max_by_key(|(_, entries)| *entries) else { continue };
+            let others = if groups.len() > 1 {
+                format!(" and behind in {} more", groups.len() - 1)
+            } else {
+                String::new()
+            };
+            raise!(
+                conditions.about(server),
+                Kind::FollowerBehind,
+                "{server} does not keep up, and is {entries} entries behind in {}{others}: check its disk and its network",
+                self.cluster.describe(*group)
+            );
+        }
+    }
+
+    /// Raises the conditions of states that work, but need an operator.
+    fn states(&mut self) {
+        let cluster = self.cluster;
+        for difference in cluster.differences() {
+            let (conditions, advice) =
+                (self.found(&difference.group, Kind::ReplicasDiffer), verification::ADVICE);
+            raise!(conditions, Kind::ReplicasDiffer, "a comparison has found that {difference}: {advice}");
+        }
+        for group in cluster.context.failures.suspended() {
+            let suspended = cluster.context.failures.suspended_in(group);
+            let effect = match (suspended.advance_time, suspended.begin_version) {
+                (true, true) => "no time passes and no new version begins",
+                (true, false) => "no time passes",
+                (false, true) => "no new version begins",
+                (false, false) => continue,
+            };
+            let Some(slot) = cluster.slot(group) else { continue };
+            let option = if slot.name.is_empty() { String::new() } else { format!(" --group {}", slot.name) };
+            raise!(
+                self.found(&slot.name, Kind::Suspended),
+                Kind::Suspended,
+                "{effect} in {}, because such a call has failed and was skipped: correct the cause, then run `quorate resume{option}`",
+                cluster.describe(group)
+            );
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Measures for how long a counter stands still, or stays behind another one.
+
+use std::time::Duration;
+
+/// The time of a check.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    /// The time for which the watchdog has been running.
+    pub(super) now: Duration,
+    /// The time without progress after which work counts as stalled.
+    pub(super) stall_time: Duration,
+}
+
+/// Watches a counter that must change while there is work to do.
+#[derive(Default)]
+pub(super) struct Standstill(Option<(u64, Duration)>);
+
+impl Standstill {
+    /// Takes the counter, or `None` if there is nothing to do. Returns for how long it has not changed, if that is too long.
+    pub(super) fn observe(&mut self, counter: Option<u64>, moment: Moment) -> Option<Duration> {
+        if self.0.map(|(known, _)| known) != counter {
+            self.0 = counter.map(|counter| (counter, moment.now));
+        }
+        self.0
+            .map(|(_, since)| moment.now.saturating_sub(since))
+            .filter(|lasted| *lasted >= moment.stall_time)
+    }
+}
+
+/// Watches an index that must follow another one, such as the end of a follower's log and the leader's commit index.
+///
+/// The lag is measured in time, because a number of entries says nothing: a thousand may be the work of a millisecond, and
+/// one may never arrive.
+#[derive(Default)]
+pub(super) struct Lag {
+    /// An index to reach, and when it was the latest one.
+    target: u64,
+    since: Duration,
+    is_late: bool,
+}
+
+impl Lag {
+    /// Returns whether `index` is late. It stays late until it has reached a target in time.
+    pub(super) fn observe(&mut self, index: u64, latest: u64, moment: Moment) -> bool {
+        let is_overdue = moment.now.saturating_sub(self.since) >= moment.stall_time;
+        if index < self.target.min(latest) {
+            self.is_late |= is_overdue;
+        } else {
+            *self = Self {
+                target: latest,
+                since: moment.now,
+                is_late: self.is_late && is_overdue && index < latest,
+            };
+        }
+        self.is_late
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: u64) -> Moment {
+        Moment { now: Duration::from_secs(second), stall_time: Duration::from_secs(5) }
+    }
+
+    /// Returns the seconds of a minute in which the index is late, while the latest one grows by 1,000 in each.
+    fn late(index: impl Fn(u64) -> u64) -> Vec<u64> {
+        let mut lag = Lag::default();
+        (1..60).filter(|second| lag.observe(index(*second), second * 1_000, at(*second))).collect()
+    }
+
+    #[test]
+    fn a_follower_is_late_if_it_stands_still_or_falls_back_and_not_if_it_is_a_moment_behind() {
+        assert_eq!(late(|second| (second - 1) * 1_000), [0; 0]);
+        assert_eq!(late(|_| 0), Vec::from_iter(6..60));
+        assert_eq!(late(|second| second * 100), Vec::from_iter(6..60), "it makes progress, but too little");
+    }
+
+    #[test]
+    fn a_follower_that_catches_up_is_late_until_it_is_close() {
+        let late = late(|second| (second.saturating_sub(20) * 3_000).min(second * 1_000));
+        assert_eq!(late, Vec::from_iter(6..30));
+    }
+
+    #[test]
+    fn a_counter_stands_still_only_while_there_is_work() {
+        let mut standstill = Standstill::default();
+        let seen = [(0, None), (10, Some(1)), (14, Some(1)), (16, Some(1)), (17, Some(2)), (30, None)];
+        let lasted =
+            seen.map(|(second, counter)| standstill.observe(counter, at(second)).map(|time| time.as_secs()));
+        assert_eq!(lasted, [None, None, None, Some(6), None, None]);
+    }
+}
