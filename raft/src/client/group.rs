@@ -66,9 +66,9 @@ pub struct Group<S> {
 
 impl<S: State> Group<S> {
     /// Returns a handle for a program that runs a server.
-    pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &Arc<ConnectionPool>, operations: Operations) -> Self {
+    pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &ConnectionPool, operations: Operations) -> Self {
         let target = Target::new(slot.name.clone(), Some(slot.group));
-        Self::new(GroupRoute::new(target, Arc::clone(pool), Some(slot)), operations, TIMEOUT)
+        Self::new(GroupRoute::new(target, pool.for_groups(), Some(slot)), operations, TIMEOUT)
     }
 
     pub(super) fn new(route: GroupRoute, operations: Operations, timeout: Duration) -> Self {

@@ -164,7 +164,7 @@ impl Reader {
     /// Has a replica serve a read. Returns the encoded value, or `None` if it is unchanged.
     async fn serve(&self, read: &Read, consistency: Consistency) -> Result<Option<Bytes>, CallError> {
         let local = |replica: Arc<Replica>, options| async move {
-            let outcome = replica.serve(read.clone(), options, Arc::default()).await;
+            let outcome = replica.serve(read.clone(), options).await;
             outcome.map(|(result, index)| (value_of(result), index))
         };
         self.retry(read, consistency, local, value_of).await

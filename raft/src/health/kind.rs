@@ -99,6 +99,7 @@ kinds! {
 
     // Load.
     Overloaded: "overloaded", Warning, Event, 0 s, "this node has dropped nothing for a minute, and keeps up again";
+    ClientsThrottled: "clients_throttled", Warning, Event, 5 s, "for a minute, this server has kept up with its clients";
     ClientRefused: "client_refused", Warning, Event, 0 s, "for a minute, all new clients were served";
     KeysScarce: "keys_scarce", Warning, State, 0 s, "`call_once` has enough keys again";
     SlowTurn: "slow_turn", Notice, Event, 0 s, "heartbeats have been on time for a minute: this node keeps up again";

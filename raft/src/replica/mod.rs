@@ -13,11 +13,7 @@ mod slot;
 mod state_type;
 mod watchers;
 
-use std::{
-    any::Any,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -31,6 +27,7 @@ pub(crate) use self::{
     programs::Programs,
     reads::{ReadFailure, ReadOptions, read_threads},
     slot::{ReplicaSlot, StartReplicaError},
+    watchers::NextChange,
 };
 use self::{
     machine::ReplicaQuery,
@@ -41,14 +38,11 @@ use crate::{
     data_dir::Versions,
     group::GroupId,
     protocol::{Read, ReadResult, Reply},
-    runtime::{Completion, Consistency, Handle, Outcome, RefusalReason, Ticket},
+    runtime::{Consistency, Handle, Outcome, RefusalReason, Ticket},
     sessions::{SessionResponse, Sessions},
     task::{sleep, until},
     util::blocking_pool::BlockingPool,
 };
-
-/// The minimum time between two checks of the same watcher.
-const WATCH_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A running replica of a group.
 pub(crate) struct Replica {
@@ -59,22 +53,6 @@ pub(crate) struct Replica {
     programs: Arc<Programs>,
     read_threads: Arc<BlockingPool>,
     failures: Arc<Failures>,
-}
-
-/// Decides the race between a read that begins and a caller that cancels it.
-#[derive(Default)]
-pub(crate) struct ReadStart(OnceLock<bool>);
-
-impl ReadStart {
-    /// Returns whether the read may run, because it was not cancelled.
-    fn begin(&self) -> bool {
-        *self.0.get_or_init(|| true)
-    }
-
-    /// Cancels the read unless it has begun. Returns whether it is cancelled.
-    pub(crate) fn cancel(&self) -> bool {
-        !*self.0.get_or_init(|| false)
-    }
 }
 
 impl Replica {
@@ -157,7 +135,7 @@ impl Replica {
     ) -> Outcome<Option<Result<T, ReadFailure>>> {
         let mut end = sleep(limit);
         loop {
-            let (interval, (watcher, changed)) = (sleep(WATCH_INTERVAL), Completion::ticket());
+            let (watcher, change) = NextChange::new();
             let check = Arc::clone(&check);
             match self
                 .run_read(options, Some(watcher), move |state| check(state))
@@ -171,57 +149,47 @@ impl Replica {
             }
             // The state of a replica never goes back, so later reads see at least what the first one has seen.
             options.consistency = Consistency::Local;
-            let next_check = async {
-                let delay = changed.await;
-                interval.await;
-                if let Outcome::Applied(delay) = &delay {
-                    sleep(*delay).await;
-                }
-                delay
-            };
-            match until(&mut end, next_check).await {
-                Some(Outcome::Applied(_)) => {}
-                Some(refused) => return refused.map(|_| None),
+            match until(&mut end, change.wait()).await {
+                Some(Outcome::Applied(())) => {}
+                Some(refused) => return refused.map(|()| None),
                 None => return Outcome::Applied(None),
             }
         }
     }
 
-    /// Serves the read of a client, which may run in this process. Returns the result, and an index of the log after
-    /// which the state contained no command.
-    pub(crate) async fn serve(
-        &self,
-        read: Read,
-        options: ReadOptions,
-        start: Arc<ReadStart>,
-    ) -> Outcome<(ReadResult, u64)> {
-        let StateType { query, encode, .. } = self.state_type;
-        let outcome = match read {
-            Read::Query(command) => {
-                let run = move |state: &dyn Any| start.begin().then(|| query(state, &command));
-                self.read(options, run).await.map(Result::transpose)
-            }
-            Read::State => {
-                let run = move |state: &dyn Any| start.begin().then(|| encode(state));
-                self.read(options, run).await.map(Result::transpose)
-            }
-            Read::Watch { command, seen } => {
-                let seen = ReadResult::Value(seen);
-                let check = move |state: &dyn Any| {
-                    start.begin().then(|| query(state, &command)).filter(|result| *result != seen)
-                };
-                self.wait_until(options, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
-            }
-        };
-        let failed = |failure| match failure {
-            ReadFailure::Panicked(_) => {
-                ReadResult::Failed("the state machine has panicked during the read".to_owned())
-            }
-            ReadFailure::Database(reason) => ReadResult::Failed(reason),
+    /// Serves a read for a caller in this process. Returns the result, and an index of the log after which the state
+    /// contained no command.
+    pub(crate) async fn serve(&self, read: Read, options: ReadOptions) -> Outcome<(ReadResult, u64)> {
+        let is_watch = matches!(read, Read::Watch { .. });
+        let evaluate = self.evaluator(read, usize::MAX);
+        let outcome = if is_watch {
+            let check = move |state: &dyn Any| {
+                Some(evaluate(state)).filter(|result| *result != ReadResult::Unchanged)
+            };
+            self.wait_until(options, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
+        } else {
+            self.read(options, evaluate).await.map(Some)
         };
         outcome.map(|result| {
-            let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(failed));
+            let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(Into::into));
             (result, self.node.reached().0)
         })
+    }
+
+    /// Returns the function that answers a read from a state. It gives up on a value of much more than `max_bytes`.
+    pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
+        let StateType { query, encode, .. } = self.state_type;
+        move |state| match &read {
+            Read::Query(command) => query(state, command, max_bytes),
+            Read::Watch { command, seen } => {
+                let result = query(state, command, max_bytes);
+                if matches!(&result, ReadResult::Value(value) if value == seen) {
+                    ReadResult::Unchanged
+                } else {
+                    result
+                }
+            }
+            Read::State => encode(state, max_bytes),
+        }
     }
 }

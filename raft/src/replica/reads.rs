@@ -15,6 +15,7 @@ use std::{
 
 use super::{ErasedMachine, Replica, digests::DigestType, machine::ReplicaQuery};
 use crate::{
+    protocol::ReadResult,
     runtime::{Completion, Consistency, Handle, Outcome, RefusalReason},
     sessions::Sessions,
     typed::DatabaseError,
@@ -61,6 +62,15 @@ pub(crate) enum ReadFailure {
     Database(String),
 }
 
+impl From<ReadFailure> for ReadResult {
+    fn from(failure: ReadFailure) -> Self {
+        Self::Failed(match failure {
+            ReadFailure::Panicked(_) => "the state machine has panicked during the read".to_owned(),
+            ReadFailure::Database(reason) => reason,
+        })
+    }
+}
+
 type View = Result<Box<dyn Any + Send>, ReadFailure>;
 
 /// Returns the threads for the reads of all replicas on a server.
@@ -70,7 +80,7 @@ pub(crate) fn read_threads() -> Arc<BlockingPool> {
 
 impl Replica {
     /// Passes the state to `read`. `watcher` is notified of the first change that `read` may not have seen.
-    pub(super) async fn run_read<T: Send + 'static>(
+    pub(crate) async fn run_read<T: Send + 'static>(
         &self,
         options: ReadOptions,
         watcher: Option<Completion<Duration>>,

@@ -20,10 +20,10 @@ pub(super) struct StateType {
     pub(super) version: u32,
     /// Returns the version that has introduced an encoded command, as far as this program knows it.
     pub(super) introduced_in: fn(&[u8]) -> u32,
-    /// Returns the state's reply to an encoded read-only command.
-    pub(super) query: fn(&dyn Any, &[u8]) -> ReadResult,
-    /// Encodes the whole state.
-    pub(super) encode: fn(&dyn Any) -> ReadResult,
+    /// Returns the state's reply to an encoded read-only command. The number is the limit of [`typed::encode_within`].
+    pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,
+    /// Encodes the whole state, with such a limit too.
+    pub(super) encode: fn(&dyn Any, usize) -> ReadResult,
 }
 
 impl StateType {
@@ -49,20 +49,22 @@ fn introduced_in<S: State>(command: &[u8]) -> u32 {
     typed::decode(command).map_or(1, |command| S::introduced_in(&command))
 }
 
-fn query<S: State>(state: &dyn Any, command: &[u8]) -> ReadResult {
+fn query<S: State>(state: &dyn Any, command: &[u8], max_bytes: usize) -> ReadResult {
     let (Some(state), Ok(command)) = (state.downcast_ref(), typed::decode_new_command(command)) else {
         return ReadResult::UnknownCommand;
     };
-    match S::query(state, &command).map(|reply| reply.as_ref().map(typed::encode)) {
+    match S::query(state, &command)
+        .map(|reply| reply.as_ref().map(|reply| typed::encode_within(reply, max_bytes)))
+    {
         Ok(Some(Ok(reply))) => ReadResult::Value(reply),
-        Ok(Some(Err(error))) => ReadResult::Failed(format!("the reply cannot be encoded: {error}")),
+        Ok(Some(Err(error))) => ReadResult::Failed(format!("the reply cannot be sent: {error}")),
         Ok(None) => ReadResult::NotReadOnly,
         Err(error) => ReadResult::Failed(format!("the database cannot be read: {error}")),
     }
 }
 
-fn encode<S: State>(state: &dyn Any) -> ReadResult {
-    match state.downcast_ref().map(S::Machine::encode_view) {
+fn encode<S: State>(state: &dyn Any, max_bytes: usize) -> ReadResult {
+    match state.downcast_ref().map(|view| S::Machine::encode_view(view, max_bytes)) {
         Some(Ok(state)) => ReadResult::Value(state),
         Some(Err(error)) => ReadResult::Failed(error.to_string()),
         None => ReadResult::UnknownCommand,

@@ -12,15 +12,16 @@ use std::{iter, time::Duration};
 
 use crate::{
     env::sync::Mutex,
-    runtime::{Completion, Outcome, RefusalReason, SystemClock},
+    runtime::{Completion, Outcome, SystemClock, Ticket},
+    task::{Sleep, sleep},
 };
 
 /// The time between two checks of a reader grows by this for each waiting reader. With ten thousand readers, each of them checks the state five times a
 /// second.
 const DELAY_PER_READER: Duration = Duration::from_micros(20);
 
-/// The maximum number of readers that wait for changes of one replica.
-const READERS_MAX: usize = 10_000;
+/// The minimum time between two checks of the same reader.
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The minimum number of new readers after which those that have stopped waiting are removed.
 const SWEEP_AFTER: usize = 64;
@@ -35,6 +36,30 @@ struct Readers {
     waiting: Vec<Completion<Duration>>,
     /// The number of new readers until those that have stopped waiting are removed.
     until_sweep: usize,
+}
+
+/// What a reader waits for between two checks.
+pub(crate) struct NextChange {
+    changed: Ticket<Duration>,
+    interval: Sleep,
+}
+
+impl NextChange {
+    /// Call this before a check, which must [register](Watchers::add) the completion.
+    pub(crate) fn new() -> (Completion<Duration>, Self) {
+        let (reader, changed) = Completion::ticket();
+        (reader, Self { changed, interval: sleep(CHECK_INTERVAL) })
+    }
+
+    /// Waits until the state may have changed, and the next check is due.
+    pub(crate) async fn wait(self) -> Outcome<()> {
+        let delay = self.changed.await;
+        self.interval.await;
+        if let Outcome::Applied(delay) = &delay {
+            sleep(*delay).await;
+        }
+        delay.map(drop)
+    }
 }
 
 impl Watchers {
@@ -55,7 +80,7 @@ impl Watchers {
         drop(waiting.drain(..).map(notify).collect::<Vec<_>>());
     }
 
-    /// Registers a reader for the next change. If too many readers are waiting, the reader is refused.
+    /// Registers a reader for the next change.
     pub(super) fn add(&self, reader: Completion<Duration>) {
         let mut readers = self.readers.lock();
         if readers.until_sweep == 0 {
@@ -64,18 +89,13 @@ impl Watchers {
             readers.until_sweep = SWEEP_AFTER.max(readers.waiting.len() / 4);
         }
         readers.until_sweep -= 1;
-        if readers.waiting.len() < READERS_MAX {
-            return readers.waiting.push(reader);
-        }
-        drop(readers);
-        reader.complete(Outcome::refused(RefusalReason::Busy, None));
+        readers.waiting.push(reader);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::Ticket;
 
     fn add(watchers: &Watchers) -> Ticket<Duration> {
         let (reader, change) = Completion::ticket();
@@ -83,25 +103,11 @@ mod tests {
         change
     }
 
-    #[test]
-    fn too_many_readers_are_refused_and_those_who_have_gone_make_room() {
-        let mut watchers = Watchers::new();
-        let waiting: Vec<_> = (0..READERS_MAX).map(|_| add(&watchers)).collect();
-        assert_eq!(add(&watchers).try_take(), Some(Outcome::refused(RefusalReason::Busy, None)));
-
-        drop(waiting);
-        let mut later: Vec<_> = (0..READERS_MAX).map(|_| add(&watchers)).collect();
-        assert!(later.pop().is_some_and(|mut last| last.try_take().is_none()), "there is room again");
-        watchers.notify();
-        let told = later.iter_mut().filter_map(Ticket::try_take).filter_map(Outcome::applied).count();
-        assert!(told > READERS_MAX / 2, "{told}");
-    }
-
     /// For example, clients repeat their request every two seconds while nothing changes.
     #[test]
     fn readers_who_have_gone_take_little_memory() {
         let watchers = Watchers::new();
-        (0..10 * READERS_MAX).for_each(|_| drop(add(&watchers)));
+        (0..100_000).for_each(|_| drop(add(&watchers)));
         assert!(watchers.readers.lock().waiting.len() <= SWEEP_AFTER);
     }
 }

@@ -6,9 +6,12 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
-use super::requests::{Requests, Service, Serving};
+use super::{
+    budget::{Account, Charge},
+    requests::{Requests, Service, Serving},
+};
 use crate::{
     env::{Instant, net::Event},
     protocol::{self, NOTICE_ID, Request, Response},
@@ -37,12 +40,18 @@ const IDLE_MAX: Duration = Duration::from_secs(600);
 /// A buffer of up to this size is kept for later requests.
 const KEPT_BYTES: usize = 64 << 10;
 
+/// Responses are encrypted in pieces of this size, so that a large one is not in memory twice, and delays no other connection.
+const PIECE_BYTES: usize = 60 << 10;
+
+/// A connection that needs longer than this for a message may be closed if others need its memory.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+
 /// The connection of one client.
 pub(super) struct Connection {
     socket: Socket,
     codec: Box<dyn Codec>,
     /// The role that the client has proved.
-    role: Role,
+    pub(super) role: Role,
     /// Whether there may be something to read.
     is_readable: bool,
     /// Whether the client has closed its side of the connection. Bytes may still be left to read.
@@ -53,8 +62,14 @@ pub(super) struct Connection {
     raw_input: Vec<u8>,
     /// Requests that have arrived. The last one may be incomplete.
     input: Vec<u8>,
+    /// The charge for the first request in `input`, and since when that has been incomplete.
+    admitted: Option<(Charge, Instant)>,
+    /// Whether the first request in `input` waits for room in the budget. Nothing is read meanwhile.
+    is_throttled: bool,
     pub(super) requests: Requests,
-    /// The encrypted responses that must be sent.
+    /// The responses that are being sent.
+    responses: Option<Responses>,
+    /// Their next piece, or a pong, encrypted.
     output: Vec<u8>,
     /// The number of bytes of `output` that were sent.
     sent: usize,
@@ -72,6 +87,14 @@ pub(super) struct Connection {
     is_pong_due: bool,
     /// Whether the client has sent a request to a group. It need not ask for the routing again on a new connection.
     follows_members: bool,
+}
+
+struct Responses {
+    /// The bytes that are not encrypted yet.
+    rest: Bytes,
+    size: usize,
+    since: Instant,
+    _charge: Charge,
 }
 
 /// When a connection continues.
@@ -97,7 +120,10 @@ impl Connection {
             has_ended: false,
             raw_input: Vec::new(),
             input: Vec::new(),
+            admitted: None,
+            is_throttled: false,
             requests,
+            responses: None,
             output: Vec::new(),
             sent: 0,
             stalled_since: None,
@@ -117,12 +143,25 @@ impl Connection {
 
     /// Returns whether the client waits for no response, or only for changes. It may have begun to send a request.
     pub(super) fn is_idle(&self) -> bool {
-        self.requests.is_idle() && self.output.is_empty()
+        self.requests.is_idle() && !self.is_sending()
     }
 
-    /// Returns the memory that an incomplete request uses.
-    pub(super) fn incomplete_bytes(&self) -> usize {
-        if self.is_incomplete { self.input.len() + self.raw_input.len() } else { 0 }
+    fn is_sending(&self) -> bool {
+        self.responses.is_some() || !self.output.is_empty()
+    }
+
+    /// If the client is slow to send a request or to read its responses, returns how many of the bytes in this account of the
+    /// connection it has yet to transfer, and whether it has transferred any lately.
+    pub(super) fn lag(&self, account: &Account, now: Instant) -> Option<(usize, bool)> {
+        let is_old = |since: Instant| now.saturating_duration_since(since) >= SLOW_AFTER;
+        let (done, is_moving) = match (&self.responses, &self.admitted) {
+            (Some(responses), _) if is_old(responses.since) => {
+                (responses.size - responses.rest.len(), !self.stalled_since.is_some_and(is_old))
+            }
+            (None, Some((_, since))) if is_old(*since) => (self.input.len(), !is_old(self.last_used)),
+            _ => return None,
+        };
+        Some((account.held().saturating_sub(done), is_moving)).filter(|_| account.uses_budget())
     }
 
     /// Decides whether the client gets a pong in this tick. Returns whether the connection must [run](Self::run).
@@ -132,12 +171,13 @@ impl Connection {
     pub(super) fn tick(&mut self) -> bool {
         // If the rest of a request does not arrive, the link is dead in that direction, and the client must notice.
         let is_receiving = mem::take(&mut self.has_received) && self.is_incomplete;
-        if is_receiving || (!self.requests.is_empty() && !self.is_incomplete) {
+        if is_receiving || self.is_throttled || (!self.requests.is_empty() && !self.is_incomplete) {
             self.waited_ticks = self.waited_ticks.saturating_add(1);
-            let quiet_ticks = if !is_receiving && self.is_idle() { QUIET_TICKS } else { 0 };
-            self.is_pong_due = self.waited_ticks > quiet_ticks && self.output.is_empty();
+            let quiet_ticks =
+                if !is_receiving && !self.is_throttled && self.is_idle() { QUIET_TICKS } else { 0 };
+            self.is_pong_due = self.waited_ticks > quiet_ticks && !self.is_sending();
         }
-        self.requests.wake_reads() || self.is_pong_due || !self.output.is_empty()
+        self.requests.tick() || self.is_throttled || self.is_pong_due || self.is_sending()
     }
 
     /// Tells the client that the addresses of the servers have changed, if it uses a group. Otherwise an idle
@@ -145,7 +185,7 @@ impl Connection {
     /// [run](Self::run).
     pub(super) fn announce(&mut self, members: &[String]) -> bool {
         if self.follows_members {
-            self.requests.add(NOTICE_ID, 0, Serving::Ready(Response::Members(members.to_vec())));
+            self.requests.put(NOTICE_ID, &Response::Members(members.to_vec()));
         }
         self.follows_members
     }
@@ -180,42 +220,66 @@ impl Connection {
             if !self.send()? {
                 return Ok(Next::Wait);
             }
+            if self.responses.is_some() {
+                continue;
+            }
             let mut has_progressed = self.take_requests(service, max_bytes)?;
-            if self.requests.has_room(max_bytes) && self.read(buffer)? {
+            if self.may_read() && self.read(buffer)? {
                 self.take_requests(service, max_bytes)?;
                 has_progressed = true;
             }
-            let responses = self.requests.poll();
-            if !responses.is_empty() {
-                self.codec.seal(&responses, &mut self.output)?;
+            if let Some((rest, charge)) = self.requests.poll() {
                 (self.waited_ticks, self.last_used) = (0, Instant::now());
+                self.responses =
+                    Some(Responses { size: rest.len(), rest, since: self.last_used, _charge: charge });
             } else if !has_progressed {
-                return Ok(if self.has_ended && self.requests.is_empty() { Next::Close } else { Next::Wait });
+                let is_done = self.has_ended && !self.is_throttled && self.requests.is_empty();
+                return Ok(if is_done { Next::Close } else { Next::Wait });
             }
         }
         Ok(Next::Yield)
     }
 
+    fn may_read(&self) -> bool {
+        self.requests.has_room() && !self.is_throttled
+    }
+
     /// Passes on the complete requests that have arrived, as long as there is room. Returns whether there were any.
     fn take_requests(&mut self, service: &dyn Service, max_bytes: usize) -> Result<bool, FrameError> {
         let mut taken = 0;
-        while self.requests.has_room(max_bytes)
-            && let Some((kind, body, length)) = frame::first_of(&self.input[taken..], max_bytes)?
+        self.is_throttled = false;
+        while self.requests.has_room()
+            && let Some(size) = frame::size_of_first(&self.input[taken..], max_bytes)?
         {
+            // The whole request is charged before it is read. Otherwise parts of requests could use up the budget.
+            let (charge, since) = self.admitted.take().unzip();
+            let Some(charge) = charge.or_else(|| self.requests.admit(size)) else {
+                self.is_throttled = true;
+                break;
+            };
+            let Some((kind, body, length)) = frame::first_of(&self.input[taken..], max_bytes)? else {
+                if since.is_none() && size > KEPT_BYTES {
+                    // This leaves room for the last read, so that the buffer does not double.
+                    self.input.reserve_exact(size + KEPT_BYTES);
+                }
+                self.admitted = Some((charge, since.unwrap_or_else(Instant::now)));
+                break;
+            };
             let request = protocol::decode(body).filter(|_| kind == Kind::Request);
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
             self.follows_members |= matches!(request, Some(Request::Group { .. }));
             let serving = request.map_or(Serving::Ready(Response::NotUnderstood), |request| {
                 request.refusal_for(self.role).map_or_else(|| service.serve(request), Serving::Ready)
             });
-            self.requests.add(id, length, serving);
+            self.requests.add(id, charge, serving);
             taken += length;
         }
         self.input.drain(..taken);
         let has_rest = !self.input.is_empty() || !self.raw_input.is_empty();
-        self.is_incomplete = has_rest && self.requests.has_room(max_bytes);
-        if self.input.is_empty() {
-            self.input.shrink_to(KEPT_BYTES);
+        self.is_incomplete = has_rest && self.may_read();
+        if taken > 0 {
+            self.input
+                .shrink_to(self.admitted.as_ref().map_or(0, |(charge, _)| charge.bytes()) + 2 * KEPT_BYTES);
         }
         Ok(taken > 0)
     }
@@ -242,8 +306,11 @@ impl Connection {
         Ok(false)
     }
 
-    /// Sends as much of `output` as possible without blocking. Returns whether everything was sent.
+    /// Sends as much of the next piece as possible without blocking. Returns whether all of it was sent.
     fn send(&mut self) -> io::Result<bool> {
+        if let Some(Responses { rest, .. }) = self.responses.as_mut().filter(|_| self.output.is_empty()) {
+            self.codec.seal(&rest.split_to(rest.len().min(PIECE_BYTES)), &mut self.output)?;
+        }
         while self.sent < self.output.len() {
             match self.socket.write(&self.output[self.sent..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
@@ -260,8 +327,8 @@ impl Connection {
             }
         }
         self.output.clear();
-        self.output.shrink_to(KEPT_BYTES);
         self.sent = 0;
+        self.responses.take_if(|responses| responses.rest.is_empty());
         Ok(true)
     }
 }

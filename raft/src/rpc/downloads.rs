@@ -8,7 +8,7 @@ mod tests;
 use std::{collections::BTreeMap, io::Write, sync::Arc, time::Duration};
 
 use self::chunks::{CANCELLED, Chunk, Download};
-use super::requests::{RequestKind, Serving};
+use super::requests::Serving;
 use crate::{
     env::{self, sync::Mutex, thread},
     protocol::{Reason, Response},
@@ -77,7 +77,7 @@ impl Downloads {
         let Some(download) = self.0.lock().as_ref().and_then(|downloads| downloads.get(&id).cloned()) else {
             return Serving::Ready(Response::Failed(CANCELLED.to_owned()));
         };
-        Serving::later(RequestKind::Bulk, async move {
+        Serving::later(async move {
             if let Some(written) = download.ask(chunk) {
                 timeout(RESPONSE_INTERVAL, written).await;
             }

@@ -1,10 +1,14 @@
 //! Serves the requests to a group, with its replica on this server, or else by forwarding them.
 
-use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
+use std::{any::Any, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use bytes::Bytes;
 
-use super::requests::{RequestKind, Serving};
+use super::{
+    budget::Measure,
+    lanes::{RequestKind, Turn},
+    requests::Serving,
+};
 use crate::{
     client::Forwarder,
     cluster::Cluster,
@@ -12,9 +16,11 @@ use crate::{
     env::Instant,
     group::GroupId,
     protocol::{GroupRequest, Read, ReadResult, Reason, Reply, Response, to_json},
-    replica::{ReadOptions, ReadStart, Replica},
+    replica::{NextChange, ReadOptions, Replica},
+    runtime::{Completion, Consistency, Outcome, Ticket},
     sessions::SessionResponse,
-    task::until,
+    task::{timeout, until},
+    typed::EncodingError,
 };
 
 /// The maximum number of bytes in a response besides the user's data.
@@ -30,43 +36,36 @@ pub(super) fn serve(
     cluster: &Arc<Cluster>,
     group: GroupId,
     request: GroupRequest,
-    forwarder: Option<&Forwarder>,
+    forwarder: Option<&Arc<Forwarder>>,
     max_bytes: usize,
 ) -> Serving {
     let service = |replica| GroupService { cluster: Arc::clone(cluster), replica, max_bytes };
     let exists = |group| cluster.context.metadata.read().groups.group(group).is_some();
-    let kind = match &request {
-        GroupRequest::Read { read: Read::Query(_), .. } => RequestKind::Read,
-        GroupRequest::Read { read: Read::Watch { .. }, .. } => RequestKind::Watch,
-        GroupRequest::Read { read: Read::State, .. } => RequestKind::Bulk,
-        GroupRequest::Propose(_)
-        | GroupRequest::Routing
-        | GroupRequest::TransferLeader { .. }
-        | GroupRequest::Skip { .. }
-        | GroupRequest::Report => RequestKind::Command,
-    };
     match (request, cluster.replica(group)) {
         (GroupRequest::Routing, _) => Serving::Ready(Response::Routing(cluster.routing(group))),
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
             match forwarder.filter(|_| exists(group)) {
-                Some(forwarder) => Serving::later(kind, forwarder.forward(group, request)),
+                Some(forwarder) => forward(Arc::clone(forwarder), group, request, max_bytes),
                 None => Serving::Ready(cluster.no_replica(group)),
             }
         }
         (_, None) => Serving::Ready(cluster.no_replica(group)),
-        (GroupRequest::Propose(command), Some(replica)) => {
-            Serving::later(kind, service(replica).propose(command))
-        }
+        (GroupRequest::Propose(command), Some(replica)) => Serving::queued((RequestKind::Command, group), {
+            let service = service(replica);
+            |turn| service.propose(command, turn)
+        }),
         (GroupRequest::Read { read, consistency, in_background }, Some(replica)) => {
-            Serving::later(kind, service(replica).read(read, ReadOptions { consistency, in_background }))
+            let (options, watch_end) =
+                (ReadOptions { consistency, in_background }, Instant::now() + Read::WATCH_TIMEOUT);
+            PendingRead { service: service(replica), read, options, watch_end }.queue()
         }
         (GroupRequest::TransferLeader { to }, Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::later(kind, async move { cluster.transfer_from(replica, NodeId(to)).await })
+            Serving::later(async move { cluster.transfer_from(replica, NodeId(to)).await })
         }
         (GroupRequest::Skip { index, without }, Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::later(kind, async move { cluster.decide_skip(replica, index, without).await })
+            Serving::later(async move { cluster.decide_skip(replica, index, without).await })
         }
         (GroupRequest::Report, Some(replica)) => {
             Serving::Ready(Response::Report(to_json(&cluster.replica_report(&replica))))
@@ -81,46 +80,170 @@ struct GroupService {
     max_bytes: usize,
 }
 
+/// A read between its attempts.
+struct PendingRead {
+    service: GroupService,
+    read: Read,
+    options: ReadOptions,
+    /// When a watch is answered although nothing has changed.
+    watch_end: Instant,
+}
+
 impl GroupService {
-    async fn propose(self, command: Bytes) -> Response {
-        self.cluster.response_of(self.replica.propose(command).await, |mut response| {
-            if let SessionResponse::Applied(Reply::User(reply)) = &response
-                && let Err(error) = self.check_size(reply)
-            {
-                response = SessionResponse::Applied(Reply::NotEncoded(error));
-            }
-            Response::Applied(response)
-        })
+    async fn propose(self, command: Bytes, turn: Arc<Turn>) -> Serving {
+        let outcome = charged(self.replica.propose(command), Response::Applied, &turn, self.max_bytes).await;
+        let response = self.cluster.response_of(outcome, |response| unknown_if_dropped(response, &turn));
+        if self.replica.node.is_congested() {
+            turn.on_congestion();
+        }
+        respond(response, &turn)
+    }
+}
+
+impl PendingRead {
+    fn queue(self) -> Serving {
+        let kind = match self.read {
+            Read::Query(_) => RequestKind::Query,
+            Read::Watch { .. } => RequestKind::Watch,
+            Read::State => RequestKind::State,
+        };
+        Serving::queued((kind, self.service.replica.group), |turn| self.attempt(turn))
     }
 
-    async fn read(self, read: Read, options: ReadOptions) -> Response {
-        let (start, deadline) = (Arc::<ReadStart>::default(), Instant::now() + READ_START_TIMEOUT);
+    async fn attempt(mut self, turn: Arc<Turn>) -> Serving {
+        let GroupService { cluster, replica, max_bytes } = &self.service;
+        let (watcher, change) = matches!(self.read, Read::Watch { .. }).then(NextChange::new).unzip();
+        // If the connection is closed meanwhile, the read does not run.
+        let (own, max_bytes) = (Arc::downgrade(&turn), *max_bytes);
+        let evaluate = replica.evaluator(self.read.clone(), max_bytes.saturating_sub(HEAD_BYTES));
+        let run = move |state: &dyn Any| {
+            let turn = own.upgrade()?;
+            let result = turn.read(|| evaluate(state))?;
+            charge(Response::Read { result, index: 0 }, &turn, max_bytes)
+        };
+        let deadline = Instant::now() + READ_START_TIMEOUT;
         // This needs no timer, because the connection polls all reads in each tick.
         let cancelled = poll_fn(|_| {
-            if Instant::now() >= deadline && start.cancel() { Poll::Ready(()) } else { Poll::Pending }
+            if Instant::now() >= deadline && turn.cancel() { Poll::Ready(()) } else { Poll::Pending }
         });
-        let Some(outcome) = until(cancelled, self.replica.serve(read, options, Arc::clone(&start))).await
-        else {
-            return Response::refused(Reason::ReadTimeout);
+        let Some(outcome) = until(cancelled, replica.run_read(self.options, watcher, run)).await else {
+            return Serving::Ready(Response::refused(Reason::ReadTimeout));
         };
-        self.cluster.response_of(outcome, |(mut result, index)| {
-            if let ReadResult::Value(value) = &result
-                && let Err(error) = self.check_size(value)
-            {
-                result = ReadResult::Failed(error);
+        if replica.node.is_congested() {
+            turn.on_congestion();
+        }
+        // The state was current enough, and it never goes back.
+        self.options.consistency = Consistency::Local;
+        let result = match (outcome, change) {
+            (
+                Outcome::Applied(Ok(Some(Response::Read { result: ReadResult::Unchanged, .. }))),
+                Some(change),
+            ) => {
+                return Serving::Waiting(Box::pin(self.await_change(change)));
             }
-            Response::Read { result, index }
-        })
+            (Outcome::Applied(Ok(Some(Response::Read { result, .. }))), _) => result,
+            (Outcome::Applied(Ok(_)), _) => {
+                turn.on_throttled(Measure::Deferred);
+                return self.queue();
+            }
+            (Outcome::Applied(Err(failure)), _) => failure.into(),
+            (refused, _) => return respond(cluster.response_of(refused, |_| Response::Unknown), &turn),
+        };
+        self.answer(result)
     }
 
-    /// Checks that the user's data fit into a message.
-    fn check_size(&self, data: &[u8]) -> Result<(), String> {
-        let (size, max_bytes) = (data.len(), self.max_bytes);
-        if size <= max_bytes.saturating_sub(HEAD_BYTES) {
-            return Ok(());
+    async fn await_change(self, change: NextChange) -> Serving {
+        match timeout(self.watch_end.saturating_duration_since(Instant::now()), change.wait()).await {
+            Some(Outcome::Applied(())) => self.queue(),
+            Some(refused) => {
+                Serving::Ready(self.service.cluster.response_of(refused, |()| Response::Unknown))
+            }
+            None => self.answer(ReadResult::Unchanged),
         }
-        Err(format!(
-            "the answer has {size} bytes, and messages have {max_bytes} at most: ask for less (`Replicated::query`)"
-        ))
     }
+
+    fn answer(&self, result: ReadResult) -> Serving {
+        Serving::Ready(Response::Read { result, index: self.service.replica.node.reached().0 })
+    }
+}
+
+/// Serves a command or a read with the replica on another server.
+fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max_bytes: usize) -> Serving {
+    let kind = match &request {
+        GroupRequest::Read { read: Read::Query(_), .. } => RequestKind::Query,
+        GroupRequest::Read { read: Read::Watch { .. }, .. } => RequestKind::ForwardedWatch,
+        GroupRequest::Read { read: Read::State, .. } => RequestKind::State,
+        GroupRequest::Propose(_)
+        | GroupRequest::Routing
+        | GroupRequest::TransferLeader { .. }
+        | GroupRequest::Skip { .. }
+        | GroupRequest::Report => RequestKind::Command,
+    };
+    Serving::queued((kind, group), move |turn| async move {
+        let sent = forwarder.forward(group, request.clone());
+        match charged(sent, |response| response, &turn, max_bytes).await.applied() {
+            Some(None) if kind.is_read() => {
+                turn.on_throttled(Measure::Deferred);
+                forward(forwarder, group, request, max_bytes)
+            }
+            Some(response) => respond(unknown_if_dropped(response, &turn), &turn),
+            None => Serving::Ready(Response::Unknown),
+        }
+    })
+}
+
+/// Returns a ticket for the response that `convert` makes of a result, which is `None` if it does not fit into the budget.
+///
+/// The thread that produces the result charges it. The connection may take it much later, if its client does not read.
+fn charged<T: 'static>(
+    ticket: Ticket<T>,
+    convert: fn(T) -> Response,
+    turn: &Arc<Turn>,
+    max_bytes: usize,
+) -> Ticket<Option<Response>> {
+    let ((mut completion, charged), turn) = (Completion::ticket(), Arc::clone(turn));
+    completion.mark_in_doubt();
+    ticket.on_done(move |outcome| {
+        let outcome = outcome.map(|result| charge(convert(result), &turn, max_bytes));
+        // The connection must hold the last reference, so that it notices when the charges are released.
+        drop(turn);
+        completion.complete(outcome);
+    });
+    charged
+}
+
+/// Charges the user's data in a response, or replaces them with an error if they do not fit into a message. Returns `None` if
+/// they do not fit into the budget.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other response contains data of the user")]
+fn charge(response: Response, turn: &Turn, max_bytes: usize) -> Option<Response> {
+    let max = max_bytes.saturating_sub(HEAD_BYTES);
+    let too_large = || EncodingError::TooLarge { max }.to_string();
+    let (bytes, response) = match response {
+        Response::Applied(SessionResponse::Applied(Reply::User(reply))) if reply.len() > max => {
+            (0, Response::Applied(SessionResponse::Applied(Reply::NotEncoded(too_large()))))
+        }
+        Response::Read { result: ReadResult::Value(value), index } if value.len() > max => {
+            (0, Response::Read { result: ReadResult::Failed(too_large()), index })
+        }
+        Response::Applied(SessionResponse::Applied(Reply::User(ref reply))) => (reply.len(), response),
+        Response::Read { result: ReadResult::Value(ref value), .. } => (value.len(), response),
+        _ => (0, response),
+    };
+    turn.charge_reply(bytes).then_some(response)
+}
+
+/// If the reply to a command was dropped, has the client send the command again. Its session then returns the stored reply.
+fn unknown_if_dropped(response: Option<Response>, turn: &Turn) -> Response {
+    response.unwrap_or_else(|| {
+        turn.on_throttled(Measure::ReplyDropped);
+        Response::Unknown
+    })
+}
+
+/// Ends a request. A refusal because of overload narrows the window of its lane.
+fn respond(response: Response, turn: &Turn) -> Serving {
+    if matches!(response, Response::Refused { reason: Reason::Busy | Reason::RefusedByLeader, .. }) {
+        turn.on_congestion();
+    }
+    Serving::Ready(response)
 }

@@ -1,6 +1,7 @@
 //! A thread that serves many connections.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     fmt, io, mem,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -11,6 +12,7 @@ use std::{
 use slog::{debug, error};
 
 use super::{
+    budget::{Account, Budget, Budgets, Measure},
     connection::{Connection, Next},
     requests::{Requests, Service},
     wakeups::Wakeups,
@@ -19,7 +21,7 @@ use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::{Conditions, Kind, raise},
     runtime::simulated::panic_message,
-    transport::tcp::ClientConnection,
+    transport::tcp::{ClientConnection, Role},
 };
 
 /// The maximum number of bytes that are read from one connection at a time.
@@ -28,9 +30,6 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The interval of [pongs](Connection::tick), and of the checks for connections that are
 /// [overdue](Connection::overdue).
 const TICK: Duration = Duration::from_millis(250);
-
-/// All incomplete requests together may use as much memory as this number of requests of the maximum size.
-const INCOMPLETE_MAX: usize = 16;
 
 /// A thread and the connections that it serves.
 pub(super) struct IoThread {
@@ -41,6 +40,7 @@ pub(super) struct IoThread {
     /// connection.
     next_number: usize,
     service: Arc<dyn Service>,
+    budgets: Arc<Budgets>,
     /// The addresses of the servers at the last tick.
     members: Vec<String>,
     max_connections: usize,
@@ -74,6 +74,7 @@ impl Queue {
 impl IoThread {
     pub(super) fn new(
         service: Arc<dyn Service>,
+        budgets: Arc<Budgets>,
         max_connections: usize,
         max_bytes: usize,
         conditions: Conditions,
@@ -89,6 +90,7 @@ impl IoThread {
             next_number: 0,
             members: service.members(),
             service,
+            budgets,
             max_connections,
             max_bytes,
             conditions,
@@ -159,7 +161,10 @@ impl IoThread {
     fn take_accepted(&mut self, ready: &mut Vec<usize>) -> bool {
         let Some(accepted) = self.queue.accepted.lock().as_mut().map(mem::take) else { return false };
         for client in accepted {
-            if self.connections.len() >= self.max_connections && !self.close_most_idle() {
+            if self.connections.len() >= self.max_connections
+                && !self.close_most_idle()
+                && !self.displace(client.role)
+            {
                 self.warn_of_lost_client(
                     &"all connections have requests in progress; raise `ServerConfig::max_clients`, and `ulimit -n`",
                 );
@@ -169,7 +174,7 @@ impl IoThread {
             self.next_number += 1;
             match self.poll.register(&client.socket, number) {
                 Ok(()) => {
-                    let requests = Requests::new(number, Arc::clone(&self.queue.wakeups));
+                    let requests = Requests::new(number, Arc::clone(&self.queue.wakeups), &self.budgets);
                     self.connections.insert(number, Connection::new(client, requests));
                     ready.push(number);
                 }
@@ -190,12 +195,7 @@ impl IoThread {
         // Code of the user decodes commands here. If it panics, the other clients must still be
         // served.
         match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(Ok(next @ (Next::Wait | Next::Yield))) => {
-                if connection.incomplete_bytes() > BUFFER_BYTES {
-                    self.limit_incomplete();
-                }
-                return next == Next::Yield;
-            }
+            Ok(Ok(next @ (Next::Wait | Next::Yield))) => return next == Next::Yield,
             Ok(Ok(Next::Close)) => {}
             Ok(Err(error)) => {
                 debug!(self.conditions.logger(), "{error} -> closing the connection of a client")
@@ -221,25 +221,58 @@ impl IoThread {
         longest.and_then(|number| self.connections.remove(&number)).is_some()
     }
 
-    /// Closes the connection with the largest incomplete request, if all incomplete requests together use too much
-    /// memory.
-    fn limit_incomplete(&mut self) {
-        let sizes =
-            self.connections.iter().map(|(number, connection)| (connection.incomplete_bytes(), *number));
-        let total: usize = sizes.clone().map(|(size, _)| size).sum();
-        if total > self.max_bytes.saturating_mul(INCOMPLETE_MAX)
-            && let Some((_, largest)) = sizes.max()
+    /// Closes a busy connection to make room for an operator or a server, which must be served however many clients there are.
+    /// Returns whether there was one with a weaker role, or one that uses more than its guaranteed bytes.
+    fn displace(&mut self, role: Role) -> bool {
+        let rank = |(number, connection): (&usize, &Connection)| {
+            let accounts = [&connection.requests.request_account, &connection.requests.reply_account];
+            let is_greedy = connection.role == role && accounts.iter().any(|account| account.uses_budget());
+            let held: usize = accounts.iter().map(|account| account.held()).sum();
+            (connection.role < role || is_greedy).then_some((Reverse(connection.role), held, *number))
+        };
+        let first = self.connections.iter().filter(|_| role > Role::Client).filter_map(rank).max();
+        first.and_then(|(.., number)| self.connections.remove(&number)).is_some()
+    }
+
+    /// Closes slow connections if others wait for their bytes of `budget`. Returns whether any wait.
+    ///
+    /// Those go first that are furthest from the end of their transfers. The last one stays if it moves at all. Otherwise
+    /// clients on slow links could displace each other for ever.
+    fn reclaim(&mut self, budget: &Budget, account: fn(&Requests) -> &Account, now: Instant) -> bool {
+        let Some(mut shortage) = budget.shortage() else { return false };
+        let lag_of = |(number, connection): (&usize, &Connection)| {
+            Some((connection.lag(account(&connection.requests), now)?, *number))
+        };
+        let mut slow: Vec<_> = self.connections.iter().filter_map(lag_of).collect();
+        slow.sort_unstable();
+        while shortage > 0
+            && let Some(((bytes, is_moving), number)) = slow.pop()
+            && !(is_moving && slow.is_empty())
         {
             debug!(
                 self.conditions.logger(),
-                "closing the connection of a client: incomplete requests take too much memory"
+                "closing the connection of a client: it is slow, and others need its memory"
             );
-            self.connections.remove(&largest);
+            self.connections.remove(&number);
+            self.budgets.count(Measure::Disconnected);
+            shortage = shortage.saturating_sub(bytes);
         }
+        true
     }
 
     /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
     fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
+        let budgets = Arc::clone(&self.budgets);
+        let lacks_memory = self.reclaim(&budgets.requests, |requests| &requests.request_account, now)
+            | self.reclaim(&budgets.replies, |requests| &requests.reply_account, now);
+        if lacks_memory || self.connections.values().any(|connection| connection.requests.is_overloaded()) {
+            raise!(
+                self.conditions,
+                Kind::ClientsThrottled,
+                "clients ask for more than this server can do, so their requests wait or are refused: have them send less and \
+                 read their replies, or spread the load over more groups; see `quorate_client_throttles_total`"
+            );
+        }
         let have_changed = mem::replace(&mut self.members, self.service.members()) != self.members;
         let (logger, members) = (&self.conditions.logger(), &self.members);
         self.connections.retain(|number, connection| {

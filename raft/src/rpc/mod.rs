@@ -10,18 +10,20 @@
 //!
 //! The resources that a client can use are limited:
 //!
-//! - A request has a maximum size, and its bytes must not stop for more than a minute. For each thread, all incomplete
-//!   requests together use at most the memory of sixteen requests of the maximum size.
-//! - A connection has a [limited number](requests) of requests of each kind in progress.
-//! - Nothing is read or begun for a connection while responses wait to be sent. So responses that a client does not read
-//!   cannot accumulate, and after ten seconds the connection is closed.
+//! - Requests and replies count against [budgets](budget) in bytes. A request has a maximum size, and its bytes must not
+//!   stop for more than a minute.
+//! - The requests of a connection wait in its [lanes] until it is their turn.
+//! - Nothing is read or begun for a connection while responses wait to be sent. If its client reads nothing, it is closed
+//!   after ten seconds, or after one second if other connections need its memory.
 //! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that was idle for
 //!   longest is closed. Clients do not notice this, because they open a new connection for their next request.
 
+mod budget;
 mod connection;
 mod downloads;
 mod group_service;
 mod io_thread;
+mod lanes;
 mod operations;
 mod requests;
 mod service;
@@ -36,7 +38,7 @@ use std::{
 };
 
 use self::io_thread::{IoThread, Queue};
-pub(crate) use self::{requests::Service, service::RpcService};
+pub(crate) use self::{budget::Budgets, requests::Service, service::RpcService};
 use crate::{
     env::thread,
     health::Conditions,
@@ -60,6 +62,7 @@ impl RpcServer {
     /// requests of at most `max_bytes`.
     pub(crate) fn start(
         service: Arc<dyn Service>,
+        budgets: &Arc<Budgets>,
         max_connections: usize,
         max_bytes: usize,
         conditions: &Conditions,
@@ -68,7 +71,13 @@ impl RpcServer {
         let mut server = Self { queues: Vec::new(), next: AtomicUsize::new(0), service };
         for number in 0..threads {
             let max = (max_connections / threads).max(1);
-            let io = IoThread::new(Arc::clone(&server.service), max, max_bytes, conditions.clone())?;
+            let io = IoThread::new(
+                Arc::clone(&server.service),
+                Arc::clone(budgets),
+                max,
+                max_bytes,
+                conditions.clone(),
+            )?;
             let queue = io.queue();
             thread::Builder::new().name(format!("quorate-rpc-{number}")).spawn(move || io.run())?;
             // If one of the next threads cannot be started, `server` is dropped, and this one ends.

@@ -1,7 +1,8 @@
 //! The requests of one connection that are in progress.
 //!
-//! Each response is sent as soon as it is ready, so a slow request delays no other one. Each [kind](RequestKind) of requests has
-//! its own limit. Further requests of that kind wait in a queue, and are begun in the order in which they have arrived.
+//! A request is charged to the [budget](super::budget) before it is read, and its response until it is sent. In between, it
+//! waits for its turn in a [lane](super::lanes). Each response is sent as soon as it is ready, so a slow request delays no
+//! other one.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,20 +11,25 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
-use super::wakeups::Wakeups;
+use super::{
+    budget::{Account, Budgets, Charge, Reservation},
+    lanes::{LaneId, Lanes, RequestKind, Turn},
+    wakeups::Wakeups,
+};
 use crate::{
-    protocol::{self, Request, Response},
+    group::GroupId,
+    protocol::{self, Reason, Request, Response},
     task::BoxFuture,
     transport::tcp::frame::{self, Kind},
 };
 
-/// No further request is read while this number of requests waits to be begun.
-const QUEUED_MAX: usize = 1_024;
+/// The memory that a request in progress needs besides its own bytes.
+const REQUEST_OVERHEAD: usize = 2 << 10;
 
 /// No further response is produced until this number of bytes has been sent.
-const OUTPUT_BYTES: usize = 256 << 10;
+const OUTPUT_BYTES: usize = 64 << 10;
 
 /// Serves requests.
 pub(crate) trait Service: Send + Sync {
@@ -48,164 +54,209 @@ impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
     }
 }
 
-/// A response that is ready now or later.
+/// The next step of a request.
 pub(crate) enum Serving {
     Ready(Response),
-    /// The future must not begin its work until it is polled.
-    Later(RequestKind, BoxFuture<Response>),
+    /// The request waits for a turn in this lane.
+    Queued(LaneId, Work),
+    /// The request waits for something that costs nothing, such as a change of the state.
+    Waiting(BoxFuture<Serving>),
 }
 
-/// The kinds of requests that take a while.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RequestKind {
-    Command,
-    Read,
-    /// A read whose response usually has the maximum size of a message.
-    Bulk,
-    /// A read that waits for a change. Meanwhile the connection counts as idle, so it may be closed if there are too many.
-    Watch,
-}
+/// What a request does in its turn.
+type Work = Box<dyn FnOnce(Arc<Turn>) -> BoxFuture<Serving> + Send>;
 
 impl Serving {
-    pub(super) fn later(
-        kind: RequestKind,
-        response: impl Future<Output = Response> + Send + 'static,
+    /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is polled.
+    pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
+        Self::queued((RequestKind::Control, GroupId::MAIN), |_| async { Self::Ready(response.await) })
+    }
+
+    pub(super) fn queued<F: Future<Output = Self> + Send + 'static>(
+        lane: LaneId,
+        work: impl FnOnce(Arc<Turn>) -> F + Send + 'static,
     ) -> Self {
-        Self::Later(kind, Box::pin(response))
+        Self::Queued(lane, Box::new(|turn| Box::pin(work(turn))))
     }
 }
 
-impl RequestKind {
-    const ALL: [Self; 4] = [Self::Command, Self::Read, Self::Bulk, Self::Watch];
-
-    /// Returns the maximum number of requests of this kind that a connection has in progress.
-    const fn limit(self) -> usize {
-        match self {
-            Self::Command => 1_024,
-            Self::Read => 256,
-            Self::Bulk => 1,
-            Self::Watch => 4_096,
-        }
-    }
-}
-
-struct Task {
+/// What stays the same in all steps of a request.
+#[derive(Clone, Copy)]
+struct Caller {
     /// The id that the client has chosen.
     id: u64,
-    kind: RequestKind,
-    /// The size of the request.
-    bytes: usize,
-    future: BoxFuture<Response>,
+    is_watch: bool,
+}
+
+/// A step that has begun.
+struct Task {
+    caller: Caller,
+    charge: Arc<Charge>,
+    turn: Option<Arc<Turn>>,
+    future: BoxFuture<Serving>,
+    waker: Waker,
 }
 
 /// The requests of one connection.
 pub(super) struct Requests {
     connection: usize,
     wakeups: Arc<Wakeups>,
+    /// Has the connection run, when a budget has room for it.
+    waker: Waker,
+    pub(super) request_account: Arc<Account>,
+    pub(super) reply_account: Arc<Account>,
+    /// The place in line of the request that is read next.
+    reservation: Reservation,
+    lanes: Lanes<(Caller, Work)>,
     /// By their numbers. A client may use an id twice, so that cannot identify them.
-    active: BTreeMap<u64, (Task, Waker)>,
+    tasks: BTreeMap<u64, Task>,
     next_number: u64,
-    /// For each kind, the number of active requests, and the requests that were not begun yet.
-    kinds: [(usize, VecDeque<Task>); 4],
-    /// The size of all requests in `active` and `kinds`.
-    bytes: usize,
-    /// The numbers of the requests that must be polled.
+    /// The number of requests without a response.
+    unanswered: usize,
+    /// How many of these are watches.
+    watches: usize,
+    /// The numbers of the tasks that must be polled.
     woken: VecDeque<u64>,
-    /// The frames with the responses that are ready.
-    output: BytesMut,
+    /// The frames with the responses that are ready, and their charge.
+    output: (BytesMut, Charge),
 }
 
 impl Requests {
-    pub(super) fn new(connection: usize, wakeups: Arc<Wakeups>) -> Self {
-        let (active, kinds, woken, output) = Default::default();
-        Self { connection, wakeups, active, next_number: 0, kinds, bytes: 0, woken, output }
+    pub(super) fn new(connection: usize, wakeups: Arc<Wakeups>, budgets: &Arc<Budgets>) -> Self {
+        let reply_account = budgets.replies.account();
+        Self {
+            connection,
+            // No task has this number.
+            waker: wakeups.waker(connection, 0),
+            wakeups,
+            request_account: budgets.requests.account(),
+            reservation: Reservation::default(),
+            lanes: Lanes::new(Arc::clone(&reply_account), Arc::clone(budgets)),
+            tasks: BTreeMap::new(),
+            next_number: 0,
+            unanswered: 0,
+            watches: 0,
+            woken: VecDeque::new(),
+            output: (BytesMut::new(), reply_account.charge()),
+            reply_account,
+        }
     }
 
-    /// Returns whether another request may be read. All of them together may be as large as one of `max_bytes`.
-    pub(super) fn has_room(&self, max_bytes: usize) -> bool {
-        let queued: usize = self.kinds.iter().map(|(_, queue)| queue.len()).sum();
-        queued < QUEUED_MAX && self.bytes < max_bytes && self.output.len() < OUTPUT_BYTES
+    /// Returns whether another response may be produced.
+    pub(super) fn has_room(&self) -> bool {
+        self.output.0.len() < OUTPUT_BYTES
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.unanswered == 0
     }
 
     /// Returns whether the client waits for nothing, or only for changes.
     pub(super) fn is_idle(&self) -> bool {
-        let is_unused =
-            |kind: &RequestKind| matches!(&self.kinds[*kind as usize], (0, queue) if queue.is_empty());
-        RequestKind::ALL.iter().filter(|kind| **kind != RequestKind::Watch).all(is_unused)
+        self.unanswered == self.watches
     }
 
-    /// Adds the request with this id, which has a size of `bytes`.
-    pub(super) fn add(&mut self, id: u64, bytes: usize, serving: Serving) {
-        match serving {
-            Serving::Ready(response) => self.put(id, &response),
-            Serving::Later(kind, future) => {
-                self.bytes += bytes;
-                self.kinds[kind as usize].1.push_back(Task { id, kind, bytes, future });
-            }
-        }
+    /// See [`Lanes::is_overloaded`].
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.lanes.is_overloaded()
+    }
+
+    /// Returns the charge for a request of this size, if it may be read now.
+    pub(super) fn admit(&mut self, bytes: usize) -> Option<Charge> {
+        self.reservation.poll(&self.request_account, bytes + REQUEST_OVERHEAD, &self.waker)
+    }
+
+    /// Adds the request with this id.
+    pub(super) fn add(&mut self, id: u64, charge: Charge, serving: Serving) {
+        let is_watch = matches!(&serving, Serving::Queued((kind, _), _) if kind.is_watch());
+        self.unanswered += 1;
+        self.watches += usize::from(is_watch);
+        self.advance(Caller { id, is_watch }, Arc::new(charge), serving);
+    }
+
+    /// Adds a response to the output.
+    pub(super) fn put(&mut self, id: u64, response: &Response) {
+        frame::put(&mut self.output.0, Kind::Response, &protocol::encode(id, response));
     }
 
     pub(super) fn wake(&mut self, number: u64) {
         self.woken.push_back(number);
     }
 
-    /// Has all reads polled again, so that they can check their timeouts without a timer. Returns whether there are any.
-    pub(super) fn wake_reads(&mut self) -> bool {
-        if self.woken.is_empty() {
-            let reads = self.active.iter().filter(|(_, (task, _))| task.kind != RequestKind::Command);
-            self.woken.extend(reads.map(|(number, _)| *number));
+    /// Refuses the reads that have waited for too long. Has the others polled again, so that they can check their timeouts
+    /// without a timer. Returns whether there is anything to [poll](Self::poll).
+    pub(super) fn tick(&mut self) -> bool {
+        for (caller, _) in self.lanes.tick() {
+            self.respond(caller, &Response::refused(Reason::Busy));
         }
-        !self.woken.is_empty()
+        if self.woken.is_empty() {
+            let is_read = |task: &Task| task.turn.as_ref().is_some_and(|turn| turn.lane.0.is_read());
+            self.woken.extend(self.tasks.iter().filter(|(_, task)| is_read(task)).map(|(number, _)| *number));
+        }
+        !self.is_empty() || !self.output.0.is_empty()
     }
 
-    /// Continues the requests that were woken, begins those for which there is room, and returns the frames with the
-    /// responses that are ready. If there are any, call this again after they were sent.
-    pub(super) fn poll(&mut self) -> BytesMut {
-        while self.output.len() < OUTPUT_BYTES
+    /// Continues the requests that were woken, and begins those whose turn it is. Returns the frames with the responses that
+    /// are ready, and their charge. Call this again after they were sent.
+    pub(super) fn poll(&mut self) -> Option<(Bytes, Charge)> {
+        while self.has_room()
             && let Some(number) = self.woken.pop_front().or_else(|| self.begin_next())
         {
-            let Some((task, waker)) = self.active.get_mut(&number) else { continue };
-            if let Poll::Ready(response) = task.future.as_mut().poll(&mut Context::from_waker(waker)) {
-                let Task { id, kind, bytes, .. } = *task;
-                self.active.remove(&number);
-                self.kinds[kind as usize].0 -= 1;
-                self.bytes -= bytes;
-                self.put(id, &response);
+            let Some(task) = self.tasks.get_mut(&number) else { continue };
+            if let Poll::Ready(serving) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
+                && let Some(Task { caller, charge, turn, .. }) = self.tasks.remove(&number)
+            {
+                turn.iter().for_each(|turn| self.lanes.end(turn));
+                self.advance(caller, charge, serving);
+                if !self.has_room() {
+                    // The reply is large. Its bytes must not seem to be free when the turn is dropped.
+                    self.output.1.grow(self.output.0.len());
+                }
             }
         }
-        self.check();
-        mem::take(&mut self.output)
+        if self.output.0.is_empty() {
+            return None;
+        }
+        let (frames, mut charge) =
+            mem::replace(&mut self.output, (BytesMut::new(), self.reply_account.charge()));
+        charge.grow(frames.len());
+        Some((frames.freeze(), charge))
     }
 
-    /// In debug builds, checks the counters on which the limits of a connection depend.
-    fn check(&self) {
-        debug_assert_eq!(self.kinds.iter().map(|(active, _)| active).sum::<usize>(), self.active.len());
-        debug_assert!(
-            RequestKind::ALL.iter().zip(&self.kinds).all(|(kind, (active, _))| *active <= kind.limit())
-        );
-        debug_assert_eq!(
-            self.is_empty(),
-            self.active.is_empty() && self.kinds.iter().all(|(_, queue)| queue.is_empty())
-        );
+    fn advance(&mut self, caller: Caller, charge: Arc<Charge>, serving: Serving) {
+        match serving {
+            Serving::Ready(response) => self.respond(caller, &response),
+            Serving::Queued(lane, work) => self.lanes.push(lane, (caller, work), charge),
+            Serving::Waiting(future) => {
+                let number = self.spawn(caller, charge, None, future);
+                self.woken.push_back(number);
+            }
+        }
     }
 
-    /// Makes a queued request active, and returns its number.
+    /// Begins the next request whose turn it is, and returns the number of its task.
     fn begin_next(&mut self) -> Option<u64> {
-        let task = RequestKind::ALL.iter().zip(&mut self.kinds).find_map(|(kind, (active, queue))| {
-            let task = if *active < kind.limit() { queue.pop_front()? } else { return None };
-            *active += 1;
-            Some(task)
-        })?;
-        self.next_number += 1;
-        self.active.insert(self.next_number, (task, self.wakeups.waker(self.connection, self.next_number)));
-        Some(self.next_number)
+        let ((caller, work), turn) = self.lanes.begin(&self.waker)?;
+        let future = work(Arc::clone(&turn));
+        Some(self.spawn(caller, Arc::clone(&turn.request), Some(turn), future))
     }
 
-    fn put(&mut self, id: u64, response: &Response) {
-        frame::put(&mut self.output, Kind::Response, &protocol::encode(id, response));
+    fn spawn(
+        &mut self,
+        caller: Caller,
+        charge: Arc<Charge>,
+        turn: Option<Arc<Turn>>,
+        future: BoxFuture<Serving>,
+    ) -> u64 {
+        self.next_number += 1;
+        let waker = self.wakeups.waker(self.connection, self.next_number);
+        self.tasks.insert(self.next_number, Task { caller, charge, turn, future, waker });
+        self.next_number
+    }
+
+    fn respond(&mut self, caller: Caller, response: &Response) {
+        self.unanswered -= 1;
+        self.watches -= usize::from(caller.is_watch);
+        self.put(caller.id, response);
     }
 }

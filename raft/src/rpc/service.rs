@@ -5,8 +5,9 @@ use std::{io::Write, sync::Arc, time::Duration};
 use super::{
     downloads::Downloads,
     group_service::{self, HEAD_BYTES},
+    lanes::RequestKind,
     operations::RemoteOperations,
-    requests::{RequestKind, Service, Serving},
+    requests::{Service, Serving},
 };
 use crate::{
     client::Forwarder,
@@ -28,7 +29,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves the requests of clients and of other servers.
 pub(crate) struct RpcService {
     cluster: Arc<Cluster>,
-    forwarder: Forwarder,
+    forwarder: Arc<Forwarder>,
     operations: RemoteOperations,
     downloads: Arc<Downloads>,
     /// The size of the largest response that a client accepts.
@@ -54,7 +55,10 @@ impl Service for RpcService {
                 return group_service::serve(cluster, group, request, None, self.max_bytes);
             }
             Request::FindGroup { name, must_exist } => {
-                return later(find_group(shared(), name, must_exist));
+                let lookup = find_group(shared(), name, must_exist);
+                return Serving::queued((RequestKind::Lookup, GroupId::MAIN), |_| async {
+                    Serving::Ready(lookup.await)
+                });
             }
             Request::FindServer(server) => {
                 return later(find_server(shared(), server));
@@ -114,7 +118,7 @@ impl RpcService {
         let (operations, downloads) = (RemoteOperations::default(), Arc::new(Downloads::new()));
         Self {
             cluster: Arc::clone(cluster),
-            forwarder: Forwarder::new(&cluster.pool),
+            forwarder: Arc::new(Forwarder::new(&cluster.pool.for_groups())),
             operations,
             downloads,
             max_bytes,
@@ -158,7 +162,7 @@ impl RpcService {
 
 /// Serves a request that waits for the cluster.
 fn later(response: impl Future<Output = Response> + Send + 'static) -> Serving {
-    Serving::later(RequestKind::Command, response)
+    Serving::later(response)
 }
 
 /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if the main group

@@ -112,14 +112,15 @@ impl NodeMetrics {
         Ok(report)
     }
 
-    /// Has the applier execute `jobs`, and measures it.
+    /// Has the applier execute `jobs` for one time slice, and measures it.
     pub(super) fn apply(
         &self,
         applier: &mut dyn AnyApplier,
         jobs: impl IntoIterator<Item = ApplyJob>,
+        slice: Duration,
     ) -> Result<ApplyReport, StopReason> {
         let clock = SystemClock::new();
-        let mut report = applier.run(&mut jobs.into_iter())?;
+        let mut report = applier.run(&mut jobs.into_iter(), slice)?;
         // Jobs that only contain queries do not count as a batch.
         if report.batches > 0 {
             let took = clock.now();

@@ -21,7 +21,7 @@ use crate::{
         Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
         StartReplicaError, read_threads,
     },
-    rpc::{RpcServer, RpcService},
+    rpc::{Budgets, RpcServer, RpcService},
     runtime::{Host, StopReason, Workers, free_descriptors},
     storage::DiskLog,
     transport::{
@@ -198,8 +198,15 @@ impl Admitted {
             let free = || free_descriptors(&context.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
             let (service, max_clients) =
                 (Arc::clone(&threads.service), config.max_clients.unwrap_or_else(free));
-            let rpc =
-                RpcServer::start(service, max_clients, config.tcp.max_message_bytes, &context.conditions);
+            let budgets = Budgets::new(config.max_client_bytes);
+            metrics.add(Arc::clone(&budgets));
+            let rpc = RpcServer::start(
+                service,
+                &budgets,
+                max_clients,
+                config.tcp.max_message_bytes,
+                &context.conditions,
+            );
             transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         }
         let reconciler = ReconcilerThread::start(&cluster, self.directory, self.address, config.join_timeout);

@@ -69,6 +69,13 @@ pub struct ServerConfig {
     /// idle for longest. Default: the number of files that the process may open (`ulimit -n`), less those that the node
     /// needs, and at most 16,384.
     pub max_clients: Option<usize>,
+    /// The [budget](crate::guide::limits#overload) for the memory that the connections of clients use together, in bytes.
+    /// One half is for requests in progress, including watches, and the other for replies that were not sent yet. Default:
+    /// 256 MiB.
+    ///
+    /// If this is too small, clients with large messages wait for each other. If it is too large, clients that do not read
+    /// their replies can use that much memory.
+    pub max_client_bytes: usize,
     /// The leader cancels the join of a server that has not answered for this time, and removes it. The server must then
     /// be started with an empty directory. Default: 3 minutes.
     ///
@@ -112,6 +119,7 @@ impl Settings {
             // A server receives snapshots into files, so only its disk limits their size.
             tcp: TcpOptions { max_snapshot_bytes: u64::MAX, ..TcpOptions::default() },
             max_clients: None,
+            max_client_bytes: 256 << 20,
             join_timeout: Duration::from_secs(180),
             verify_interval: Some(Duration::from_secs(10)),
         };

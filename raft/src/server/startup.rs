@@ -17,7 +17,7 @@ use crate::{
     error::ServerError,
     health::Conditions,
     metadata::Admission,
-    rpc::{RpcServer, Service},
+    rpc::{Budgets, RpcServer, Service},
     transport::TcpTransport,
 };
 
@@ -95,6 +95,7 @@ impl Settings {
         let port = port.map_err(|error| listen_error(listen, error))?;
         let rpc = RpcServer::start(
             Arc::new(service),
+            &Budgets::new(self.config.max_client_bytes),
             CONNECTIONS_MAX,
             self.config.tcp.max_message_bytes,
             &Conditions::new(self.logger.clone()),

@@ -31,7 +31,7 @@ use self::{
     error::{Error, reason},
     fingerprint::fingerprint,
     input::{Input, Lent},
-    serializer::serialize,
+    serializer::{Overflow, serialize},
 };
 pub use self::{digest::Digest, error::EncodingError};
 use super::verify::write_and_verify;
@@ -59,8 +59,19 @@ const OTHER_VALUE: &str = "it is decoded as another value";
 /// # Errors
 /// [`EncodingError`] if the value [would not be preserved](super#which-types).
 pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, EncodingError> {
-    // Commands stay in memory for a while, so give the spare capacity back.
-    Ok(encode_to_vec(value)?.into_boxed_slice().into())
+    encode_within(value, usize::MAX)
+}
+
+/// Like [`encode`], but gives up before the bytes are twice as many as `max_bytes`. A state may be so large that encoding all
+/// of it would stall its replica.
+pub(crate) fn encode_within<T: Serialize + DeserializeOwned>(
+    value: &T,
+    max_bytes: usize,
+) -> Result<Bytes, EncodingError> {
+    let mut bytes = Vec::new();
+    append_within(value, &mut bytes, max_bytes)?;
+    // Commands and replies stay in memory for a while, so give the spare capacity back.
+    Ok(bytes.into_boxed_slice().into())
 }
 
 /// Like [`encode`], for bytes that are copied elsewhere soon. Most values need only one allocation.
@@ -75,8 +86,16 @@ pub(crate) fn append<T: Serialize + DeserializeOwned>(
     value: &T,
     out: &mut Vec<u8>,
 ) -> Result<(), EncodingError> {
+    append_within(value, out, usize::MAX)
+}
+
+fn append_within<T: Serialize + DeserializeOwned>(
+    value: &T,
+    out: &mut Vec<u8>,
+    max_bytes: usize,
+) -> Result<(), EncodingError> {
     let start = out.len();
-    serialize(value, out, None)?;
+    serialize(value, out, Overflow::Grow { max_bytes })?;
     let decoded = decode::<T>(&out[start..]).map_err(not_preserved)?;
     if fingerprint(&decoded)? != fingerprint(value)? {
         return Err(EncodingError::NotPreserved(OTHER_VALUE.into()));
@@ -119,7 +138,7 @@ fn decode_known<T: Serialize + DeserializeOwned>(bytes: &[u8], budget: usize) ->
 /// Writes the encoded `value` piece by piece, so that the bytes are never all in memory.
 pub(super) fn write<T: Serialize>(value: &T, output: &mut dyn Write) -> io::Result<()> {
     let mut rest = Vec::new();
-    serialize(value, &mut rest, Some(output))?;
+    serialize(value, &mut rest, Overflow::Stream(output))?;
     output.write_all(&rest)?;
     output.flush()
 }

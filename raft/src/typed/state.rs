@@ -5,7 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     DatabaseError, Replicated,
-    encoding::{Digest, EncodingError, decode, encode},
+    encoding::{Digest, EncodingError, decode, encode_within},
     place::Place,
     state_machine::{Query, Stored, Typed},
 };
@@ -77,7 +77,7 @@ pub trait MachineOf<R: State>:
     fn reset(&mut self, state: R) -> Result<(), StateError>;
 
     /// Encodes the whole state, for a server that has no replica and wants to read it.
-    fn encode_view(view: &R::View) -> Result<Bytes, EncodingError>;
+    fn encode_view(view: &R::View, max_bytes: usize) -> Result<Bytes, EncodingError>;
 
     /// Decodes a state that another server has encoded.
     fn decode_view(bytes: &[u8]) -> Result<R::View, EncodingError>;
@@ -131,8 +131,8 @@ impl<R: Replicated> MachineOf<R> for Typed<R> {
         Ok(())
     }
 
-    fn encode_view(view: &R) -> Result<Bytes, EncodingError> {
-        encode(view)
+    fn encode_view(view: &R, max_bytes: usize) -> Result<Bytes, EncodingError> {
+        encode_within(view, max_bytes)
     }
 
     fn decode_view(bytes: &[u8]) -> Result<R, EncodingError> {

@@ -14,37 +14,47 @@ use crate::{
     env::sync::Mutex,
     group::GroupId,
     protocol::{GroupRequest, Reason, Request, Response},
-    runtime::{Outcome, RefusalReason},
+    runtime::{Completion, Outcome, RefusalReason, Ticket},
 };
 
 /// The maximum number of groups for which a server remembers where they run. It forgets the oldest groups first.
 const ROUTERS_MAX: usize = 4_096;
 
+/// The maximum number of forwarded requests without a response. Those of connections that were closed count too.
+const FORWARDED_MAX: usize = 16_384;
+
 /// The routers with which a server forwards requests.
 pub(crate) struct Forwarder {
     pool: Arc<ConnectionPool>,
     routers: Mutex<BTreeMap<GroupId, Arc<Router>>>,
+    /// Each request in flight has a reference to this.
+    in_flight: Arc<()>,
 }
 
 impl Forwarder {
     pub(crate) fn new(pool: &Arc<ConnectionPool>) -> Self {
-        Self { pool: Arc::clone(pool), routers: Mutex::default() }
+        Self { pool: Arc::clone(pool), routers: Mutex::default(), in_flight: Arc::default() }
     }
 
-    /// Returns a future that sends the request to a replica of the group, and returns its response.
-    pub(crate) fn forward(
-        &self,
-        group: GroupId,
-        request: GroupRequest,
-    ) -> impl Future<Output = Response> + use<> {
+    /// Sends the request to a replica of the group, and returns a ticket for the response to the client.
+    pub(crate) fn forward(&self, group: GroupId, request: GroupRequest) -> Ticket<Response> {
+        let (mut completion, ticket) = Completion::ticket();
+        if Arc::strong_count(&self.in_flight) > FORWARDED_MAX {
+            completion.complete(Outcome::Applied(Response::refused(Reason::Busy)));
+            return ticket;
+        }
         let mut routers = self.routers.lock();
         if routers.len() >= ROUTERS_MAX && !routers.contains_key(&group) {
             routers.pop_first();
         }
         let new = || Router::new(&self.pool, &Target::new("", Some(group)), Preference::Leader);
         let router = Arc::clone(routers.entry(group).or_insert_with(new));
-        async move {
-            match router.send(&Request::Forwarded { group, request }).await {
+        drop(routers);
+        completion.mark_in_doubt();
+        let in_flight = Arc::clone(&self.in_flight);
+        router.send(&Request::Forwarded { group, request }).on_done(move |outcome| {
+            drop(in_flight);
+            completion.complete(Outcome::Applied(match outcome {
                 Outcome::Applied(response) => response,
                 Outcome::NotAccepted(refusal) => Response::refused(match refusal.reason {
                     RefusalReason::Busy
@@ -53,7 +63,8 @@ impl Forwarder {
                     _ => Reason::NoReplica,
                 }),
                 Outcome::Unknown(_) => Response::Unknown,
-            }
-        }
+            }));
+        });
+        ticket
     }
 }

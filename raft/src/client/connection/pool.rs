@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     mem,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -39,8 +39,10 @@ pub(crate) struct ConnectionPool {
     dialer: Arc<Dialer>,
     /// Returns the addresses that the program has given. They are never forgotten, because the cluster may list its
     /// servers with addresses that this program cannot reach.
-    seeds: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     connections: Mutex<BTreeMap<String, Arc<Connection>>>,
+    /// See [`for_groups`](Self::for_groups).
+    for_groups: OnceLock<Arc<Self>>,
 }
 
 /// What all connections of a pool have in common.
@@ -88,7 +90,18 @@ impl ConnectionPool {
     ) -> Arc<Self> {
         let dialer =
             Arc::new(Dialer { tcp, pin, is_closed: AtomicBool::new(false), members: Mutex::default() });
-        Arc::new(Self { dialer, seeds: Box::new(seeds), connections: Mutex::default() })
+        Self::with(dialer, Arc::new(seeds))
+    }
+
+    fn with(dialer: Arc<Dialer>, seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>) -> Arc<Self> {
+        Arc::new(Self { dialer, seeds, connections: Mutex::default(), for_groups: OnceLock::new() })
+    }
+
+    /// Returns a pool with further connections to the same servers, for the commands and reads that a server sends to others.
+    /// An overloaded server stops reading these, which must not delay the requests with which the servers run the cluster.
+    pub(crate) fn for_groups(&self) -> Arc<Self> {
+        let new = || Self::with(Arc::clone(&self.dialer), Arc::clone(&self.seeds));
+        Arc::clone(self.for_groups.get_or_init(new))
     }
 
     pub(in crate::client) fn pin(&self) -> &ClusterPin {
@@ -136,6 +149,7 @@ impl ConnectionPool {
         for connection in connections {
             connection.state.lock().stream.iter().for_each(|stream| stream.close());
         }
+        self.for_groups.get().iter().for_each(|pool| pool.close());
     }
 }
 
@@ -241,7 +255,7 @@ impl Connection {
         let connection = Arc::downgrade(&self);
         drop(self);
         // The server may lag behind the others, so no address is forgotten because of it.
-        stream.receive(reading, tcp.max_message_bytes, |members| dialer.add_members(members));
+        stream.receive(reading, |members| dialer.add_members(members));
         if let Some(connection) = connection.upgrade() {
             connection.state.lock().stream.take_if(|current| Arc::ptr_eq(current, &stream));
         }

@@ -117,7 +117,7 @@ impl Router {
         let state = self.state.lock();
         let mut errors = state.errors.clone();
         for connection in state.stalled() {
-            let slow = "it is running, but its state machine is slow, or it cannot reach a majority";
+            let slow = "it is running, but it is overloaded, its state machine is slow, or it cannot reach a majority";
             let error =
                 if connection.is_suspect() { connection.last_error().to_string() } else { slow.to_owned() };
             errors.record(&connection.address, error);

@@ -86,7 +86,7 @@ pub(super) struct Stream {
     requests: Mutex<Requests>,
     /// Wakes the writer thread, which is started when it is first needed.
     writer: OnceLock<Sender<()>>,
-    /// The size of the largest request that the server accepts.
+    /// The size of the largest request that the server accepts, and of the largest response that it sends.
     max_request_bytes: usize,
 }
 
@@ -245,13 +245,8 @@ impl Stream {
     }
 
     /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of the cluster.
-    pub(super) fn receive(
-        &self,
-        reading: Reading,
-        max_response_bytes: usize,
-        on_members: impl Fn(Vec<String>),
-    ) {
-        let mut frames = FrameReader::new(reading, max_response_bytes);
+    pub(super) fn receive(&self, reading: Reading, on_members: impl Fn(Vec<String>)) {
+        let mut frames = FrameReader::new(reading, self.max_request_bytes);
         // A caller that has seen the restored cluster must not get a response of the old one afterwards.
         while let Ok(frame) = frames.read_next()
             && !self.is_outdated()

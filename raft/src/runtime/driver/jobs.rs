@@ -160,6 +160,18 @@ impl CommittedEntries {
         self.clients.push(client);
     }
 
+    /// Returns the entries after `index`, without their clients. `None` if there are none.
+    pub(crate) fn after(&self, index: LogIndex) -> Option<Self> {
+        let rest_of = |run: &Entries| {
+            let (first, last) = (run.first_id()?.index, run.last_id()?.index);
+            (last > index).then(|| run.slice(first.max(index.next()), last))
+        };
+        let runs: Vec<_> = self.runs.iter().filter_map(rest_of).collect();
+        let awaited = self.awaited.iter().map(|range| range.start.max(index.next())..range.end);
+        let awaited = awaited.filter(|range| !range.is_empty()).collect();
+        (!runs.is_empty()).then_some(Self { runs, awaited, clients: Vec::new() })
+    }
+
     /// Gives an unknown outcome to the clients of the commands up to `last`, which the state machine contains without
     /// having applied them. Returns the number of these commands.
     pub(crate) fn pass_over(&mut self, last: LogIndex) -> usize {
@@ -205,6 +217,8 @@ pub struct ApplyReport {
     pub(crate) answers: usize,
     pub(crate) snapshot_task: Option<Box<SnapshotTask>>,
     pub(crate) times: CallTimes,
+    /// How long the applier has applied entries without reaching the end of its backlog. Zero if it has none.
+    pub(crate) behind: Duration,
 }
 
 impl ApplyReport {

@@ -153,6 +153,8 @@ struct Machine {
 pub(super) struct Unanswered {
     pub(super) commands: usize,
     pub(super) queries: usize,
+    /// Whether the applier has had a backlog of entries for more than a tick.
+    pub(super) is_behind: bool,
 }
 
 impl Driver {
@@ -418,6 +420,7 @@ impl Driver {
         self.counters.snapshots_restored += report.restored;
         self.unanswered.commands -= report.responses;
         self.unanswered.queries -= report.answers;
+        self.unanswered.is_behind = report.behind > self.options.tick;
         if report.snapshot_task.is_some() {
             debug_assert!(
                 self.compaction.is_in_progress(),

@@ -348,6 +348,11 @@ impl<S: StateMachine> Handle<S> {
         self.senders.shared.reached()
     }
 
+    /// Returns whether requests pile up in the node, so that more of them would only make all of them wait longer.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.senders.shared.is_congested.load(Ordering::Relaxed)
+    }
+
     /// Returns the latest status of the node. The node updates it in every tick, and when the leader or the membership
     /// changes.
     #[must_use]

@@ -7,7 +7,8 @@ use std::{fmt, io, sync::Arc, time::Duration};
 
 use self::writer_thread::WriterThread;
 use super::{
-    driver::memory_budget::MemoryBudget, metrics::NodeMetrics, options::Options, scheduler::Workers,
+    driver::memory_budget::MemoryBudget, metrics::NodeMetrics, node::apply_queue::ApplyQueue,
+    options::Options, scheduler::Workers,
 };
 use crate::{env::sync::Mutex, transport::heartbeat::HeartbeatTransport, util::blocking_pool::BlockingPool};
 use heartbeat_thread::HeartbeatThread;
@@ -62,6 +63,7 @@ pub struct Host {
     metrics: Arc<NodeMetrics>,
     heartbeat_thread: Option<Arc<HeartbeatThread>>,
     budget: Arc<MemoryBudget>,
+    apply_queue: Arc<ApplyQueue>,
     /// The threads that make snapshots.
     snapshots: Arc<BlockingPool>,
     /// The threads that wait until stopped nodes have ended.
@@ -92,6 +94,7 @@ impl Host {
             writer: Arc::new(WriterThread::new(format!("{name}-writer"), Arc::clone(&snapshots))),
             metrics: Arc::new(NodeMetrics::new()),
             budget: MemoryBudget::of(MAX_UNCOMMITTED_BYTES),
+            apply_queue: Arc::default(),
             snapshots,
             ends: BlockingPool::new(format!("{name}-end"), MAX_ENDS),
             heartbeat_thread: None,
@@ -147,6 +150,10 @@ impl Host {
 
     pub(super) fn budget(&self) -> &Arc<MemoryBudget> {
         &self.budget
+    }
+
+    pub(super) fn apply_queue(&self) -> &Arc<ApplyQueue> {
+        &self.apply_queue
     }
 
     pub(super) fn snapshots(&self) -> &Arc<BlockingPool> {

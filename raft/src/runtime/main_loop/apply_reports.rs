@@ -56,12 +56,13 @@ impl ApplyReport {
             answers,
             snapshot_task,
             times,
+            behind,
         } = later;
         if applied.is_some() {
             (self.applied, self.next_deadline, self.session_usage) = (applied, next_deadline, session_usage);
         }
         self.epoch = self.epoch.max(epoch);
-        self.failure = failure;
+        (self.failure, self.behind) = (failure, behind);
         self.entries += entries;
         self.batches += batches;
         self.restored += restored;

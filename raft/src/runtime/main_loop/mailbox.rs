@@ -207,6 +207,8 @@ pub(crate) struct Shared {
     pub(crate) metric_sources: OnceLock<Arc<AddedSources>>,
     pub(crate) messages_dropped: AtomicU64,
     pub(crate) requests_refused: AtomicU64,
+    /// See [`Handle::is_congested`](crate::Handle::is_congested).
+    pub(crate) is_congested: AtomicBool,
     /// The maximum number of waiting messages from peers.
     pub(crate) max_pending_messages: usize,
     /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the node.
@@ -239,6 +241,7 @@ pub(crate) fn channels_with_metrics(
         metric_sources: OnceLock::new(),
         messages_dropped: AtomicU64::new(0),
         requests_refused: AtomicU64::new(0),
+        is_congested: AtomicBool::new(false),
         max_pending_messages: options.max_pending_messages,
         notifier: Notifier::default(),
         wants_guard: AtomicBool::new(false),

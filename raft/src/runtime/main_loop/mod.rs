@@ -12,7 +12,7 @@ pub(crate) mod reporter;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use self::{
     commit_notices::CommitNotices,
@@ -153,6 +153,7 @@ impl MainLoop {
         effects.execute(&mut self.driver, &mut self.outbox)?;
         self.send(effects)?;
         self.receive_apply_report();
+        self.mailbox.shared.is_congested.store(self.driver.is_congested(), Ordering::Relaxed);
         let mut due = self.notices.end_turn(is_tick);
         if !due.is_empty() {
             effects.send(&mut due)?;

@@ -33,12 +33,17 @@ use crate::{
     util::blocking_pool::{BlockingPool, TaskHandle},
 };
 
+/// A tick has the length of this number of time slices of a state machine that runs in line.
+const SLICES_PER_TICK: u32 = 5;
+
 /// The transport, the storage and the state machine of a [`Node`](crate::runtime::Node).
 pub(crate) struct NodeEffects<W: StorageWriter, C> {
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) writer: WriteExecutor<W>,
     pub(crate) applier: ApplyExecutor,
-    /// The clients of the job that the applier is executing.
+    /// The time that the state machine has taken in this run of the loop. `None` if it must not be called in this run.
+    pub(crate) apply_time: Option<Duration>,
+    /// The clients of the jobs that the applier has taken.
     pub(crate) clients: Arc<Clients>,
     /// The channel to the loop, for the thread that makes a snapshot.
     pub(crate) to_control: LoopSender<Control>,
@@ -120,18 +125,26 @@ impl<W: StorageWriter, C> NodeEffects<W, C> {
         Ok(())
     }
 
+    /// Returns whether the state machine has work for which the loop must run again.
+    pub(crate) fn has_backlog(&self) -> bool {
+        matches!(&self.applier, ApplyExecutor::InLine(applier) if applier.has_backlog())
+    }
+
     fn apply(&mut self, driver: &mut Driver) -> Result<(), StopReason> {
+        let slice = driver.options.tick / SLICES_PER_TICK;
         let jobs = driver.take_apply_jobs();
-        if jobs.len() == 0 {
+        if jobs.len() == 0 && !self.has_backlog() {
             return Ok(());
         }
-        match &mut self.applier {
-            ApplyExecutor::InLine(applier) => {
-                let report = self.metrics.apply(&mut **applier, jobs)?;
+        match (&mut self.applier, self.apply_time.as_mut().filter(|time| **time <= slice)) {
+            (ApplyExecutor::InLine(applier), Some(time)) => {
+                let report = self.metrics.apply(&mut **applier, jobs, slice)?;
+                *time += report.times.sum();
                 self.stall_detector.times.extend(&report.times);
                 driver.on_applied(report);
             }
-            ApplyExecutor::Thread(worker) => worker.send(jobs),
+            (ApplyExecutor::InLine(_), None) => self.clients.postpone(jobs),
+            (ApplyExecutor::Thread(worker), _) => worker.send(jobs),
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use crate::{
             reporter::Reporter,
         },
         metrics::NodeMetrics,
-        options::ApplyOn,
+        options::{ApplyOn, Options},
     },
 };
 
@@ -66,6 +66,8 @@ struct ApplierThread {
     metrics: Arc<NodeMetrics>,
     reports: Arc<ApplyReports>,
     reporter: Reporter,
+    /// The length of the time slices. They are long, because no loop waits for this thread, and each ends a batch.
+    slice: Duration,
     /// See [`Options::sync_state_after`](crate::Options::sync_state_after).
     sync_after: Duration,
     /// `None` while there is nothing to sync, so that the thread of an idle node sleeps.
@@ -81,12 +83,16 @@ impl ApplierThread {
 
 impl Work<ApplyJob> for ApplierThread {
     fn run(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> bool {
-        let result = self.metrics.apply(&mut *self.applier, jobs);
+        let result = self.metrics.apply(&mut *self.applier, jobs, self.slice);
         self.schedule_sync();
         match result {
             Ok(report) => !self.reports.put(report) || self.reporter.tell(Control::Applied),
             Err(reason) => self.reporter.fail(reason),
         }
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.applier.has_backlog()
     }
 
     fn flush_at(&self) -> Option<Instant> {
@@ -98,8 +104,11 @@ impl Work<ApplyJob> for ApplierThread {
         if !self.applier.needs_sync() {
             return true;
         }
+        if self.has_backlog() {
+            return self.run(&mut iter::once(ApplyJob::Sync));
+        }
         // Report only failures, because a report would wake a quiesced main loop.
-        let synced = self.applier.run(&mut iter::once(ApplyJob::Sync));
+        let synced = self.applier.run(&mut iter::once(ApplyJob::Sync), self.slice);
         synced.map_or_else(|reason| self.reporter.fail(reason), |_| true)
     }
 }
@@ -108,7 +117,7 @@ impl ApplyExecutor {
     pub(crate) fn start(
         applier: Box<dyn AnyApplier>,
         apply_on: ApplyOn,
-        sync_after: Duration,
+        options: &Options,
         node: NodeId,
         senders: &Senders,
     ) -> io::Result<Self> {
@@ -117,7 +126,9 @@ impl ApplyExecutor {
         }
         let (metrics, reports) = (Arc::clone(&senders.shared.metrics), Arc::clone(&senders.applied));
         let reporter = Reporter::new(senders.control.clone());
-        let mut work = ApplierThread { applier, metrics, reports, reporter, sync_after, sync_at: None };
+        let (slice, sync_after) = (options.tick, options.sync_state_after);
+        let mut work =
+            ApplierThread { applier, metrics, reports, reporter, slice, sync_after, sync_at: None };
         work.schedule_sync();
         Ok(Self::Thread(Worker::spawn(format!("quorate-{node}-applier"), work)?))
     }

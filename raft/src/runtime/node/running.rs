@@ -8,7 +8,10 @@ use std::{
 
 use slog::{Logger, error, info};
 
-use super::effects::NodeEffects;
+use super::{
+    apply_queue::{ApplyQueue, Permit},
+    effects::NodeEffects,
+};
 use crate::{
     consensus::StorageWriter,
     env::sync::Mutex,
@@ -19,7 +22,8 @@ use crate::{
             Effects as _, MainLoop,
             mailbox::{RequestSender, Shared},
         },
-        scheduler::{Pool, RunState, Runnable, Ticks},
+        request::ticket::Ticket,
+        scheduler::{LoopWaker, Pool, RunState, Runnable, Ticks},
     },
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
@@ -45,6 +49,9 @@ pub(crate) struct Parts<W: StorageWriter, C> {
     pub(crate) effects: NodeEffects<W, C>,
     pub(crate) request_sender: Arc<RequestSender>,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) apply_queue: Arc<ApplyQueue>,
+    /// The permit for which the loop waits, while its state machine has a backlog.
+    pub(crate) permit: Option<Ticket<Permit>>,
     pub(crate) stop_timeout: Duration,
     /// The threads that wait until the other threads of stopped nodes have ended.
     pub(crate) ends: Arc<BlockingPool>,
@@ -88,9 +95,17 @@ where
     fn run(&self, is_due: bool) -> bool {
         let mut parts = self.parts.lock();
         let Some(running) = &mut *parts else { return false };
+        running.effects.apply_time = running.may_apply().then_some(Duration::ZERO);
         // Panics of the user's code are caught where it is called. So this catches only panics of the library itself.
         let end = catch_unwind(AssertUnwindSafe(|| running.take_turns(is_due)))
             .unwrap_or_else(|payload| Err(StopReason::panicked(Part::Core, &*payload)));
+        running.apply_queue.record(running.effects.apply_time.unwrap_or_default());
+        if running.permit.is_none()
+            && running.effects.has_backlog()
+            && let Some(own) = self.own.upgrade()
+        {
+            running.permit = Some(running.apply_queue.request(LoopWaker::of(own)));
+        }
         let main_loop = &running.main_loop;
         if self.ticks.want(!main_loop.is_quiesced())
             && let Some(own) = self.own.upgrade()
@@ -129,6 +144,14 @@ enum Remaining {
 }
 
 impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
+    /// Returns whether the loop may call its state machine in the run that begins.
+    fn may_apply(&mut self) -> bool {
+        match &self.permit {
+            Some(_) => self.permit.take_if(|permit| permit.is_done()).is_some(),
+            None => !self.apply_queue.is_contended(self.main_loop.driver().options.tick),
+        }
+    }
+
     fn take_turns(&mut self, is_due: bool) -> Result<Remaining, StopReason> {
         let mut now = self.effects.now();
         for _ in 0..TURNS {
@@ -169,6 +192,7 @@ impl<W: StorageWriter + 'static, C: Clock + Send + 'static> Parts<W, C> {
         self.effects.registration = None;
         // Publish the reason first, so that a client that learns of the stop can ask for it.
         self.shared.record_stopped(reason);
+        self.permit = None;
         self.request_sender.close();
         self.main_loop.close();
         if let Some((given_out, cancellation)) = &self.effects.snapshot {

@@ -99,15 +99,15 @@ fn run(
     });
     let writer = WriteExecutor::start(writer, host.writer(), Arc::clone(&metrics), senders.control.clone())
         .map_err(StartError::Thread)?;
-    let applier =
-        ApplyExecutor::start(applier, apply_on, options.sync_state_after, driver.raw.id(), &senders)
-            .map_err(StartError::Thread)?;
+    let applier = ApplyExecutor::start(applier, apply_on, &options, driver.raw.id(), &senders)
+        .map_err(StartError::Thread)?;
     let applier_thread = applier.thread_id();
     let effects = NodeEffects {
         registration: register(host, transport.group(), &senders.control),
         transport,
         writer,
         applier,
+        apply_time: None,
         clients,
         to_control: senders.control.clone(),
         clock,
@@ -122,6 +122,8 @@ fn run(
         effects,
         request_sender: Arc::clone(&senders.requests),
         shared: Arc::clone(&senders.shared),
+        apply_queue: Arc::clone(host.apply_queue()),
+        permit: None,
         stop_timeout: options.stop_timeout,
         ends: Arc::clone(host.ends()),
         alive,

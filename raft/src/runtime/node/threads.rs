@@ -55,6 +55,11 @@ pub(crate) trait Work<J>: Send + 'static {
     /// Processes all jobs that were queued.
     fn run(&mut self, jobs: &mut dyn Iterator<Item = J>) -> bool;
 
+    /// Returns whether [`run`](Self::run) has left work for its next call.
+    fn has_backlog(&self) -> bool {
+        false
+    }
+
     /// Returns when [`flush`](Self::flush) is due, or `None` if there is nothing to flush.
     fn flush_at(&self) -> Option<Instant> {
         None
@@ -90,7 +95,11 @@ impl<J: Send + 'static> Worker<J> {
 
     /// Waits for jobs or for the time to flush. Returns whether the thread continues.
     fn step(work: &mut impl Work<J>, queue: &Receiver<J>) -> bool {
-        let first = match work.flush_at().map(|due| due.saturating_duration_since(Instant::now())) {
+        let until_flush = work.flush_at().map(|due| due.saturating_duration_since(Instant::now()));
+        if work.has_backlog() && until_flush != Some(Duration::ZERO) {
+            return work.run(&mut queue.try_iter().take(queue.len()));
+        }
+        let first = match until_flush {
             None => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
             // A queue that is never empty must not delay the flush.
             Some(Duration::ZERO) => Err(RecvTimeoutError::Timeout),

@@ -207,15 +207,24 @@ impl<R: Read> FrameReader<R> {
 /// The kind and the body of a frame, and the size of the whole frame.
 type First<'a> = (Kind, &'a [u8], usize);
 
-/// Returns the first frame in `bytes`, or `None` if it is not complete yet.
-pub(crate) fn first_of(bytes: &[u8], max_bytes: usize) -> Result<Option<First<'_>>, FrameError> {
-    let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
-    let [a, b, c, d, lengths @ .., kind] = *header;
+/// Returns the size of the first frame in `bytes`, or `None` if its header is not complete yet.
+pub(crate) fn size_of_first(bytes: &[u8], max_bytes: usize) -> Result<Option<usize>, FrameError> {
+    let Some(&[_, _, _, _, lengths @ .., _]) = bytes.first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
     let length = usize::try_from(u32::from_be_bytes(lengths)).unwrap_or(usize::MAX);
     if length > max_bytes {
         return Err(FrameError::TooLarge { bytes: length, max: max_bytes });
     }
-    let Some(body) = rest.get(..length) else { return Ok(None) };
+    Ok(Some(HEADER_LENGTH + length))
+}
+
+/// Returns the first frame in `bytes`, or `None` if it is not complete yet.
+pub(crate) fn first_of(bytes: &[u8], max_bytes: usize) -> Result<Option<First<'_>>, FrameError> {
+    let frame = size_of_first(bytes, max_bytes)?.and_then(|size| bytes.get(..size));
+    let Some((&[a, b, c, d, .., kind], body)) = frame.and_then(<[u8]>::split_first_chunk::<HEADER_LENGTH>)
+    else {
+        return Ok(None);
+    };
+    let length = body.len();
     if crc32fast::hash(&bytes[CHECKSUM_LENGTH..HEADER_LENGTH + length]) != u32::from_be_bytes([a, b, c, d]) {
         return Err(FrameError::Damaged);
     }

@@ -47,6 +47,15 @@ pub enum EncodingError {
         "a state on disk is not sent as a whole to a program without a replica: read a part of it with `query`"
     )]
     StaysOnDisk,
+    /// A reply or a state is too large to be sent to another process.
+    #[error(
+        "it has more than the {max} bytes that fit into a message: ask for less at a time (`Replicated::query`), or raise \
+         `tcp.max_message_bytes` on all servers"
+    )]
+    TooLarge {
+        /// The maximum size in bytes.
+        max: usize,
+    },
 }
 
 quorate_consensus::debug_as_display!(EncodingError);

@@ -12,42 +12,53 @@ use serde::ser::{self, Serialize};
 use super::{
     BUFFER_BYTES, BYTE_LIST_TAG, FORMAT, SOME_TAG,
     depth::{Depth, Level},
-    error::Error,
+    error::{EncodingError, Error},
 };
 
 /// A buffer has room for this many bytes at first, and after a long string. So it rarely has to grow again.
 const SPARE_BYTES: usize = 128;
 
-/// Appends the format and `value` to `buffer`. If there is a `stream`, the buffer is passed on to it whenever it is
-/// full, and the caller must write the rest.
-pub(super) fn serialize<T: Serialize>(
+/// What happens when the buffer is full.
+pub(super) enum Overflow<'a> {
+    /// It grows, unless it would then contain more than `max_bytes`.
+    Grow { max_bytes: usize },
+    /// Its bytes are passed on. The caller must write those that are left at the end.
+    Stream(&'a mut dyn Write),
+}
+
+/// Appends the format and `value` to `buffer`.
+pub(super) fn serialize<'a, T: Serialize>(
     value: &T,
-    buffer: &mut Vec<u8>,
-    stream: Option<&mut (dyn Write + '_)>,
+    buffer: &'a mut Vec<u8>,
+    overflow: Overflow<'a>,
 ) -> Result<(), Error> {
-    buffer.reserve(if stream.is_some() { BUFFER_BYTES } else { SPARE_BYTES });
+    buffer.reserve(if matches!(overflow, Overflow::Stream(_)) { BUFFER_BYTES } else { SPARE_BYTES });
     buffer.push(FORMAT);
-    let output = Output { buffer, stream: stream.map(|stream| stream as _) };
+    let output = Output { buffer, overflow };
     value.serialize(&mut Serializer { output, depth: Depth::new(), somes: 0, is_in_byte_list: false })
 }
 
 /// One type for both kinds of output, so that the `Serialize` of each type is compiled only once.
 struct Output<'a> {
     buffer: &'a mut Vec<u8>,
-    stream: Option<&'a mut dyn Write>,
+    overflow: Overflow<'a>,
 }
 
 impl Output<'_> {
     #[cold]
     fn push_to_full_buffer(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        if let Some(stream) = &mut self.stream {
-            stream.write_all(self.buffer)?;
-            self.buffer.clear();
-            if bytes.len() > BUFFER_BYTES {
-                return Ok(bytes.chunks(BUFFER_BYTES).try_for_each(|piece| stream.write_all(piece))?);
+        match &mut self.overflow {
+            Overflow::Stream(stream) => {
+                stream.write_all(self.buffer)?;
+                self.buffer.clear();
+                if bytes.len() > BUFFER_BYTES {
+                    return Ok(bytes.chunks(BUFFER_BYTES).try_for_each(|piece| stream.write_all(piece))?);
+                }
             }
-        } else {
-            self.buffer.reserve(bytes.len() + SPARE_BYTES);
+            &mut Overflow::Grow { max_bytes: max } if self.buffer.len() + bytes.len() > max => {
+                return Err(EncodingError::TooLarge { max }.into());
+            }
+            Overflow::Grow { .. } => self.buffer.reserve(bytes.len() + SPARE_BYTES),
         }
         self.buffer.extend_from_slice(bytes);
         Ok(())
@@ -113,7 +124,8 @@ impl<'a> Serializer<'a> {
     fn begin_byte_list(&mut self, length: usize) -> Result<(), Error> {
         // The crate writes only whole byte strings. Their head is that of a number, with another major type.
         let mut head = Vec::with_capacity(9);
-        (length as u64).encode(&mut Output { buffer: &mut head, stream: None })?;
+        (length as u64)
+            .encode(&mut Output { buffer: &mut head, overflow: Overflow::Grow { max_bytes: usize::MAX } })?;
         head[0] |= major::BYTES << 5;
         self.put(&Tag(BYTE_LIST_TAG, Nothing))?;
         self.is_in_byte_list = true;

@@ -26,7 +26,7 @@ use super::{
     error::{EncodingError, Error, reason},
     fingerprint::fingerprint,
     input::Input,
-    serializer::serialize,
+    serializer::{Overflow, serialize},
 };
 
 /// The value with which a field is probed: a byte string that is not UTF-8. Most types refuse it.
@@ -65,7 +65,8 @@ where
     T: serde::Serialize + serde::de::DeserializeOwned,
 {
     let mut again = Vec::new();
-    let again = serialize(command, &mut again, None).is_ok().then_some(again);
+    let again =
+        serialize(command, &mut again, Overflow::Grow { max_bytes: usize::MAX }).is_ok().then_some(again);
     if again.as_deref() == Some(bytes) {
         return Ok(());
     }

@@ -101,7 +101,7 @@ impl<D: OnDiskStateMachine> MachineOf<OnDisk<D>> for DurableMachine<D> {
         Ok(())
     }
 
-    fn encode_view(_view: &D::View) -> Result<Bytes, EncodingError> {
+    fn encode_view(_view: &D::View, _max_bytes: usize) -> Result<Bytes, EncodingError> {
         Err(EncodingError::StaysOnDisk)
     }
 

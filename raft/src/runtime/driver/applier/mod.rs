@@ -1,7 +1,13 @@
 //! Executes jobs with the state machine: applies batches, answers queries, and begins snapshots.
+//!
+//! A command or a query may take long, and clients may send thousands at once. So the applier works in [time
+//! slices](time_slice), and keeps the rest as its **backlog**. Entries and queries have a slice each, so that neither can
+//! starve the other. A query may be answered later than its place among the jobs, because a newer state is as correct.
 
 pub(crate) mod activity;
+mod clients;
 pub(crate) mod supervisor;
+mod time_slice;
 
 use std::{
     any::Any,
@@ -12,15 +18,14 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
-use self::{activity::Activity, supervisor::Supervisor};
+pub(crate) use self::clients::Clients;
+use self::{activity::Activity, supervisor::Supervisor, time_slice::TimeSlice};
 use super::{
-    jobs::{ApplyJob, ApplyReport, CommittedEntries, TypedQuestions},
-    requests::{
-        exports::{Export, ExportPlan},
-        queries::Asked,
-    },
+    jobs::{ApplyJob, ApplyReport, CommittedEntries, Questions, TypedQuestions},
+    requests::exports::{Export, ExportPlan},
     snapshot::{
         SnapshotPlan, SnapshotTask,
         checkpoint::{self, checkpoint_marker},
@@ -28,13 +33,11 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, LogIndex, SnapshotData, SnapshotWriter, StorageError},
-    env::sync::Mutex,
     runtime::{
         clock::{Clock as _, SystemClock},
         driver::call_times::TimedCall,
         error::{Part, StopReason},
         request::{
-            completion::{Completion, ReplySender},
             outcome::{Outcome, RefusalReason},
             ticket::WakeUp,
         },
@@ -49,6 +52,10 @@ pub struct Applier<S: StateMachine> {
     clients: Arc<Clients>,
     /// The responses of the current batch to commands for which clients wait.
     responses: Vec<S::Response>,
+    /// The queries that can be answered now. Their clients are in [`Clients::answers`], in the same order.
+    questions: VecDeque<Questions>,
+    /// See [`ApplyReport::behind`].
+    behind: Duration,
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
     /// The last entry that the state machine contains. Entries up to here may still come after a start or a rebuild,
@@ -73,19 +80,17 @@ enum Durability {
     Synced,
 }
 
-/// The clients of the job that is being executed. Other threads can access them, to answer them if the state machine
-/// hangs.
-#[derive(Default)]
-pub(crate) struct Clients {
-    responses: Mutex<VecDeque<ReplySender>>,
-    answers: Mutex<VecDeque<ReplySender>>,
-    export: Mutex<Option<Completion<Export>>>,
-}
-
 /// An [`Applier`] with a state machine of any type.
 pub(crate) trait AnyApplier: Send {
-    /// See [`Applier::run`].
-    fn run(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason>;
+    /// Like [`Applier::run`], but continues with the backlog first. Entries and queries get the time `slice` each.
+    fn run(
+        &mut self,
+        jobs: &mut dyn Iterator<Item = ApplyJob>,
+        slice: Duration,
+    ) -> Result<ApplyReport, StopReason>;
+
+    /// Returns whether there is work left for another run.
+    fn has_backlog(&self) -> bool;
 
     fn clients(&self) -> Arc<Clients>;
 
@@ -99,6 +104,8 @@ impl<S: StateMachine> Applier<S> {
             state_machine,
             clients: Arc::default(),
             responses: Vec::new(),
+            questions: VecDeque::new(),
+            behind: Duration::ZERO,
             applying: None,
             contains: EntryId::default(),
             durability: Durability::Synced,
@@ -146,18 +153,32 @@ impl<S: StateMachine> Applier<S> {
     /// called again after that: all further calls return the same error. The clients of these jobs get an unknown
     /// outcome.
     pub fn run(&mut self, jobs: impl IntoIterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason> {
-        self.run_all(&mut jobs.into_iter())
+        self.run_for(&mut jobs.into_iter(), Duration::MAX)
     }
 
-    fn run_all(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason> {
+    fn run_for(
+        &mut self,
+        jobs: &mut dyn Iterator<Item = ApplyJob>,
+        slice: Duration,
+    ) -> Result<ApplyReport, StopReason> {
         if let Some(reason) = &self.failure {
             return Err(reason.clone());
         }
         let mut report = ApplyReport::default();
         let end = catch_unwind(AssertUnwindSafe(|| {
-            for job in jobs {
-                self.execute(job, &mut report)?;
+            let mut for_queries = TimeSlice::new(slice);
+            self.answer(&mut for_queries, &mut report);
+            let mut for_entries = TimeSlice::new(slice);
+            while !for_entries.is_over()
+                && let Some(job) = self.clients.take_backlog().or_else(|| jobs.next())
+            {
+                self.execute(job, &mut for_entries, &mut report)?;
+                self.answer(&mut for_queries, &mut report);
             }
+            self.clients.postpone(jobs);
+            self.behind =
+                if self.clients.has_backlog() { self.behind + for_entries.used() } else { Duration::ZERO };
+            report.behind = self.behind;
             self.end_batch(&mut report)?;
             report.epoch = self.state_machine.epoch();
             report.failure = self.halt().cloned();
@@ -182,7 +203,12 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    fn execute(&mut self, job: ApplyJob, report: &mut ApplyReport) -> Result<(), StopReason> {
+    fn execute(
+        &mut self,
+        job: ApplyJob,
+        slice: &mut TimeSlice,
+        report: &mut ApplyReport,
+    ) -> Result<(), StopReason> {
         if !matches!(job, ApplyJob::Apply(_)) {
             self.end_batch(report)?;
         }
@@ -193,8 +219,7 @@ impl<S: StateMachine> Applier<S> {
         let call = match &job {
             // The time for applying is the total time without that of the other jobs. So the usual case, in which there
             // are only entries to apply, needs no clock here.
-            ApplyJob::Apply(_) | ApplyJob::Sync => None,
-            ApplyJob::Answer(_) => Some(TimedCall::Query),
+            ApplyJob::Apply(_) | ApplyJob::Answer(_) | ApplyJob::Sync => None,
             ApplyJob::Restore { .. } | ApplyJob::Rebuild(_) => Some(TimedCall::Restore),
             ApplyJob::BeginSnapshot(_) | ApplyJob::Export(_) => Some(TimedCall::Snapshot),
         };
@@ -202,8 +227,14 @@ impl<S: StateMachine> Applier<S> {
         self.activity.begin(call.unwrap_or(untimed));
         let timed = call.map(|call| (call, SystemClock::new()));
         match job {
-            ApplyJob::Apply(batch) => self.apply(batch, report)?,
-            ApplyJob::Answer(queries) => self.answer(queries, report),
+            ApplyJob::Apply(batch) => self.apply(batch, slice, report)?,
+            ApplyJob::Answer(queries) => {
+                let mut clients = self.clients.answers.lock();
+                for (questions, client) in queries {
+                    self.questions.push_back(questions);
+                    clients.push_back(client);
+                }
+            }
             ApplyJob::Restore { last, data } => {
                 // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
                 if last >= self.contains {
@@ -236,6 +267,7 @@ impl<S: StateMachine> Applier<S> {
         }
         if let Some((call, clock)) = timed {
             report.times.add(call, clock.now());
+            slice.end_call();
         }
         Ok(())
     }
@@ -318,11 +350,17 @@ impl<S: StateMachine> Applier<S> {
         Ok(begin(&self.state_machine))
     }
 
-    fn apply(&mut self, mut batch: CommittedEntries, report: &mut ApplyReport) -> Result<(), StopReason> {
+    /// Applies entries until the slice is over. The others become the first job of the backlog.
+    fn apply(
+        &mut self,
+        mut batch: CommittedEntries,
+        slice: &mut TimeSlice,
+        report: &mut ApplyReport,
+    ) -> Result<(), StopReason> {
         self.is_in_batch = true;
         report.responses += batch.pass_over(self.contains.index);
-        self.clients.responses.lock().extend(batch.clients);
-        let awaited = batch.awaited.into_iter().flat_map(|range| range.start.0..range.end.0);
+        self.clients.responses.lock().extend(std::mem::take(&mut batch.clients));
+        let awaited = batch.awaited.iter().flat_map(|range| range.start.0..range.end.0);
         let mut awaited = awaited.map(LogIndex).peekable();
         for entry in batch.runs.iter().flat_map(|run| run.iter()) {
             if entry.id > self.contains {
@@ -336,6 +374,11 @@ impl<S: StateMachine> Applier<S> {
             }
             report.applied = Some(entry.id.index);
             report.entries += 1;
+            slice.end_call();
+            if slice.is_over() {
+                self.clients.postpone_entries(&batch, entry.id.index, self.responses.len());
+                break;
+            }
         }
         self.applying = None;
         report.applied.map_or(Ok(()), |last| self.end_entries(last))
@@ -364,11 +407,17 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    fn answer(&mut self, queries: Asked, report: &mut ApplyReport) {
-        let (questions, clients): (Vec<_>, Vec<_>) = queries.into_iter().unzip();
-        self.clients.answers.lock().extend(clients);
-        let (mut answers, mut wakes) = (Vec::new(), Vec::new());
-        for questions in questions {
+    /// Answers the waiting queries until the slice is over.
+    fn answer(&mut self, slice: &mut TimeSlice, report: &mut ApplyReport) {
+        if self.questions.is_empty() || slice.is_over() {
+            return;
+        }
+        debug_assert!(!self.is_in_batch, "queries see only whole batches");
+        self.activity.begin(TimedCall::Query);
+        let (clock, mut answers, mut wakes) = (SystemClock::new(), Vec::new(), Vec::new());
+        while !slice.is_over()
+            && let Some(questions) = self.questions.pop_front()
+        {
             match questions.into_typed() {
                 Some(TypedQuestions::One(query)) => answers.push(self.state_machine.query(query)),
                 Some(TypedQuestions::Many(queries)) => {
@@ -384,6 +433,11 @@ impl<S: StateMachine> Applier<S> {
                 let wake = client.expecting().respond(&mut answers, &SystemClock::new());
                 wakes.extend(Some(wake).filter(WakeUp::is_due));
             }
+            slice.end_call();
+        }
+        report.times.add(TimedCall::Query, clock.now());
+        if self.questions.is_empty() {
+            self.questions = VecDeque::new();
         }
         // As with responses, fill all tickets before any thread is woken.
         drop(wakes);
@@ -391,8 +445,16 @@ impl<S: StateMachine> Applier<S> {
 }
 
 impl<S: StateMachine> AnyApplier for Applier<S> {
-    fn run(&mut self, jobs: &mut dyn Iterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason> {
-        self.run_all(jobs)
+    fn run(
+        &mut self,
+        jobs: &mut dyn Iterator<Item = ApplyJob>,
+        slice: Duration,
+    ) -> Result<ApplyReport, StopReason> {
+        self.run_for(jobs, slice)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.failure.is_none() && (!self.questions.is_empty() || self.clients.has_backlog())
     }
 
     fn clients(&self) -> Arc<Clients> {
@@ -401,25 +463,6 @@ impl<S: StateMachine> AnyApplier for Applier<S> {
 
     fn needs_sync(&self) -> bool {
         self.durability == Durability::Committed && self.failure.is_none()
-    }
-}
-
-impl Clients {
-    /// Gives all clients an unknown outcome, by dropping them.
-    pub(crate) fn give_up(&self) {
-        let responses = std::mem::take(&mut *self.responses.lock());
-        let answers = std::mem::take(&mut *self.answers.lock());
-        let export = self.export.lock().take();
-        // Drop these after the locks are released, because this calls the clients' callbacks.
-        drop((responses, answers, export));
-    }
-
-    /// Keeps the allocated memory for the next batch.
-    fn recycle(&self, empty: VecDeque<ReplySender>) {
-        let mut responses = self.responses.lock();
-        if responses.is_empty() {
-            *responses = empty;
-        }
     }
 }
 

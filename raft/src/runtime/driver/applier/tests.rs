@@ -15,12 +15,15 @@ use std::{
 use bytes::Bytes;
 use crossbeam_channel::unbounded;
 
-use super::{super::jobs::Questions, *};
+use super::*;
 use crate::{
     consensus::{
         Entries, Entry, EntryId, MemStorage, Membership, SnapshotData, SnapshotWriter, StorageWriter as _,
     },
-    runtime::{Outcome, Ticket, UnknownReason, driver::snapshot::compaction::Compaction},
+    runtime::{
+        Completion, Outcome, Ticket, UnknownReason, driver::snapshot::compaction::Compaction,
+        request::completion::ReplySender,
+    },
     state_machine::{ApplyError, RestoreError, UnknownCommand},
 };
 
@@ -40,6 +43,9 @@ impl StateMachine for Counter {
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
         assert_ne!(&**command, b"panic", "it was told to");
+        if &**command == b"slow" {
+            std::thread::sleep(SNAPSHOT_TAKES);
+        }
         self.count += 1;
         self.count
     }
@@ -121,6 +127,23 @@ fn a_client_gets_the_responses_to_all_commands_that_it_waits_for() {
     assert_eq!(to_together.try_take(), None, "one of its commands is not applied yet");
     applier.run([apply(7, &["g", "h"], vec![(7, together)])]).unwrap();
     assert_eq!(to_together.try_take(), Some(Outcome::Applied(vec![2, 3, 6, 7])));
+}
+
+#[test]
+fn a_batch_that_exceeds_its_time_slice_is_continued_with_the_right_clients() {
+    let (together, mut to_together) = Completion::<usize>::many(2);
+    let ((alone, mut to_alone), (query, mut to_query)) = (client(), query());
+    let jobs = [apply(1, &["slow"; 4], vec![(1, together.into()), (4, alone)]), query];
+    let (mut applier, mut jobs) = (Applier::new(Counter::default()), jobs.into_iter());
+    for (index, responses) in [(1, 1), (2, 1), (3, 0), (4, 1)] {
+        let report = applier.run_for(&mut jobs, SNAPSHOT_TAKES / 2).unwrap();
+        assert_eq!((report.applied, report.responses), (Some(LogIndex(index)), responses));
+        assert!(applier.has_backlog() && report.behind >= SNAPSHOT_TAKES * u32::try_from(index).unwrap());
+    }
+    assert_eq!(to_together.try_take(), Some(Outcome::Applied(vec![1, 2])));
+    assert_eq!((to_alone.try_take(), to_query.try_take()), (Some(Outcome::Applied(4)), None));
+    assert_eq!(applier.run_for(&mut jobs, SNAPSHOT_TAKES / 2).unwrap().behind, Duration::ZERO);
+    assert!(to_query.try_take() == Some(Outcome::Applied(4)) && !applier.has_backlog());
 }
 
 #[test]

@@ -100,6 +100,7 @@ impl Bench {
         let sent = Sent::default();
         let effects = NodeEffects {
             transport: Box::new(sent.clone()),
+            apply_time: Some(Duration::ZERO),
             clients: applier.clients(),
             writer: WriteExecutor::InLine(Box::new(writer)),
             applier: ApplyExecutor::InLine(Box::new(applier)),
@@ -116,6 +117,8 @@ impl Bench {
             effects,
             request_sender: Arc::clone(&senders.requests),
             shared: Arc::clone(&senders.shared),
+            apply_queue: Arc::default(),
+            permit: None,
             stop_timeout: options.stop_timeout,
             ends: BlockingPool::new("test".to_owned(), 1),
             alive: LatchGuard::new().0,
@@ -129,6 +132,7 @@ impl Bench {
 
     fn try_turn(&mut self) -> Result<(), StopReason> {
         let now = self.node.effects.now();
+        self.node.effects.apply_time = Some(Duration::ZERO);
         self.node.take_turn(now).map(drop)
     }
 
