@@ -3,7 +3,7 @@
 
 mod raw_client;
 
-pub use self::raw_client::{RawClient, Verdict};
+pub use self::raw_client::{Load, RawClient, Verdict};
 pub use crate::{
     runtime::simulated::{
         Applier, ApplyJob, ApplyReport, ApplyReports, Completion, Control, Driver, Effects, GuardChange,

@@ -122,6 +122,7 @@ counts! {
     ConnectionsBroken = "connections of clients broken",
     Migrations = "clusters whose servers were all replaced while clients were idle",
     SlowQueries = "faults: queries that blocked a state machine or a thread for reads",
+    Overloads = "faults: clients that overloaded a server",
     LargeCommands = "large commands on slow links",
     QuietPeriods = "periods without requests in which the log's time was checked",
     Comparisons = "groups whose digests were compared",

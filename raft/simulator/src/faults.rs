@@ -97,6 +97,7 @@ impl Faults {
             Action::Server(
                 ServerAction::RestartClients
                 | ServerAction::SlowQuery { .. }
+                | ServerAction::Overload { .. }
                 | ServerAction::KillAllUnderLoad { .. },
             ) => self.processes,
             Action::Server(

@@ -5,10 +5,13 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use crate::{
-    protocol::{self, NOTICE_ID, Reason, Response},
+    group::GroupId,
+    protocol::{self, GroupRequest, NOTICE_ID, Read, Reason, Response},
+    runtime::Consistency,
+    sessions::SessionCommand,
     transport::tcp::{
         Reading, Role, TcpOptions, Writing, connect_to_server,
         frame::{self, FrameReader, Kind},
@@ -30,6 +33,19 @@ pub enum Verdict {
     NotUnderstood,
     /// It has passed the request on. This is the `Debug` form of the response, which may be a refusal for another reason.
     Served(String),
+}
+
+/// The kinds of requests with which a client can put load on a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Load {
+    /// A command without a session.
+    Command,
+    /// A linearizable query.
+    Query,
+    /// A watch whose reply has changed already.
+    Watch,
+    /// A read of the whole state, which ignores the command.
+    State,
 }
 
 impl RawClient {
@@ -58,6 +74,32 @@ impl RawClient {
         self.send_unframed(&frame)
     }
 
+    /// Sends the same request `count` times. `command` is an encoded command of the user's state.
+    ///
+    /// # Errors
+    /// Fails if the connection is broken.
+    pub fn send_load(&mut self, group: GroupId, load: Load, command: &Bytes, count: usize) -> io::Result<()> {
+        let read =
+            |read| GroupRequest::Read { read, consistency: Consistency::Linearizable, in_background: false };
+        let request = match load {
+            Load::Command => GroupRequest::Propose(SessionCommand::Plain(command.clone()).encode()),
+            Load::Query => read(Read::Query(command.clone())),
+            Load::Watch => read(Read::Watch { command: command.clone(), seen: Bytes::new() }),
+            Load::State => read(Read::State),
+        };
+        let mut frame = BytesMut::new();
+        frame::put(&mut frame, Kind::Request, &protocol::encode(0, &request.to(group)));
+        self.send_unframed(&frame.repeat(count))
+    }
+
+    /// Waits for the next response, and returns whether it is that of a command that was applied or of a read that has run.
+    ///
+    /// # Errors
+    /// The same as [`receive`](Self::receive).
+    pub fn receive_load(&mut self) -> io::Result<bool> {
+        Ok(matches!(self.next_response()?.1, Response::Applied(_) | Response::Read { .. }))
+    }
+
     /// Sends bytes that need not be a frame.
     ///
     /// # Errors
@@ -72,18 +114,24 @@ impl RawClient {
     /// # Errors
     /// Fails if the connection is broken, or if the response cannot be decoded.
     pub fn receive(&mut self) -> io::Result<(u64, Verdict)> {
+        Ok(match self.next_response()? {
+            (id, Response::Refused { reason: Reason::Forbidden { needs }, .. }) => {
+                (id, Verdict::Forbidden(needs))
+            }
+            (id, Response::NotUnderstood) => (id, Verdict::NotUnderstood),
+            (id, response) => (id, Verdict::Served(format!("{response:?}"))),
+        })
+    }
+
+    fn next_response(&mut self) -> io::Result<(u64, Response)> {
         loop {
             let frame = self.frames.read_next().map_err(io::Error::other)?;
-            return Ok(match protocol::decode(&frame.body) {
-                _ if frame.kind == Kind::Pong => continue,
-                Some((NOTICE_ID, _)) => continue,
-                Some((id, Some(Response::Refused { reason: Reason::Forbidden { needs }, .. }))) => {
-                    (id, Verdict::Forbidden(needs))
-                }
-                Some((id, Some(Response::NotUnderstood))) => (id, Verdict::NotUnderstood),
-                Some((id, Some(response))) => (id, Verdict::Served(format!("{response:?}"))),
+            match protocol::decode(&frame.body) {
+                _ if frame.kind == Kind::Pong => {}
+                Some((NOTICE_ID, _)) => {}
+                Some((id, Some(response))) => return Ok((id, response)),
                 Some((_, None)) | None => return Err(io::ErrorKind::InvalidData.into()),
-            });
+            }
         }
     }
 }

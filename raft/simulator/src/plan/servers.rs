@@ -70,6 +70,12 @@ pub enum ServerAction {
         /// The server.
         target: Target,
     },
+    /// All faults end, and then clients that are greedy, do not read, or vanish send far more slow requests with large replies
+    /// than the group can serve. There must be no election, and a modest client must be served promptly.
+    Overload {
+        /// The server to which they send them.
+        target: Target,
+    },
     /// All faults end, and then a large command makes the state large. The command and a backup must pass slow links, and
     /// a new server must get the state.
     LargeCommand,
@@ -310,6 +316,7 @@ impl ServerAction {
             Self::Outage { .. }
             | Self::Migrate { .. }
             | Self::SlowQuery { .. }
+            | Self::Overload { .. }
             | Self::Rebuild { .. }
             | Self::LargeCommand
             | Self::Disaster { .. }
@@ -346,6 +353,7 @@ impl fmt::Display for ServerAction {
             Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
             Self::Migrate { via } => write!(f, "all servers are replaced via {via:?} while clients are idle"),
             Self::SlowQuery { target } => write!(f, "a slow query blocks {}", machine(*target)),
+            Self::Overload { target } => write!(f, "clients overload {}", machine(*target)),
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),

@@ -35,6 +35,9 @@ const VERIFY_INTERVALS: [Duration; 3] =
 /// The budget for sessions and keys that operators set. It is more than any simulation uses.
 const SESSION_BUDGET: u64 = 64 << 20;
 
+/// The seed chooses one of these budgets for the memory of clients. The last is the default.
+const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
+
 pub(super) type RemoteClient = Client<Ledger<LATEST>>;
 
 /// The options with which an operator starts a server.
@@ -207,6 +210,7 @@ fn builder<S: State>(context: &Context, directory: &str, address: &str) -> Serve
         (config.raft, config.node) = (Config { priority: 0, ..nodes.config(NodeId(1), 0) }, nodes.options());
         config.join_timeout = JOIN_TIMEOUT;
         config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
+        config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
         config.disk.segment_bytes = nodes.segment_bytes;
     })
 }

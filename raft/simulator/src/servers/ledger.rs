@@ -17,7 +17,7 @@ use super::{
     load::{self, Blob, DatabaseLock},
     workload::{UserState, comparison::Cause, on_disk::UserView, programs},
 };
-use crate::plan::Bug;
+use crate::{os, plan::Bug};
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
 pub(super) const LATEST: u32 = 3;
@@ -97,6 +97,8 @@ pub(super) enum Command {
     BackgroundGet,
     /// Does the same as `Get`, and queries the user's state.
     GetUser(u32, Bytes),
+    /// Does the same as `Get`, but adds this number of bytes to the reply, and takes this time.
+    Costly(usize, Duration),
     /// Has this bug. It is not counted as a command.
     Poison(u64, Bug),
     /// Repairs the timer. It is not counted either.
@@ -116,6 +118,7 @@ impl Command {
             | Self::SlowGet
             | Self::BackgroundGet
             | Self::GetUser(..)
+            | Self::Costly(..)
             | Self::Poison(..)
             | Self::Defuse => None,
         }
@@ -150,6 +153,7 @@ impl Contents {
     pub(super) fn apply(&mut self, command: &Command) -> View {
         match *command {
             Command::Poison(_, Bug::Timer) => self.has_broken_timer = true,
+            Command::Costly(..) => return self.query(command).unwrap_or_default(),
             Command::Defuse => self.has_broken_timer = false,
             Command::Poison(number, bug) => {
                 self.poisons.insert(number);
@@ -200,6 +204,10 @@ impl Contents {
             (Command::BackgroundGet, _) => {
                 load::block_query();
                 None
+            }
+            (&Command::Costly(bytes, time), _) => {
+                os::sleep(time);
+                Some(vec![0; bytes].into())
             }
             (Command::GetUser(_, query), Some(user)) => Some(user.query(query)?),
             _ => return None,

@@ -68,6 +68,8 @@ pub(super) struct Status {
     pub(super) cluster: u64,
     pub(super) node: NodeId,
     pub(super) leader: Option<NodeId>,
+    /// The term of the main group.
+    pub(super) term: u64,
     /// The voters of the main group.
     pub(super) voters: BTreeSet<NodeId>,
     /// Whether the main group has learners, or two sets of voters.
@@ -245,6 +247,7 @@ impl Program {
                 cluster: self.server.cluster_id(),
                 node: core.id,
                 leader: core.leader,
+                term: core.hard_state.term.0,
                 voters: members.voters.nodes().collect(),
                 is_changing,
                 addresses: self.server.addresses().into_iter().collect(),

@@ -7,6 +7,7 @@
 //! | `directories` | directories that are emptied, damaged, or replaced by an old copy |
 //! | `outage` | a minority or a new server stops, and the others must continue |
 //! | `slowness` | a slow query, and large messages on slow links |
+//! | `overload` | clients that are greedy, do not read, or vanish |
 //! | `idleness` | time passes and servers change while no client sends anything |
 //! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
 //! | `panics` | the state fails at a command, and an operator skips it |
@@ -19,6 +20,7 @@ pub(super) mod divergence;
 mod idleness;
 pub(super) mod network;
 mod outage;
+mod overload;
 pub(super) mod panics;
 mod slowness;
 
@@ -56,6 +58,7 @@ impl ServerCluster {
             ServerAction::SlowQuery { target } => {
                 self.while_idle(|cluster| cluster.slow_query(group, *target))
             }
+            ServerAction::Overload { target } => self.overload(group, *target),
             ServerAction::KillAllUnderLoad { lasts } => self.kill_all_under_load(*lasts),
             ServerAction::LargeCommand => self.while_idle(Self::large_command),
             ServerAction::Quiet { lasts, then } => {

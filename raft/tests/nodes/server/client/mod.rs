@@ -6,6 +6,7 @@ mod capacities;
 mod cluster_ids;
 pub(super) mod liveness;
 mod no_limit;
+mod overload;
 mod raw;
 mod types;
 mod waiting;

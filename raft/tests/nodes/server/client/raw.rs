@@ -284,19 +284,19 @@ fn unfinished_requests_take_a_bounded_amount_of_memory() {
     let small = |config: &mut quorate::server::ServerConfig| {
         (config.raft.max_entry_bytes, config.raft.max_message_bytes) = (LARGEST / 2, LARGEST / 2);
         config.tcp.max_message_bytes = LARGEST;
-        config.max_clients = Some(100);
+        (config.max_clients, config.max_client_bytes) = (Some(100), 8 * LARGEST);
     };
     let _server =
         Server::open(data.path()).listen(&address).configure(small).start(Words::default()).unwrap();
     let almost = frame(REQUEST, &vec![7; LARGEST])[..LARGEST].to_vec();
-    let mut connections: Vec<_> = (0..40).map(|_| connect(&address)).collect();
+    let mut connections: Vec<_> = (0..12).map(|_| connect(&address)).collect();
     // The server may have closed some by then.
     connections.iter_mut().for_each(|connection| drop(connection.write_all(&almost)));
     connections.iter().for_each(|connection| connection.set_nonblocking(true).unwrap());
     let is_closed = |connection: &mut TcpStream| !matches!(connection.read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
     wait_until("the server has closed most of them", || {
         connections.retain_mut(|connection| !is_closed(connection));
-        connections.len() <= 17
+        connections.len() <= 5
     });
     assert_eq!(open_client(&address).call(add("a")).unwrap(), 1);
 }

@@ -32,6 +32,7 @@ pub(super) enum Kind {
     FailJoin,
     Migrate,
     SlowQuery,
+    Overload,
     LargeCommand,
     Quiet,
     Disaster,
@@ -102,6 +103,10 @@ impl Drawing<'_> {
             Kind::SlowQuery => {
                 let target = self.pick(&[Target::Leader, target]);
                 self.add(at, ServerAction::SlowQuery { target });
+            }
+            Kind::Overload => {
+                let target = self.pick(&[Target::Leader, target]);
+                self.add(at, ServerAction::Overload { target });
             }
             Kind::LargeCommand => self.add(at, ServerAction::LargeCommand),
             Kind::Quiet => self.quiet(),

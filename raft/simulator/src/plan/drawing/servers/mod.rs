@@ -26,7 +26,7 @@ const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
         Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
-        Network, OmitInitialMember, Outage, Panic, Process, Quiet, Rebuild, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
+        Network, OmitInitialMember, Outage, Overload, Panic, Process, Quiet, Rebuild, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
     };
     match profile {
         Profile::Bootstrap => {
@@ -35,6 +35,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         Profile::Clients => &[
             (Process, 5), (Network, 5), (Damage, 1), (Install, 2), (Move, 1), (ServerOp, 3), (GroupOp, 1),
             (Outage, 2), (Clients, 2), (RestartAll, 2), (SlowQuery, 2), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
+            (Overload, 2),
         ],
         Profile::Disasters => &[
             (Disaster, 3), (RestoreBackup, 3), (Process, 4), (Network, 3), (Empty, 1), (ServerOp, 3),
@@ -42,7 +43,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         ],
         Profile::Sharded => &[
             (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
-            (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1),
+            (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Overload, 1),
         ],
         Profile::Bugs => &[
             (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
@@ -65,6 +66,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::Outages,
             Count::ForeignServers,
             Count::SlowQueries,
+            Count::Overloads,
             Count::LargeCommands,
         ],
         Profile::Disasters => &[Count::Disasters, Count::BackupsRestored, Count::OldServersReturned],

@@ -1,0 +1,109 @@
+//! The clients. Each runs on its own thread until the end of a measurement.
+
+use std::{
+    io,
+    sync::atomic::{AtomicU64, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use quorate::{
+    GroupId, TcpOptions,
+    internals::{Load, RawClient},
+};
+
+use crate::cluster::{Cluster, Command, VALUE_BYTES};
+
+/// The pause of the modest client between its requests.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// What the clients of one measurement have in common.
+pub(crate) struct Clients<'a> {
+    pub(crate) address: &'a str,
+    pub(crate) load: Load,
+    pub(crate) command: &'a Bytes,
+    /// The number of requests that a connection has outstanding.
+    pub(crate) depth: usize,
+    pub(crate) end: Instant,
+    /// The number of replies that were received before the end.
+    pub(crate) replies: AtomicU64,
+}
+
+/// The service that the modest client has got.
+#[derive(Default)]
+pub(crate) struct Service {
+    /// The durations of its requests, the shortest first.
+    pub(crate) times: Vec<Duration>,
+    pub(crate) failures: usize,
+}
+
+impl Clients<'_> {
+    /// Runs `client` on a connection with outstanding requests, and again on a new one whenever it has ended.
+    pub(crate) fn run(&self, client: impl Fn(&Self, RawClient) -> io::Result<()>) {
+        while let Some(rest) = self.end.checked_duration_since(Instant::now()) {
+            let ended =
+                RawClient::connect(self.address, &TcpOptions::default(), rest).and_then(|mut connection| {
+                    connection.send_load(GroupId::MAIN, self.load, self.command, self.depth)?;
+                    client(self, connection)
+                });
+            if ended.is_err() {
+                thread::sleep(PAUSE);
+            }
+        }
+    }
+
+    /// Reads all responses, and sends another request for each. It does not back off if one is refused.
+    pub(crate) fn greedy(&self, mut connection: RawClient) -> io::Result<()> {
+        let batch = self.depth.div_ceil(8);
+        loop {
+            for _ in 0..batch {
+                let is_reply = connection.receive_load()?;
+                if Instant::now() >= self.end {
+                    return Ok(());
+                }
+                self.replies.fetch_add(is_reply.into(), Ordering::Relaxed);
+            }
+            connection.send_load(GroupId::MAIN, self.load, self.command, batch)?;
+        }
+    }
+
+    /// Reads nothing, and sends more requests after each `interval` for as long as the server takes them.
+    pub(crate) fn not_reading(&self, mut connection: RawClient, interval: Duration) -> io::Result<()> {
+        while self.sleep(interval) {
+            connection.send_load(GroupId::MAIN, self.load, self.command, self.depth)?;
+        }
+        Ok(())
+    }
+
+    /// Closes the connection when the server has begun to work, and comes back after `interval`.
+    pub(crate) fn vanishing(&self, mut connection: RawClient, interval: Duration) -> io::Result<()> {
+        let received = connection.receive_load();
+        drop(connection);
+        self.sleep(interval);
+        received.map(drop)
+    }
+
+    /// Sends one small command or query after another, with a [`quorate::Client`].
+    pub(crate) fn modest(&self, cluster: &Cluster) -> Service {
+        let (client, mut service) = (cluster.client(), Service::default());
+        while self.sleep(PAUSE) {
+            let begin = Instant::now();
+            let result = if service.times.len().is_multiple_of(2) {
+                client.call(Command::Put(0, "y".repeat(VALUE_BYTES)))
+            } else {
+                client.query(Command::Get(0))
+            };
+            service.times.push(begin.elapsed());
+            service.failures += usize::from(result.is_err());
+        }
+        service.times.sort_unstable();
+        service
+    }
+
+    /// Sleeps, at most until the end. Returns whether the measurement continues.
+    pub(crate) fn sleep(&self, time: Duration) -> bool {
+        thread::sleep(time.min(self.end.saturating_duration_since(Instant::now())));
+        Instant::now() < self.end
+    }
+}

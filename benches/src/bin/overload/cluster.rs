@@ -1,0 +1,119 @@
+//! Three server processes, and the state that they replicate.
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    io::{self, Read as _},
+    net::TcpListener,
+    path::Path,
+    process::{Child, Command as Process, Stdio},
+    time::Duration,
+};
+
+use quorate::{Client, Replicated, Server, client::Admin, server::ServerReport};
+use quorate_benches::Failure;
+use serde::{Deserialize, Serialize};
+
+/// The number of values in the state.
+pub(crate) const KEYS: u32 = 1_200;
+
+/// The size of each of them.
+pub(crate) const VALUE_BYTES: usize = 1_000;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Store(BTreeMap<u32, String>);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Put(u32, String),
+    Get(u32),
+    /// Replies with all values.
+    List,
+}
+
+impl Replicated for Store {
+    type Command = Command;
+    type Reply = Vec<String>;
+
+    fn apply(&mut self, command: Command) -> Vec<String> {
+        if let Command::Put(key, value) = command {
+            self.0.insert(key, value);
+            return Vec::new();
+        }
+        self.query(&command).unwrap_or_default()
+    }
+
+    fn query(&self, command: &Command) -> Option<Vec<String>> {
+        match command {
+            Command::Put(..) => None,
+            Command::Get(key) => Some(self.0.get(key).cloned().into_iter().collect()),
+            Command::List => Some(self.0.values().cloned().collect()),
+        }
+    }
+}
+
+/// Runs a server with the default settings, until the benchmark closes the standard input.
+pub(crate) fn serve(directory: &Path, address: &str, cluster: &[String]) -> Result<(), Failure> {
+    let _server = Server::open(directory).listen(address).cluster(cluster).start(Store::default())?;
+    io::stdin().read_to_end(&mut Vec::new())?;
+    Ok(())
+}
+
+/// The processes, which are killed when this is dropped.
+pub(crate) struct Cluster {
+    processes: Vec<Child>,
+    addresses: Vec<String>,
+}
+
+impl Cluster {
+    /// Starts the servers, and fills their state.
+    pub(crate) fn start(directory: &Path) -> Result<Self, Failure> {
+        let ports = (0..3).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
+        let addresses = ports.into_iter().map(|port| Ok(port.local_addr()?.to_string()));
+        let mut cluster = Self { processes: Vec::new(), addresses: addresses.collect::<io::Result<_>>()? };
+        for (number, address) in cluster.addresses.iter().enumerate() {
+            let mut process = Process::new(env::current_exe()?);
+            process.args(["--serve", address, "--cluster", &cluster.addresses.join(",")]);
+            process.arg("--directory").arg(directory.join(number.to_string()));
+            cluster.processes.push(process.stdin(Stdio::piped()).spawn()?);
+        }
+        let client = cluster.client().with_timeout(Duration::from_secs(60));
+        let put = |key| client.call_async(Command::Put(key, "x".repeat(VALUE_BYTES)));
+        for mut call in (0..KEYS).map(put).collect::<Vec<_>>() {
+            call.wait(Duration::from_secs(60))?;
+        }
+        Ok(cluster)
+    }
+
+    pub(crate) fn client(&self) -> Client<Store> {
+        Client::connect(&self.addresses)
+    }
+
+    /// Asks for the status, on new connections, and returns the report of the leader. Fails unless all servers answer.
+    pub(crate) fn leader(&self) -> Result<ServerReport, Failure> {
+        let servers = Admin::builder(&self.addresses).connect().reports()?;
+        let reports = servers.into_iter().map(|server| server.report).collect::<Result<Vec<_>, _>>()?;
+        let leaders = reports.into_iter().filter(|report| report.leader == Some(report.node));
+        Ok(leaders.max_by_key(|report| report.term).ok_or("there is no leader")?)
+    }
+
+    /// Returns the greatest value of a line of `/proc/PID/status` among the servers, in bytes.
+    pub(crate) fn memory(&self, name: &str) -> Result<usize, Failure> {
+        let mut greatest = 0;
+        for process in &self.processes {
+            let status = fs::read_to_string(format!("/proc/{}/status", process.id()))?;
+            let line = status.lines().find_map(|line| line.strip_prefix(name)).ok_or("a server has ended")?;
+            greatest = greatest.max(line.trim().trim_end_matches(" kB").parse::<usize>()? << 10);
+        }
+        Ok(greatest)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // It may have ended already.
+            let _ended = process.kill().and_then(|()| process.wait());
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! `cargo run --release -p quorate-benches --bin overload`: overloads three server processes, and checks what
+//! `raft/src/guide/limits.md` promises about that.
+//!
+//! Each case first measures the best throughput, and the **capacity**: the fewest outstanding requests that nearly reach it.
+//! Then greedy clients keep at least ten times as many outstanding. Clients that do not read, and clients that vanish, each
+//! offer five times the best throughput on top of that.
+#![expect(clippy::print_stdout, reason = "this program prints its results")]
+
+mod clients;
+mod cluster;
+
+use std::{
+    fs,
+    path::PathBuf,
+    process::ExitCode,
+    sync::atomic::AtomicU64,
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::{Parser, ValueEnum};
+use quorate::internals::Load;
+use quorate_benches::Failure;
+
+use self::{
+    clients::{Clients, Service},
+    cluster::{Cluster, Command, KEYS, VALUE_BYTES},
+};
+
+const MIB: usize = 1 << 20;
+
+/// The number of connections of each kind of client.
+const CONNECTIONS: usize = 4;
+
+/// No request of the modest client may take longer.
+const MODEST_LIMIT: Duration = Duration::from_secs(2);
+
+/// Overloads a cluster. Fails if that causes an election, takes too much memory, or starves a modest client or an operator
+#[derive(Parser)]
+struct Arguments {
+    /// The cases to run. All of them by default
+    cases: Vec<Case>,
+    /// How long the overload of each case lasts. Each of the six measurements before it takes a tenth of this
+    #[arg(long, default_value_t = 30)]
+    seconds: u64,
+    /// Fail if the throughput under overload is less than this part of the best
+    #[arg(long, default_value_t = 0.8)]
+    ratio: f64,
+    /// The directory for the data of the servers
+    #[arg(long, default_value = "target/overload")]
+    directory: PathBuf,
+    /// Runs a server at this address instead
+    #[arg(long, hide = true)]
+    serve: Option<String>,
+    #[arg(long, hide = true, value_delimiter = ',')]
+    cluster: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Case {
+    /// Queries with replies of 1.2 MB
+    LargeQueries,
+    /// Commands with replies of 1.2 MB
+    LargeReplies,
+    /// Commands of 1 kB
+    Writes,
+}
+
+/// What one measurement has found.
+#[derive(Default)]
+struct Measurement {
+    /// The replies that greedy clients have received, or the commands that were applied, in a second.
+    throughput: f64,
+    modest: Service,
+    /// How often an operator has asked for the status, and how often in vain.
+    statuses: (usize, usize),
+}
+
+fn main() -> Result<ExitCode, Failure> {
+    let arguments = Arguments::parse();
+    if let Some(address) = &arguments.serve {
+        return cluster::serve(&arguments.directory, address, &arguments.cluster).map(|()| ExitCode::SUCCESS);
+    }
+    let directory = arguments.directory.join(std::process::id().to_string());
+    let mut has_passed = true;
+    for &case in if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases } {
+        let result = Cluster::start(&directory).and_then(|cluster| arguments.run(case, &cluster));
+        fs::remove_dir_all(&directory)?;
+        has_passed &= result?;
+    }
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+impl Arguments {
+    /// Runs a case, and prints its results. Returns whether all of them are within their limits.
+    fn run(&self, case: Case, cluster: &Cluster) -> Result<bool, Failure> {
+        let (time, term) = (Duration::from_secs(self.seconds), cluster.leader()?.term);
+        let allowed = formula(cluster.memory("VmRSS:")?, case);
+        let mut rates = Vec::new();
+        for depth in [1, 4, 16, 64, 256, 1_024] {
+            rates.push((depth, measure(case, cluster, depth, time / 10, None)?.throughput));
+        }
+        let best = rates.iter().map(|(_, rate)| *rate).fold(f64::MIN_POSITIVE, f64::max);
+        let capacity = rates.iter().find(|(_, rate)| *rate >= 0.9 * best).ok_or("nothing was served")?.0;
+        let depth = (10 * capacity).max(256);
+        println!(
+            "{case:?}: at best {best:.0}/s; {CONNECTIONS} × {capacity} outstanding requests reach 90 % of that"
+        );
+        println!(
+            "  overload: {CONNECTIONS} × {depth} from each of greedy, non-reading and vanishing clients"
+        );
+
+        let Measurement { throughput, modest, statuses } = measure(case, cluster, depth, time, Some(best))?;
+        let (elections, peak) = (cluster.leader()?.term - term, cluster.memory("VmHWM:")?);
+        let percentile = |share: usize| modest.times.get(modest.times.len().saturating_sub(1) * share / 100);
+        let [median, slowest] = [50, 100].map(|share| percentile(share).copied().unwrap_or(time));
+        let (requests, failures, ratio) = (modest.times.len(), modest.failures, throughput / best);
+        let gates = [
+            (elections == 0, format!("elections: {elections}")),
+            (
+                peak <= allowed,
+                format!("peak memory: {} MiB, and the formula allows {}", peak / MIB, allowed / MIB),
+            ),
+            (
+                failures == 0 && slowest <= MODEST_LIMIT,
+                format!(
+                    "modest client: {requests} requests, {failures} failed, median {median:.0?}, slowest {slowest:.0?}"
+                ),
+            ),
+            (statuses.1 == 0, format!("status: asked {} times, {} in vain", statuses.0, statuses.1)),
+            (ratio >= self.ratio, format!("throughput: {throughput:.0}/s, which is {ratio:.2} of the best")),
+        ];
+        for (has_passed, result) in &gates {
+            println!("  {} {result}", if *has_passed { "ok    " } else { "FAILED" });
+        }
+        Ok(gates.iter().all(|(has_passed, _)| *has_passed))
+    }
+}
+
+/// Returns the guide's bound for the memory of a server with the default settings, which uses `idle` without any load.
+fn formula(idle: usize, case: Case) -> usize {
+    let state = KEYS as usize * VALUE_BYTES;
+    let message = if matches!(case, Case::Writes) { VALUE_BYTES } else { state };
+    let processors = thread::available_parallelism().map_or(1, usize::from);
+    let (connections, servers) = (3 * CONNECTIONS + 2, 3);
+    let clients = 256 * MIB + connections * MIB / 2 + 4 * message * (processors + 20);
+    idle + state + clients + 128 * MIB + 32 * MIB * (servers - 1)
+}
+
+/// Runs greedy clients for `time`. If the `best` throughput is known, runs the other clients and an operator too.
+fn measure(
+    case: Case,
+    cluster: &Cluster,
+    depth: usize,
+    time: Duration,
+    best: Option<f64>,
+) -> Result<Measurement, Failure> {
+    let (load, command) = match case {
+        Case::LargeQueries => (Load::Query, Command::List),
+        Case::LargeReplies => (Load::Command, Command::List),
+        Case::Writes => (Load::Command, Command::Put(1, "z".repeat(VALUE_BYTES))),
+    };
+    // This returns when the requests of the previous measurement are done.
+    cluster.client().call(Command::Get(0))?;
+    let (command, before, begin) = (&quorate::typed::encode(&command)?, cluster.leader()?, Instant::now());
+    let clients = Clients {
+        address: &before.address,
+        load,
+        command,
+        depth,
+        end: begin + time,
+        replies: AtomicU64::new(0),
+    };
+    let mut found = Measurement::default();
+    let applied = thread::scope(|scope| {
+        let interval = best.map(|best| Duration::from_secs_f64((CONNECTIONS * depth) as f64 / (5.0 * best)));
+        let clients = &clients;
+        for _ in 0..CONNECTIONS {
+            scope.spawn(|| clients.run(Clients::greedy));
+            if let Some(interval) = interval {
+                scope.spawn(move || {
+                    clients.run(|clients, connection| clients.not_reading(connection, interval))
+                });
+                scope.spawn(move || {
+                    clients.run(|clients, connection| clients.vanishing(connection, interval))
+                });
+            }
+        }
+        if best.is_some() {
+            scope.spawn(|| found.modest = clients.modest(cluster));
+        }
+        while clients.sleep(Duration::from_secs(1)) {
+            found.statuses =
+                (found.statuses.0 + 1, found.statuses.1 + usize::from(cluster.leader().is_err()));
+        }
+        cluster
+            .leader()
+            .map(|after| after.applied.saturating_sub(before.applied) as f64 / begin.elapsed().as_secs_f64())
+    })?;
+    found.throughput =
+        if load == Load::Query { clients.replies.into_inner() as f64 / time.as_secs_f64() } else { applied };
+    Ok(found)
+}

@@ -1,0 +1,260 @@
+//! Tests servers with clients that ask for too much.
+
+use std::sync::{Arc, atomic::AtomicUsize};
+
+use bytes::Bytes;
+use quorate::{
+    GroupId, TcpOptions,
+    internals::{Load, RawClient, Verdict},
+    server::ServerConfig,
+    typed::CallError,
+};
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+/// The number of requests that each greedy connection sends.
+const BURST: usize = 256;
+
+/// A state whose commands and queries cost what the caller asks for.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Costly {
+    commands: usize,
+    ballast: Bytes,
+    /// The number of commands and queries that have run on this server.
+    #[serde(skip)]
+    runs: Arc<AtomicUsize>,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Cost {
+    reply_bytes: usize,
+    millis: u64,
+}
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+struct Receipt {
+    commands: usize,
+    runs: usize,
+    padding: Bytes,
+}
+
+impl Replicated for Costly {
+    type Command = Cost;
+    type Reply = Receipt;
+
+    fn apply(&mut self, cost: Cost) -> Receipt {
+        self.commands += 1;
+        self.query(&cost).unwrap()
+    }
+
+    fn query(&self, cost: &Cost) -> Option<Receipt> {
+        thread::sleep(Duration::from_millis(cost.millis));
+        let runs = self.runs.fetch_add(1, Ordering::Relaxed);
+        Some(Receipt { commands: self.commands, runs, padding: vec![0; cost.reply_bytes].into() })
+    }
+}
+
+impl Cost {
+    const FREE: Self = Self::bytes(0);
+
+    const fn bytes(reply_bytes: usize) -> Self {
+        Self { reply_bytes, millis: 0 }
+    }
+}
+
+/// A server without a secret, and a modest client.
+struct Setup {
+    server: Server<Costly>,
+    modest: Client<Costly>,
+    address: String,
+    runs: Arc<AtomicUsize>,
+    _data: tempfile::TempDir,
+}
+
+fn builder(data: &Path, address: &str, change: impl FnOnce(&mut ServerConfig)) -> ServerBuilder<Costly> {
+    let builder = Server::open(directory(data, address)).listen(address).timeout(PATIENCE);
+    builder.configure(change).configure(|config| {
+        (config.disk.segment_bytes, config.verify_interval) = (1 << 20, None);
+        config.tcp.max_backoff = Duration::from_millis(200);
+    })
+}
+
+impl Setup {
+    fn new(state: Costly, change: impl FnOnce(&mut ServerConfig)) -> Self {
+        let (data, [address], runs) =
+            (tempfile::tempdir().unwrap(), free_addresses(), Arc::clone(&state.runs));
+        let server = builder(data.path(), &address, change).start(state).unwrap().with_timeout(PATIENCE);
+        let modest = Client::builder([&address]).timeout(PATIENCE).connect();
+        modest.call(Cost::FREE).unwrap();
+        Self { server, modest, address, runs, _data: data }
+    }
+
+    fn runs(&self) -> usize {
+        self.runs.load(Ordering::Relaxed)
+    }
+}
+
+/// Sends a burst of requests on a new connection.
+fn burst(address: &str, group: GroupId, load: Load, cost: Cost) -> RawClient {
+    let mut connection = RawClient::connect(address, &TcpOptions::default(), PATIENCE).unwrap();
+    connection.send_load(group, load, &quorate::typed::encode(&cost).unwrap(), BURST).unwrap();
+    connection
+}
+
+/// Returns the value of the first line of a server's metrics that has this name and this label.
+fn metric(server: &Server<Costly>, name: &str, label: &str) -> usize {
+    let page = server.metrics().render();
+    let line = page.lines().find(|line| line.starts_with(name) && line.contains(label)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+fn held(server: &Server<Costly>, budget: &str) -> usize {
+    metric(server, "quorate_client_bytes", budget)
+}
+
+#[test]
+fn k20_clients_that_do_not_read_large_replies_hold_only_their_budget() {
+    let state = Costly { ballast: vec![0; MIB].into(), ..Costly::default() };
+    let setup = Setup::new(state, |config| config.max_client_bytes = 8 * MIB);
+    for load in [Load::Query, Load::Command, Load::Watch, Load::State] {
+        let before = setup.runs();
+        let greedy = [(); 4].map(|()| burst(&setup.address, GroupId::MAIN, load, Cost::bytes(MIB)));
+        wait_until("the server holds replies", || held(&setup.server, "replies") >= MIB);
+        for _ in 0..5 {
+            setup.modest.call(Cost::FREE).and_then(|_| setup.modest.query(Cost::FREE)).unwrap();
+            // Each of up to four threads may be encoding one more.
+            assert!(held(&setup.server, "replies") < (4 + 1 + 4) * MIB, "{load:?}");
+        }
+        // The buffers of the sockets take some replies too.
+        assert!(setup.runs() - before < BURST, "{load:?}: {} replies", setup.runs() - before);
+        drop(greedy);
+        wait_until("all is released", || {
+            held(&setup.server, "replies") + held(&setup.server, "requests") == 0
+        });
+    }
+}
+
+#[test]
+fn k20_a_server_that_forwards_requests_keeps_its_own_budget() {
+    let (data, addresses, state) = (tempfile::tempdir().unwrap(), free_addresses::<2>(), Costly::default());
+    let start = |address| {
+        let builder = builder(data.path(), address, |config| config.max_client_bytes = 8 * MIB);
+        builder.cluster(&addresses).start(Costly::default()).unwrap()
+    };
+    let (near, far) = thread::scope(|scope| {
+        let far = scope.spawn(|| start(&addresses[1]));
+        (start(&addresses[0]), far.join().unwrap())
+    });
+    let group = far.group("far").on(&addresses[1..]).timeout(PATIENCE).start(state.clone()).unwrap();
+    group.with_timeout(PATIENCE).call(Cost::FREE).unwrap();
+    wait_until("the first server knows the group", || !near.groups().is_empty());
+
+    let mut greedy = burst(&addresses[0], group.id().unwrap(), Load::Query, Cost::bytes(MIB / 8));
+    wait_until("replies do not fit", || metric(&near, "quorate_client_throttles", "deferred") > 0);
+    assert!(held(&near, "replies") < 4 * MIB);
+    assert!(greedy.receive_load().unwrap());
+}
+
+#[test]
+fn a_client_that_reads_gets_all_its_replies_however_small_the_budget_is() {
+    let setup = Setup::new(Costly::default(), |config| config.max_client_bytes = 1);
+    let (client, cost) = (&setup.modest, Cost::bytes(40_000));
+    let both = |_| (client.call_async(cost), client.query_async(cost));
+    let mut commands = Vec::new();
+    for (mut call, mut query) in (0..40).map(both).collect::<Vec<_>>() {
+        let (call, query) = (call.wait(PATIENCE).unwrap(), query.wait(PATIENCE).unwrap());
+        assert_eq!([call.padding.len(), query.padding.len()], [cost.reply_bytes; 2]);
+        commands.push(call.commands);
+    }
+    commands.sort_unstable();
+    assert!(commands.into_iter().eq(2..=41), "each command has taken effect once");
+}
+
+#[test]
+fn a_client_that_does_not_read_is_disconnected_when_another_one_needs_its_memory() {
+    let setup = Setup::new(Costly::default(), |config| config.max_client_bytes = MIB);
+    let _greedy = burst(&setup.address, GroupId::MAIN, Load::Query, Cost::bytes(2 * MIB));
+    wait_until("the server has closed the connection", || {
+        assert_eq!(setup.modest.query(Cost::bytes(100_000)).unwrap().padding.len(), 100_000);
+        metric(&setup.server, "quorate_client_throttles", "disconnected") > 0
+    });
+}
+
+/// The waiting is counted in requests of the greedy client, because time depends on the machine.
+#[test]
+fn k21_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
+    for load in [Load::Query, Load::Command, Load::Watch] {
+        let setup = Setup::new(Costly::default(), |_| {});
+        let _greedy = burst(&setup.address, GroupId::MAIN, load, Cost { reply_bytes: 0, millis: 20 });
+        wait_until("the server has begun", || setup.runs() > 1);
+        for _ in 0..3 {
+            let reply = if load == Load::Command {
+                setup.modest.call(Cost::FREE)
+            } else {
+                setup.modest.query(Cost::FREE)
+            };
+            assert!(reply.unwrap().runs < BURST - 1, "{load:?}");
+        }
+    }
+}
+
+#[test]
+fn k21_the_loop_ticks_while_its_state_machine_has_a_backlog() {
+    let setup = Setup::new(Costly::default(), |config| config.node.tick = Duration::from_millis(10));
+    // The loop is held up by the first command, and then finds all others at once.
+    let cost = |millis| Cost { reply_bytes: 0, millis };
+    let calls: Vec<_> =
+        [200].into_iter().chain([10; 40]).map(|millis| setup.server.call_async(cost(millis))).collect();
+    let before = setup.server.status().counters.ticks;
+    calls.into_iter().for_each(|mut call| drop(call.wait(PATIENCE).unwrap()));
+    assert!(setup.server.status().counters.ticks - before >= 15);
+}
+
+#[test]
+fn an_operator_is_served_when_greedy_clients_have_all_connections() {
+    let setup = Setup::new(Costly::default(), |config| config.max_clients = Some(12));
+    let cost = Cost { reply_bytes: 0, millis: 20 };
+    let begin = |_| {
+        let mut connection = burst(&setup.address, GroupId::MAIN, Load::Query, cost);
+        connection.receive_load().unwrap();
+        connection
+    };
+    let _greedy: Vec<_> = (0..12).map(begin).collect();
+    let mut operator = RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap();
+    operator.send(0, &[1, 3]).unwrap();
+    assert!(
+        matches!(operator.receive().unwrap().1, Verdict::Served(response) if response.starts_with("Report"))
+    );
+}
+
+#[test]
+fn k22_a_reply_that_is_too_large_says_that_its_command_was_applied() {
+    let (setup, cost) = (Setup::new(Costly::default(), |_| {}), Cost::bytes(18_000_000));
+    let error = setup.modest.call(cost).unwrap_err();
+    assert!(matches!(error, CallError::ReplyNotEncoded(_)) && error.may_have_taken_effect(), "{error}");
+    assert!(
+        ["was applied", "max_message_bytes"].iter().all(|part| error.to_string().contains(part)),
+        "{error}"
+    );
+    assert_eq!(setup.modest.query(Cost::FREE).unwrap().commands, 2);
+    for read in [setup.modest.query(cost), setup.modest.watch(cost, &Receipt::default())] {
+        let error = read.map(drop).unwrap_err();
+        assert!(
+            matches!(&error, CallError::ReadFailed(text) if text.contains("max_message_bytes")),
+            "{error}"
+        );
+    }
+    assert_eq!(
+        setup.server.query(cost).unwrap().padding.len(),
+        cost.reply_bytes,
+        "a local caller needs no message"
+    );
+}
+
+#[test]
+fn k22_a_client_accepts_the_replies_that_its_server_may_send() {
+    let setup = Setup::new(Costly::default(), |config| config.tcp.max_message_bytes = 32 * MIB);
+    assert_eq!(setup.modest.call(Cost::bytes(18_000_000)).unwrap().padding.len(), 18_000_000);
+}
