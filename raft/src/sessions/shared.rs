@@ -8,7 +8,10 @@
 //!
 //! The session is closed when the user has dropped all its handles, and no command waits for a response any more.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 
@@ -26,16 +29,8 @@ use crate::{
 
 /// Returns the number by which [the budget](super#the-budget) knows this process.
 pub(super) fn client_id() -> u64 {
-    struct ClientId(u64);
-
-    impl Default for ClientId {
-        fn default() -> Self {
-            Self(random_u64())
-        }
-    }
-
-    static ID: PerProcess<ClientId> = PerProcess::new();
-    ID.get().0
+    static ID: PerProcess<OnceLock<u64>> = PerProcess::new();
+    *ID.get().get_or_init(random_u64)
 }
 
 pub(super) struct Shared<R> {
