@@ -24,6 +24,9 @@ use crate::{
 /// After this number of reads or writes, other connections have their turn.
 const STEPS_PER_TURN: usize = 8;
 
+/// They also have it after the step in which this time has passed.
+const TURN_TIME: Duration = Duration::from_millis(1);
+
 /// The number of ticks without pongs for a client that only waits for changes. There may be thousands of such clients, and
 /// they expect the response to take a while.
 const QUIET_TICKS: u32 = 4;
@@ -216,9 +219,13 @@ impl Connection {
             frame::put(&mut pong, Kind::Pong, &[]);
             self.codec.seal(&pong, &mut self.output)?;
         }
-        for _ in 0..STEPS_PER_TURN {
+        let begin = Instant::now();
+        for step in 0..STEPS_PER_TURN {
             if !self.send()? {
                 return Ok(Next::Wait);
+            }
+            if step > 0 && begin.elapsed() > TURN_TIME {
+                break;
             }
             if self.responses.is_some() {
                 continue;
@@ -228,7 +235,8 @@ impl Connection {
                 self.take_requests(service, max_bytes)?;
                 has_progressed = true;
             }
-            if let Some((rest, charge)) = self.requests.poll() {
+            has_progressed |= self.requests.poll();
+            if let Some((rest, charge)) = self.requests.take_output() {
                 (self.waited_ticks, self.last_used) = (0, Instant::now());
                 self.responses =
                     Some(Responses { size: rest.len(), rest, since: self.last_used, _charge: charge });

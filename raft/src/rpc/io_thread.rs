@@ -270,7 +270,7 @@ impl IoThread {
                 self.conditions,
                 Kind::ClientsThrottled,
                 "clients ask for more than this server can do, so their requests wait or are refused: have them send less and \
-                 read their replies, or spread the load over more groups; see `quorate_client_throttles_total`"
+                 read their replies, or spread the load over more groups"
             );
         }
         let have_changed = mem::replace(&mut self.members, self.service.members()) != self.members;

@@ -76,6 +76,8 @@ struct Lane<T> {
     queue: VecDeque<(T, Arc<Charge>, u64)>,
     in_flight: usize,
     window: usize,
+    /// Whether the request that has ended last has met congestion.
+    is_congested: bool,
     /// The tick in which a request has last ended.
     used_at: u64,
     reservation: Reservation,
@@ -106,12 +108,12 @@ pub(crate) struct Turn {
 }
 
 impl RequestKind {
-    /// Returns the first and the widest window of a lane.
+    /// Returns the first and the widest window of a lane. That for commands begins narrow, because they cannot be deferred.
     const fn windows(self) -> (usize, usize) {
         match self {
             Self::Control => (1_024, 1_024),
             Self::Lookup => (64, 64),
-            Self::Command => (8, 1_024),
+            Self::Command => (2, 1_024),
             Self::Query | Self::Watch => (256, 256),
             Self::State => (1, 1),
             Self::ForwardedWatch => (4_096, 4_096),
@@ -140,6 +142,7 @@ impl<T> Lanes<T> {
                 queue: VecDeque::new(),
                 in_flight: 0,
                 window: id.0.windows().0,
+                is_congested: false,
                 used_at: self.ticks,
                 reservation: Reservation::default(),
                 meter: Arc::new(Meter { read_time: 0.into(), reply_bytes: 0.into(), budgets }),
@@ -170,7 +173,8 @@ impl<T> Lanes<T> {
     /// Ends a turn, and adapts the window of its lane.
     pub(super) fn end(&mut self, turn: &Turn) {
         let Some(lane) = self.lanes.get_mut(&turn.lane) else { return };
-        if turn.is_congested.load(Ordering::Relaxed) {
+        lane.is_congested = turn.is_congested.load(Ordering::Relaxed);
+        if lane.is_congested {
             lane.window = (lane.window - 1).max(1);
         } else if 2 * (lane.in_flight + lane.queue.len()) > lane.window {
             // A window that is not used does not widen. Otherwise a few cheap requests would admit a burst of expensive ones.
@@ -199,10 +203,7 @@ impl<T> Lanes<T> {
 
     /// Returns whether congestion has held a request back for so long that the next tick would refuse it if it were a read.
     pub(super) fn is_overloaded(&self) -> bool {
-        let is_held_back = |(id, lane): (&LaneId, &Lane<T>)| {
-            lane.window < id.0.windows().0 && lane.is_overdue(self.ticks + 1)
-        };
-        self.lanes.iter().any(is_held_back)
+        self.lanes.values().any(|lane| lane.is_congested && lane.is_overdue(self.ticks + 1))
     }
 }
 

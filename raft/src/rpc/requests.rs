@@ -31,6 +31,9 @@ const REQUEST_OVERHEAD: usize = 2 << 10;
 /// No further response is produced until this number of bytes has been sent.
 const OUTPUT_BYTES: usize = 64 << 10;
 
+/// The number of tasks that are polled before the connection looks at its socket and its clock again.
+const POLLS_PER_STEP: usize = 256;
+
 /// Serves requests.
 pub(crate) trait Service: Send + Sync {
     /// Responds to a request, either immediately or later. Never blocks.
@@ -196,12 +199,14 @@ impl Requests {
         !self.is_empty() || !self.output.0.is_empty()
     }
 
-    /// Continues the requests that were woken, and begins those whose turn it is. Returns the frames with the responses that
-    /// are ready, and their charge. Call this again after they were sent.
-    pub(super) fn poll(&mut self) -> Option<(Bytes, Charge)> {
-        while self.has_room()
+    /// Continues some of the requests that were woken, and begins some whose turn it is. Returns whether there were any.
+    pub(super) fn poll(&mut self) -> bool {
+        let mut polls = 0;
+        while polls < POLLS_PER_STEP
+            && self.has_room()
             && let Some(number) = self.woken.pop_front().or_else(|| self.begin_next())
         {
+            polls += 1;
             let Some(task) = self.tasks.get_mut(&number) else { continue };
             if let Poll::Ready(serving) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
                 && let Some(Task { caller, charge, turn, .. }) = self.tasks.remove(&number)
@@ -214,6 +219,11 @@ impl Requests {
                 }
             }
         }
+        polls > 0
+    }
+
+    /// Takes the frames with the responses that are ready, and their charge.
+    pub(super) fn take_output(&mut self) -> Option<(Bytes, Charge)> {
         if self.output.0.is_empty() {
             return None;
         }

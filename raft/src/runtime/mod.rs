@@ -11,8 +11,8 @@
 //!   commit). When it reports that, the loop sends the messages that had to wait for the write, and counts this node's
 //!   copy of the entries. The nodes of a [`Host`] share one writer. If their storages are parts of one log, they also
 //!   share its syncs;
-//! - the **applier** takes all jobs in its queue and applies them as one batch. It tells the clients the outcome
-//!   directly, and wakes the loop only if the loop waits for its report.
+//! - the **applier** takes all jobs in its queue and applies them as one batch, which ends early if its time slice
+//!   is over. It tells the clients the outcome directly, and wakes the loop only if the loop waits for its report.
 //!
 //! ```text
 //!  clients ──requests──► ┌──────┐ ──write jobs──► writer  (storage)

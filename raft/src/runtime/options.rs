@@ -174,9 +174,9 @@ pub enum ApplyOn {
     /// The threads that run the node's main loop ([`Workers`](super::Workers)) also call the state machine, between
     /// messages and ticks.
     ///
-    /// If the state machine is slow, the node's heartbeats are late. If it hangs, the whole node hangs, and so do its
-    /// clients. Use [`OwnThread`](Self::OwnThread) for a state machine that waits for a disk, or that needs more than a
-    /// tick for a batch.
+    /// The state machine is called in time slices of a fifth of a tick. But if a single call is slow, the node's heartbeats
+    /// are late. If it hangs, the whole node hangs, and so do its clients. Use [`OwnThread`](Self::OwnThread) for a state
+    /// machine that waits for a disk, or that needs more than a tick for one command or query.
     #[default]
     Worker,
     /// Like [`Worker`](Self::Worker), but a client's thread that waits for its command may call the state machine too.

@@ -193,13 +193,13 @@ impl Admitted {
             Some(WatchdogThreads::start(&cluster, &self.directory).map_err(ServerError::Thread)?);
         let (context, metrics) = (&cluster.context, cluster.main.node.metrics());
         metrics.add(ClusterMetrics(Arc::downgrade(&cluster)));
+        let budgets = Budgets::new(config.max_client_bytes);
+        metrics.add(Arc::clone(&budgets));
         if let Some(transport) = &context.transport {
             metrics.add(transport.statistics());
             let free = || free_descriptors(&context.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
             let (service, max_clients) =
                 (Arc::clone(&threads.service), config.max_clients.unwrap_or_else(free));
-            let budgets = Budgets::new(config.max_client_bytes);
-            metrics.add(Arc::clone(&budgets));
             let rpc = RpcServer::start(
                 service,
                 &budgets,

@@ -30,6 +30,7 @@ use self::{
     log_time::LogClock,
     membership::{MembershipChanges, replay_changes},
     requests::{
+        congestion::Congestion,
         pause::CommandPause,
         pending_proposals::PendingProposals,
         proposals::LeaderlessCommands,
@@ -130,6 +131,7 @@ pub struct Driver {
     pub(super) known_before: LogIndex,
     /// Commands and queries that the applier has, together with their clients.
     pub(super) unanswered: Unanswered,
+    congestion: Congestion,
     pub(super) counters: Counters,
     /// Shared with the other nodes of the server that have the same options.
     pub(super) options: Arc<Options>,
@@ -153,8 +155,6 @@ struct Machine {
 pub(super) struct Unanswered {
     pub(super) commands: usize,
     pub(super) queries: usize,
-    /// Whether the applier has had a backlog of entries for more than a tick.
-    pub(super) is_behind: bool,
 }
 
 impl Driver {
@@ -256,6 +256,7 @@ impl Driver {
             activity: Arc::default(),
             known_before,
             unanswered: Unanswered::default(),
+            congestion: Congestion::default(),
             counters: Counters::default(),
             options,
             logger,
@@ -304,6 +305,7 @@ impl Driver {
         self.tick_disk_full();
         self.tick_conditions();
         self.tick_apply_stall();
+        self.tick_congestion();
         self.tick_log_time();
         if self.compaction.is_discard_due() {
             self.begin_snapshot_if_due();
@@ -420,7 +422,7 @@ impl Driver {
         self.counters.snapshots_restored += report.restored;
         self.unanswered.commands -= report.responses;
         self.unanswered.queries -= report.answers;
-        self.unanswered.is_behind = report.behind > self.options.tick;
+        self.congestion.is_applier_behind = report.behind > self.options.tick;
         if report.snapshot_task.is_some() {
             debug_assert!(
                 self.compaction.is_in_progress(),

@@ -227,9 +227,16 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
     let server = Server::open(directory.path()).start(()).unwrap();
     let of_server = Page::parse(&server.metrics().render()).metrics;
     let is_of_server = |metric: &Metric| {
-        ["`quorate_key", "`quorate_group", "`quorate_comparisons", "`quorate_replicas", "`quorate_disk"]
-            .iter()
-            .any(|name| metric.to_string().contains(name))
+        [
+            "`quorate_key",
+            "`quorate_group",
+            "`quorate_comparisons",
+            "`quorate_replicas",
+            "`quorate_disk",
+            "`quorate_client",
+        ]
+        .iter()
+        .any(|name| metric.to_string().contains(name))
     };
     let rendered: Vec<_> =
         rendered.metrics.into_iter().chain(of_server.into_iter().filter(is_of_server)).collect();

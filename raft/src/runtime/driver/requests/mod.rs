@@ -1,5 +1,6 @@
 //! The requests of clients, from their arrival until their outcome is known.
 
+pub(crate) mod congestion;
 pub(crate) mod exports;
 pub(crate) mod pause;
 pub(crate) mod pending_proposals;

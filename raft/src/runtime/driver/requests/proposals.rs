@@ -126,12 +126,6 @@ impl Driver {
         self.leaderless.len + self.pending_proposals.len() + self.unanswered.commands
     }
 
-    /// See [`Handle::is_congested`](crate::Handle::is_congested).
-    pub(crate) fn is_congested(&self) -> bool {
-        let waiting = self.waiting_proposals().max(self.queries.len() + self.unanswered.queries);
-        self.unanswered.is_behind || waiting > self.options.max_pending_requests / 2
-    }
-
     fn can_accept_command(&self) -> bool {
         self.waiting_proposals() < self.options.max_pending_requests
             && self.share.has_room(self.raw.uncommitted_bytes())

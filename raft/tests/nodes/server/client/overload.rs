@@ -115,7 +115,7 @@ fn held(server: &Server<Costly>, budget: &str) -> usize {
 }
 
 #[test]
-fn k20_clients_that_do_not_read_large_replies_hold_only_their_budget() {
+fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
     let state = Costly { ballast: vec![0; MIB].into(), ..Costly::default() };
     let setup = Setup::new(state, |config| config.max_client_bytes = 8 * MIB);
     for load in [Load::Query, Load::Command, Load::Watch, Load::State] {
@@ -137,7 +137,7 @@ fn k20_clients_that_do_not_read_large_replies_hold_only_their_budget() {
 }
 
 #[test]
-fn k20_a_server_that_forwards_requests_keeps_its_own_budget() {
+fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
     let (data, addresses, state) = (tempfile::tempdir().unwrap(), free_addresses::<2>(), Costly::default());
     let start = |address| {
         let builder = builder(data.path(), address, |config| config.max_client_bytes = 8 * MIB);
@@ -184,7 +184,7 @@ fn a_client_that_does_not_read_is_disconnected_when_another_one_needs_its_memory
 
 /// The waiting is counted in requests of the greedy client, because time depends on the machine.
 #[test]
-fn k21_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
+fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
     for load in [Load::Query, Load::Command, Load::Watch] {
         let setup = Setup::new(Costly::default(), |_| {});
         let _greedy = burst(&setup.address, GroupId::MAIN, load, Cost { reply_bytes: 0, millis: 20 });
@@ -201,7 +201,7 @@ fn k21_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
 }
 
 #[test]
-fn k21_the_loop_ticks_while_its_state_machine_has_a_backlog() {
+fn h13_the_loop_ticks_while_its_state_machine_has_a_backlog() {
     let setup = Setup::new(Costly::default(), |config| config.node.tick = Duration::from_millis(10));
     // The loop is held up by the first command, and then finds all others at once.
     let cost = |millis| Cost { reply_bytes: 0, millis };
@@ -230,7 +230,7 @@ fn an_operator_is_served_when_greedy_clients_have_all_connections() {
 }
 
 #[test]
-fn k22_a_reply_that_is_too_large_says_that_its_command_was_applied() {
+fn h14_a_reply_that_is_too_large_says_that_its_command_was_applied() {
     let (setup, cost) = (Setup::new(Costly::default(), |_| {}), Cost::bytes(18_000_000));
     let error = setup.modest.call(cost).unwrap_err();
     assert!(matches!(error, CallError::ReplyNotEncoded(_)) && error.may_have_taken_effect(), "{error}");
@@ -254,7 +254,7 @@ fn k22_a_reply_that_is_too_large_says_that_its_command_was_applied() {
 }
 
 #[test]
-fn k22_a_client_accepts_the_replies_that_its_server_may_send() {
+fn h14_a_client_accepts_the_replies_that_its_server_may_send() {
     let setup = Setup::new(Costly::default(), |config| config.tcp.max_message_bytes = 32 * MIB);
     assert_eq!(setup.modest.call(Cost::bytes(18_000_000)).unwrap().padding.len(), 18_000_000);
 }
