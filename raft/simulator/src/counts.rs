@@ -47,6 +47,7 @@ counts! {
     CommandsUnknown = "commands whose outcome is unknown",
     CommandsRefused = "commands refused",
     CommandsRepeated = "commands tried again",
+    RequestsForbidden = "requests of a hostile client refused",
     ReadsLinearizable = "linearizable reads",
     ReadsLease = "lease reads",
     ReadsFollower = "reads on a follower",

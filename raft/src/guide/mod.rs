@@ -8,7 +8,7 @@
 //! | [`clients`] | Calling the cluster from its servers and from other programs, and what each error means for your command |
 //! | [`membership`] | Adding, removing and replacing servers; what to do when disks are lost |
 //! | [`many_groups`] | Several replicated states on the same servers: when that helps, and how many there can be |
-//! | [`security`] | A shared secret or TLS, and what each of them protects against |
+//! | [`security`] | Roles, secrets and TLS, and what each of them protects against |
 //! | [`deployment`] | A program that can be stopped, systemd, containers, and slow networks |
 //! | [`operations`] | The first five minutes of an incident, monitoring, sizes, disks, clocks, updates and backups |
 //! | [`limits`] | Every capacity: its value, the load that reaches it, what happens then, and how to raise it |

@@ -17,6 +17,7 @@ mod failures;
 mod log;
 mod metrics;
 mod program_versions;
+mod roles;
 mod runtime;
 mod server;
 mod sessions;

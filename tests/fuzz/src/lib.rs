@@ -1,7 +1,7 @@
-//! The fuzz targets: they read any bytes as calls of a node from outside.
+//! The fuzz targets: they read any bytes as calls of a node from outside, or as the requests of a client.
 //!
 //! `cargo test` and the fuzzer in `tests/fuzz` use the same functions. Each function must return for any bytes;
-//! otherwise it has found a bug. The same bytes always have the same effect.
+//! otherwise it has found a bug. Except for a [`Port`], the same bytes always have the same effect.
 
 #![expect(
     clippy::expect_used,
@@ -14,10 +14,12 @@ mod choices;
 mod disk;
 mod liar;
 mod messages;
+mod port;
 mod start;
 mod step;
 mod wire;
 
 pub use disk::lying_disk;
+pub use port::Port;
 pub use step::step;
 pub use wire::wire;

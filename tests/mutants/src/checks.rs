@@ -40,7 +40,7 @@ const BUILD_MAX: Duration = Duration::from_secs(3600);
 const SERVER_SEEDS: u64 = 70;
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 19] = [
+const CHECKS: [Check; 20] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
@@ -50,6 +50,7 @@ const CHECKS: [Check; 19] = [
     Check { name: "runtime", target: &["-p", "quorate", "--test", "nodes"], module: Some("runtime::") },
     Check { name: "typed", target: &["-p", "quorate", "--test", "nodes"], module: Some("typed::") },
     Check { name: "real_servers", target: &["-p", "quorate", "--test", "nodes"], module: Some("server::") },
+    Check { name: "roles", target: &["-p", "quorate", "--test", "nodes"], module: Some("roles::") },
     Check { name: "tcp", target: &["-p", "quorate", "--test", "nodes"], module: Some("tcp::") },
     Check { name: "durability", target: &["-p", "quorate-simulator", "--test", "durability"], module: None },
     Check { name: "whole_nodes", target: &["-p", "quorate-simulator", "--test", "known_bugs"], module: None },

@@ -6,6 +6,7 @@ mod certificates;
 mod directories;
 mod errors;
 mod operations;
+mod secret;
 mod skip;
 mod status;
 mod verify;

@@ -73,6 +73,10 @@ pub struct Plan {
     /// servers even if this is false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub servers: bool,
+    /// Whole servers, their admins and their clients each have the secret of their role, and a hostile client sends
+    /// requests that its role forbids. The trace then lacks the messages between the servers, which are encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub secrets: bool,
     /// The programs of the clients of whole servers, in the order of the clients. Further clients are steady.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_programs: Vec<ClientProgram>,

@@ -4,9 +4,10 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use quorate::{
     Client, Config, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
-    client::{Admin, GroupLeadership, OperationError},
+    client::{Admin, ConnectionBuilder, GroupLeadership, OperationError},
     runtime::{NodeStatus, StopReason},
     server::{Comparison, GroupError, GroupOverview, ServerError},
+    transport::tcp::{Role, Secret},
     typed::{CallError, OnDisk, State},
 };
 use slog::Logger;
@@ -17,7 +18,7 @@ use super::{
     shared::{Context, group_name},
     workload::{self, on_disk::UserDatabase},
 };
-use crate::random::Random;
+use crate::{plan::Plan, random::Random};
 
 /// The data directory of every server.
 pub(super) const DIRECTORY: &str = "/data";
@@ -208,6 +209,7 @@ fn builder<S: State>(context: &Context, directory: &str, address: &str) -> Serve
     let nodes = &context.plan.nodes;
     Server::open(directory).listen(address).insecure().configure(|config| {
         (config.raft, config.node) = (Config { priority: 0, ..nodes.config(NodeId(1), 0) }, nodes.options());
+        config.tcp.secret = secret(&context.plan, Role::Server);
         config.join_timeout = JOIN_TIMEOUT;
         config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
         config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
@@ -215,8 +217,26 @@ fn builder<S: State>(context: &Context, directory: &str, address: &str) -> Serve
     })
 }
 
-pub(super) fn connect(addresses: &[String], cluster: Option<u64>, timeout: Duration) -> RemoteClient {
-    let builder = Client::builder(addresses).timeout(timeout);
+/// Returns the secret of a role, if the plan uses secrets.
+pub(super) fn secret(plan: &Plan, role: Role) -> Option<Secret> {
+    plan.secrets.then(|| Secret::from_bytes("the secret of the simulated cluster")?.derive(role))?.ok()
+}
+
+fn with_role<T>(builder: ConnectionBuilder<T>, plan: &Plan, role: Role) -> ConnectionBuilder<T> {
+    secret(plan, role).into_iter().fold(builder, ConnectionBuilder::secret)
+}
+
+pub(super) fn admin(plan: &Plan, addresses: &[String], cluster: u64) -> Admin {
+    with_role(Admin::builder(addresses), plan, Role::Admin).cluster_id(cluster).connect()
+}
+
+pub(super) fn connect(
+    plan: &Plan,
+    addresses: &[String],
+    cluster: Option<u64>,
+    timeout: Duration,
+) -> RemoteClient {
+    let builder = with_role(Client::builder(addresses), plan, Role::Client).timeout(timeout);
     match cluster {
         Some(cluster) => builder.cluster_id(cluster).connect(),
         None => builder.connect(),
@@ -230,11 +250,12 @@ pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<d
 
 /// Executes an operation with a new [`Admin`].
 pub(super) fn administer(
+    plan: &Plan,
     addresses: &[String],
     cluster: u64,
     request: &AdminRequest,
 ) -> Result<(), OperationError> {
-    let admin = Admin::builder(addresses).cluster_id(cluster).connect();
+    let admin = admin(plan, addresses, cluster);
     let mut operation = match request {
         AdminRequest::Add(address) => admin.add(address),
         AdminRequest::Remove(address) => admin.remove(address),

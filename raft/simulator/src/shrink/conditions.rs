@@ -9,6 +9,7 @@ impl Search<'_> {
     /// Gives everything its usual value where that is possible.
     pub(super) fn simplify_conditions(&mut self) {
         self.simplify_network();
+        self.keeps(|plan| plan.secrets = false);
         self.keeps(|plan| plan.disks.sync_max = plan.disks.sync_min);
         self.keeps(|plan| plan.machines = MachineSettings::default());
         self.keeps(|plan| plan.machines.durable = 0);

@@ -12,6 +12,8 @@ use rand_pcg::Pcg64Mcg;
 /// The corpus of one fuzz target. Each input reaches code that no other one reaches.
 pub(crate) struct Inputs {
     kept: Vec<(PathBuf, Vec<u8>)>,
+    /// The number of inputs is divided by this.
+    cost: u64,
 }
 
 impl Inputs {
@@ -21,7 +23,12 @@ impl Inputs {
         let mut kept: Vec<_> = files.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
         kept.sort_unstable();
         assert!(!kept.is_empty(), "the fuzzer's corpus is not where it is looked for");
-        Self { kept }
+        Self { kept, cost: 1 }
+    }
+
+    /// Tries fewer inputs, because each takes `cost` times as long as usual.
+    pub(crate) fn with_cost(self, cost: u64) -> Self {
+        Self { cost, ..self }
     }
 
     /// Tries the whole corpus, and then a fixed number of other inputs. `test` is a part of the name of the calling
@@ -41,7 +48,7 @@ impl Inputs {
             let path = path.strip_prefix(repository()).unwrap();
             or_print_replay(data, &format!("QUORATE_INPUT={}", path.display()));
         }
-        let count = number_from_environment("QUORATE_CASES").unwrap_or(8_000);
+        let count = number_from_environment("QUORATE_CASES").unwrap_or(8_000) / self.cost;
         eprintln!("{} that the fuzzer has kept, and seeds 1..={count}", self.kept.len());
         for seed in 1..=count {
             or_print_replay(&self.made_from(seed), &format!("QUORATE_SEED={seed}"));

@@ -34,3 +34,9 @@ fn a_node_does_not_panic_whatever_its_disk_answers() {
 fn a_message_from_any_bytes_comes_out_as_it_went_in() {
     Inputs::like("wire").try_all("bytes", |data, _| outside::wire(data));
 }
+
+#[test]
+fn a_client_changes_only_the_state_whatever_it_sends_to_the_port() {
+    let port = outside::Port::start();
+    Inputs::like("port").with_cost(50).try_all("port", |data, is_verbose| port.attack(data, is_verbose));
+}

@@ -38,6 +38,7 @@ pub(super) fn draw(profile: Profile, seed: u64, random: &mut Random, voters: u64
     let (learners, spares) = if has_members { (random.below(2), random.below(3)) } else { (0, 0) };
     Plan {
         servers: false,
+        secrets: false,
         client_programs: Vec::new(),
         groups: Vec::new(),
         seed,

@@ -115,9 +115,10 @@ impl ServerCluster {
             } else {
                 self.contact_addresses()
             };
-            let process = self.operators.machine.start_process("admin");
-            let task = process
-                .spawn("operator", move || api::administer(&addresses, cluster, &request).map(|()| false));
+            let (plan, process) = (self.context.plan.clone(), self.operators.machine.start_process("admin"));
+            let task = process.spawn("operator", move || {
+                api::administer(&plan, &addresses, cluster, &request).map(|()| false)
+            });
             Attempt { task, process, host: None, began, backup }
         };
         let job = &mut self.operators.jobs[number];

@@ -2,6 +2,7 @@
 
 mod caller;
 mod errors;
+mod hostile;
 mod one_shot;
 mod workload;
 
@@ -60,6 +61,10 @@ pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgra
 
 /// Starts the remote clients. Those that need the proxy run on the machine `outside`.
 pub(super) fn spawn_remote(context: &Context, inside: &Machine, outside: &Machine) {
+    if context.plan.secrets {
+        let context = context.clone();
+        inside.start_process("hostile client").spawn("client", move || hostile::run(&context));
+    }
     for (number, program) in
         programs(&context.plan).filter(|(_, program)| program.route != ClientRoute::Local)
     {
@@ -380,7 +385,7 @@ impl Client {
         }
         let addresses: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
         let cluster = cluster.filter(|_| self.place.is_some() || self.random.per_mille(500));
-        let client = api::connect(&addresses, cluster, self.context.plan.clients.timeout);
+        let client = api::connect(&self.context.plan, &addresses, cluster, self.context.plan.clients.timeout);
         self.connection = Some(Connection {
             client,
             since: self.context.now(),

@@ -59,7 +59,7 @@ impl ServerCluster {
             ClientId { number: (context.plan.groups.len() + 2) * context.plan.clients.count, host: None };
         let task = process.spawn("client", move || {
             let (timeout, given, sent) = (Duration::MAX, addresses.len(), context.now());
-            let client = api::connect(&addresses, cluster, timeout);
+            let client = api::connect(&context.plan, &addresses, cluster, timeout);
             let (handle, client) = (api::remote_group(&client, group_name(group)), Some(client));
             let caller = Caller {
                 context,

@@ -264,9 +264,9 @@ impl ServerCluster {
         run: impl FnOnce(Admin) -> Result<T, OperationError> + Send + 'static,
     ) -> AdminTask<T> {
         let (addresses, cluster) = (self.contact_addresses(), self.context.lock().cluster);
-        let process = self.operators.machine.start_process("admin");
+        let (plan, process) = (self.context.plan.clone(), self.operators.machine.start_process("admin"));
         let task = process.spawn("operator", move || {
-            run(Admin::builder(addresses).cluster_id(cluster.ok_or(OperationError::Aborted)?).connect())
+            run(crate::servers::api::admin(&plan, &addresses, cluster.ok_or(OperationError::Aborted)?))
         });
         (process, task)
     }

@@ -63,6 +63,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::CommandsUnknown,
             Count::ConnectionsBroken,
             Count::ChangesTold,
+            Count::RequestsForbidden,
             Count::Outages,
             Count::ForeignServers,
             Count::SlowQueries,
@@ -125,6 +126,7 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
         fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
         liveness_phase: Plan::SERVERS_LIVENESS_PHASE,
         servers: true,
+        secrets: !seed.is_multiple_of(2),
         groups: draw_groups(profile, voters, &mut random),
         actions: Vec::new(),
     };

@@ -1,0 +1,75 @@
+//! A program that has the secret of a client, and sends the requests of admins and servers.
+
+use std::{io, time::Duration};
+
+use quorate::{
+    TcpOptions,
+    internals::{RawClient, Verdict},
+    sessions::SessionCommand,
+    transport::tcp::Role,
+};
+
+use crate::{
+    counts::Count,
+    os,
+    random::Random,
+    servers::{api, shared::Context},
+    violation::ensure,
+};
+
+/// The longest pause between two attacks, and the time for which the program waits for a server.
+const PAUSE: Duration = Duration::from_secs(4);
+
+/// Attacks random servers during the fault phase, whether they are starting, have a replica of the group, or would have to
+/// forward the request.
+pub(super) fn run(context: &Context) {
+    let mut random = Random::new(context.plan.seed, &format!("hostile client at {:?}", context.now()));
+    let options = TcpOptions { secret: api::secret(&context.plan, Role::Client), ..TcpOptions::default() };
+    while context.now() < context.plan.fault_phase {
+        os::sleep(random.duration(Duration::ZERO, PAUSE));
+        let addresses: Vec<_> = context.lock().addresses.values().cloned().collect();
+        let group = random.index(context.plan.groups.len() + 1).to_le_bytes()[0];
+        if let Some(address) = random.pick(&addresses) {
+            // The server may be down.
+            let _attacked = attack(context, address, &options, group);
+        }
+    }
+}
+
+fn attack(context: &Context, address: &str, options: &TcpOptions, group: u8) -> io::Result<()> {
+    let (mut connection, requests) = (RawClient::connect(address, options, PAUSE)?, requests(group));
+    for (id, (_, request)) in (0..).zip(&requests) {
+        connection.send(id, request)?;
+    }
+    for _ in &requests {
+        let (id, verdict) = connection.receive()?;
+        let message = || {
+            let name = (0..).zip(&requests).find(|(number, _)| *number == id).map(|(_, (name, _))| name);
+            format!("{address} has let a client {}: {verdict:?}", name.unwrap_or(&"send a request"))
+        };
+        context.report(0, ensure(!matches!(verdict, Verdict::Served(_)), "permissions of roles", message));
+        context.count(Count::RequestsForbidden);
+    }
+    Ok(())
+}
+
+/// Returns what the program tries, and the bytes of each request: see `docs/wire-format.md`.
+fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
+    let propose = |command: SessionCommand| {
+        let command = command.encode();
+        [&[1, 0, group, 0, command.len().to_le_bytes()[0]], &command[..]].concat()
+    };
+    let system = |command: &[u8]| propose(SessionCommand::Plain([&[0xd1, 1], command].concat().into()));
+    vec![
+        ("supersede the cluster", system(&[4, 7, 9, 1, 1, 0])),
+        ("begin an epoch", system(&[0, 0])),
+        ("begin a version", system(&[1, 2])),
+        ("let time pass", propose(SessionCommand::PassTime)),
+        ("transfer a leadership", vec![1, 0, group, 3, 1]),
+        ("remove a server", vec![1, 6, 1, 1, 1]),
+        ("remove a group", vec![1, 6, 2, 5, group]),
+        ("take a backup", vec![1, 7]),
+        ("pause the replicas", vec![1, 21, 0xff, 0x7f]),
+        ("pose as a server that forwards", vec![1, 17, group, 2]),
+    ]
+}

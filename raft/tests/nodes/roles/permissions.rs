@@ -1,0 +1,247 @@
+//! Sends every request with every role. The requests are bytes, as in `docs/wire-format.md`.
+
+use bytes::Bytes;
+use quorate::{
+    LogIndex,
+    client::{Admin, OperationError},
+    runtime::RefusalReason,
+    sessions::{SessionCommand, SessionId},
+    typed::CallError,
+};
+
+use super::*;
+
+const CLIENT: Option<Role> = Some(Role::Client);
+const ADMIN: Option<Role> = Some(Role::Admin);
+const SERVER: Option<Role> = Some(Role::Server);
+const NOBODY: Option<Role> = None;
+
+/// The variants of an enum in their order, each with the weakest role that may send it.
+type Variants = &'static [(&'static str, Option<Role>)];
+
+const REQUESTS: Variants = &[
+    // With zeros, this and `forwarded` contain a proposal that is not a command.
+    ("group", NOBODY),
+    ("find group", CLIENT),
+    ("find server", ADMIN),
+    ("report", ADMIN),
+    ("list groups", ADMIN),
+    ("led groups", ADMIN),
+    ("admin", ADMIN),
+    ("backup", ADMIN),
+    ("fetch chunk", ADMIN),
+    ("bootstrap", SERVER),
+    ("join", SERVER),
+    ("invite", SERVER),
+    ("versions", SERVER),
+    ("promise versions", SERVER),
+    ("vote on skip", SERVER),
+    ("can spare", SERVER),
+    ("join progress", SERVER),
+    ("forwarded", NOBODY),
+    ("copy replica", SERVER),
+    ("command types", SERVER),
+    ("can export", SERVER),
+    ("pause", SERVER),
+    ("export", SERVER),
+    ("end download", ADMIN),
+    ("digest", ADMIN),
+];
+
+const GROUP_REQUESTS: Variants = &[
+    ("propose", NOBODY),
+    ("read", CLIENT),
+    ("routing", CLIENT),
+    ("transfer leader", SERVER),
+    ("report", ADMIN),
+    ("skip", SERVER),
+];
+
+const READS: Variants = &[("query", CLIENT), ("watch", CLIENT), ("state", CLIENT)];
+
+const OPERATIONS: Variants = &[
+    ("add server", ADMIN),
+    ("remove server", ADMIN),
+    ("replace server", ADMIN),
+    ("transfer leader", ADMIN),
+    ("move replica", ADMIN),
+    ("remove group", ADMIN),
+    ("balance leaders", ADMIN),
+    ("rebuild", ADMIN),
+    ("skip", ADMIN),
+    ("resume", ADMIN),
+];
+
+const DIGEST_STEPS: Variants =
+    &[("expect", ADMIN), ("propose", ADMIN), ("compute now", ADMIN), ("fetch", ADMIN), ("record", ADMIN)];
+
+const SESSION_COMMANDS: Variants = &[
+    ("plain", CLIENT),
+    ("open", CLIENT),
+    ("apply", CLIENT),
+    ("keep alive", CLIENT),
+    ("close", CLIENT),
+    ("once", CLIENT),
+    ("set budget", ADMIN),
+    ("pass time", SERVER),
+];
+
+const SYSTEM_COMMANDS: Variants = &[
+    ("begin epoch", ADMIN),
+    ("begin version", NOBODY),
+    ("members", NOBODY),
+    ("groups", NOBODY),
+    ("supersede", NOBODY),
+    ("digest", NOBODY),
+    ("skip", NOBODY),
+    ("resume", SERVER),
+];
+
+/// The numbers of the two requests that contain a request to a group.
+const GROUP: u8 = 0;
+const FORWARDED: u8 = 17;
+
+/// Returns a request that proposes `command` to the main group.
+fn propose(request: u8, command: &[u8]) -> Vec<u8> {
+    [&[1, request, 0, 0, command.len().try_into().unwrap()], command].concat()
+}
+
+/// Returns the commands of sessions that can carry `command`.
+fn carriers(command: Bytes) -> [SessionCommand; 3] {
+    let (session, lifetime) = (SessionId { index: LogIndex(1), nonce: 1 }, PATIENCE);
+    [
+        SessionCommand::Plain(command.clone()),
+        SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, command: command.clone() },
+        SessionCommand::Once { lifetime, key: "key".into(), command },
+    ]
+}
+
+/// A connection with a role.
+struct Caller(RawClient, Role);
+
+impl Caller {
+    /// Sends each variant of an enum, which `request` puts into a request. `at_least` is the role that this request needs.
+    ///
+    /// Zeros are a valid encoding of all fields, so each variant is tried with every number of them. The number after the
+    /// last variant must not be understood, or else the list is incomplete.
+    fn try_all(&mut self, variants: Variants, at_least: Role, request: impl Fn(&[u8]) -> Vec<u8>) {
+        let Self(connection, role) = self;
+        for (number, (name, needs)) in (0..).zip(variants.iter().chain(&[("a new variant", NOBODY)])) {
+            let variant = |zeros| [vec![number], vec![0; zeros]].concat();
+            (0..12).for_each(|zeros| connection.send(0, &request(&variant(zeros))).unwrap());
+            let verdicts = (0..12).map(|_| connection.receive().unwrap().1);
+            let verdicts: Vec<_> = verdicts.filter(|verdict| *verdict != Verdict::NotUnderstood).collect();
+            let is_right = |verdict: &Verdict| match needs.map(|needs| needs.max(at_least)) {
+                Some(needs) if *role < needs => *verdict == Verdict::Forbidden(needs),
+                _ => matches!(verdict, Verdict::Served(_)),
+            };
+            assert!(
+                verdicts.is_empty() == needs.is_none() && verdicts.iter().all(is_right),
+                "{name} ({:?}) from {role:?}: {verdicts:?}",
+                request(&variant(0))
+            );
+        }
+    }
+
+    fn try_every_request(&mut self) {
+        self.try_all(REQUESTS, Role::Client, |request| [&[1], request].concat());
+        self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 6, 0], operation].concat());
+        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 24, 0, 0, 0], step].concat());
+        for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
+            self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 0], request].concat());
+            self.try_all(READS, at_least, |read| [&[1, outer, 0, 1], read].concat());
+            self.try_all(SESSION_COMMANDS, at_least, |command| {
+                propose(outer, &[&[0x30 + command[0]][..], &[0; 16], &command[1..]].concat())
+            });
+            for carrier in 0..3 {
+                self.try_all(SYSTEM_COMMANDS, at_least, |command| {
+                    propose(outer, &carriers([&[0xd1, 1], command].concat().into())[carrier].encode())
+                });
+            }
+        }
+    }
+}
+
+#[test]
+fn k1_each_role_is_served_exactly_its_requests() {
+    with_each_protection(|credential| {
+        let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+        let _server = start(server(data.path(), &address, credential(Role::Server)));
+        for role in Role::ALL {
+            Caller(connect(&address, credential(role)).unwrap(), role).try_every_request();
+        }
+    });
+}
+
+/// Without protection every caller is a server, but no server sends this command to another.
+#[test]
+fn k1_the_command_of_a_restore_removes_no_group() {
+    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let server = start(server(data.path(), &address, TcpOptions::default()));
+    let orders = server.group("orders").start(Words::default()).unwrap().with_timeout(PATIENCE);
+    let mut connection = connect(&address, TcpOptions::default()).unwrap();
+    let supersede = SessionCommand::Plain([0xd1, 1, 4, 7, 9, 1, 1, 0][..].into());
+    connection.send(0, &propose(GROUP, &supersede.encode())).unwrap();
+    assert_eq!(connection.receive().unwrap().1, Verdict::NotUnderstood);
+    assert_eq!((orders.call(add("a")).unwrap(), server.groups().len()), (1, 1));
+}
+
+/// The server with the replica sees the role of the server that forwards, so the first server has to refuse.
+#[test]
+fn k1_a_forwarded_request_gains_no_rights() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let builder = |address: &String| {
+        server(&data.path().join(address), address, derived(&secret(), Role::Server)).cluster(&addresses)
+    };
+    let servers = crate::server::start(addresses.each_ref().map(builder)).map(Result::unwrap);
+    let orders = servers[0].group("orders").on([&addresses[0]]).start(Words::default()).unwrap();
+    orders.with_timeout(PATIENCE).call(add("a")).unwrap();
+    wait_until("the other server knows the group", || !servers[1].groups().is_empty());
+    let mut begin_epoch = propose(GROUP, &SessionCommand::Plain([0xd1, 1, 0, 0][..].into()).encode());
+    begin_epoch[2] = orders.id().unwrap().0.try_into().unwrap();
+    let send = |role| {
+        let mut connection = connect(&addresses[1], derived(&secret(), role)).unwrap();
+        connection.send(0, &begin_epoch).unwrap();
+        connection.receive().unwrap().1
+    };
+    wait_until(
+        "it forwards",
+        || matches!(send(Role::Admin), Verdict::Served(response) if response.contains("Epoch")),
+    );
+    assert_eq!(send(Role::Client), Verdict::Forbidden(Role::Admin));
+}
+
+/// Without a timeout, a caller that tried again would never return.
+#[test]
+fn a_client_is_told_at_once_which_credential_it_needs() {
+    with_each_protection(|credential| {
+        let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+        let _server = start(server(data.path(), &address, credential(Role::Server)));
+        let client = with(Client::<Words>::builder([&address]), credential(Role::Client)).connect();
+        assert_eq!(client.call(add("a")).unwrap(), 1);
+        let forbidden = RefusalReason::Forbidden { needs: Role::Admin };
+        let error = client.with_timeout(std::time::Duration::MAX).begin_epoch(0).unwrap_err();
+        assert!(matches!(error, CallError::NotAccepted(refusal) if refusal.reason == forbidden), "{error}");
+        assert!(
+            error.to_string().contains("needs the role `admin`: connect with an admin's secret"),
+            "{error}"
+        );
+        assert_eq!(client.call(add("a")).unwrap(), 2, "its session goes on");
+
+        let admin = with(Admin::builder([&address]), credential(Role::Client)).connect();
+        let errors = [
+            admin.reports().err(),
+            admin.groups().err(),
+            admin.verify().err(),
+            admin.remove("n1").wait(PATIENCE).err(),
+            admin.balance_leaders().wait(PATIENCE).err(),
+            admin.backup(data.path().join("backup"), |_| ()).wait(PATIENCE).err(),
+            client.transfer("n1").wait(PATIENCE).err(),
+        ];
+        assert_eq!(errors[..], vec![Some(OperationError::Refused(forbidden.to_string())); 7]);
+
+        let admin = with(Admin::builder([&address]), credential(Role::Admin)).connect();
+        assert!(admin.reports().unwrap()[0].report.is_ok() && !admin.verify().unwrap()[0].differs());
+        admin.backup(data.path().join("backup"), |_| ()).wait(PATIENCE).unwrap();
+    });
+}
