@@ -129,7 +129,7 @@ fn protected(server: &Server<Witness>) -> String {
     let groups: Vec<_> =
         server.groups().into_iter().map(|group| (group.id, group.name, group.servers)).collect();
     let (epoch, status) = (server.read(|state| state.epoch), server.status());
-    let budget = status.key_usage.map(|usage| usage.budget);
+    let budget = status.session_usage.map(|usage| usage.budget);
     format!(
         "{:?}",
         (server.addresses(), groups, epoch, budget, status.core.membership, status.failure, status.stopped)

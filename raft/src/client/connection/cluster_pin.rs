@@ -73,6 +73,10 @@ impl ClusterPin {
         tcp: &TcpOptions,
         timeout: Duration,
     ) -> Result<(ServerConnection, u64), DialError> {
+        if self.learns_id {
+            // Unlike a server, a client has no thread that watches the files of its credentials.
+            tcp.reload_credentials();
+        }
         loop {
             let expected = self.id();
             let connection = connect_to_server(address, tcp, timeout, expected)?;

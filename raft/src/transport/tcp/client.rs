@@ -71,8 +71,6 @@ pub(crate) fn connect_to_server(
     timeout: Duration,
     expected: Option<u64>,
 ) -> Result<ServerConnection, DialError> {
-    // A program without a server has no thread that watches the files.
-    options.reload_credentials();
     let socket = Socket::new(reach(address, options.connect_timeout, || false)?);
     socket.set_nodelay(true).map_err(HandshakeError::from)?;
     let deadline = Deadline::after(options.handshake_timeout);

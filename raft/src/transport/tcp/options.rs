@@ -205,7 +205,7 @@ impl TcpOptions {
     }
 
     /// Reads the files of the secret or the certificates again.
-    pub(super) fn reload_credentials(&self) {
+    pub(crate) fn reload_credentials(&self) {
         // The status keeps the error.
         #[cfg(feature = "tls")]
         let _reloaded = self.tls.as_ref().map(Tls::reload);

@@ -112,7 +112,7 @@ fn carriers(command: Bytes) -> [SessionCommand; 3] {
     [
         SessionCommand::Plain(command.clone()),
         SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, command: command.clone() },
-        SessionCommand::Once { lifetime, key: "key".into(), command },
+        SessionCommand::Once { client: 1, lifetime, key: "key".into(), command },
     ]
 }
 
