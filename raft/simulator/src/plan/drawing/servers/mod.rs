@@ -126,7 +126,7 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
         fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
         liveness_phase: Plan::SERVERS_LIVENESS_PHASE,
         servers: true,
-        secrets: !seed.is_multiple_of(2),
+        secrets: Random::new(seed, "secrets").per_mille(500),
         groups: draw_groups(profile, voters, &mut random),
         actions: Vec::new(),
     };
