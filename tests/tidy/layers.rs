@@ -26,7 +26,7 @@ const LAYERS: [(&str, &str); 6] = [
         "error options format storable shared segment log_state groups snapshot disk_reader recovery writer disk_storage \
          disk_log open offline inspect tests",
     ),
-    ("transport", "heartbeat memory tcp"),
+    ("transport", "heartbeat memory role tcp"),
     (
         "transport::tcp",
         "deadline sockets statistics threads hello security options error handshake frame peer snapshot dial client \

@@ -4,9 +4,11 @@
 
 pub(crate) mod heartbeat;
 mod memory;
+mod role;
 pub mod tcp;
 
 pub use memory::{MemNetwork, MemTransport};
+pub(crate) use role::Role;
 pub(crate) use tcp::{TcpOptions, TcpTransport};
 
 use crate::{

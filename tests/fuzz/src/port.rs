@@ -24,12 +24,12 @@ const RESPONSES: [&str; 8] =
 
 /// A state that records what the library has told it. Its commands do nothing.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Witness {
+struct Recorder {
     time: Duration,
     epoch: u64,
 }
 
-impl Replicated for Witness {
+impl Replicated for Recorder {
     type Command = Option<String>;
     type Reply = ();
 
@@ -46,8 +46,8 @@ impl Replicated for Witness {
 
 /// A server with a named group, and an honest client. All inputs share them, because a server takes long to start.
 pub struct Port {
-    bystander: Client<Witness>,
-    server: Server<Witness>,
+    bystander: Client<Recorder>,
+    server: Server<Recorder>,
     address: String,
     credential: TcpOptions,
     started: Instant,
@@ -70,8 +70,8 @@ impl Port {
         let builder = builder.logger(quorate::logging::discard()).configure(|config| {
             (config.disk.segment_bytes, config.tcp.handshake_timeout) = (1 << 20, TIMEOUT);
         });
-        let server = builder.start(Witness::default()).expect("a server").with_timeout(TIMEOUT);
-        let group = server.group("g").start(Witness::default()).expect("a group");
+        let server = builder.start(Recorder::default()).expect("a server").with_timeout(TIMEOUT);
+        let group = server.group("g").start(Recorder::default()).expect("a group");
         group.with_timeout(TIMEOUT).call(None).expect("the group applies commands");
         server.call(None).expect("the server applies commands");
         let address = server.report().address;
@@ -125,7 +125,7 @@ impl Port {
 }
 
 /// Describes what only admins and servers may change.
-fn protected(server: &Server<Witness>) -> String {
+fn protected(server: &Server<Recorder>) -> String {
     let groups: Vec<_> =
         server.groups().into_iter().map(|group| (group.id, group.name, group.servers)).collect();
     let (epoch, status) = (server.read(|state| state.epoch), server.status());

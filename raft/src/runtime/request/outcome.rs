@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{
     consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome},
-    transport::tcp::Role,
+    transport::Role,
 };
 
 /// The outcome of a command or a query. Each request gets exactly one, even if the node fails.

@@ -12,12 +12,12 @@ use super::{
     handshake::{
         Caller, Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations, secure_outbound,
     },
-    hello::{Purpose, error::HandshakeError, identity::Identity, role::Role},
+    hello::{Purpose, error::HandshakeError, identity::Identity},
     options::TcpOptions,
     security::{Channel, Codec, Reading, Writing},
     sockets::Socket,
 };
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, transport::Role};
 
 /// Serves clients.
 pub(crate) trait ClientAcceptor: Send + Sync {

@@ -163,13 +163,14 @@ use self::{
 };
 pub use self::{
     error::TcpError,
-    hello::{identity::Identity, role::Role},
+    hello::identity::Identity,
     metrics::TcpStatistics,
     options::{TcpOptions, TcpOptionsError},
     security::secret::{Secret, SecretError},
     sender::TcpSender,
     statistics::{ConnectionRefusal, Dropped, PeerStatistics, TransportStatistics},
 };
+pub use super::role::Role;
 use super::{
     Inbox,
     heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},

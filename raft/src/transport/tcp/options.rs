@@ -4,10 +4,8 @@ use std::{path::PathBuf, time::Duration};
 
 #[cfg(feature = "tls")]
 use super::security::tls::Tls;
-use super::{
-    hello::role::Role,
-    security::{reload::CredentialStatus, secret::Secret},
-};
+use super::security::{reload::CredentialStatus, secret::Secret};
+use crate::transport::Role;
 
 /// The options of a TCP transport. The defaults work for most clusters, but a transport that you
 /// [bind](super::TcpTransport::bind) yourself also needs a file for [`incarnations`](Self::incarnations).

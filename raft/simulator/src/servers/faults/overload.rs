@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate::{
     Consistency, GroupId, TcpOptions,
     internals::{Load, RawClient},
+    transport::tcp::Role,
 };
 
 use crate::{
@@ -13,7 +14,12 @@ use crate::{
     os,
     plan::Target,
     servers::{
-        ServerCluster, Step, api::Request, ledger::Command, liveness::PROGRESS, require, shared::ProbeKind,
+        ServerCluster, Step,
+        api::{self, Request},
+        ledger::Command,
+        liveness::PROGRESS,
+        require,
+        shared::ProbeKind,
     },
 };
 
@@ -64,7 +70,10 @@ impl ServerCluster {
             let command = Command::Costly([0, REPLY_BYTES][self.random.index(2)], COST);
             let client = HostileClient {
                 address: self.hosts[at].address(),
-                options: TcpOptions::default(),
+                options: TcpOptions {
+                    secret: api::secret(&self.context.plan, Role::Client),
+                    ..TcpOptions::default()
+                },
                 group: id.filter(|_| group > 0).unwrap_or(GroupId::MAIN),
                 load: [Load::Command, Load::Query, Load::Watch][self.random.index(3)],
                 command: quorate::typed::encode(&command).unwrap_or_default(),

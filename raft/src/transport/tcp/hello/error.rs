@@ -2,10 +2,13 @@
 
 use std::io;
 
-use super::{Protection, VERSION, identity::Identity, role::Role};
+use super::{Protection, VERSION, identity::Identity};
 use crate::{
     consensus::NodeId,
-    transport::tcp::{sockets::is_timeout, statistics::ConnectionRefusal},
+    transport::{
+        Role,
+        tcp::{sockets::is_timeout, statistics::ConnectionRefusal},
+    },
 };
 
 /// Why a handshake failed.

@@ -5,7 +5,6 @@
 
 pub(crate) mod error;
 pub(crate) mod identity;
-pub(crate) mod role;
 
 use std::{
     fmt,

@@ -17,10 +17,10 @@ use std::{
 
 use super::{
     deadline::Deadline,
-    hello::{error::HandshakeError, identity::Identity, role::Role},
+    hello::{error::HandshakeError, identity::Identity},
     sockets::Socket,
 };
-use crate::env::net::TcpStream;
+use crate::{env::net::TcpStream, transport::Role};
 
 /// The receiving direction of a connection.
 pub(crate) type Reading = Box<dyn Read + Send>;

@@ -22,12 +22,15 @@ use super::{
     secret_keys::{Key, Keys},
     set_timeouts,
 };
-use crate::transport::tcp::{
-    deadline::Deadline,
-    hello::{LENGTH, Protection, VERSION, error::HandshakeError, read_first_bytes, role::Role},
-    security::Codec,
-    sockets::Socket,
-    statistics::ConnectionRefusal,
+use crate::transport::{
+    Role,
+    tcp::{
+        deadline::Deadline,
+        hello::{LENGTH, Protection, VERSION, error::HandshakeError, read_first_bytes},
+        security::Codec,
+        sockets::Socket,
+        statistics::ConnectionRefusal,
+    },
 };
 
 const NOISE: &str = "Noise_NKpsk0_25519_ChaChaPoly_BLAKE2s";

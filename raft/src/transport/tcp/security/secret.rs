@@ -10,7 +10,7 @@ use super::{
     reload::{CredentialStatus, Credentials, Reloadable},
     secret_keys::{Key, Keys},
 };
-use crate::{env::fs, transport::tcp::hello::role::Role};
+use crate::{env::fs, transport::Role};
 
 /// The minimum size of a secret that consists of arbitrary bytes. A shorter one could be guessed.
 const MIN_BYTES: usize = 16;

@@ -8,8 +8,6 @@
 //! No arrow can be followed backwards. The public key is computed by X25519, and all others by the HKDF (RFC 5869) of
 //! the Noise protocol. The secret of an admin or a client consists of its pre-shared key and the servers' public key.
 
-#![expect(clippy::expect_used, reason = "the features of `snow` in `Cargo.toml` select these algorithms")]
-
 use std::io;
 
 use snow::{
@@ -17,7 +15,7 @@ use snow::{
     resolvers::{CryptoResolver as _, DefaultResolver},
 };
 
-use crate::transport::tcp::hello::role::Role;
+use crate::transport::Role;
 
 pub(super) type Key = [u8; 32];
 
@@ -36,7 +34,8 @@ pub(super) struct Keys {
 impl Keys {
     /// Returns the keys of a new cluster.
     pub(super) fn generate() -> io::Result<Self> {
-        let (mut random, mut root) = (DefaultResolver.resolve_rng().expect("use-getrandom"), Key::default());
+        let mut random = DefaultResolver.resolve_rng().ok_or(io::ErrorKind::Unsupported)?;
+        let mut root = Key::default();
         random.try_fill_bytes(&mut root).map_err(io::Error::other)?;
         Ok(Self::of_root(root))
     }
@@ -47,10 +46,12 @@ impl Keys {
     }
 
     fn of_root(root: Key) -> Self {
-        let (mut curve, mut public) =
-            (DefaultResolver.resolve_dh(&DHChoice::Curve25519).expect("use-curve25519"), Key::default());
-        curve.set(&private_key(&root));
-        public.copy_from_slice(curve.pubkey());
+        let (curve, mut public) = (DefaultResolver.resolve_dh(&DHChoice::Curve25519), Key::default());
+        assert!(curve.is_some(), "`Cargo.toml` selects this curve of `snow`");
+        if let Some(mut curve) = curve {
+            curve.set(&private_key(&root));
+            public.copy_from_slice(curve.pubkey());
+        }
         Self { role: Role::Server, shared: derive(Role::Server.name(), &root), public, root: Some(root) }
     }
 
@@ -114,9 +115,11 @@ fn private_key(root: &Key) -> Key {
 
 /// Derives a key with HKDF. The salt names its purpose, so that no two keys are related.
 fn derive(purpose: &str, input: &[u8]) -> Key {
-    let (mut hash, mut key) =
-        (DefaultResolver.resolve_hash(&HashChoice::Blake2s).expect("use-blake2"), Key::default());
-    hash.hkdf(format!("quorate {purpose}").as_bytes(), input, 1, &mut key, &mut [], &mut []);
+    let (hash, mut key) = (DefaultResolver.resolve_hash(&HashChoice::Blake2s), Key::default());
+    assert!(hash.is_some(), "`Cargo.toml` selects this hash of `snow`");
+    if let Some(mut hash) = hash {
+        hash.hkdf(format!("quorate {purpose}").as_bytes(), input, 1, &mut key, &mut [], &mut []);
+    }
     key
 }
 

@@ -21,7 +21,7 @@ use rustls::{
 };
 
 use super::reload::{CredentialStatus, Credentials, Expiry, Reloadable};
-use crate::{consensus::NodeId, transport::tcp::hello::role::Role};
+use crate::{consensus::NodeId, transport::Role};
 
 /// The default for the time before the expiry of its certificate at which a server begins to warn.
 const EXPIRY_NOTICE: Duration = Duration::from_secs(28 * 24 * 3600);

@@ -15,10 +15,13 @@ use super::{
 use crate::{
     consensus::NodeId,
     env::sync::Mutex,
-    transport::tcp::{
-        deadline::Deadline,
-        hello::{error::HandshakeError, identity::Identity, role::Role},
-        sockets::Socket,
+    transport::{
+        Role,
+        tcp::{
+            deadline::Deadline,
+            hello::{error::HandshakeError, identity::Identity},
+            sockets::Socket,
+        },
     },
 };
 
