@@ -97,6 +97,11 @@ pub enum ServerError {
          new and empty cluster"
     )]
     NothingToTakeOver,
+    /// The server should be a learner, but was given no cluster to join.
+    #[error(
+        "a learner cannot create a cluster: name a server of an existing one with `join`, or use `wait_to_be_added`"
+    )]
+    LearnerWithoutCluster,
     /// The server listens on all addresses of its machine, and the others need a specific one.
     #[error(
         "other servers cannot connect to {0}: use `advertise` to set the address at which they reach this server"

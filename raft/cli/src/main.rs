@@ -52,8 +52,14 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         }
         Command::Groups { connection, json } => groups::run(&connection.admin()?, json, output),
         Command::Top { connection, every, count } => top::run(&connection, every, count, output),
-        Command::Add { connection, address, waiting } => {
-            operations::add(&connection.admin()?, &address, &waiting, output)
+        Command::Add { connection, address, learner, waiting } => {
+            operations::add(&connection.admin()?, &address, learner, &waiting, output)
+        }
+        Command::Promote { connection, server, waiting } => {
+            operations::promote(&connection.admin()?, &server, &waiting, output)
+        }
+        Command::Demote { connection, server, waiting } => {
+            operations::demote(&connection.admin()?, &server, &waiting, output)
         }
         Command::Remove { connection, server, choice, waiting } => {
             operations::remove(&connection.admin()?, &server, &choice, &waiting, output)

@@ -1,4 +1,4 @@
-//! `quorate add`, `remove`, `replace`, `transfer`, `balance-leaders` and `session-budget`.
+//! `quorate add`, `remove`, `replace`, `promote`, `demote`, `transfer`, `balance-leaders` and `session-budget`.
 
 use quorate::client::Admin;
 
@@ -12,14 +12,46 @@ use crate::{
 pub(crate) fn add(
     admin: &Admin,
     address: &str,
+    is_learner: bool,
     waiting: &Spinner,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    waiting
-        .for_end_of(admin.add(address), &format!("adding {address}"), || describe_progress(admin, address))?;
+    let operation = if is_learner { admin.add_learner(address) } else { admin.add(address) };
+    waiting.for_end_of(operation, &format!("adding {address}"), || describe_progress(admin, address))?;
     let cluster = Cluster(admin.reports()?);
-    let id = cluster.find(address).map(|member| format!(" as n{}", member.node)).unwrap_or_default();
+    let node = cluster.find(address).map(|member| member.node);
+    let id = node.map(|node| format!(" as n{node}")).unwrap_or_default();
+    // The program of the server may have asked to be a learner.
+    if cluster.reports().any(|report| node.is_some_and(|node| report.learners.contains(&node))) {
+        return output.line(format_args!("added {address}{id}, a read replica without a vote"));
+    }
     output.line(format_args!("added {address}{id}. {}", cluster.tolerance_with(address)))
+}
+
+pub(crate) fn promote(
+    admin: &Admin,
+    server: &str,
+    waiting: &Spinner,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    waiting.for_end_of(admin.promote(server), &format!("promoting {server}"), || {
+        describe_progress(admin, server)
+    })?;
+    let cluster = Cluster(admin.reports()?);
+    let address = cluster.find(server).map_or(server, |member| &member.address);
+    output.line(format_args!("{server} is a voter. {}", cluster.tolerance_with(address)))
+}
+
+pub(crate) fn demote(
+    admin: &Admin,
+    server: &str,
+    waiting: &Spinner,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    waiting.for_end_of(admin.demote(server), &format!("demoting {server}"), || None)?;
+    let cluster = Cluster(admin.reports()?);
+    output
+        .line(format_args!("{server} is a read replica. {}", cluster.tolerance_without(cluster.find(server))))
 }
 
 pub(crate) fn remove(

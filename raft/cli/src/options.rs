@@ -82,6 +82,27 @@ pub(crate) enum Command {
         /// The address of the new server, as host:port
         #[arg(value_parser = address)]
         address: String,
+        /// Add it as a read replica, which serves reads and has no vote
+        #[arg(long)]
+        learner: bool,
+        #[command(flatten)]
+        waiting: Spinner,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Make a read replica a voter
+    Promote {
+        /// The server's address, or its id, such as n3
+        server: String,
+        #[command(flatten)]
+        waiting: Spinner,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Make a voter a read replica, which serves reads and has no vote
+    Demote {
+        /// The server's address, or its id, such as n3
+        server: String,
         #[command(flatten)]
         waiting: Spinner,
         #[command(flatten)]

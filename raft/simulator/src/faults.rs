@@ -90,9 +90,12 @@ impl Faults {
             Action::Server(
                 ServerAction::Admin { .. } | ServerAction::Migrate { .. } | ServerAction::Idle { .. },
             ) => self.operators,
-            Action::Server(ServerAction::Outage { .. } | ServerAction::FailJoin { .. }) => {
-                self.operators && self.processes
-            }
+            Action::Server(
+                ServerAction::Outage { .. }
+                | ServerAction::FailJoin { .. }
+                | ServerAction::Renumber { .. }
+                | ServerAction::CancelReplace { .. },
+            ) => self.operators && self.processes,
             Action::Server(ServerAction::Disaster { .. } | ServerAction::RestoreBackup { .. }) => self.disks,
             Action::Server(
                 ServerAction::RestartClients

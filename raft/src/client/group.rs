@@ -61,6 +61,8 @@ pub struct Group<S> {
     operations: Operations,
     timeout: Duration,
     reads: ReadOptions,
+    /// Whether all reads go to the first server that answers, and not to the leader.
+    reads_from_followers: bool,
     state: PhantomData<fn() -> S>,
 }
 
@@ -81,6 +83,7 @@ impl<S: State> Group<S> {
             operations,
             timeout,
             reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
+            reads_from_followers: false,
             state: PhantomData,
         }
     }
@@ -147,6 +150,16 @@ impl<S: State> Group<S> {
     #[must_use]
     pub fn with_background_reads(&self) -> Self {
         Self { reads: ReadOptions { in_background: true, ..self.reads }, ..self.clone() }
+    }
+
+    /// Returns a handle whose reads go to the first of the client's addresses that answers, and not to the leader, whatever
+    /// their consistency is. Use it with the address of a [read replica](crate::guide::read_replicas).
+    ///
+    /// The reads keep their guarantees, because the server asks the leader how much of the log it must have applied (thesis
+    /// §6.4). That takes one more round trip. A handle in the process of a server always reads from that server's replica.
+    #[must_use]
+    pub fn with_follower_reads(&self) -> Self {
+        Self { reads_from_followers: true, ..self.clone() }
     }
 
     /// Returns a handle for which the group remembers the keys of [`call_once`](Self::call_once) for `lifetime`. Default:
@@ -223,7 +236,7 @@ impl<S: State> Group<S> {
     /// Like [`query`](Self::query), but does not wait.
     pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let command = typed::encode(command.borrow());
-        Reader::start(&self.route, self.reads, |reader| async move {
+        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
             Ok(Ok(typed::decode(&reader.query(command?).await?)?))
         })
     }
@@ -262,7 +275,7 @@ impl<S: State> Group<S> {
     /// Like [`watch`](Self::watch), but does not wait.
     pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
         let (command, seen) = (typed::encode(command.borrow()), typed::encode(seen));
-        Reader::start(&self.route, self.reads, |reader| async move {
+        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
             Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?))
         })
     }
@@ -288,7 +301,9 @@ impl<S: State> Group<S> {
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
     ) -> Pending<T> {
-        Reader::start(&self.route, self.reads, |reader| async move { reader.read::<S, T>(read).await })
+        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
+            reader.read::<S, T>(read).await
+        })
     }
 
     /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can wait for a job:
@@ -328,7 +343,9 @@ impl<S: State> Group<S> {
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> Pending<T> {
-        Reader::start(&self.route, self.reads, |reader| async move { reader.wait_until::<S, T>(check).await })
+        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
+            reader.wait_until::<S, T>(check).await
+        })
     }
 
     /// Sets how many bytes the group may use for the sessions of all clients, the keys of [`call_once`](Self::call_once),

@@ -81,6 +81,18 @@ impl Operations {
         self.begin(|_| Ok(AdminRequest::AddServer(address)))
     }
 
+    pub(crate) fn add_learner(&self, address: String) -> Operation {
+        self.begin(|_| Ok(AdminRequest::AddLearner(address)))
+    }
+
+    pub(crate) fn promote(&self, server: String) -> Operation {
+        self.begin(move |backend| Ok(AdminRequest::Promote(backend.find_server(&server)?)))
+    }
+
+    pub(crate) fn demote(&self, server: String) -> Operation {
+        self.begin(move |backend| Ok(AdminRequest::Demote(backend.find_server(&server)?)))
+    }
+
     pub(crate) fn remove(&self, server: String) -> Operation {
         self.begin(move |backend| Ok(AdminRequest::RemoveServer(backend.find_server(&server)?)))
     }

@@ -40,6 +40,7 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Reader {
     route: Arc<GroupRoute>,
     options: ReadOptions,
+    from_followers: bool,
     /// What to report if the caller's timeout passes now. `None` if no attempt has ended yet.
     status: Mutex<Option<Status>>,
 }
@@ -60,9 +61,11 @@ impl Reader {
     pub(super) fn start<T: Send + 'static, F: Future<Output = ClosureResult<T>> + Send + 'static>(
         route: &Arc<GroupRoute>,
         options: ReadOptions,
+        from_followers: bool,
         run: impl FnOnce(Arc<Self>) -> F,
     ) -> Pending<T> {
-        let reader = Arc::new(Self { route: Arc::clone(route), options, status: Mutex::new(None) });
+        let reader =
+            Arc::new(Self { route: Arc::clone(route), options, from_followers, status: Mutex::new(None) });
         let mut future: BoxFuture<_> = Box::pin(run(Arc::clone(&reader)));
         // Send the first attempt now, and not only when the caller waits.
         if let Poll::Ready(end) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -121,7 +124,7 @@ impl Reader {
                 return Ok(found);
             }
             self.set_status(Status::Waiting);
-            if self.preference() == Preference::First {
+            if !matches!(consistency, Consistency::Linearizable | Consistency::Lease) {
                 // Another server may respond next time, and must not show an older state.
                 consistency = Consistency::Sequential;
             }
@@ -212,6 +215,7 @@ impl Reader {
     /// A read that any replica can serve goes to the nearest one.
     fn preference(&self) -> Preference {
         match self.options.consistency {
+            _ if self.from_followers => Preference::First,
             Consistency::Linearizable | Consistency::Lease => Preference::Leader,
             Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_) => Preference::First,
         }

@@ -85,11 +85,14 @@ impl Cluster {
             GroupReply::NoGroup => "the group was removed".to_owned(),
             GroupReply::NoServer(server) => {
                 format!(
-                    "{} is not a member of the cluster, or is still joining, or is being removed: choose another server",
+                    "{} is not a member of the cluster, or is a read replica, or is still joining, or is being removed: choose \
+                     another server",
                     name(server)
                 )
             }
-            GroupReply::NoReplica(server) => format!("the group has no replica on {}", name(server)),
+            GroupReply::NoReplica(server) => {
+                format!("the group has no replica on {} that votes", name(server))
+            }
             GroupReply::HasReplica(server) => {
                 format!("the group has a replica on {} already: choose another server", name(server))
             }

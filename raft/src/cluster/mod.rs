@@ -3,6 +3,7 @@
 //! | module | what |
 //! |---|---|
 //! | [`startup`] | creates or joins a cluster, before the server runs |
+//! | [`registration`] | adds servers to the table of members, and records their new addresses |
 //! | [`groups`] | starts and deletes the replicas on this server |
 //! | [`admin`] | executes the operations of operators, by changing the [metadata](crate::metadata) |
 //! | [`reconciler`] | makes the replicas and their Raft memberships match the metadata |
@@ -20,6 +21,7 @@ mod groups;
 mod health;
 mod metrics;
 mod reconciler;
+mod registration;
 mod report;
 pub(crate) mod startup;
 mod upgrade;
@@ -162,7 +164,7 @@ impl Cluster {
     /// Sends a request to the server on which `node` runs. Returns `None` if there is no response within `limit`.
     async fn call(&self, node: NodeId, request: &Request, limit: Duration) -> Option<Response> {
         let address = self.context.metadata.address_of(node).filter(|address| !address.is_empty())?;
-        self.pool.to(&address).call(request, limit).await.ok()
+        self.pool.to_node(server_of(node), &address).call(request, limit).await.ok()
     }
 
     /// Returns whether the server of `node` responds, and runs a replica of the group.

@@ -66,6 +66,7 @@ impl Cluster {
             committed: core.hard_state.commit.0,
             applied: status.applied(),
             members: status.members().into_iter().chain(self.not_yet_members(&status)).collect(),
+            learners: self.joined_learners(),
             groups: self.groups_report(&named),
             disk: DiskReport { is_full: status.is_storage_full, ..self.disk.lock().report },
             totals,
@@ -78,6 +79,12 @@ impl Cluster {
             impaired,
             events: self.events.list(),
         }
+    }
+
+    fn joined_learners(&self) -> Vec<u64> {
+        let members = &self.context.metadata.read().members;
+        let has_joined = |state| matches!(state, MemberState::Settled | MemberState::Changing);
+        members.matching(|member| member.is_learner && has_joined(member.state)).map(|node| node.0).collect()
     }
 
     /// Returns the servers that are joining, and are not even learners yet.
@@ -143,6 +150,7 @@ impl Cluster {
                 name: placement.name.clone(),
                 id: group,
                 servers: placement.members.iter().copied().filter_map(address).collect(),
+                learners: placement.learners.iter().copied().filter_map(address).collect(),
                 leader: status.as_ref().and_then(|status| status.core.leader).and_then(address),
                 applied: status.map(|status| status.counters.entries_applied),
                 is_moving: !placement.is_settled,
@@ -193,7 +201,14 @@ impl Cluster {
     }
 }
 
-/// Returns the role of a node, or `stopped`.
+/// Returns the role of a node, or `learner`, or `stopped`.
 fn role_of(status: &NodeStatus) -> String {
-    if status.stopped.is_some() { "stopped".to_owned() } else { status.core.role.to_string() }
+    let core = &status.core;
+    if status.stopped.is_some() {
+        "stopped".to_owned()
+    } else if core.role == RoleKind::Follower && !core.membership.voters.contains(core.id) {
+        "learner".to_owned()
+    } else {
+        core.role.to_string()
+    }
 }

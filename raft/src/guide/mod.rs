@@ -6,7 +6,8 @@
 //! | [`state_machines`] | What you can replicate, what `apply` must not do, snapshots, and how a new version of your program changes the types |
 //! | [`patterns`] | Common uses of consensus, each with a short example to copy: locks, ids, workers, events and more. Also when not to use it |
 //! | [`clients`] | Calling the cluster from its servers and from other programs, and what each error means for your command |
-//! | [`membership`] | Adding, removing and replacing servers; what to do when disks are lost |
+//! | [`membership`] | Adding, removing and replacing servers, and changing their addresses; what to do when disks are lost |
+//! | [`read_replicas`] | Servers that serve reads and have no vote; promoting and demoting servers |
 //! | [`many_groups`] | Several replicated states on the same servers: when that helps, and how many there can be |
 //! | [`security`] | Roles, secrets and TLS, and what each of them protects against |
 //! | [`deployment`] | A program that can be stopped, systemd, containers, and slow networks |
@@ -43,6 +44,10 @@ pub mod clients {
 
 pub mod membership {
     #![doc = include_str!("membership.md")]
+}
+
+pub mod read_replicas {
+    #![doc = include_str!("read_replicas.md")]
 }
 
 pub mod many_groups {

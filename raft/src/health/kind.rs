@@ -90,6 +90,7 @@ kinds! {
     SnapshotNotSent: "snapshot_not_sent", Notice, Event, 0 s, "snapshots to {} no longer fail";
     MessageTooLarge: "message_too_large", Warning, Event, 0 s, "no message to {} was too large for a minute";
     AddressUnknown: "address_unknown", Notice, Event, 1 s, "messages to {} no longer lack an address";
+    AddressTaken: "address_taken", Warning, Event, 0 s, "this server has had no conflict about its address for a minute";
     Unattached: "unattached", Notice, Event, 1 s, "the node was attached, and gets the messages that come";
     CallerRefused: "caller_refused", Notice, Event, 0 s, "no connection was refused for the reason `{}` for a minute";
     InvalidData: "invalid_data", Notice, Event, 0 s, "no connection had invalid data for a minute";

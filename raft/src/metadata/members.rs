@@ -1,4 +1,5 @@
-//! The table of a cluster's servers. It gives each server a node id that is never used again, and contains its address.
+//! The table of a cluster's servers. It gives each server a node id that is never used again, and contains its address
+//! and its role: a server is a voter, or a learner that only serves reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,11 +25,17 @@ pub(crate) struct MemberTable {
 /// A server in the table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// The address at which the others reach it. Empty if they cannot.
+    /// The address that it has registered last. Empty if it has none, or if another server has registered it since.
     pub(crate) address: String,
     /// The random number that identifies its data directory.
     pub(crate) store: u64,
     pub(crate) state: MemberState,
+    /// Its desired role: whether it is a read replica, which has no vote in any group.
+    pub(crate) is_learner: bool,
+    /// Counts the changes of the desired role. A leader that reports an earlier generation completes nothing.
+    pub(crate) generation: u64,
+    /// Whether its data are lost, and a new server has taken its place.
+    pub(crate) is_lost: bool,
     /// The server that leaves when this one has joined.
     replaces: Option<u64>,
 }
@@ -36,10 +43,12 @@ pub(crate) struct Member {
 /// The relation of a server to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberState {
-    /// It becomes a voter when its replicas of all groups have caught up.
+    /// It is new, and gets its role when its replicas of all groups have caught up.
     Joining,
-    /// It is a voter.
-    Voter,
+    /// It is being promoted or demoted, and the main group may still have it in the other role.
+    Changing,
+    /// It has its role in the main group.
+    Settled,
     /// It is being removed.
     Leaving,
 }
@@ -51,6 +60,10 @@ pub(crate) struct NewMember {
     pub(crate) store: u64,
     /// If another server is listed at the address, its data are lost, and it is to be removed.
     pub(crate) takes_over: bool,
+    /// The node id in the server's damaged directory. If that node is listed, it is the one to remove, at any address.
+    pub(crate) former_node: Option<u64>,
+    /// Whether it joins as a learner. A server that takes the place of another one gets the role of that one instead.
+    pub(crate) is_learner: bool,
 }
 
 /// A command that changes the table. Repeating a command has no effect.
@@ -59,17 +72,24 @@ pub(crate) enum MemberChange {
     /// Adds a server with a new node id. If its store is already listed, updates its address, since the server may have
     /// moved.
     Register(NewMember),
-    /// Notes that this node has become a voter, and begins to remove the one that it replaces.
-    Admit(u64),
+    /// Notes that this node has the role of this [generation](Member::generation), and begins to remove the one that it
+    /// replaces.
+    Settle { node: u64, generation: u64 },
     /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be able to continue
     /// without the node, and another removal may have been committed since. Its replicas avoid the servers that are `down`.
     Dismiss { node: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
     /// Deletes this node from the table, after it was removed from Raft's membership.
     Forget(u64),
-    /// Begins to remove this node, unless it has become a voter meanwhile.
+    /// Begins to remove this node, unless it has joined meanwhile.
     CancelJoin(u64),
-    /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place when it has caught up.
+    /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place and its role when it
+    /// has caught up.
     Replace { old: u64, new: u64 },
+    /// Begins to make this learner a voter, if it still has the role of this generation. So a copy of the command that
+    /// arrives late does not undo a later change.
+    Promote { node: u64, generation: u64 },
+    /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of [`Dismiss`](Self::Dismiss).
+    Demote { node: u64, generation: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
 }
 
 /// The result of a [`MemberChange`].
@@ -83,17 +103,43 @@ pub(crate) enum MemberReply {
     AddressTaken { by: u64 },
     /// The server with this store was removed from the cluster.
     WasRemoved { node: u64 },
-    /// No server has this node id.
+    /// No server has this node id. For a change of its role, the server may also be joining or leaving.
     NotListed,
-    /// The server cannot be removed, because it is the last member.
-    LastMember,
+    /// The server cannot be removed or demoted, because it is the last voter.
+    LastVoter,
     /// The voters are not the expected ones.
     VotersChanged,
 }
 
+impl NewMember {
+    /// Returns a server that joins as a voter, and takes no other one's place.
+    pub(crate) fn new(address: &str, store: u64) -> Self {
+        Self { address: address.to_owned(), store, takes_over: false, former_node: None, is_learner: false }
+    }
+}
+
 impl Member {
     const fn new(address: String, store: u64, state: MemberState) -> Self {
-        Self { address, store, state, replaces: None }
+        Self { address, store, state, is_learner: false, generation: 0, is_lost: false, replaces: None }
+    }
+
+    /// Returns whether it is a voter that is not being removed or demoted.
+    pub(crate) fn is_voter(&self) -> bool {
+        self.state == MemberState::Settled && !self.is_learner
+    }
+
+    /// Returns whether it becomes a voter when it has caught up.
+    pub(crate) const fn awaits_vote(&self) -> bool {
+        matches!(self.state, MemberState::Joining | MemberState::Changing) && !self.is_learner
+    }
+
+    fn set_role(&mut self, is_learner: bool) {
+        if self.is_learner != is_learner {
+            (self.is_learner, self.generation) = (is_learner, self.generation + 1);
+            if self.state == MemberState::Settled {
+                self.state = MemberState::Changing;
+            }
+        }
     }
 }
 
@@ -101,7 +147,7 @@ impl MemberTable {
     /// Returns the table with which a cluster begins.
     pub(crate) fn new(initial: &InitialMembers) -> Self {
         let voter = |(node, member): (NodeId, &InitialMember)| {
-            (node.0, Member::new(member.address.clone(), member.store, MemberState::Voter))
+            (node.0, Member::new(member.address.clone(), member.store, MemberState::Settled))
         };
         let members: BTreeMap<_, _> = initial.nodes().map(voter).collect();
         let next = members.keys().next_back().map_or(1, |last| last.saturating_add(1));
@@ -124,22 +170,46 @@ impl MemberTable {
         found.map(|(node, _)| node)
     }
 
-    /// Returns the servers that are in this state.
-    pub(crate) fn in_state(&self, state: MemberState) -> impl Iterator<Item = NodeId> {
-        self.iter().filter(move |(_, member)| member.state == state).map(|(node, _)| node)
+    /// Returns the server whose place a new one takes: see [`NewMember::former_node`].
+    pub(crate) fn predecessor(&self, address: &str, former_node: Option<u64>) -> Option<NodeId> {
+        let stays = |node: &NodeId| self.get(*node).is_some_and(|old| old.state != MemberState::Leaving);
+        former_node.map(NodeId).filter(stays).or_else(|| self.node_at(address))
     }
 
-    /// Returns the node ids of the voters that are not being removed.
+    /// Returns the server whose directory has this store.
+    pub(crate) fn node_of(&self, store: u64) -> Option<NodeId> {
+        self.matching(move |member| member.store == store).next()
+    }
+
+    /// Returns the servers for which `condition` is true.
+    pub(crate) fn matching(&self, condition: impl Fn(&Member) -> bool) -> impl Iterator<Item = NodeId> {
+        self.iter().filter(move |(_, member)| condition(member)).map(|(node, _)| node)
+    }
+
+    /// Returns the servers that are in this state.
+    pub(crate) fn in_state(&self, state: MemberState) -> impl Iterator<Item = NodeId> {
+        self.matching(move |member| member.state == state)
+    }
+
+    /// Returns the node ids of the voters that are not being removed or demoted.
     pub(crate) fn voters(&self) -> BTreeSet<u64> {
-        self.in_state(MemberState::Voter).map(|node| node.0).collect()
+        self.matching(Member::is_voter).map(|node| node.0).collect()
+    }
+
+    /// Returns the servers that should be learners for good, including those that are joining or being demoted.
+    pub(crate) fn learners(&self) -> impl Iterator<Item = NodeId> {
+        self.matching(|member| member.is_learner && member.state != MemberState::Leaving)
     }
 
     /// Returns the servers that can have replicas of named groups.
     pub(super) fn servers(&self) -> PlacementTargets {
-        let joining = self.members.iter().filter(|(_, member)| member.state == MemberState::Joining);
+        let joining = self.members.iter().filter(|(_, member)| member.awaits_vote());
+        // A learner keeps all its replicas until its promotion is complete, because that may be cancelled.
+        let learners = self.learners().chain(self.in_state(MemberState::Changing));
         PlacementTargets {
             voters: self.voters(),
             joining: joining.map(|(node, member)| (*node, member.replaces)).collect(),
+            learners: learners.map(|node| node.0).collect(),
         }
     }
 
@@ -162,18 +232,14 @@ impl MemberTable {
     pub(crate) fn apply(&mut self, change: MemberChange) -> MemberReply {
         match change {
             MemberChange::Register(new_member) => self.register(new_member),
-            MemberChange::Admit(node) => match self.members.get_mut(&node) {
-                Some(member) if member.state == MemberState::Joining => {
-                    member.state = MemberState::Voter;
-                    if let Some(old) = member.replaces.take() {
-                        self.dismiss(old);
-                    }
-                    MemberReply::Done
-                }
-                Some(_) => MemberReply::Done,
-                None => MemberReply::NotListed,
-            },
-            MemberChange::Dismiss { voters, .. } if voters != self.voters() => MemberReply::VotersChanged,
+            MemberChange::Settle { node, generation } => self.settle(node, generation),
+            MemberChange::Dismiss { voters, .. } | MemberChange::Demote { voters, .. }
+                if voters != self.voters() =>
+            {
+                MemberReply::VotersChanged
+            }
+            MemberChange::Promote { node, generation } => self.change_role(node, generation, false),
+            MemberChange::Demote { node, generation, .. } => self.change_role(node, generation, true),
             MemberChange::Dismiss { node, .. } => self.dismiss(node),
             MemberChange::Forget(node) => {
                 if let Some(member) = self.members.remove(&node) {
@@ -182,10 +248,12 @@ impl MemberTable {
                 MemberReply::Done
             }
             MemberChange::Replace { old, new } => {
+                let role = self.members.get(&old).map(|old| old.is_learner);
                 if let Some(member) =
                     self.members.get_mut(&new).filter(|member| member.state == MemberState::Joining)
                 {
                     member.replaces = Some(old);
+                    member.set_role(role.unwrap_or(member.is_learner));
                 }
                 MemberReply::Done
             }
@@ -202,7 +270,7 @@ impl MemberTable {
         let gone = std::mem::take(&mut self.members);
         self.removed.extend(gone.into_iter().map(|(node, member)| (member.store, node)));
         // The server gets its address when it is started.
-        let member = Member::new(String::new(), store, MemberState::Voter);
+        let member = Member::new(String::new(), store, MemberState::Settled);
         self.members.insert(node, member);
         self.next = self.next.max(node.saturating_add(1));
     }
@@ -213,29 +281,60 @@ impl MemberTable {
     }
 
     fn register(&mut self, new_member: NewMember) -> MemberReply {
-        let NewMember { address, store, takes_over } = new_member;
+        let NewMember { address, store, takes_over, former_node, mut is_learner } = new_member;
         if let Some(&node) = self.removed.get(&store) {
             return MemberReply::WasRemoved { node };
         }
-        let known = self.members.iter().find(|(_, member)| member.store == store).map(|(node, _)| *node);
-        let holder = self.node_at(&address).map(|node| node.0).filter(|holder| Some(*holder) != known);
-        if let Some(by) = holder {
-            // A server that is already listed has its own data, so it cannot replace another one.
-            let may_take = takes_over && known.is_none() && self.can_leave(by);
-            if !may_take {
+        // A server that is already listed has its own data, so it replaces no other one.
+        let known = self.node_of(store);
+        if let Some(NodeId(by)) = self.predecessor(&address, former_node).filter(|_| known.is_none()) {
+            let may_take = takes_over && self.can_leave(by);
+            let Some(old) = self.members.get_mut(&by).filter(|_| may_take) else {
                 return MemberReply::AddressTaken { by };
-            }
-            if let Some(member) = self.members.get_mut(&by) {
-                member.state = MemberState::Leaving;
-                // Other servers must not connect to the new server under the id of the old one.
-                member.address.clear();
+            };
+            (old.state, old.is_lost, is_learner) = (MemberState::Leaving, true, old.is_learner);
+            old.address.clear();
+        }
+        // A server that is listed at the address has moved too, and will register its new one. If this were refused,
+        // servers that swap their addresses would wait for each other.
+        for other in self.members.values_mut().filter(|other| other.address == address) {
+            other.address.clear();
+        }
+        let node = known.map_or(self.next, |node| node.0);
+        self.next = self.next.max(node.saturating_add(1));
+        let new = Member { is_learner, ..Member::new(String::new(), store, MemberState::Joining) };
+        let member = self.members.entry(node).or_insert(new);
+        (member.address, member.is_lost) = (address, false);
+        MemberReply::Registered { node }
+    }
+
+    fn settle(&mut self, node: u64, generation: u64) -> MemberReply {
+        let Some(member) = self.members.get_mut(&node) else { return MemberReply::NotListed };
+        if member.state != MemberState::Leaving && member.generation == generation {
+            member.state = MemberState::Settled;
+            if let Some(old) = member.replaces.take() {
+                self.dismiss(old);
             }
         }
-        let node = known.unwrap_or(self.next);
-        self.next = self.next.max(node.saturating_add(1));
-        let new = Member::new(String::new(), store, MemberState::Joining);
-        self.members.entry(node).or_insert(new).address = address;
-        MemberReply::Registered { node }
+        MemberReply::Done
+    }
+
+    fn change_role(&mut self, node: u64, generation: u64, is_learner: bool) -> MemberReply {
+        match self.members.get(&node).map(|member| (member.state, member.generation)) {
+            Some((MemberState::Settled | MemberState::Changing, current)) if current == generation => {}
+            Some((MemberState::Settled | MemberState::Changing, _)) => return MemberReply::Done,
+            Some((MemberState::Joining | MemberState::Leaving, _)) | None => return MemberReply::NotListed,
+        }
+        if is_learner && !self.can_leave(node) {
+            return MemberReply::LastVoter;
+        }
+        // A server that is joining to replace this one must end up with the same role.
+        for (id, member) in &mut self.members {
+            if *id == node || (member.replaces == Some(node) && member.state == MemberState::Joining) {
+                member.set_role(is_learner);
+            }
+        }
+        MemberReply::Done
     }
 
     fn dismiss(&mut self, node: u64) -> MemberReply {
@@ -246,7 +345,7 @@ impl MemberTable {
             return MemberReply::NotListed;
         }
         if !self.can_leave(node) {
-            return MemberReply::LastMember;
+            return MemberReply::LastVoter;
         }
         if let Some(member) = self.members.get_mut(&node) {
             member.state = MemberState::Leaving;
@@ -254,9 +353,9 @@ impl MemberTable {
         MemberReply::Done
     }
 
-    /// Returns whether another member remains if `node` is removed.
+    /// Returns whether another voter remains if `node` is removed or demoted.
     fn can_leave(&self, node: u64) -> bool {
-        self.members.iter().any(|(other, member)| *other != node && member.state == MemberState::Voter)
+        self.members.iter().any(|(other, member)| *other != node && member.is_voter())
     }
 }
 

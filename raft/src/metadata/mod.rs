@@ -14,7 +14,7 @@ mod system;
 
 pub(crate) use self::{
     initial_members::{Admission, InitialMember, InitialMembers},
-    members::{MemberChange, MemberReply, MemberState, MemberTable, NewMember},
+    members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},
     placement::{GroupChange, GroupReply, Placement},
     skip::{Call, Method, Skip, Suspended},
     system::{ClusterMetadata, Supersede, SystemCommand, SystemReply, SystemSnapshot, SystemState},

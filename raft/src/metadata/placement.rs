@@ -10,6 +10,8 @@
 //! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers that leave,
 //! and gives new replicas to groups that have too few. While a server is joining, these replicas are learners. So no group
 //! depends on a new server until that has received the states of all its groups.
+//!
+//! A server that is a read replica has a learner of every group, and never a voter.
 
 mod group;
 #[cfg(test)]
@@ -76,9 +78,9 @@ pub(crate) enum GroupReply {
     Is(GroupId),
     /// There is no such group. It may have been removed.
     NoGroup,
-    /// No member of the cluster has this node id.
+    /// No voter of the cluster has this node id.
     NoServer(u64),
-    /// The group has no replica on this server.
+    /// The group has no voter on this server.
     NoReplica(u64),
     /// The group already has a replica on this server.
     HasReplica(u64),
@@ -91,8 +93,10 @@ pub(crate) enum GroupReply {
 pub(crate) struct PlacementTargets {
     /// The voters of the main group that are not being removed. Only these get voters of other groups.
     pub(crate) voters: BTreeSet<u64>,
-    /// The servers that are joining, each with the one that it replaces.
+    /// The servers that will be voters when they have caught up, each with the one that it replaces.
     pub(crate) joining: BTreeMap<u64, Option<u64>>,
+    /// The servers that have a learner of every group.
+    pub(crate) learners: BTreeSet<u64>,
 }
 
 /// Returns the default number of replicas of a group. More than five replicas only make a group slower, and an even
@@ -158,19 +162,18 @@ impl PlacementTable {
         Some(format!("{count} groups still have replicas on {server}. {}", first.describe_move()))
     }
 
-    /// Applies a command. `servers` are the members of the cluster that are not being removed. Returns the reply, and
-    /// the group that has changed.
+    /// Applies a command. Returns the reply, and the group that has changed.
     pub(crate) fn apply(
         &mut self,
         change: GroupChange,
-        servers: &BTreeSet<u64>,
+        servers: &PlacementTargets,
     ) -> (GroupReply, Option<GroupId>) {
         match change {
             GroupChange::Create { name, servers: on, clock_ms } => self.create(name, &on, clock_ms, servers),
             GroupChange::Remove(group) if self.take(group).is_some() => (GroupReply::Done, Some(group)),
             GroupChange::Remove(_) => (GroupReply::Done, None),
             GroupChange::Replace { group, old, new } => {
-                let reply = self.replace(group, old, new, servers);
+                let reply = self.replace(group, old, new, &servers.voters);
                 (reply, Some(group).filter(|_| reply == GroupReply::Done))
             }
             GroupChange::Settle { group, generation } => {
@@ -187,17 +190,18 @@ impl PlacementTable {
         name: String,
         on: &[u64],
         clock_ms: u64,
-        servers: &BTreeSet<u64>,
+        servers: &PlacementTargets,
     ) -> (GroupReply, Option<GroupId>) {
         if let Some(group) = self.find(&name) {
             return (GroupReply::Is(group), None);
         }
-        if let Some(unknown) = on.iter().find(|server| !servers.contains(server)) {
+        if let Some(unknown) = on.iter().find(|server| !servers.voters.contains(server)) {
             return (GroupReply::NoServer(*unknown), None);
         }
         let Some(last) = self.last.checked_add(1) else { return (GroupReply::Full, None) };
         let mut placement = Placement::new(name, on, clock_ms.max(self.epoch.saturating_add(1)));
-        self.fill(&mut placement, servers, &BTreeSet::new());
+        self.fill(&mut placement, &servers.voters, &BTreeSet::new());
+        servers.learners.iter().for_each(|server| placement.add_learner(*server));
         placement.begin();
         (self.last, self.epoch) = (last, placement.epoch);
         self.put(GroupId(last), placement);
@@ -222,11 +226,11 @@ impl PlacementTable {
         GroupReply::Done
     }
 
-    /// Adapts the groups to a change of the cluster's members. Moves replicas away from all servers that are not in
-    /// `servers`, and adds replicas to groups that have too few. Servers that are `down` get a replica only if there is no
+    /// Adapts the groups to a change of the cluster's members. Moves voters away from all servers that are not
+    /// voters, and adds replicas to groups that have too few. Servers that are `down` get a replica only if there is no
     /// other choice. Returns the groups that have changed.
     pub(crate) fn adapt(&mut self, servers: &PlacementTargets, down: &BTreeSet<u64>) -> Vec<GroupId> {
-        let (PlacementTargets { voters, joining }, mut changed) = (servers, Vec::new());
+        let (PlacementTargets { voters, joining, learners }, mut changed) = (servers, Vec::new());
         for group in self.groups.keys().copied().collect::<Vec<_>>() {
             let Some(mut placement) = self.take(group) else { continue };
             let generation = placement.generation;
@@ -235,8 +239,8 @@ impl PlacementTable {
             let will_grow = placement.members.len() < placement.replica_count(voters.len() + joining.len());
             let is_needed =
                 |old: Option<u64>| will_grow || old.is_some_and(|old| placement.has_voter_on(old));
-            let needed: Vec<_> =
-                joining.iter().filter(|(_, old)| is_needed(**old)).map(|(new, _)| *new).collect();
+            let joining = joining.iter().filter(|(_, old)| is_needed(**old)).map(|(new, _)| new);
+            let needed: Vec<_> = joining.chain(learners).copied().collect();
             placement.remove_learners(|server| {
                 !(needed.contains(&server) || will_grow && voters.contains(&server))
             });

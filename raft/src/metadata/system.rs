@@ -154,17 +154,18 @@ impl ClusterMetadata {
         let before = self.members.servers();
         match command {
             SystemCommand::Members(change) => {
-                let down = if let MemberChange::Dismiss { down, .. } = &change {
-                    down.clone()
-                } else {
-                    BTreeSet::new()
-                };
+                let down =
+                    if let MemberChange::Dismiss { down, .. } | MemberChange::Demote { down, .. } = &change {
+                        down.clone()
+                    } else {
+                        BTreeSet::new()
+                    };
                 let (reply, now) = (self.members.apply(change), self.members.servers());
                 let changed = if now == before { Vec::new() } else { self.groups.adapt(&now, &down) };
                 (SystemReply::Members(reply), changed)
             }
             SystemCommand::Groups(change) => {
-                let (reply, changed) = self.groups.apply(change, &before.voters);
+                let (reply, changed) = self.groups.apply(change, &before);
                 (SystemReply::Groups(reply), changed.into_iter().collect())
             }
             SystemCommand::Supersede(command) => {

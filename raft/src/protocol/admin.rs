@@ -46,4 +46,10 @@ pub(crate) enum AdminRequest {
     },
     /// Resumes the methods of a group's state that a skip has suspended.
     Resume(GroupId),
+    /// Like [`AddServer`](Self::AddServer), for a server that stays a learner.
+    AddLearner(String),
+    /// Makes this learner a voter.
+    Promote(u64),
+    /// Makes this voter a learner.
+    Demote(u64),
 }

@@ -10,6 +10,8 @@ mod permissions;
 mod report;
 mod startup;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -79,8 +81,8 @@ pub(crate) enum Request {
     /// [`Response::InProgress`].
     VoteOnSkip { group: GroupId, skip: Skip, promises: bool },
     /// Asks whether the groups that the server leads can continue without the server at this address, whose data are
-    /// damaged. Answered by [`Response::Spare`].
-    CanSpare(String),
+    /// damaged. `former_node` is its node id, if it can still read that. Answered by [`Response::Spare`].
+    CanSpare { address: String, former_node: Option<u64> },
     /// Asks a joining server whether it has caught up in all its groups. Answered by [`Response::Done`] or
     /// [`Response::InProgress`].
     JoinProgress,
@@ -104,6 +106,8 @@ pub(crate) enum Request {
     /// A step of the comparison `id` of a group's replicas, for the server with the node id `server`. Answered by
     /// [`Response::Digest`].
     Digest { group: GroupId, server: u64, id: u64, request: DigestRequest },
+    /// Tells the address of `server`, the sender, and asks which server has received it. Answered by [`Response::Located`].
+    Locate { server: u64, address: String },
 }
 
 /// The response of a server.
@@ -176,6 +180,11 @@ pub(crate) enum Response {
         indexes: Vec<u64>,
     },
     Digest(DigestResponse),
+    /// The node id of the responder, and the addresses that it knows of all servers, including its own.
+    Located {
+        server: u64,
+        addresses: BTreeMap<u64, String>,
+    },
 }
 
 /// The id of a response that belongs to no request.

@@ -46,7 +46,8 @@ impl Request {
             | Self::Versions(_)
             | Self::PromiseVersions(_)
             | Self::VoteOnSkip { .. }
-            | Self::CanSpare(_)
+            | Self::CanSpare { .. }
+            | Self::Locate { .. }
             | Self::JoinProgress
             | Self::CopyReplica { .. }
             | Self::CommandTypes { .. }
@@ -101,6 +102,9 @@ fn of_payload(command: &[u8]) -> Option<Role> {
 const fn of_operation(request: &AdminRequest) -> Role {
     match request {
         AdminRequest::AddServer(_)
+        | AdminRequest::AddLearner(_)
+        | AdminRequest::Promote(_)
+        | AdminRequest::Demote(_)
         | AdminRequest::RemoveServer(_)
         | AdminRequest::ReplaceServer { .. }
         | AdminRequest::TransferLeader { .. }

@@ -44,7 +44,8 @@ pub struct ServerReport {
     pub clock_ms: u64,
     /// The time since the server was started, in milliseconds.
     pub uptime_ms: u64,
-    /// Its role in the main group: `leader`, `follower`, `candidate` or `pre-candidate`; `stopped` if it has stopped.
+    /// Its role in the main group: `leader`, `follower`, `candidate`, `pre-candidate`, or `learner` if it has no vote;
+    /// `stopped` if it has stopped.
     pub role: String,
     /// The latest term that it has seen.
     pub term: u64,
@@ -61,6 +62,9 @@ pub struct ServerReport {
     /// The members of the cluster, as far as the server knows. A server that has been registered, but has not begun to
     /// receive the log, is a learner in the state `joining`.
     pub members: Vec<MemberReport>,
+    /// The node ids of the [read replicas](crate::guide::read_replicas) that have joined. Other learners among the
+    /// `members` are still joining, or are being promoted or removed.
+    pub learners: Vec<u64>,
     /// The replicas of groups on this server, without the main group.
     pub groups: GroupsReport,
     /// The disk that holds the server's data.
@@ -197,6 +201,8 @@ pub struct GroupOverview {
     /// The addresses of the servers that have its voting replicas. While the group [is moving](Self::is_moving), these are the
     /// servers to which it moves.
     pub servers: Vec<String>,
+    /// The addresses of the servers that have its replicas without a vote: read replicas, and servers that are joining.
+    pub learners: Vec<String>,
     /// The address of the server that leads the group. `None` if the reporting server has no replica or knows no
     /// leader.
     pub leader: Option<String>,

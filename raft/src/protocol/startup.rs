@@ -19,8 +19,8 @@ pub(crate) enum BootstrapState {
     Bound { members: InitialMembers, has_given_up: bool },
     /// This cluster exists, and the server belongs to it.
     Created(InitialMembers),
-    /// It is waiting to join an existing cluster.
-    Joining { store: u64 },
+    /// It is waiting to join an existing cluster, as a learner or as a voter.
+    Joining { store: u64, is_learner: bool },
 }
 
 /// The versions of a group's state on one server.
@@ -43,7 +43,7 @@ impl Default for VersionSupport {
 pub(crate) struct SpareVote {
     /// The groups that the responding server leads, and that can continue without the other server.
     pub(crate) spared: Vec<GroupId>,
-    /// All groups that have a replica on the other server, with their names. Only the leader of the main group reports
+    /// All groups in which the other server may have a vote, with their names. Only the leader of the main group reports
     /// them.
     pub(crate) held: Option<BTreeMap<GroupId, String>>,
 }

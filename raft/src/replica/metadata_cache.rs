@@ -1,5 +1,12 @@
 //! The cluster's metadata as this server has applied them, for all its threads. Passes the addresses in them to the
 //! transport.
+//!
+//! An address is only a hint. This server uses the first of these that it has:
+//!
+//! 1. The address at which the other server was [located](MetadataCache::locate). A new address can be committed only after
+//!    a majority has found each other, so this must not wait for the log.
+//! 2. The address in its file `identity`, until the table has caught up with that.
+//! 3. The address in the table of members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,6 +68,9 @@ pub(crate) struct MetadataCache {
     /// Stored addresses that do not appear in the metadata yet. A server that has just been started does not know how much
     /// of its log is committed. So its metadata may be older than these addresses, which are used until they catch up.
     awaited: Mutex<BTreeMap<u64, String>>,
+    /// The addresses that servers have told this one themselves. No other lock is taken while this one is held, because
+    /// loggers look up addresses too.
+    located: Mutex<BTreeMap<u64, String>>,
     /// `None` for a server that is alone and does not listen for others.
     peers: Option<Arc<dyn Peers>>,
 }
@@ -78,6 +88,7 @@ impl MetadataCache {
             is_current: AtomicBool::new(false),
             stored: admission.addresses.clone(),
             awaited: Mutex::new(awaited.clone()),
+            located: Mutex::default(),
             peers,
         };
         awaited.iter().for_each(|(node, address)| cache.set_peer(NodeId(*node), address));
@@ -127,15 +138,46 @@ impl MetadataCache {
             if awaited.get(&node.0) == Some(&member.address) {
                 awaited.remove(&node.0);
             }
-            if is_new && !awaited.contains_key(&node.0) {
+            // If the table is older after all, the reconciler locates the servers again.
+            if is_new && self.is_current() && (member.is_lost || !member.address.is_empty()) {
+                let is_outdated = |other: u64, address: &str| other == node.0 || address == member.address;
+                self.located
+                    .lock()
+                    .retain(|other, address| *other == self.own.0 || !is_outdated(*other, address));
+            }
+            if is_new && !awaited.contains_key(&node.0) && !self.located.lock().contains_key(&node.0) {
                 self.set_peer(node, &member.address);
             }
         }
         let known: BTreeSet<_> = before.removed().collect();
         for node in members.removed().filter(|node| !known.contains(node) && *node != self.own) {
+            self.located.lock().remove(&node.0);
             peers.refuse_peer(node);
         }
         predecessors.into_iter().for_each(|cluster| peers.supersede(cluster));
+    }
+
+    /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
+    ///
+    /// A wrong address only delays messages, because the handshake checks the identity of the server that answers there.
+    pub(crate) fn locate(&self, node: NodeId, address: &str) {
+        // With this lock, the transport cannot get the address after it was told to refuse the node.
+        let mut awaited = self.awaited.lock();
+        let is_known = self.stored.contains_key(&node.0) || self.read().members.get(node).is_some();
+        if !is_known || address.is_empty() || self.read().members.was_removed(node) {
+            return;
+        }
+        {
+            let mut located = self.located.lock();
+            // Two servers cannot have the same address, and this one is certain of its own.
+            if node != self.own && located.get(&self.own.0).is_some_and(|own| own == address) {
+                return;
+            }
+            located.retain(|_, other| other != address);
+            located.insert(node.0, address.to_owned());
+        }
+        awaited.remove(&node.0);
+        self.set_peer(node, address);
     }
 
     /// Passes an address to the transport, unless it is empty. The first server of a restored cluster may have no address
@@ -152,7 +194,7 @@ impl MetadataCache {
             return;
         }
         let mut awaited = self.awaited.lock();
-        for (node, address) in self.addresses() {
+        for (node, address) in self.listed_addresses() {
             // If both are equal, the table contains no news. But a server that has moved may have told the transport its
             // new address already, which must stay.
             if awaited.get(&node.0).is_some_and(|outdated| *outdated != address) {
@@ -167,20 +209,41 @@ impl MetadataCache {
         self.is_current.load(Ordering::Relaxed)
     }
 
-    /// Returns the address of each server in the table. It is empty if the server cannot be reached.
-    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
+    /// Returns the address of each server in the table. It is empty if the server has none.
+    pub(crate) fn listed_addresses(&self) -> BTreeMap<NodeId, String> {
         self.read().members.iter().map(|(node, member)| (node, member.address.clone())).collect()
     }
 
-    /// Returns the best addresses that this server knows: those in the table if that is current, and otherwise those that
-    /// it had stored.
-    pub(crate) fn latest_addresses(&self) -> BTreeMap<u64, String> {
-        if self.is_current() { self.read().members.addresses() } else { self.stored.clone() }
+    /// Returns the [best address](Self::address_of) of each server in the table.
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
+        let nodes = self.listed_addresses().into_keys();
+        nodes.map(|node| (node, self.address_of(node).unwrap_or_default())).collect()
     }
 
-    /// Returns the address of the server on which this node runs. The node can belong to any group.
+    /// Like [`addresses`](Self::addresses), but for the servers that this one had stored, until the table is current.
+    pub(crate) fn latest_addresses(&self) -> BTreeMap<u64, String> {
+        let listed = if self.is_current() { self.read().members.addresses() } else { self.stored.clone() };
+        listed.into_iter().map(|(node, address)| (node, self.correct(node, address))).collect()
+    }
+
+    /// Returns the best address of the server on which this node runs. The node can belong to any group. The address is
+    /// empty if none is known.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        self.read().members.get(server_of(node)).map(|member| member.address.clone())
+        let server = server_of(node);
+        let stored = self.stored.get(&server.0).filter(|_| !self.is_current()).cloned();
+        let listed =
+            stored.or_else(|| self.read().members.get(server).map(|member| member.address.clone()))?;
+        Some(self.correct(server.0, listed))
+    }
+
+    /// Corrects the address with which a server is `listed`, if that server or another one was located elsewhere.
+    fn correct(&self, server: u64, listed: String) -> String {
+        let located = self.located.lock();
+        match located.get(&server) {
+            Some(address) => address.clone(),
+            None if located.values().any(|other| *other == listed) => String::new(),
+            None => listed,
+        }
     }
 }
 
@@ -219,7 +282,7 @@ mod tests {
     }
 
     fn move_second(cache: &MetadataCache, address: &str) {
-        let moved = NewMember { address: address.to_owned(), store: 2, takes_over: false };
+        let moved = NewMember::new(address, 2);
         cache.apply(SystemCommand::Members(MemberChange::Register(moved)));
     }
 
@@ -260,6 +323,21 @@ mod tests {
         move_second(&cache, "");
         cache.mark_current();
         assert_eq!(peers.of_second(), "b:1");
+    }
+
+    #[test]
+    fn a_located_server_is_not_lost_to_an_older_table_and_not_located_after_its_removal() {
+        let (cache, peers) = start("b:1");
+        cache.locate(NodeId(2), "a:1");
+        move_second(&cache, "b:0");
+        cache.mark_current();
+        assert_eq!(peers.of_second(), "a:1");
+        assert_eq!(cache.latest_addresses(), [(1, String::new()), (2, "a:1".to_owned())].into());
+        move_second(&cache, "b:3");
+        assert_eq!((peers.of_second(), cache.address_of(NodeId(2)).unwrap()), ("b:3".into(), "b:3".into()));
+        cache.apply(SystemCommand::Members(MemberChange::Forget(2)));
+        cache.locate(NodeId(2), "b:4");
+        assert_eq!(peers.of_second(), "b:3");
     }
 
     /// A server starts with the table of the new cluster. Clients that used it lost their connection to a cluster whose

@@ -129,7 +129,7 @@ impl ReplicaSlot {
         };
         let core = node.status().core;
         // A node that is the only voter need not wait for an election timeout.
-        if core.membership == Membership::of_voters([spec.node])
+        if core.membership.voters == Membership::of_voters([spec.node]).voters
             || (spec.campaigns_first && core.last_index.0 == 0)
         {
             node.campaign();

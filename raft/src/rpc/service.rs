@@ -11,11 +11,10 @@ use super::{
 };
 use crate::{
     client::Forwarder,
-    cluster::{Cluster, startup::check_clocks},
+    cluster::Cluster,
     consensus::LogIndex,
     env,
     group::GroupId,
-    metadata::{MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
     protocol::{BootstrapState, Reason, Request, Response, to_json},
     task::timeout,
 };
@@ -95,7 +94,8 @@ impl Service for RpcService {
                 Response::Failed("this server belongs to another cluster".to_owned())
             }
             Request::Join { new_member, clock_ms, .. } => {
-                return later(register(shared(), new_member, clock_ms));
+                let cluster = shared();
+                return later(async move { cluster.serve_join(new_member, clock_ms).await });
             }
             Request::Invite(_) => Response::Failed(
                 "the server belongs to a cluster already: empty its directory first".to_owned(),
@@ -105,9 +105,10 @@ impl Service for RpcService {
             Request::CommandTypes { server, types } => cluster.exchange_command_types(server, types),
             Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
             Request::VoteOnSkip { group, skip, promises } => cluster.vote_on_skip(group, skip, promises),
-            Request::CanSpare(address) => {
+            Request::Locate { server, address } => cluster.serve_locate(server, &address),
+            Request::CanSpare { address, former_node } => {
                 let cluster = shared();
-                return later(async move { cluster.vote_to_spare(&address).await });
+                return later(async move { cluster.vote_to_spare(&address, former_node).await });
             }
         })
     }
@@ -184,29 +185,4 @@ async fn find_server(cluster: Arc<Cluster>, server: String) -> Response {
         return Response::refused(Reason::NoLeader);
     }
     cluster.server_named(&server).map_or_else(|error| Response::Failed(error.to_string()), Response::Server)
-}
-
-/// Adds a server to the table of members, and returns the information with which it can start. The leader makes it a voter
-/// when it is running.
-async fn register(cluster: Arc<Cluster>, new_member: NewMember, clock_ms: u64) -> Response {
-    if let Err(apart) = check_clocks(clock_ms) {
-        return Response::Failed(format!(
-            "the clocks of the two machines are {apart:.0?} apart: set both by NTP, then start it again"
-        ));
-    }
-    if cluster.context.metadata.address_of(cluster.context.server).is_none_or(|own| own.is_empty()) {
-        // The first server of a restored cluster publishes its address when it is running. A server that joined before
-        // that would not know the address.
-        return Response::refused(Reason::NoLeader);
-    }
-    let outcome = cluster.propose(&[SystemCommand::Members(MemberChange::Register(new_member))]).await;
-    cluster.response_of(outcome, |replies| match replies[..] {
-        [SystemReply::Members(MemberReply::Registered { node })] => Response::Admitted(cluster.admission(node)),
-        [SystemReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
-            "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
-            `take_over`; if it is another server, use another address for this one"
-        )),
-        [SystemReply::Members(MemberReply::WasRemoved { .. })] => Response::Removed,
-        _ => Response::NotUnderstood,
-    })
 }

@@ -110,6 +110,7 @@ impl Admitted {
         }
         let peers = transport.clone().map(|transport| Arc::new(transport) as _);
         let metadata = Arc::new(MetadataCache::new(&self.admission, peers));
+        metadata.locate(self.admission.node(), &self.address);
         addresses.set_source(&metadata);
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let failures = Arc::new(Failures::open(&self.directory, &self.admission, &metadata, &logger)?);
@@ -178,6 +179,7 @@ impl Admitted {
         main.node.set_addresses(move || {
             metadata.upgrade().map(|metadata| metadata.addresses()).unwrap_or_default()
         });
+        let seeds = self.settings.mode.addresses().to_vec();
         let (pool, group_config, config) = (self.pool(&context), self.main_config(), self.settings.config);
         let cluster =
             Arc::new(Cluster::new(context, (Arc::clone(slot), main), pool, group_config, self.events));
@@ -209,7 +211,8 @@ impl Admitted {
             );
             transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         }
-        let reconciler = ReconcilerThread::start(&cluster, self.directory, self.address, config.join_timeout);
+        let reconciler =
+            ReconcilerThread::start(&cluster, self.directory, self.address, seeds, config.join_timeout);
         threads.reconciler = Some(reconciler.map_err(ServerError::Thread)?);
         Ok(threads)
     }

@@ -12,6 +12,7 @@ use slog::Logger;
 
 use super::Server;
 use crate::{
+    cluster::startup::FormerIdentity,
     consensus::{Config, NodeId},
     env,
     error::ServerError,
@@ -42,6 +43,9 @@ pub(super) struct Settings {
     pub(super) mode: BootstrapMode,
     pub(super) takes_over: bool,
     pub(super) rejoins: bool,
+    /// The identity in the damaged directory, if the server rejoins its cluster.
+    pub(super) former: Option<FormerIdentity>,
+    pub(super) is_learner: bool,
     pub(super) timeout: Option<Duration>,
     pub(super) config: ServerConfig,
     #[cfg(feature = "dashboard")]
@@ -99,6 +103,16 @@ pub(super) enum BootstrapMode {
     Join(Vec<String>),
 }
 
+impl BootstrapMode {
+    /// Returns the addresses of servers that the program has given.
+    pub(super) fn addresses(&self) -> &[String] {
+        match self {
+            Self::Alone => &[],
+            Self::Create(addresses) | Self::Join(addresses) => addresses,
+        }
+    }
+}
+
 impl fmt::Display for BootstrapMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -131,6 +145,8 @@ impl Settings {
             mode: BootstrapMode::Alone,
             takes_over: false,
             rejoins: false,
+            former: None,
+            is_learner: false,
             timeout: None,
             config,
             #[cfg(feature = "dashboard")]
@@ -196,8 +212,11 @@ impl<R: State> ServerBuilder<R> {
     /// Creates a cluster of the servers at these addresses. This server must be one of them, and all of them must be
     /// given the same list. They can be started at different times: `start` waits until all of them are running.
     ///
-    /// This has an effect only when the server is started for the first time. Without this and without
-    /// [`join`](Self::join), the server creates a new cluster with itself as the only member. You can add others later.
+    /// Without this and without [`join`](Self::join), a new server creates a cluster with itself as the only member. You
+    /// can add others later.
+    ///
+    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they have
+    /// [moved](crate::guide::membership#change-addresses). The list never adds or removes a member.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.mode = BootstrapMode::Create(addresses.into_iter().map(Into::into).collect());
         self
@@ -206,7 +225,8 @@ impl<R: State> ServerBuilder<R> {
     /// Joins the cluster to which the server at `member` belongs. You can call this several times to name several
     /// members. At least one of them must be running.
     ///
-    /// This has an effect only when the server is started for the first time.
+    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they have
+    /// [moved](crate::guide::membership#change-addresses).
     pub fn join(mut self, member: impl Into<String>) -> Self {
         match &mut self.settings.mode {
             BootstrapMode::Join(members) => members.push(member.into()),
@@ -222,6 +242,18 @@ impl<R: State> ServerBuilder<R> {
     /// This has an effect only when the server is started for the first time.
     pub fn wait_to_be_added(mut self) -> Self {
         self.settings.mode = BootstrapMode::Join(Vec::new());
+        self
+    }
+
+    /// Joins as a learner, and stays one: a [read replica](crate::guide::read_replicas), which serves reads from its own
+    /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join) or
+    /// [`wait_to_be_added`](Self::wait_to_be_added). With [`cluster`](Self::cluster), it joins the servers in that list.
+    ///
+    /// This has an effect only when the server is started for the first time. From then on the cluster stores its role,
+    /// which [`promote`](Server::promote) and [`demote`](Server::demote) change. A server that replaces another one, or
+    /// takes over from it, gets the role of that one.
+    pub fn learner(mut self) -> Self {
+        self.settings.is_learner = true;
         self
     }
 

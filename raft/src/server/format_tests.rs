@@ -50,7 +50,7 @@ fn initial_members() -> InitialMembers {
 }
 
 fn new_member() -> NewMember {
-    NewMember { address: address(4), store: 1004, takes_over: true }
+    NewMember { address: address(4), store: 1004, takes_over: true, former_node: Some(3), is_learner: true }
 }
 
 fn admission() -> Admission {
@@ -80,6 +80,9 @@ fn operations() -> Vec<AdminRequest> {
         AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
         AdminRequest::Skip { group: GROUP, index: 300, without: vec![3] },
         AdminRequest::Resume(GROUP),
+        AdminRequest::AddLearner(address(4)),
+        AdminRequest::Promote(4),
+        AdminRequest::Demote(2),
     ]
 }
 
@@ -106,7 +109,8 @@ fn requests() -> Vec<Request> {
         Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
         GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
-        Request::CanSpare(address(1)),
+        Request::CanSpare { address: address(1), former_node: Some(1) },
+        Request::Locate { server: 1, address: address(1) },
         Request::JoinProgress,
         Request::CommandTypes { server: 1, types: command_types() },
         Request::CopyReplica { group: GROUP, after: 300 },
@@ -137,7 +141,7 @@ fn requests() -> Vec<Request> {
         },
         BootstrapState::Bound { members: initial_members(), has_given_up: true },
         BootstrapState::Created(initial_members()),
-        BootstrapState::Joining { store: 1004 },
+        BootstrapState::Joining { store: 1004, is_learner: true },
     ];
     requests.extend(states.map(|state| Request::Bootstrap { from: address(1), state, clock_ms: CLOCK_MS }));
     requests
@@ -163,7 +167,7 @@ fn replies() -> Vec<Reply> {
         MemberReply::AddressTaken { by: 4 },
         MemberReply::WasRemoved { node: 4 },
         MemberReply::NotListed,
-        MemberReply::LastMember,
+        MemberReply::LastVoter,
         MemberReply::VotersChanged,
     ];
     let of_groups = [
@@ -256,10 +260,14 @@ fn responses() -> Vec<Response> {
         Response::Committed(vec![(GROUP, 300)]),
         Response::Exported { download: 7, indexes: vec![300] },
         Response::Chunk { bytes: "chunk".into(), is_last: true },
-        Response::Bootstrap { state: BootstrapState::Joining { store: 1004 }, clock_ms: CLOCK_MS },
+        Response::Bootstrap {
+            state: BootstrapState::Joining { store: 1004, is_learner: true },
+            clock_ms: CLOCK_MS,
+        },
         Response::Admitted(admission()),
         Response::Removed,
         Response::CommandTypes { server: 1, types: command_types() },
+        Response::Located { server: 1, addresses: [(1, address(1))].into() },
         Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
         Response::Spare(SpareVote { spared: vec![GROUP], held: Some([(GROUP, "orders".to_owned())].into()) }),
@@ -289,11 +297,13 @@ fn create(name: &str) -> GroupChange {
 fn system_commands() -> Vec<SystemCommand> {
     let of_members = [
         MemberChange::Register(new_member()),
-        MemberChange::Admit(4),
+        MemberChange::Settle { node: 4, generation: 0 },
         MemberChange::Dismiss { node: 2, voters: [1, 2, 3].into(), down: [3].into() },
         MemberChange::Forget(2),
         MemberChange::CancelJoin(4),
         MemberChange::Replace { old: 2, new: 4 },
+        MemberChange::Promote { node: 4, generation: 0 },
+        MemberChange::Demote { node: 2, generation: 0, voters: [1, 2, 3].into(), down: [3].into() },
     ];
     let of_groups = [
         create("orders"),

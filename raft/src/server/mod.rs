@@ -205,6 +205,28 @@ impl<R: State> Server<R> {
         self.operations().add(address.into())
     }
 
+    /// Like [`add`](Self::add), but the server stays a learner: a [read replica](crate::guide::read_replicas). The operation
+    /// has finished when it has caught up in all groups.
+    pub fn add_learner(&self, address: impl Into<String>) -> Operation {
+        self.operations().add_learner(address.into())
+    }
+
+    /// Makes a [read replica](crate::guide::read_replicas) a voter. `server` is its address or its id (`n3`).
+    ///
+    /// The server gets its vote when it has caught up, and the groups change as they do for a server that is
+    /// [added](Self::add). The operation is refused if the server does not answer. [`demote`](Self::demote) cancels it.
+    pub fn promote(&self, server: impl Into<String>) -> Operation {
+        self.operations().promote(server.into())
+    }
+
+    /// Makes a voter a [read replica](crate::guide::read_replicas), even if it is the leader. `server` is its address or
+    /// its id (`n3`). When the operation has finished, the server has no vote in any group.
+    ///
+    /// The operation is refused for the last voter, and whenever [`remove`](Self::remove) would be.
+    pub fn demote(&self, server: impl Into<String>) -> Operation {
+        self.operations().demote(server.into())
+    }
+
     /// Removes a server from the cluster. `server` is its address or its id (`n3`). When the operation has finished,
     /// you can switch the server off.
     ///
@@ -219,7 +241,7 @@ impl<R: State> Server<R> {
     /// the directory of the old one was emptied.
     ///
     /// The old server stays until the new one has received all its replicas. If the join is cancelled before that, the
-    /// operation fails, and the old server remains a member.
+    /// operation fails, and the old server remains a member. The new server gets the role of the old one: voter or learner.
     pub fn replace(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
         self.operations().replace(old.into(), new.into())
     }
@@ -252,10 +274,12 @@ impl<R: State> Server<R> {
         })
     }
 
-    /// Returns the ids and addresses of the cluster's servers, as far as this server knows them.
+    /// Returns the ids and addresses of the cluster's servers, as far as this server knows them. A server that has moved
+    /// is listed with its new address when the cluster has committed that. The address is empty if another server has
+    /// taken it.
     #[must_use]
     pub fn addresses(&self) -> Vec<(NodeId, String)> {
-        self.cluster.context.metadata.addresses().into_iter().collect()
+        self.cluster.context.metadata.listed_addresses().into_iter().collect()
     }
 
     /// Returns the [groups](Self::group) of the cluster in the order in which they were created. Does not wait.

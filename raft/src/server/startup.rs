@@ -16,7 +16,7 @@ use crate::{
     data_dir::{DataDir, Identity, Stage, read_identity},
     error::ServerError,
     health::Conditions,
-    metadata::Admission,
+    metadata::{Admission, NewMember},
     rpc::{Budgets, RpcServer, Service},
     transport::TcpTransport,
 };
@@ -38,10 +38,14 @@ impl Settings {
             self.config.tcp.secret = Some(secret?);
         }
         let startup = self.startup(self.stored_cluster());
-        let members = self.rejoin(&address, &startup).prepare(self.rejoins)?;
-        let rejoins = members.is_some();
-        if let Some(members) = members {
-            (self.mode, self.takes_over) = (BootstrapMode::Join(members), true);
+        let decision = self.rejoin(&address, &startup).prepare(self.rejoins)?;
+        let rejoins = decision.is_some();
+        if let Some((mut members, former)) = decision {
+            // The servers may have moved since an earlier start has made the decision.
+            let given =
+                self.mode.addresses().iter().filter(|other| **other != address && !members.contains(other));
+            members.extend(given.cloned().collect::<Vec<_>>());
+            (self.mode, self.takes_over, self.former) = (BootstrapMode::Join(members), true, former);
         }
         let mut directory = DataDir::open(Arc::clone(&self.file_system), &self.directory)?;
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
@@ -105,10 +109,7 @@ impl Settings {
     }
 
     fn rejoin<'a>(&'a self, address: &'a str, startup: &'a Startup) -> Rejoin<'a> {
-        let named = match &self.mode {
-            BootstrapMode::Alone => &[][..],
-            BootstrapMode::Create(servers) | BootstrapMode::Join(servers) => servers,
-        };
+        let named = self.mode.addresses();
         Rejoin { files: &self.file_system, path: &self.directory, address, named, startup }
     }
 
@@ -150,6 +151,9 @@ impl Settings {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
             return Err(ServerError::NothingToTakeOver);
         }
+        if self.is_learner && matches!(self.mode, BootstrapMode::Alone) {
+            return Err(ServerError::LearnerWithoutCluster);
+        }
         let service = JoinService::new(self.known_version);
         let shared = Arc::clone(&service);
         let port = self.listen_with(move |request| shared.respond(request))?;
@@ -165,6 +169,7 @@ impl Settings {
         }
         let (initial, members) = match &self.mode {
             BootstrapMode::Alone => (BTreeSet::from([address.clone()]), &[][..]),
+            BootstrapMode::Create(members) if self.is_learner => (BTreeSet::new(), &members[..]),
             BootstrapMode::Create(addresses) => (initial_addresses(addresses, address)?, &[][..]),
             BootstrapMode::Join(members) => (BTreeSet::new(), &members[..]),
         };
@@ -172,11 +177,18 @@ impl Settings {
             1 => Duration::ZERO,
             _ => self.config.tcp.max_backoff.min(BACKOFF_MAX).mul_f64(1.25),
         };
-        let (startup, address) = (&self.startup(None), address.clone());
+        let (takes_over, former_node, is_learner) =
+            (self.takes_over, self.former.map(|former| former.node), self.is_learner);
+        let own = NewMember {
+            takes_over,
+            former_node,
+            is_learner,
+            ..NewMember::new(address, directory.identity().store)
+        };
+        let startup = &self.startup(self.former.map(|former| former.cluster));
         let claimed_by = &|| port.as_ref().and_then(TcpTransport::claimed_by);
-        let mut join =
-            Join { startup, directory, address, service, claimed_by, listens_for, last_error: None };
-        join.run(initial, members, self.takes_over)
+        let mut join = Join { startup, directory, own, service, claimed_by, listens_for, last_error: None };
+        join.run(initial, members)
     }
 }
 

@@ -52,6 +52,24 @@ fn servers_are_added_replaced_and_removed() {
 }
 
 #[test]
+fn a_read_replica_is_added_promoted_and_demoted() {
+    let (cluster, newcomers) = (Cluster::of(1), free_addresses(1));
+    let builder = cluster.builder(&newcomers[0]).wait_to_be_added();
+    let waiting = thread::spawn(move || builder.start(()).unwrap());
+    wait_until("it waits to be added", || cluster.run(&["add", "--learner", &newcomers[0]]).code == 0);
+    let replica = waiting.join().unwrap();
+    assert_eq!(replica.report().role, "learner");
+    let last = cluster.run(&["demote", "n1"]);
+    assert!(last.code == 1 && last.errors.contains("n1 is the last voter"), "{last:?}");
+
+    let promoted = cluster.run(&["promote", "n2"]);
+    assert!(promoted.output.starts_with("n2 is a voter. The cluster then has 2 servers"), "{promoted:?}");
+    let demoted = cluster.run(&["demote", "n1"]);
+    assert!(demoted.output.starts_with("n1 is a read replica. The cluster then has 1 server"), "{demoted:?}");
+    assert_eq!(replica.report().role, "leader");
+}
+
+#[test]
 fn a_budget_of_keys_that_runs_out_is_reported_and_raised() {
     let cluster = Cluster::of(1);
     let server = &cluster.servers[0];

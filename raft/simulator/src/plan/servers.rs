@@ -36,7 +36,7 @@ pub enum ServerAction {
         #[serde(with = "serde_micros")]
         interrupt: Duration,
     },
-    /// All faults end, and then a minority of the servers stops. All clients must continue without them.
+    /// All faults end, and then a minority of the voters stops, often with all read replicas. All clients must continue without them.
     Outage {
         /// The first server that stops.
         target: Target,
@@ -57,6 +57,26 @@ pub enum ServerAction {
         after: Duration,
         /// The interface that the operator uses.
         via: Via,
+    },
+    /// All faults end, and then an operator begins to replace a server, and cancels that. The old server must stay.
+    CancelReplace {
+        /// The old server.
+        target: Target,
+        /// The interface that the operator uses.
+        via: Via,
+    },
+    /// Some or all servers start again at other addresses, in the middle of whatever else happens. They must find each
+    /// other, and store the new addresses.
+    Renumber {
+        /// Whether they get each other's addresses. Otherwise servers of other clusters may get the old ones.
+        rotates: bool,
+        /// Whether all of them are given the new list of addresses. Otherwise only one server is.
+        informs_all: bool,
+        /// Whether one server stays down until the others have served the clients.
+        has_latecomer: bool,
+        /// The addresses change a second time after this. Zero means that they do not.
+        #[serde(with = "serde_micros")]
+        again: Duration,
     },
     /// All faults end, and then the operators add new servers and remove all old ones, while the clients are idle. The
     /// clients must find the new servers.
@@ -211,6 +231,14 @@ pub enum AdminOp {
     Join,
     /// Starts a server on a spare machine, and adds it.
     Add,
+    /// Like [`Join`](Self::Join), for a read replica.
+    JoinLearner,
+    /// Like [`Add`](Self::Add), for a read replica.
+    AddLearner,
+    /// Promotes this server, or else another read replica.
+    Promote(Target),
+    /// Demotes a voter.
+    Demote(Target),
     /// Removes a server, and then empties its machine.
     Remove(Target),
     /// Replaces a server by one on a spare machine.
@@ -310,10 +338,12 @@ impl ServerAction {
             | Self::Diverge { interrupt: time, .. }
             | Self::Panic { after: time, .. }
             | Self::FailJoin { after: time, .. }
+            | Self::Renumber { again: time, .. }
             | Self::Quiet { lasts: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
             | Self::Idle { lasts: time } => vec![time],
             Self::Outage { .. }
+            | Self::CancelReplace { .. }
             | Self::Migrate { .. }
             | Self::SlowQuery { .. }
             | Self::Overload { .. }
@@ -351,6 +381,19 @@ impl fmt::Display for ServerAction {
                 f.write_str("a new server vanishes as a learner")
             }
             Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
+            Self::CancelReplace { target, .. } => {
+                write!(f, "the replacement of {} is cancelled", machine(*target))
+            }
+            Self::Renumber { rotates, informs_all, has_latecomer, again } => {
+                f.write_str(if *rotates {
+                    "servers rotate their addresses"
+                } else {
+                    "servers get new addresses"
+                })?;
+                f.write_str(if *informs_all { "" } else { ", and only one has the list" })?;
+                f.write_str(if *has_latecomer { ", and one returns late" } else { "" })?;
+                if again.is_zero() { Ok(()) } else { write!(f, ", and again after {again:?}") }
+            }
             Self::Migrate { via } => write!(f, "all servers are replaced via {via:?} while clients are idle"),
             Self::SlowQuery { target } => write!(f, "a slow query blocks {}", machine(*target)),
             Self::Overload { target } => write!(f, "clients overload {}", machine(*target)),
@@ -385,6 +428,10 @@ impl fmt::Display for AdminOp {
         match self {
             Self::Join => f.write_str("let a server join"),
             Self::Add => f.write_str("add a server"),
+            Self::JoinLearner => f.write_str("let a read replica join"),
+            Self::AddLearner => f.write_str("add a read replica"),
+            Self::Promote(target) => write!(f, "promote {}", machine(*target)),
+            Self::Demote(target) => write!(f, "demote {}", machine(*target)),
             Self::Remove(target) => write!(f, "remove {}", machine(*target)),
             Self::Replace(target) => write!(f, "replace {}", machine(*target)),
             Self::Transfer(target) => write!(f, "transfer leadership to {}", machine(*target)),

@@ -48,6 +48,9 @@ pub(super) struct ServerOptions {
     pub(super) bootstrap: Bootstrap,
     pub(super) takes_over: bool,
     pub(super) rejoins: bool,
+    /// Whether the operators want it to be a read replica. Its program asks for that only with `join`. Otherwise the role
+    /// comes from the operation that adds it.
+    pub(super) is_learner: bool,
     /// Whether the program supports the latest version of the state.
     pub(super) is_latest: bool,
 }
@@ -79,6 +82,9 @@ pub(super) enum Request {
 #[derive(Clone, Debug)]
 pub(super) enum AdminRequest {
     Add(String),
+    AddLearner(String),
+    Promote(String),
+    Demote(String),
     Remove(String),
     Replace {
         old: String,
@@ -131,6 +137,7 @@ pub(super) trait AnyServer: Send + Sync {
     fn cluster_id(&self) -> u64;
     fn addresses(&self) -> Vec<(NodeId, String)>;
     fn groups(&self) -> Vec<GroupOverview>;
+    fn read_replicas(&self) -> Vec<u64>;
     fn differences(&self) -> Vec<Comparison>;
     /// Returns the groups for which the server's report advises `quorate resume`.
     fn suspended(&self) -> Vec<usize>;
@@ -184,6 +191,8 @@ fn start<S: AnyLedger>(
         Bootstrap::Join(members) => members.iter().fold(builder.wait_to_be_added(), ServerBuilder::join),
         Bootstrap::WaitToBeAdded => builder.wait_to_be_added(),
     };
+    let is_learner = options.is_learner && matches!(options.bootstrap, Bootstrap::Join(_));
+    let builder = if is_learner { builder.learner() } else { builder };
     let builder = if options.takes_over { builder.take_over() } else { builder };
     let builder = if options.rejoins { builder.rejoin_if_damaged() } else { builder };
     let server = builder.start(state(0))?.with_timeout(context.plan.clients.timeout);
@@ -258,6 +267,9 @@ pub(super) fn administer(
     let admin = admin(plan, addresses, cluster);
     let mut operation = match request {
         AdminRequest::Add(address) => admin.add(address),
+        AdminRequest::AddLearner(address) => admin.add_learner(address),
+        AdminRequest::Promote(address) => admin.promote(address),
+        AdminRequest::Demote(address) => admin.demote(address),
         AdminRequest::Remove(address) => admin.remove(address),
         AdminRequest::Replace { old, new } => admin.replace(old, new),
         AdminRequest::Transfer { group: None, to } => admin.transfer(to),
@@ -320,6 +332,10 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         self.server.groups()
     }
 
+    fn read_replicas(&self) -> Vec<u64> {
+        self.server.report().learners
+    }
+
     fn differences(&self) -> Vec<Comparison> {
         self.server.report().differences
     }
@@ -336,6 +352,9 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>> {
         let mut operation = match request {
             AdminRequest::Add(address) => self.server.add(address),
+            AdminRequest::AddLearner(address) => self.server.add_learner(address),
+            AdminRequest::Promote(address) => self.server.promote(address),
+            AdminRequest::Demote(address) => self.server.demote(address),
             AdminRequest::Remove(address) => self.server.remove(address),
             AdminRequest::Replace { old, new } => self.server.replace(old, new),
             AdminRequest::RemoveGroup(name) => self.server.remove_group(name),
@@ -373,6 +392,7 @@ impl<S: AnyLedger> Handle for Group<S> {
         };
         let group = self.with_timeout(timeout);
         let group = if in_background { group.with_background_reads() } else { group };
+        let group = if matches!(request, Request::Read) { group.with_follower_reads() } else { group };
         match request {
             Request::Call(command) => group.call(known::<S>(command)?),
             Request::CallOnce(number) => {

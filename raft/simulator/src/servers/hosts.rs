@@ -40,7 +40,7 @@ pub(super) struct Host {
     pub(super) is_wanted: bool,
     /// Whether a server has started here since the operators want one, perhaps with an earlier directory.
     pub(super) was_member: bool,
-    /// Whether the server with the current directory has been a voter.
+    /// Whether the server with the current directory has been a voter, or has joined as a read replica.
     pub(super) is_established: bool,
     pub(super) directory: Directory,
     /// The latest copy of its disk.
@@ -102,6 +102,7 @@ impl Host {
                     bootstrap,
                     takes_over: false,
                     rejoins: false,
+                    is_learner: false,
                     is_latest,
                 },
                 is_wanted: number <= initial_members,
@@ -133,6 +134,16 @@ impl ServerCluster {
     /// Returns the indexes of the hosts on which the operators want a server.
     pub(super) fn wanted(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|at| self.hosts[*at].is_wanted).collect()
+    }
+
+    /// Returns those of the wanted hosts whose servers should have a vote.
+    pub(super) fn voters(&self) -> Vec<usize> {
+        self.wanted().into_iter().filter(|at| !self.hosts[*at].options.is_learner).collect()
+    }
+
+    /// Returns the other wanted hosts, whose servers should be read replicas.
+    pub(super) fn learners(&self) -> Vec<usize> {
+        self.wanted().into_iter().filter(|at| self.hosts[*at].options.is_learner).collect()
     }
 
     /// Returns the addresses of the members of the cluster, as far as the operators know, without that of one host.
@@ -187,6 +198,7 @@ impl ServerCluster {
         for (group, settings) in (1..).zip(&self.context.plan.groups) {
             let hosts =
                 settings.voters.iter().filter_map(|node| usize::try_from(node.0).ok()?.checked_sub(1));
+            let hosts = hosts.filter(|at| self.hosts.get(*at).is_some_and(|host| !host.options.is_learner));
             shared.groups[group].placement =
                 hosts.filter_map(|at| shared.addresses.get(&at).cloned()).collect();
         }
@@ -213,7 +225,8 @@ impl ServerCluster {
                 if !is_checked {
                     self.on_started(at, &status);
                 }
-                self.hosts[at].is_established |= status.is_voter() && status.leader.is_some();
+                let has_joined = status.is_voter() || status.learners.contains(&status.node);
+                self.hosts[at].is_established |= has_joined && status.leader.is_some();
             }
             if !is_alive || exit.is_some() {
                 let downtime = self.hosts[at].downtime.take().unwrap_or(RESTART_AFTER);
@@ -303,9 +316,9 @@ impl ServerCluster {
             bootstrap,
             takes_over: false,
             rejoins: false,
+            is_learner: false,
             is_latest,
         };
-        self.last_moved = None;
         Ok(at)
     }
 
@@ -328,6 +341,7 @@ impl ServerCluster {
         match host.directory {
             Directory::Damaged(_) if is_unused => self.context.count(Count::ServersRejoined),
             Directory::New if host.was_member => self.context.count(Count::ServersReplaced),
+            Directory::New if host.options.is_learner => self.context.count(Count::ReadReplicasJoined),
             Directory::New if !matches!(host.options.bootstrap, Bootstrap::Create(_)) => {
                 self.context.count(Count::ServersJoined);
             }

@@ -121,16 +121,23 @@ impl ServerCluster {
             members.insert(status.node, self.hosts[at].address());
             statuses.push((at, status));
         }
+        let nodes = |is_learner: bool| -> BTreeSet<_> {
+            let found = statuses.iter().filter(|(at, _)| self.hosts[*at].options.is_learner == is_learner);
+            found.map(|(_, status)| status.node).collect()
+        };
+        let (voters, learners) = (nodes(false), nodes(true));
         statuses.iter().find_map(|(at, status)| {
             let trouble = if status.leader.is_none() {
                 "no leader".to_owned()
             } else if status.is_changing {
                 "a change of the membership that has not ended".to_owned()
-            } else if status.addresses != members || !status.voters.iter().eq(members.keys()) {
+            } else if status.addresses != members || status.voters != voters || status.learners != learners {
                 format!(
-                    "the servers {:?} and the voters {:?} instead of {members:?}",
+                    "the servers {:?} and the voters {:?} instead of {members:?} and {voters:?}",
                     status.addresses, status.voters
                 )
+            } else if status.has_vote && learners.contains(&status.node) {
+                "a group in which it votes, although it is a read replica".to_owned()
             } else {
                 (1..=self.context.plan.groups.len())
                     .find_map(|group| self.why_group_unsettled(group, status))?
@@ -145,14 +152,18 @@ impl ServerCluster {
             return state.is_wanted.then(|| format!("no group {group}"));
         };
         let is_placed = !self.context.plan.groups[group - 1].voters.is_empty();
-        let replicas_min = if is_placed { 1 } else { status.addresses.len().min(3) };
-        let is_member = |server: &String| status.addresses.values().any(|member| member == server);
+        let replicas_min = if is_placed { 1 } else { status.voters.len().min(3) };
+        let is_voter =
+            |server: &String| status.voters.iter().any(|node| status.addresses.get(node) == Some(server));
+        let learners: BTreeSet<_> =
+            status.learners.iter().filter_map(|node| status.addresses.get(node)).collect();
         let is_settled = state.is_wanted
             && !state.removed.contains(&overview.id)
             && status.started.get(&group) == Some(&state.incarnation)
             && !overview.is_moving
             && overview.servers.len() >= replicas_min
-            && overview.servers.iter().all(is_member);
+            && overview.servers.iter().all(is_voter)
+            && learners == overview.learners.iter().collect();
         (!is_settled).then(|| format!("{overview:?}, and has started {:?}", status.started))
     }
 
@@ -234,7 +245,7 @@ impl ServerCluster {
         let mut first: Option<View> = None;
         self.wanted().into_iter().find_map(|at| {
             let host: &Host = &self.hosts[at];
-            let has_replica = servers.as_ref().is_none_or(|servers| servers.contains(&host.address()));
+            let has_replica = host.options.is_learner || servers.as_ref().is_none_or(|servers| servers.contains(&host.address()));
             let output = host.running.as_ref()?.output.lock();
             let sample = output.samples.get(&group).and_then(|samples| samples.front());
             let is_right = match sample.filter(|sample| sample.incarnation == incarnation) {

@@ -107,8 +107,6 @@ struct ServerCluster {
     lost_data_at: Option<Duration>,
     /// How many initial members have lost their data before the cluster was settled for the first time.
     emptied_initial_members: usize,
-    /// The host that got another address last, unless the members may have changed since then.
-    last_moved: Option<usize>,
     /// The time of the latest action. What a server has published before may be out of date.
     last_action: Duration,
     /// The number of the latest probe.
@@ -181,7 +179,6 @@ impl ServerCluster {
             is_reconfiguring: true,
             lost_data_at: None,
             emptied_initial_members: 0,
-            last_moved: None,
             last_action: Duration::ZERO,
             probes: 0,
             rebuilds: Vec::new(),

@@ -72,7 +72,11 @@ pub(super) struct Status {
     pub(super) term: u64,
     /// The voters of the main group.
     pub(super) voters: BTreeSet<NodeId>,
-    /// Whether the main group has learners, or two sets of voters.
+    /// The read replicas that have joined.
+    pub(super) learners: BTreeSet<NodeId>,
+    /// Whether a replica on this server has a vote.
+    pub(super) has_vote: bool,
+    /// Whether the main group has other learners than these, or two sets of voters.
     pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) groups: Vec<GroupOverview>,
@@ -241,7 +245,8 @@ impl Program {
             if committed.replace(core.hard_state.commit) != Some(core.hard_state.commit) {
                 context.record(Some(core.id), What::Committed(core.hard_state.commit));
             }
-            let is_changing = members.voters.is_joint() || !members.learners.is_empty();
+            let learners: BTreeSet<_> = self.server.read_replicas().into_iter().map(NodeId).collect();
+            let is_changing = members.voters.is_joint() || !members.learners.iter().eq(&learners);
             let status = Status {
                 at: context.now(),
                 cluster: self.server.cluster_id(),
@@ -249,6 +254,8 @@ impl Program {
                 leader: core.leader,
                 term: core.hard_state.term.0,
                 voters: members.voters.nodes().collect(),
+                learners,
+                has_vote: has_vote(&groups),
                 is_changing,
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
@@ -259,8 +266,8 @@ impl Program {
             };
             check_alarms(context, &status.differences);
             // A new server is a learner only for a moment, which the main thread must not miss.
-            let is_joining =
-                status.leader == Some(status.node) && status.addresses.len() > status.voters.len();
+            let is_joining = status.leader == Some(status.node)
+                && status.addresses.len() > status.voters.len() + status.learners.len();
             output.lock().status = Some(Arc::new(status));
             os::sleep(if is_joining { STATUS_INTERVAL / 10 } else { STATUS_INTERVAL });
             if output.lock().should_stop {
@@ -269,6 +276,11 @@ impl Program {
         }
         self.server.stop().err().unwrap_or(StopReason::Requested)
     }
+}
+
+fn has_vote(groups: &BTreeMap<usize, StartedGroup>) -> bool {
+    let mut replicas = groups.values().filter_map(|(_, handle)| handle.status());
+    replicas.any(|status| status.core.membership.voters.contains(status.core.id))
 }
 
 fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Failure>> {

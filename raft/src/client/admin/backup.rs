@@ -66,7 +66,7 @@ impl RemoteAdmin {
     ) -> Result<Missing, BackupError> {
         let not_taken = |error: &dyn fmt::Display| BackupError::NotTaken(error.to_string());
         let download =
-            Download::of(&self.pool, address, &Request::Backup).map_err(|error| not_taken(&error))?;
+            Download::of(self.pool.to(address), &Request::Backup).map_err(|error| not_taken(&error))?;
         backup::copy(download, output, progress).map_err(|failure| not_taken(&failure))
     }
 }
@@ -82,12 +82,11 @@ pub(crate) struct Download {
 }
 
 impl Download {
-    /// Sends a request that begins a download to the server at `address`.
-    pub(crate) fn of(pool: &ConnectionPool, address: &str, begin: &Request) -> io::Result<Self> {
-        let connection = pool.to(address);
+    /// Sends a request that begins a download.
+    pub(crate) fn of(connection: Arc<Connection>, begin: &Request) -> io::Result<Self> {
         match request(&connection, begin)? {
             Response::Download(id) => Ok(Self::new(connection, id)),
-            refusal => Err(refusal_of(address, refusal)),
+            refusal => Err(refusal_of(&connection.address, refusal)),
         }
     }
 

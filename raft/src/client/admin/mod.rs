@@ -124,6 +124,21 @@ impl Admin {
         self.operations.add(address.into())
     }
 
+    /// Adds the server at `address` as a read replica: see [`Server::add_learner`](crate::Server::add_learner).
+    pub fn add_learner(&self, address: impl Into<String>) -> Operation {
+        self.operations.add_learner(address.into())
+    }
+
+    /// Makes a read replica a voter: see [`Server::promote`](crate::Server::promote).
+    pub fn promote(&self, server: impl Into<String>) -> Operation {
+        self.operations.promote(server.into())
+    }
+
+    /// Makes a voter a read replica: see [`Server::demote`](crate::Server::demote).
+    pub fn demote(&self, server: impl Into<String>) -> Operation {
+        self.operations.demote(server.into())
+    }
+
     /// Removes a server from the cluster: see [`Server::remove`](crate::Server::remove).
     pub fn remove(&self, server: impl Into<String>) -> Operation {
         self.operations.remove(server.into())

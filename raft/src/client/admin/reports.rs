@@ -56,7 +56,7 @@ impl RemoteAdmin {
                 servers.iter().filter_map(error).collect::<Vec<_>>().join("; "),
             ));
         }
-        let members = servers.iter().filter(|server| server.node.is_some());
+        let members = servers.iter().filter(|server| server.node.is_some() && !server.address.is_empty());
         let members: Vec<_> = members.map(|server| server.address.clone()).collect();
         self.pool.learn(members.clone(), false);
         *self.reported.lock() = members;
@@ -91,6 +91,15 @@ impl RemoteAdmin {
                 listed.iter().find(|(_, address)| **address == server.address).map(|(node, _)| *node);
             server.node = server.report.as_ref().map(|report| report.node).ok().or(listed);
         }
+        // A server that is down has no address if another one has taken it.
+        let members = servers.iter().flat_map(|server| &server.report).flat_map(|report| &report.members);
+        let lost: BTreeSet<_> =
+            members.filter(|member| member.address.is_empty()).map(|member| member.node).collect();
+        servers.extend(lost.into_iter().map(|node| ServerStatus {
+            node: Some(node),
+            address: String::new(),
+            report: Err("another server has its address, and no new one is known".to_owned()),
+        }));
         servers.sort_by_key(|server| (server.node.is_none(), server.node, server.report.is_err()));
         // A server may have been asked under two addresses.
         servers.dedup_by(|later, earlier| later.node.is_some() && later.node == earlier.node);

@@ -18,6 +18,7 @@ use super::{
     stream::{OnResponse, Outgoing, QUEUED_MAX, Stream},
 };
 use crate::{
+    consensus::NodeId,
     env::{
         sync::{Mutex, MutexGuard},
         thread,
@@ -40,7 +41,8 @@ pub(crate) struct ConnectionPool {
     /// Returns the addresses that the program has given. They are never forgotten, because the cluster may list its
     /// servers with addresses that this program cannot reach.
     seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
-    connections: Mutex<BTreeMap<String, Arc<Connection>>>,
+    /// By their addresses, and the nodes that they expect there.
+    connections: Mutex<BTreeMap<(String, Option<NodeId>), Arc<Connection>>>,
     /// See [`for_groups`](Self::for_groups).
     for_groups: OnceLock<Arc<Self>>,
 }
@@ -57,6 +59,8 @@ struct Dialer {
 /// Sends requests to one server, if it belongs to the pool's cluster. Connects again when necessary.
 pub(crate) struct Connection {
     pub(crate) address: String,
+    /// The server that must be at the address, or `None` if any will do.
+    node: Option<NodeId>,
     dialer: Arc<Dialer>,
     next_id: AtomicU64,
     state: Mutex<ConnectionState>,
@@ -108,15 +112,23 @@ impl ConnectionPool {
         &self.dialer.pin
     }
 
-    /// Returns the connection to the server at `address`.
+    /// Returns the connection to whichever server is at `address`.
     pub(crate) fn to(&self, address: &str) -> Arc<Connection> {
-        let mut connections = self.connections.lock();
-        if let Some(connection) = connections.get(address) {
-            return Arc::clone(connection);
-        }
-        let (address, dialer) = (address.to_owned(), Arc::clone(&self.dialer));
-        let new = Connection { address: address.clone(), dialer, next_id: 0.into(), state: Mutex::default() };
-        Arc::clone(connections.entry(address).or_insert(Arc::new(new)))
+        self.connection(address, None)
+    }
+
+    /// Returns a connection that fails unless the server at `address` is `node`. Another server may have got the address,
+    /// and its promise or its state must not be taken for that of `node`.
+    pub(crate) fn to_node(&self, node: NodeId, address: &str) -> Arc<Connection> {
+        self.connection(address, Some(node))
+    }
+
+    fn connection(&self, address: &str, node: Option<NodeId>) -> Arc<Connection> {
+        let new = || {
+            let (address, dialer) = (address.to_owned(), Arc::clone(&self.dialer));
+            Arc::new(Connection { address, node, dialer, next_id: 0.into(), state: Mutex::default() })
+        };
+        Arc::clone(self.connections.lock().entry((address.to_owned(), node)).or_insert_with(new))
     }
 
     pub(in crate::client) fn seeds(&self) -> Vec<String> {
@@ -138,7 +150,8 @@ impl ConnectionPool {
             let former = mem::replace(&mut *members, addresses);
             let has_left = |address: &String| former.contains(address) && !members.contains(address);
             let mut connections = self.connections.lock();
-            connections.retain(|address, connection| !has_left(address) || Arc::strong_count(connection) > 1);
+            connections
+                .retain(|(address, _), connection| !has_left(address) || Arc::strong_count(connection) > 1);
         }
     }
 
@@ -241,7 +254,13 @@ impl Connection {
         let dialer = Arc::clone(&self.dialer);
         let Dialer { tcp, pin, is_closed, .. } = &*dialer;
         let (stream, reading) = match pin.connect(&self.address, tcp, WRITE_TIMEOUT) {
-            Ok((connection, generation)) => Stream::new(connection, Arc::clone(pin), generation),
+            Ok((connection, generation)) => match self.node.filter(|node| *node != connection.node) {
+                None => Stream::new(connection, Arc::clone(pin), generation),
+                Some(expected) => {
+                    let found = connection.node;
+                    return self.fail(Some(HandshakeError::OtherNode { found, expected }.into()));
+                }
+            },
             Err(error) => return self.fail(Some(error)),
         };
         let connected = ConnectionState { stream: Some(Arc::clone(&stream)), ..ConnectionState::default() };

@@ -101,6 +101,9 @@ impl Cluster {
 
     /// Returns the replica that the group has on this server, or is about to get there.
     fn desired_replica(&self, group: GroupId, server: NodeId) -> Result<NodeId, OperationError> {
+        if self.context.metadata.read().members.learners().any(|learner| learner == server) {
+            return refused(format!("{server} is a read replica, which cannot lead: promote it first"));
+        }
         let desired = self.desired_members(group).ok_or(GroupReply::NoGroup).and_then(|desired| {
             let missing = if group == GroupId::MAIN { GroupReply::NoServer } else { GroupReply::NoReplica };
             desired.wanted().find(|node| server_of(*node) == server).ok_or(missing(server.0))

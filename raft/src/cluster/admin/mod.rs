@@ -7,11 +7,13 @@
 mod balance;
 mod groups;
 mod rebuild;
+mod roles;
 mod servers;
 mod skip;
 
 use std::time::Duration;
 
+use self::servers::Addition;
 use super::Cluster;
 use crate::{
     client::{AdminBackend, Obstacle, OperationError, refused},
@@ -43,9 +45,14 @@ impl AdminBackend for Cluster {
         }
         match request {
             AdminRequest::AddServer(address) => {
-                let new = self.add_server(&address, None, obstacle)?;
+                let new = self.add_server(&address, Addition::default(), obstacle)?;
                 self.wait_for_replicas_on(new, obstacle)
             }
+            AdminRequest::AddLearner(address) => {
+                self.add_server(&address, Addition { is_learner: true, replaces: None }, obstacle).map(drop)
+            }
+            AdminRequest::Promote(node) => self.promote(NodeId(node), obstacle),
+            AdminRequest::Demote(node) => self.demote(NodeId(node), obstacle),
             AdminRequest::RemoveServer(node) => self.remove_server(NodeId(node), obstacle),
             AdminRequest::ReplaceServer { old, new } => self.replace_server(NodeId(old), &new, obstacle),
             AdminRequest::TransferLeader { group, to } => self.transfer_leader(group, NodeId(to)),
@@ -65,15 +72,22 @@ impl Cluster {
     /// Returns the id of the server with this address or this id, such as `n3`. The id of a removed server is found too, so
     /// that its removal can be repeated.
     pub(crate) fn server_named(&self, server: &str) -> Result<u64, OperationError> {
+        // The table may still list another server at the address, which has moved.
+        let (by_address, addresses) = (self.member_at(server), self.context.metadata.addresses());
         let members = &self.context.metadata.read().members;
         let by_id = server.strip_prefix('n').and_then(|id| id.parse().ok()).map(NodeId);
         let by_id = by_id.filter(|node| members.get(*node).is_some() || members.was_removed(*node));
-        if let Some(node) = members.node_at(server).or(by_id) {
+        if let Some(node) = by_address.or(by_id) {
             return Ok(node.0);
         }
-        let known: Vec<_> =
-            members.iter().map(|(node, member)| format!("{node} at {}", member.address)).collect();
+        let known: Vec<_> = addresses.iter().map(|(node, address)| format!("{node} at {address}")).collect();
         refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
+    }
+
+    /// Returns the server at `address`, as far as this one knows.
+    fn member_at(&self, address: &str) -> Option<NodeId> {
+        let mut addresses = self.context.metadata.addresses().into_iter();
+        addresses.find(|(_, other)| !address.is_empty() && other == address).map(|(node, _)| node)
     }
 
     /// Waits until `check` finds no obstacle any more, or fails.

@@ -100,7 +100,7 @@ impl Cluster {
         })?;
         obstacle.set(format!("{server} receives the state of {from}"));
         let request = Request::CopyReplica { group, after: pause.after.0 };
-        let copy = Download::of(&self.pool, &address, &request).and_then(read_copy);
+        let copy = Download::of(self.pool.to_node(from, &address), &request).and_then(read_copy);
         let copy = copy.map_err(|error| failed(format!("{from} gives no copy ({error})")))?;
         match block_on(timeout(OPERATION_TIMEOUT, replica.node.rebuild(pause, copy))) {
             Some(Outcome::Applied(end)) => end.map_err(failed)?,

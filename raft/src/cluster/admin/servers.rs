@@ -11,8 +11,7 @@ use crate::{
     error::{ProgramTooOld, list},
     group::{GroupId, server_of},
     metadata::{
-        Admission, ClusterMetadata, MemberChange, MemberReply, MemberState, NewMember, SystemCommand,
-        SystemReply,
+        ClusterMetadata, MemberChange, MemberReply, MemberState, NewMember, SystemCommand, SystemReply,
     },
     protocol::{BootstrapState, Request, Response, VersionSupport},
     runtime::StopReason,
@@ -20,20 +19,37 @@ use crate::{
     transport::tcp::{DialError, HandshakeError},
 };
 
+/// How a server is added.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Addition {
+    /// Whether it stays a learner, even if its program does not ask for that.
+    pub(super) is_learner: bool,
+    /// The server whose replicas and whose role it gets.
+    pub(super) replaces: Option<NodeId>,
+}
+
+/// How a server loses its vote.
+#[derive(Clone, Copy)]
+pub(super) enum Withdrawal {
+    Removal,
+    Demotion { generation: u64 },
+}
+
 impl Cluster {
-    /// Adds the server at `address`, which must be waiting to be added, and returns its id when it is a voter of the main
-    /// group. If it `replaces` a server, it first receives the replicas of that one.
+    /// Adds the server at `address`, which must be waiting to be added, and returns its id when it has its role in the
+    /// main group.
     pub(super) fn add_server(
         &self,
         address: &str,
-        replaces: Option<NodeId>,
+        addition: Addition,
         obstacle: &Obstacle,
     ) -> Result<NodeId, OperationError> {
+        let replaces = addition.replaces;
         let mut node = match self.member_at(address) {
-            None => self.invite(address, false, replaces)?,
-            Some(listed) if Some(listed) == replaces => self.invite(address, true, None)?,
+            None => self.invite(address, false, addition)?,
+            Some(listed) if Some(listed) == replaces => self.invite(address, true, Addition::default())?,
             Some(listed) => {
-                self.check_listed(listed, address)?;
+                self.check_listed(listed, address, addition)?;
                 self.announce_replacement(replaces, listed)?;
                 listed
             }
@@ -41,13 +57,13 @@ impl Cluster {
         self.wait_for(obstacle, || {
             let state = self.context.metadata.read().members.get(node).map(|member| member.state);
             match state {
-                Some(MemberState::Voter) => Ok(None),
+                Some(MemberState::Settled | MemberState::Changing) => Ok(None),
                 Some(MemberState::Joining) => {
                     // The server may not have received the invitation. Or its directory was emptied after that, and it must
                     // be listed again with a new id.
-                    node = self.invite(address, true, replaces).unwrap_or(node);
+                    node = self.invite(address, true, addition).unwrap_or(node);
                     let of_joiner = block_on(self.join_obstacle_of(node));
-                    Ok(of_joiner.or_else(|| Some(format!("{node} has caught up, and needs a majority to become a voter"))))
+                    Ok(of_joiner.or_else(|| Some(format!("{node} has caught up, and needs a majority to complete its join"))))
                 }
                 Some(MemberState::Leaving) | None => refused(format!(
                     "the server at {address} was removed before it had joined, by an operator or because it did not \
@@ -63,28 +79,27 @@ impl Cluster {
         self.commit_one(SystemCommand::Members(MemberChange::Replace { old: old.0, new: new.0 })).map(drop)
     }
 
-    fn member_at(&self, address: &str) -> Option<NodeId> {
-        self.context.metadata.read().members.node_at(address)
-    }
-
     /// Checks that adding a server that is listed already is only a repetition.
-    fn check_listed(&self, node: NodeId, address: &str) -> Result<(), OperationError> {
+    fn check_listed(&self, node: NodeId, address: &str, addition: Addition) -> Result<(), OperationError> {
         let member = self.context.metadata.read().members.get(node).cloned();
-        match member.map(|member| (member.state, member.store)) {
-            Some((MemberState::Leaving, _)) => refused(format!("the server at {address} is being removed")),
-            Some((MemberState::Voter, store))
-                if self.waiting_store(address).is_ok_and(|waiting| waiting != store) =>
+        match member.map(|member| (member.state, member.store, member.is_learner)) {
+            Some((MemberState::Leaving, ..)) => refused(format!("the server at {address} is being removed")),
+            Some((MemberState::Settled | MemberState::Changing, store, _))
+                if self.waiting_store(address).is_ok_and(|(waiting, _)| waiting != store) =>
             {
                 refused(format!(
                     "{node} is listed at {address}, but the server there has an empty directory: replace {node} by it"
                 ))
             }
+            Some((_, _, false)) if addition.is_learner => {
+                refused(format!("{node} at {address} is a voter, or is joining as one: demote it instead"))
+            }
             _ => Ok(()),
         }
     }
 
-    /// Returns the store of the server at `address`, if it is waiting to be added.
-    fn waiting_store(&self, address: &str) -> Result<u64, OperationError> {
+    /// Returns the store of the server at `address`, if it is waiting to be added, and whether it asks to be a learner.
+    fn waiting_store(&self, address: &str) -> Result<(u64, bool), OperationError> {
         let from = self.context.metadata.address_of(self.context.server).unwrap_or_default();
         let state = BootstrapState::Created(self.context.initial_members.clone());
         let request = Request::Bootstrap { from, state, clock_ms: env::unix_millis() };
@@ -97,7 +112,9 @@ impl Cluster {
             )
         };
         match self.call_address(address, &request) {
-            Ok(Response::Bootstrap { state: BootstrapState::Joining { store }, .. }) => return Ok(store),
+            Ok(Response::Bootstrap { state: BootstrapState::Joining { store, is_learner }, .. }) => {
+                return Ok((store, is_learner));
+            }
             Ok(Response::Bootstrap { state: BootstrapState::Created(members), .. })
                 if members == self.context.initial_members =>
             {
@@ -116,13 +133,8 @@ impl Cluster {
 
     /// Registers the server at `address`, and tells it its node id. If it `takes_over`, the server that was listed at this
     /// address is removed.
-    fn invite(
-        &self,
-        address: &str,
-        takes_over: bool,
-        replaces: Option<NodeId>,
-    ) -> Result<NodeId, OperationError> {
-        let store = self.waiting_store(address)?;
+    fn invite(&self, address: &str, takes_over: bool, addition: Addition) -> Result<NodeId, OperationError> {
+        let (store, is_learner) = self.waiting_store(address)?;
         let known = match self.call_address(address, &Request::Versions(vec![GroupId::MAIN])) {
             Ok(Response::Versions(versions)) => versions.first().map_or(1, |version| version.known),
             _ => 1,
@@ -131,7 +143,13 @@ impl Cluster {
         if let Err(error) = ProgramTooOld::check(VersionSupport { known, needed }) {
             return refused(format!("the server at {address} runs a program that is too old: {error}"));
         }
-        let new_member = NewMember { address: address.to_owned(), store, takes_over };
+        let is_learner = is_learner || addition.is_learner;
+        let new_member = NewMember { takes_over, is_learner, ..NewMember::new(address, store) };
+        if block_on(self.objection_to(&new_member)).is_some() {
+            return refused(format!(
+                "a server that is running is still listed at {address}: try again when it has moved"
+            ));
+        }
         let node = match self.commit_one(SystemCommand::Members(MemberChange::Register(new_member)))? {
             SystemReply::Members(MemberReply::Registered { node }) => node,
             SystemReply::Members(MemberReply::AddressTaken { by }) => {
@@ -145,16 +163,10 @@ impl Cluster {
                 ));
             }
         };
-        self.announce_replacement(replaces, NodeId(node))?;
+        self.announce_replacement(addition.replaces, NodeId(node))?;
         // If the invitation is lost, the caller repeats it while the server is joining.
         let _response = self.call_address(address, &Request::Invite(self.admission(node)));
         Ok(NodeId(node))
-    }
-
-    /// Returns the information with which the server that was registered as `node` starts.
-    pub(crate) fn admission(&self, node: u64) -> Admission {
-        let addresses = self.context.metadata.read().members.addresses();
-        Admission { node, initial_members: self.context.initial_members.clone(), addresses }
     }
 
     fn call_address(&self, address: &str, request: &Request) -> Result<Response, RpcError> {
@@ -169,7 +181,7 @@ impl Cluster {
     ) -> Result<(), OperationError> {
         self.wait_for(obstacle, || {
             let ClusterMetadata { members, groups, .. } = &*self.context.metadata.read();
-            if members.get(server).is_none_or(|member| member.state != MemberState::Voter) {
+            if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
                 return refused(format!(
                     "{server} had joined, but another operation has removed it meanwhile"
                 ));
@@ -186,8 +198,15 @@ impl Cluster {
         new: &str,
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
-        let new = self.add_server(new, Some(old), obstacle)?;
-        // The removal has begun already, unless the new server was a voter before. Do not wait for the groups yet. They may
+        let new = self.add_server(new, Addition { is_learner: false, replaces: Some(old) }, obstacle)?;
+        let (voters, is_learner) = {
+            let members = &self.context.metadata.read().members;
+            (members.voters(), members.get(new).is_some_and(|member| !member.is_voter()))
+        };
+        if is_learner && voters.contains(&old.0) {
+            self.promote(new, obstacle)?;
+        }
+        // The removal has begun already, unless the new server was a member before. Do not wait for the groups yet. They may
         // need a replica on `old` until it is removed, and it may be down.
         self.remove_server(old, obstacle)?;
         if self.context.server == old {
@@ -199,10 +218,10 @@ impl Cluster {
 
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
     pub(super) fn remove_server(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
-        match self.dismiss(node)? {
-            SystemReply::Members(MemberReply::LastMember) => {
+        match self.withdraw_vote(node, Withdrawal::Removal)? {
+            SystemReply::Members(MemberReply::LastVoter) => {
                 return refused(format!(
-                    "{node} is the last member of its cluster: to end the cluster, stop it"
+                    "{node} is the last member of its cluster that votes: to end the cluster, stop it"
                 ));
             }
             SystemReply::Members(MemberReply::NotListed) => {
@@ -224,8 +243,9 @@ impl Cluster {
         if has_left { Ok(()) } else { end }
     }
 
-    /// Commits that a server must leave, if that is safe. Of two removals at the same time, the second is checked again.
-    fn dismiss(&self, node: NodeId) -> Result<SystemReply, OperationError> {
+    /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time, the second is
+    /// checked again.
+    pub(super) fn withdraw_vote(&self, node: NodeId, how: Withdrawal) -> Result<SystemReply, OperationError> {
         let attempt = || {
             let metadata = self.context.metadata.read().clone();
             let state = metadata.members.get(node).map(|member| member.state);
@@ -233,32 +253,36 @@ impl Cluster {
                 return Ok(SystemReply::Members(MemberReply::Done));
             }
             let voters = metadata.members.voters();
-            let running = block_on(self.running_servers(metadata.members.in_state(MemberState::Voter)));
+            let running = block_on(self.running_servers(voters.iter().copied().map(NodeId)));
             let down: BTreeSet<_> =
                 voters.iter().copied().filter(|voter| !running.contains(&NodeId(*voter))).collect();
-            let dismiss =
-                SystemCommand::Members(MemberChange::Dismiss { node: node.0, voters, down: down.clone() });
+            let command = SystemCommand::Members(match how {
+                Withdrawal::Removal => MemberChange::Dismiss { node: node.0, voters, down: down.clone() },
+                Withdrawal::Demotion { generation } => {
+                    MemberChange::Demote { node: node.0, generation, voters, down: down.clone() }
+                }
+            });
             // Removing a server that is down never reduces the number of running replicas.
             if running.contains(&node) {
-                check_removal(node, &metadata, dismiss.clone(), &down)?;
+                check_removal(node, &metadata, command.clone(), &down)?;
             }
-            self.commit_one(dismiss)
+            self.commit_one(command)
         };
         let is_outdated = Ok(SystemReply::Members(MemberReply::VotersChanged));
         self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
     }
 }
 
-/// Refuses the command `dismiss` if a group would then lack a running majority, or need a new replica on a server that is
+/// Refuses a command that takes the vote of `node` if a group would then lack a running majority, or need a new replica on a server that is
 /// `down`.
 fn check_removal(
     node: NodeId,
     before: &ClusterMetadata,
-    dismiss: SystemCommand,
+    command: SystemCommand,
     down: &BTreeSet<u64>,
 ) -> Result<(), OperationError> {
     let mut after = before.clone();
-    let (_, changed) = after.apply(dismiss);
+    let (_, changed) = after.apply(command);
     let advice = |servers: &BTreeSet<u64>| {
         let names = list(&servers.intersection(down).map(|server| NodeId(*server).to_string()).collect());
         format!("start {names}, or first remove those that are lost")

@@ -2,6 +2,8 @@
 //!
 //! A new server is a learner in all its groups, until it has caught up in each of them (thesis §4.2.1). So nothing depends on
 //! it during that time, however long it is. If it stops answering meanwhile, its join is cancelled.
+//!
+//! The join of a voter ends when it gets its vote. That of a read replica ends here, when it says that it has caught up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,15 +19,17 @@ use crate::{
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
+    group::GroupId,
     metadata::{MemberChange, MemberState, SystemCommand},
     protocol::{Request, Response},
+    task::any,
 };
 
 /// The pause between two checks of the servers that are joining.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Returns why this server may not become a voter of the main group yet, if it is joining.
+    /// Returns why this server may not complete its join or its promotion yet.
     pub(crate) fn join_obstacle(&self) -> Option<String> {
         let (server, metadata) = (self.context.server, &self.context.metadata);
         if !metadata.is_current() {
@@ -53,9 +57,31 @@ impl Cluster {
             Some(Response::Done) => None,
             Some(Response::InProgress(obstacle)) => Some(obstacle),
             _ => Some(format!(
-                "{server} does not answer: check that it is running, or remove it to cancel its join"
+                "{server} does not answer: check that it is running. To give up, remove it, or demote it if it is being promoted"
             )),
         }
+    }
+
+    /// Completes the joins of the learners that have caught up. Returns those of the `joining` servers that are running.
+    async fn check_joins(&self, joining: Vec<NodeId>) -> BTreeSet<NodeId> {
+        let check = |node: NodeId| async move {
+            let member = self.context.metadata.read().members.get(node).cloned();
+            if let Some(member) = member.filter(|member| member.is_learner)
+                && self.join_obstacle_of(node).await.is_none()
+            {
+                // If this command is lost, it is repeated after the next check.
+                let settle = MemberChange::Settle { node: node.0, generation: member.generation };
+                drop(self.main.node.propose(SystemCommand::Members(settle).encode_plain()));
+            }
+            self.is_running(GroupId::MAIN, node).await.then_some(node)
+        };
+        let mut running = BTreeSet::new();
+        any(joining.into_iter().map(check), |node| {
+            running.extend(node);
+            false
+        })
+        .await;
+        running
     }
 }
 
@@ -86,7 +112,7 @@ impl Joins {
                 self.last_seen.entry(*node).or_insert_with(Instant::now);
             }
             let cluster = Arc::clone(&self.cluster);
-            self.probe.start(async move { cluster.running_servers(joining).await });
+            self.probe.start(async move { cluster.check_joins(joining).await });
         }
     }
 

@@ -12,7 +12,7 @@ use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::{LogIndex, Membership, NodeId, RoleKind, Status},
     group::{GroupId, server_of},
-    metadata::{ClusterMetadata, GroupChange, MemberChange, MemberState, SystemCommand},
+    metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, SystemCommand},
     replica::Replica,
     runtime::Outcome,
     task::{any, sleep, timeout},
@@ -38,17 +38,16 @@ fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<Desired
         let (voters, learners) = (placement.members.clone(), placement.learners.clone());
         return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
-    let in_state = |state| metadata.members.in_state(state);
+    let members = &metadata.members;
     // A server stops when it learns that it was removed, so the replicas of named groups must leave it first. One whose
-    // address was taken over is gone anyway.
-    let is_needed = |server: &NodeId| {
-        metadata.groups.has_replicas_on(*server)
-            && metadata.members.get(*server).is_some_and(|member| !member.address.is_empty())
-    };
-    let kept = in_state(MemberState::Leaving).filter(is_needed).collect();
-    let (voters, joining) =
-        (in_state(MemberState::Voter).collect(), in_state(MemberState::Joining).collect());
-    Some(DesiredMembers { voters, joining, learners: Vec::new(), kept })
+    // data are lost is gone anyway.
+    let leaving = members.matching(|member| member.state == MemberState::Leaving && !member.is_lost);
+    Some(DesiredMembers {
+        voters: members.matching(Member::is_voter).collect(),
+        joining: members.matching(Member::awaits_vote).collect(),
+        learners: members.learners().collect(),
+        kept: leaving.filter(|server| metadata.groups.has_replicas_on(*server)).collect(),
+    })
 }
 
 /// Returns the commands that record in the metadata what a group with this membership has achieved.
@@ -61,12 +60,17 @@ fn achievements(metadata: &ClusterMetadata, group: GroupId, membership: &Members
     if group != GroupId::MAIN || membership.voters.is_joint() {
         return Vec::new();
     }
-    let admitted =
-        metadata.members.in_state(MemberState::Joining).filter(|node| membership.voters.contains(*node));
+    // The join of a learner does not end with a change of the membership, so `Joins` completes it.
+    let has_role = |(node, member): &(NodeId, &Member)| match (member.state, member.is_learner) {
+        (MemberState::Joining | MemberState::Changing, false) => membership.voters.contains(*node),
+        (MemberState::Changing, true) => membership.learners.contains(node),
+        _ => false,
+    };
+    let settled = metadata.members.iter().filter(has_role);
     let has_left = |node: &NodeId| !membership.contains(*node) && !metadata.groups.has_replicas_on(*node);
     let forgotten = metadata.members.in_state(MemberState::Leaving).filter(has_left);
-    let changes = admitted
-        .map(|node| MemberChange::Admit(node.0))
+    let changes = settled
+        .map(|(node, member)| MemberChange::Settle { node: node.0, generation: member.generation })
         .chain(forgotten.map(|node| MemberChange::Forget(node.0)));
     changes.map(SystemCommand::Members).collect()
 }
@@ -162,7 +166,8 @@ impl MembershipTask {
             matches!(desired.next_step(membership, observed), Step::Change { .. } | Step::Done)
         };
         if !is_clear(&observed) {
-            let mut nodes: Vec<_> = desired.wanted().chain(membership.members()).collect();
+            // A read replica that is down must not delay anything.
+            let mut nodes: Vec<_> = desired.wanted().chain(membership.voters.nodes()).collect();
             nodes.sort_unstable();
             nodes.dedup();
             let probes =

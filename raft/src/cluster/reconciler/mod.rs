@@ -3,16 +3,18 @@
 //! Ten times a second it checks what is due:
 //!
 //! - On every server, it starts and deletes [replicas](replicas), and keeps the server's [registration](registration) up to
-//!   date. It also finds out which commands the [programs](programs) on the other servers can decode.
+//!   date. It [searches](discovery) for servers that it cannot reach, and finds out which commands the [programs](programs) on the other servers can decode.
 //! - It helps the replicas whose states have [failed](failures).
 //! - For each group that this server leads, it changes the [membership](membership), and begins new
 //!   [versions](super::upgrade).
 //! - It has the replicas of one group after the other [compared](super::verification), if they have changed.
-//! - On the leader of the main group, it cancels the [joins](joins) of servers that do not answer.
+//! - On the leader of the main group, it completes the [joins](joins) of learners, and cancels those of servers that
+//!   do not answer.
 //!
 //! **It never waits for another server.** Whatever needs a response or a commit is a task, and the thread polls all tasks
 //! together. So one group or server that is stuck delays no other. Only this server's own disk can block the thread.
 
+mod discovery;
 mod failures;
 mod joins;
 mod membership;
@@ -35,6 +37,7 @@ use std::{
 use slog::o;
 
 use self::{
+    discovery::Discovery,
     failures::HaltedReplicas,
     joins::Joins,
     membership::{MembershipTask, is_main_unsettled},
@@ -76,16 +79,19 @@ pub(crate) struct ReconcilerThread {
 }
 
 impl ReconcilerThread {
-    /// Starts the reconciler of the server at `address`. It owns the server's directory until it ends.
+    /// Starts the reconciler of the server at `address`. It owns the server's directory until it ends. `seeds` are
+    /// the addresses of servers that the program has given.
     pub(crate) fn start(
         cluster: &Arc<Cluster>,
         directory: DataDir,
         address: String,
+        seeds: Vec<String>,
         join_timeout: Duration,
     ) -> io::Result<Self> {
         let (stop, stopped) = Completion::ticket();
         let logger = cluster.context.logger.new(o!("node" => cluster.context.server.to_string()));
         let reconciler = Reconciler {
+            discovery: Discovery::new(cluster, address.clone(), seeds),
             registration: Registration::new(cluster, directory, address, logger.clone()),
             replicas: Replicas::new(cluster),
             halted: HaltedReplicas::new(cluster),
@@ -116,6 +122,7 @@ impl ReconcilerThread {
 
 struct Reconciler {
     cluster: Arc<Cluster>,
+    discovery: Discovery,
     registration: Registration,
     replicas: Replicas,
     halted: HaltedReplicas,
@@ -137,11 +144,14 @@ impl Reconciler {
         loop {
             // This comes first, because commands wait for it after a start.
             self.exchanges.reconcile(&self.cluster);
+            self.discovery.reconcile();
             let tasks = poll_fn(|context| {
                 self.poll_tasks(context);
                 Pin::new(&mut stopped).poll(context)
             });
-            if block_on_timeout(tasks, INTERVAL).is_some() || !self.registration.reconcile() {
+            if block_on_timeout(tasks, INTERVAL).is_some()
+                || !self.registration.reconcile(self.discovery.reached())
+            {
                 return;
             }
             self.replicas.reconcile();
@@ -155,6 +165,7 @@ impl Reconciler {
     }
 
     fn poll_tasks(&mut self, context: &mut Context<'_>) {
+        self.discovery.poll(context);
         self.registration.poll(context);
         self.halted.poll(context);
         self.joins.poll(context);

@@ -14,7 +14,8 @@ pub(in crate::cluster) struct DesiredMembers {
     pub(super) voters: Vec<NodeId>,
     /// These become voters when they are ready, but nothing waits for them.
     pub(super) joining: Vec<NodeId>,
-    /// These are learners, even if they are not running, and are not promoted.
+    /// These are learners, even if they are not running, and are not promoted. A voter among them is demoted when it
+    /// would otherwise be removed.
     pub(super) learners: Vec<NodeId>,
     /// These are neither added nor removed for now.
     pub(super) kept: Vec<NodeId>,
@@ -65,10 +66,12 @@ impl DesiredMembers {
         let is_learner =
             |node: &NodeId| !voters.contains(node) && (membership.contains(*node) || is_running(node));
         let candidates: Vec<_> = self.wanted().filter(is_learner).collect();
-        let with_others = |candidates: &[NodeId]| -> Vec<_> {
-            candidates.iter().chain(&self.learners).copied().filter(|node| !voters.contains(node)).collect()
+        let learners_beside = |voters: &[NodeId], candidates: &[NodeId]| -> Vec<_> {
+            let kept = self.kept.iter().filter(|node| membership.learners.contains(node));
+            let learners = candidates.iter().chain(&self.learners).chain(kept);
+            learners.copied().filter(|node| !voters.contains(node)).collect()
         };
-        let learners = with_others(&candidates);
+        let learners = learners_beside(voters, &candidates);
         if learners.iter().collect::<BTreeSet<_>>() != membership.learners.iter().collect() {
             return Step::Change { voters: voters.to_vec(), learners };
         }
@@ -86,7 +89,7 @@ impl DesiredMembers {
         let is_safe =
             |next: &Vec<NodeId>| 2 * next.iter().filter(|node| is_running(node)).count() > next.len();
         match [shrunk, grown].into_iter().find(|next| next != voters && is_safe(next)) {
-            Some(voters) => Step::Change { voters, learners: with_others(&candidates) },
+            Some(voters) => Step::Change { learners: learners_beside(&voters, &candidates), voters },
             None if candidates.iter().any(is_running) => Step::Wait,
             None => Step::Blocked,
         }
@@ -152,6 +155,15 @@ mod tests {
         assert_eq!(step(&desired, &[1], &[2], &[], &[]), change(&[1], &[2, 3]));
         assert_eq!(step(&desired, &[1], &[2, 3], &[1, 2, 3], &[2, 3]), change(&[1, 2], &[3]));
         assert_eq!(step(&desired, &[1, 2], &[3], &[], &[]), Step::Done);
+    }
+
+    #[test]
+    fn a_voter_is_demoted_only_when_its_successor_votes_and_a_majority_of_the_rest_is_running() {
+        let desired = DesiredMembers { learners: nodes(&[1]), ..desired(&[2, 3], &[]) };
+        assert_eq!(step(&desired, &[1, 2], &[3], &[1, 2, 3], &[]), Step::Wait);
+        assert_eq!(step(&desired, &[1, 2], &[3], &[1, 2, 3], &[3]), change(&[2, 3], &[1]));
+        assert_eq!(step(&desired, &[1, 2, 3], &[], &[1, 2], &[]), Step::Blocked);
+        assert_eq!(step(&desired, &[2, 3], &[1], &[], &[]), Step::Done);
     }
 
     #[test]

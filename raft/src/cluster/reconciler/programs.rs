@@ -52,9 +52,9 @@ impl Exchanges {
             let new = || Exchange { task: Periodic::new(PAUSE, cluster.context.seed), was_asked: false };
             let task = &mut self.tasks.entry(server).or_insert_with(new).task;
             if task.is_due() {
-                let (cluster, address) = (Arc::clone(cluster), addresses[&server.0].clone());
+                let cluster = Arc::clone(cluster);
                 task.start(async move {
-                    exchange(&cluster, server, &address).await;
+                    exchange(&cluster, server).await;
                     has_leader
                 });
             }
@@ -65,17 +65,10 @@ impl Exchanges {
     }
 }
 
-async fn exchange(cluster: &Cluster, server: NodeId, address: &str) {
-    if address.is_empty() {
-        return;
-    }
+async fn exchange(cluster: &Cluster, server: NodeId) {
     let (types, revision) = cluster.context.programs.own();
     let request = Request::CommandTypes { server: cluster.context.server.0, types };
-    // Another server may have taken over the address.
-    if let Ok(Response::CommandTypes { server: responder, types }) =
-        cluster.pool.to(address).call(&request, PROBE_TIMEOUT).await
-        && responder == server.0
-    {
+    if let Some(Response::CommandTypes { types, .. }) = cluster.call(server, &request, PROBE_TIMEOUT).await {
         cluster.context.programs.record(server, types, Some(revision));
     }
 }

@@ -17,9 +17,9 @@ use crate::{
     env::{self, Instant},
     error::ServerError,
     health::{Kind, raise},
-    metadata::{Admission, MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
+    metadata::{Admission, MemberState, NewMember},
     protocol::{Request, Response},
-    runtime::{Outcome, StopReason},
+    runtime::StopReason,
     task::timeout,
 };
 
@@ -69,8 +69,9 @@ impl Registration {
         self.was_removed |= self.register.poll(context) == Poll::Ready(true);
     }
 
-    /// Does what is due. Returns whether the server still belongs to its cluster.
-    pub(super) fn reconcile(&mut self) -> bool {
+    /// Does what is due. Returns whether the server still belongs to its cluster. Other servers have lately answered at
+    /// the addresses in `reached`.
+    pub(super) fn reconcile(&mut self, reached: &[String]) -> bool {
         let Stage::Member { admission, log } = self.directory.identity().stage.clone() else { return false };
         let (cluster, own) = (Arc::clone(&self.cluster), self.cluster.context.server);
         let metadata = &cluster.context.metadata;
@@ -87,11 +88,13 @@ impl Registration {
             let cluster = Arc::clone(&cluster);
             self.refresh.start(async move { cluster.refresh().await });
         }
-        if has_leader && !self.is_ready && metadata.is_current() && core.membership.voters.contains(own) {
+        let has_role = core.membership.voters.contains(own)
+            || metadata.read().members.get(own).is_some_and(|member| member.state == MemberState::Settled);
+        if has_leader && !self.is_ready && metadata.is_current() && has_role {
             self.log_ready(core.membership.voters.incoming.nodes());
         }
         let latest = Admission { addresses: metadata.latest_addresses(), ..admission.clone() };
-        self.register_if_due(has_leader, &latest);
+        self.register_if_due(has_leader, reached);
         let mut written = cluster.context.versions.write().map_err(|source| self.directory.failed(source));
         if latest != admission {
             written = self.directory.set_stage(Stage::Member { admission: latest, log }).and(written);
@@ -111,30 +114,24 @@ impl Registration {
 
     /// Registers this server again if it has moved. If the others have removed it, or know an old address of it, it hears
     /// no leader, so it has to ask them.
-    fn register_if_due(&mut self, has_leader: bool, admission: &Admission) {
+    fn register_if_due(&mut self, has_leader: bool, reached: &[String]) {
         let cluster = Arc::clone(&self.cluster);
-        let listed = cluster.context.metadata.address_of(cluster.context.server);
+        let listed = cluster.context.metadata.listed_addresses().remove(&cluster.context.server);
         if has_leader && listed.is_none_or(|listed| listed == self.address) {
             self.last_well = Instant::now();
         }
         if self.last_well.elapsed() < PAUSE.0 || !self.register.is_due() {
             return;
         }
-        let (address, store) = (self.address.clone(), self.directory.identity().store);
-        let new_member = NewMember { address, store, takes_over: false };
+        let new_member = NewMember::new(&self.address, self.directory.identity().store);
         if has_leader {
             return self.register.start(register_move(cluster, new_member, self.logger.clone()));
         }
-        let others = admission
-            .addresses
-            .iter()
-            .filter(|(node, address)| **node != admission.node && !address.is_empty());
-        let others: Vec<_> = others.map(|(_, address)| address).collect();
         self.turn += 1;
-        let Some(other) = others.get(self.turn % others.len().max(1)) else { return };
+        let Some(other) = reached.get(self.turn % reached.len().max(1)) else { return };
         let connection = cluster.pool.to(other);
-        let request =
-            Request::Join { cluster: Some(admission.cluster()), new_member, clock_ms: env::unix_millis() };
+        let id = cluster.context.initial_members.cluster();
+        let request = Request::Join { cluster: Some(id), new_member, clock_ms: env::unix_millis() };
         self.register.start(async move {
             matches!(connection.call(&request, PROBE_TIMEOUT).await, Ok(Response::Removed))
         });
@@ -157,11 +154,19 @@ impl Registration {
 /// Writes the new address of this server into the metadata. Returns whether the server was removed.
 async fn register_move(cluster: Arc<Cluster>, moved: NewMember, logger: Logger) -> bool {
     let address = moved.address.clone();
-    let command = [SystemCommand::Members(MemberChange::Register(moved))];
-    let replies = timeout(RESPONSE_TIMEOUT, cluster.propose(&command)).await.and_then(Outcome::applied);
-    let Some([SystemReply::Members(reply)]) = replies.as_deref() else { return false };
-    if matches!(reply, MemberReply::Registered { .. }) {
-        info!(logger, # "membership", "this server has moved to {address}, and the others know it");
+    match timeout(RESPONSE_TIMEOUT, cluster.register(moved)).await {
+        Some(Response::Admitted(_)) => {
+            info!(logger, # "membership", "this server has moved to {address}, and the others know it");
+        }
+        Some(Response::Failed(reason)) => {
+            raise!(
+                cluster.context.conditions,
+                Kind::AddressTaken,
+                "this server cannot register its address: {reason}"
+            );
+        }
+        Some(Response::Removed) => return true,
+        _ => {}
     }
-    matches!(reply, MemberReply::WasRemoved { .. })
+    false
 }

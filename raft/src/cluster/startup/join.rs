@@ -84,8 +84,8 @@ impl JoinService {
 pub(crate) struct Join<'a> {
     pub(crate) startup: &'a Startup,
     pub(crate) directory: &'a mut DataDir,
-    /// The address of this server.
-    pub(crate) address: String,
+    /// This server, as it asks to be registered if it joins.
+    pub(crate) own: NewMember,
     pub(crate) service: Arc<JoinService>,
     /// Returns the id of the cluster whose node has tried to connect to this server as one of its members, if there is
     /// one.
@@ -104,15 +104,14 @@ impl Join<'_> {
         &mut self,
         initial: BTreeSet<String>,
         members: &[String],
-        takes_over: bool,
     ) -> Result<Admission, ServerError> {
         if initial.is_empty() {
-            return self.join(members, takes_over);
+            return self.join(members);
         }
         match self.bootstrap(initial.clone()) {
-            Err(ServerError::Join(JoinError::ClusterExists { .. })) if takes_over => {
-                let others: Vec<_> = initial.into_iter().filter(|other| *other != self.address).collect();
-                self.join(&others, true)
+            Err(ServerError::Join(JoinError::ClusterExists { .. })) if self.own.takes_over => {
+                let others: Vec<_> = initial.into_iter().filter(|other| *other != self.own.address).collect();
+                self.join(&others)
             }
             created => created,
         }
@@ -126,7 +125,7 @@ impl Join<'_> {
             Stage::New | Stage::Member { .. } | Stage::Removed => None,
         };
         let own = InitialMember {
-            address: self.address.clone(),
+            address: self.own.address.clone(),
             store: identity.store,
             created_ms: identity.created_ms,
         };
@@ -166,7 +165,7 @@ impl Join<'_> {
 
     /// Exchanges states with the servers about which this one does not know enough yet.
     fn exchange_states(&mut self, bootstrap: &mut Bootstrap) -> Result<(), ServerError> {
-        let (from, state) = (self.address.clone(), bootstrap.state());
+        let (from, state) = (self.own.address.clone(), bootstrap.state());
         let request = Request::Bootstrap { from, state, clock_ms: env::unix_millis() };
         let pending: Vec<_> = bootstrap.pending().cloned().collect();
         let mut received = Vec::new();
@@ -200,9 +199,9 @@ impl Join<'_> {
 
     /// Joins the cluster to which the servers at `members` belong. If there are none, waits until an operator adds this
     /// server.
-    fn join(&mut self, members: &[String], takes_over: bool) -> Result<Admission, ServerError> {
-        let store = self.directory.identity().store;
-        self.service.inbox.lock().state = Some(BootstrapState::Joining { store });
+    fn join(&mut self, members: &[String]) -> Result<Admission, ServerError> {
+        let NewMember { store, is_learner, .. } = self.own;
+        self.service.inbox.lock().state = Some(BootstrapState::Joining { store, is_learner });
         let mut wait = self.startup.begin_wait(PAUSE);
         let what = if members.is_empty() {
             "an operator to add this server to a cluster".to_owned()
@@ -215,8 +214,7 @@ impl Join<'_> {
         };
         loop {
             for address in members {
-                let new_member = NewMember { address: self.address.clone(), store, takes_over };
-                if let Some(admission) = self.ask_to_join(address, new_member)? {
+                if let Some(admission) = self.ask_to_join(address, self.own.clone())? {
                     return Ok(admission);
                 }
             }

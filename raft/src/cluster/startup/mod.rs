@@ -10,7 +10,7 @@ use slog::Logger;
 
 pub(crate) use self::{
     join::{Join, JoinService, check_clocks},
-    rejoin::Rejoin,
+    rejoin::{FormerIdentity, Rejoin},
 };
 use crate::{
     client::{ClusterPin, ConnectionPool, RpcError},

@@ -6,7 +6,7 @@
 //!
 //! 1. The server reads its whole directory. If nothing is damaged, it starts as usual.
 //! 2. **The others confirm** that they can continue without this copy. For the main group and for every group with a
-//!    replica on this server, this means that a majority of all members is running and has all committed entries,
+//!    voter on this server, this means that a majority of all members is running and has all committed entries,
 //!    without counting this server. If two of three servers are damaged, they never confirm this to each other, because
 //!    a server that asks does not answer. Until the others have confirmed it, the server does not change its directory.
 //! 3. The server writes the decision into the file `rejoining`. If it is interrupted after that, its next start
@@ -18,7 +18,7 @@
 //! already three such folders.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -57,7 +57,19 @@ struct Decision {
     aside: Option<u32>,
     /// The addresses of the other servers.
     members: Vec<String>,
+    /// `None` if the file `identity` is damaged.
+    former: Option<FormerIdentity>,
 }
+
+/// Which member a server was before its data were damaged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct FormerIdentity {
+    pub(crate) cluster: u64,
+    pub(crate) node: u64,
+}
+
+/// The servers whose cluster a server must rejoin, and which member of it the server was.
+type Contacts = (Vec<String>, Option<FormerIdentity>);
 
 /// A server that may have to rejoin its cluster.
 pub(crate) struct Rejoin<'a> {
@@ -72,9 +84,9 @@ pub(crate) struct Rejoin<'a> {
 }
 
 impl Rejoin<'_> {
-    /// Moves damaged data away, if the others can continue without them. Returns the servers whose cluster this one
-    /// must join, or `None` if it starts as usual.
-    pub(crate) fn prepare(&self, is_allowed: bool) -> Result<Option<Vec<String>>, ServerError> {
+    /// Moves damaged data away, if the others can continue without them. Returns `None` if the server starts as
+    /// usual.
+    pub(crate) fn prepare(&self, is_allowed: bool) -> Result<Option<Contacts>, ServerError> {
         let mut decision = match meta_file::read::<Decision>(&**self.files, &self.path.join("rejoining")) {
             // The server does not know any more how far it had come, so it decides again.
             Err(ServerError::Damaged(_)) if is_allowed => None,
@@ -96,7 +108,7 @@ impl Rejoin<'_> {
             decision.aside = None;
             self.write_decision(&decision)?;
         }
-        Ok(Some(decision.members))
+        Ok(Some((decision.members, decision.former)))
     }
 
     /// Removes the file `rejoining`, because the server belongs to its cluster again.
@@ -134,7 +146,7 @@ impl Rejoin<'_> {
 
     /// Waits until the others confirm that they can continue without this copy, and stores the decision.
     fn decide(&self, damage: &str) -> Result<Decision, ServerError> {
-        let known = self.known(damage)?;
+        let (known, former) = self.known(damage)?;
         let number = self.next_folder()?;
         if number > DAMAGES_MAX {
             return Err(ServerError::DamagedAgain { path: self.path.to_owned(), damage: damage.to_owned() });
@@ -154,10 +166,7 @@ impl Rejoin<'_> {
                 wait.pause(&what)?;
                 continue;
             };
-            if members.len() < 2 {
-                return Err(ServerError::CopyNeeded { damage: damage.to_owned() });
-            }
-            match self.needed_by(&members).as_deref() {
+            match self.needed_by(&members, former.map(|former| former.node), damage)?.as_deref() {
                 Some([]) => break members,
                 Some([name, ..]) if !name.is_empty() => wait.pause(&format!(
                     "{what}. The group {name} has no majority without it: start its other replicas. If it has too few, \
@@ -166,23 +175,26 @@ impl Rejoin<'_> {
                 _ => wait.pause(&what)?,
             }
         };
-        let decision = Decision { aside: Some(number), members };
+        let decision = Decision { aside: Some(number), members, former };
         self.write_decision(&decision)?;
         Ok(decision)
     }
 
     /// Returns the addresses at which this server may find the others: those in its file `identity`, and those that the
-    /// program has given.
-    fn known(&self, damage: &str) -> Result<Vec<String>, ServerError> {
-        let (mut known, is_member) = match read_identity(&**self.files, self.path) {
-            Ok(Identity::Member { admission, .. }) => (admission.addresses.into_values().collect(), true),
-            _ => (Vec::new(), false),
+    /// program has given. Also returns the identity in that file.
+    fn known(&self, damage: &str) -> Result<Contacts, ServerError> {
+        let (mut known, former) = match read_identity(&**self.files, self.path) {
+            Ok(Identity::Member { admission, .. }) => {
+                let former = FormerIdentity { cluster: admission.cluster(), node: admission.node };
+                (admission.addresses.into_values().collect(), Some(former))
+            }
+            _ => (Vec::new(), None),
         };
         known.extend_from_slice(self.named);
         known.retain(|other| self.is_other(other));
         match known.is_empty() {
-            false => Ok(known),
-            true if is_member => Err(ServerError::CopyNeeded { damage: damage.to_owned() }),
+            false => Ok((known, former)),
+            true if former.is_some() => Err(ServerError::CopyNeeded { damage: damage.to_owned() }),
             true => Err(ServerError::ClusterUnknown { damage: damage.to_owned() }),
         }
     }
@@ -208,16 +220,30 @@ impl Rejoin<'_> {
 
     /// Returns the names of the groups whose leaders have not confirmed that they can do without the replica on this server.
     /// The main group is the first one. `None` if it has no leader.
-    fn needed_by(&self, members: &[String]) -> Option<Vec<String>> {
-        let (mut spared, mut held) = (BTreeSet::new(), None);
+    fn needed_by(
+        &self,
+        members: &[String],
+        former_node: Option<u64>,
+        damage: &str,
+    ) -> Result<Option<Vec<String>>, ServerError> {
+        let (mut spared, mut held, mut refusals) = (BTreeSet::new(), None, 0);
+        let request = Request::CanSpare { address: self.address.to_owned(), former_node };
         for address in members {
-            let request = Request::CanSpare(self.address.to_owned());
-            if let Ok(Response::Spare(vote)) = self.startup.call(address, &request) {
-                spared.extend(vote.spared);
-                held = held.or(vote.held);
+            match self.startup.call(address, &request) {
+                Ok(Response::Spare(vote)) => {
+                    spared.extend(vote.spared);
+                    held = held.or(vote.held);
+                }
+                Ok(Response::Failed(_)) => refusals += 1,
+                _ => {}
             }
         }
-        Some(held?.into_iter().filter(|(group, _)| !spared.contains(group)).map(|(_, name)| name).collect())
+        // A single refusal may come from a server whose table is outdated.
+        if refusals == members.len() {
+            return Err(ServerError::CopyNeeded { damage: damage.to_owned() });
+        }
+        let needed = |held: BTreeMap<_, _>| held.into_iter().filter(|(group, _)| !spared.contains(group));
+        Ok(held.map(|held| needed(held).map(|(_, name)| name).collect()))
     }
 
     /// Returns the number of the next folder for damaged files. The first one has the number 1.
@@ -265,18 +291,29 @@ impl Rejoin<'_> {
 
 impl Cluster {
     /// Responds to the server at `address`, whose data are damaged.
-    pub(crate) async fn vote_to_spare(&self, address: &str) -> Response {
+    pub(crate) async fn vote_to_spare(&self, address: &str, former_node: Option<u64>) -> Response {
+        let find = || self.context.metadata.read().members.predecessor(address, former_node);
+        let voters: Vec<_> =
+            self.context.metadata.read().members.matching(|member| !member.is_learner).collect();
+        if self.context.metadata.is_current()
+            && voters.len() < 3
+            && find().is_some_and(|server| voters.contains(&server))
+        {
+            return Response::Failed("the other voters are no majority without it".to_owned());
+        }
         // A server that is cut off from the others must not confirm anything for them.
         if !self.refresh().await {
             return Response::refused(Reason::NoLeader);
         }
+        // If that server is running, the caller has a copy of its directory, or has got its old address.
+        let Some(server) = find() else { return Response::Spare(SpareVote::default()) };
+        if self.is_running(GroupId::MAIN, server).await {
+            return Response::Spare(SpareVote::default());
+        }
         let mut statuses = self.named_statuses();
         statuses.push((GroupId::MAIN, self.main.node.status()));
         let (leads, metadata) = (self.main.leads(), self.context.metadata.read());
-        let Some(server) = metadata.members.node_at(address) else {
-            return Response::Spare(SpareVote::default());
-        };
-        let held = metadata.groups.groups().filter(|(_, placement)| placement.replica_on(server).is_some());
+        let held = metadata.groups.groups().filter(|(_, placement)| placement.may_vote_on(server));
         let held = held.map(|(group, placement)| (group, placement.name.clone()));
         let held = leads.then(|| held.chain([(GroupId::MAIN, String::new())]).collect());
         let spared = statuses.iter().filter(|(_, status)| can_spare(status, server)).map(|(group, _)| *group);

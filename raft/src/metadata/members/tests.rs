@@ -12,7 +12,12 @@ fn table() -> MemberTable {
 }
 
 fn register(table: &mut MemberTable, address: &str, store: u64, takes_over: bool) -> MemberReply {
-    table.apply(MemberChange::Register(NewMember { address: address.to_owned(), store, takes_over }))
+    table.apply(MemberChange::Register(NewMember { takes_over, ..NewMember::new(address, store) }))
+}
+
+fn demote(table: &mut MemberTable, node: u64) -> MemberReply {
+    let generation = table.members[&node].generation;
+    table.apply(MemberChange::Demote { node, generation, voters: table.voters(), down: BTreeSet::new() })
 }
 
 fn dismiss(table: &mut MemberTable, node: u64) -> MemberReply {
@@ -30,8 +35,8 @@ fn a_new_member_gets_a_new_id_and_the_same_one_each_time_it_asks() {
         assert_eq!(register(&mut table, "s4:1", 40, false), MemberReply::Registered { node: 4 });
     }
     assert_eq!(in_state(&table, MemberState::Joining), [4]);
-    table.apply(MemberChange::Admit(4));
-    assert_eq!(in_state(&table, MemberState::Voter), [1, 2, 3, 4]);
+    table.apply(MemberChange::Settle { node: 4, generation: 0 });
+    assert_eq!(in_state(&table, MemberState::Settled), [1, 2, 3, 4]);
     table.apply(MemberChange::Forget(4));
     assert_eq!(register(&mut table, "s4:1", 40, false), MemberReply::WasRemoved { node: 4 });
     assert_eq!(
@@ -42,13 +47,30 @@ fn a_new_member_gets_a_new_id_and_the_same_one_each_time_it_asks() {
 }
 
 #[test]
-fn a_server_that_has_moved_keeps_its_id_and_cannot_move_to_another_one() {
+fn a_server_that_has_moved_keeps_its_id_and_removes_no_other_one() {
     let mut table = table();
     assert_eq!(register(&mut table, "s9:1", 2, false), MemberReply::Registered { node: 2 });
     assert_eq!((table.node_at("s9:1"), table.node_at("s2:1")), (Some(NodeId(2)), None));
     for takes_over in [false, true] {
-        assert_eq!(register(&mut table, "s3:1", 2, takes_over), MemberReply::AddressTaken { by: 3 });
+        assert_eq!(register(&mut table, "s3:1", 2, takes_over), MemberReply::Registered { node: 2 });
     }
+    assert_eq!(table.addresses()[&3], "", "it has moved too");
+    assert_eq!(table.voters(), [1, 2, 3].into());
+}
+
+#[test]
+fn a_late_command_neither_undoes_nor_completes_a_later_change_of_the_role() {
+    let mut table = table();
+    demote(&mut table, 3);
+    table.apply(MemberChange::Promote { node: 3, generation: 1 });
+    demote(&mut table, 3);
+    table.apply(MemberChange::Promote { node: 3, generation: 1 });
+    table.apply(MemberChange::Settle { node: 3, generation: 1 });
+    assert_eq!(in_state(&table, MemberState::Changing), [3]);
+    table.apply(MemberChange::Settle { node: 3, generation: 3 });
+    assert_eq!(in_state(&table, MemberState::Changing), [0; 0]);
+    demote(&mut table, 2);
+    assert_eq!(demote(&mut table, 1), MemberReply::LastVoter);
 }
 
 #[test]
@@ -75,7 +97,7 @@ fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() 
         assert_eq!(in_state(&table, MemberState::Leaving), [2]);
     }
     assert!(table.get(NodeId(2)).is_some(), "its vote may be needed to remove it");
-    table.apply(MemberChange::Admit(2));
+    table.apply(MemberChange::Settle { node: 2, generation: 0 });
     assert_eq!(in_state(&table, MemberState::Leaving), [2], "a late command does not bring it back");
     table.apply(MemberChange::Forget(2));
     assert_eq!(dismiss(&mut table, 2), MemberReply::Done, "who asks again is told that it is done");
@@ -88,7 +110,7 @@ fn the_last_member_cannot_leave() {
     dismiss(&mut table, 1);
     dismiss(&mut table, 2);
     register(&mut table, "s4:1", 40, false);
-    assert_eq!(dismiss(&mut table, 3), MemberReply::LastMember);
+    assert_eq!(dismiss(&mut table, 3), MemberReply::LastVoter);
     assert_eq!(register(&mut table, "s3:1", 30, true), MemberReply::AddressTaken { by: 3 });
 }
 
@@ -97,7 +119,7 @@ fn a_join_can_be_cancelled_only_until_it_is_complete() {
     let mut table = table();
     register(&mut table, "s4:1", 40, false);
     register(&mut table, "s5:1", 50, false);
-    table.apply(MemberChange::Admit(4));
+    table.apply(MemberChange::Settle { node: 4, generation: 0 });
     table.apply(MemberChange::CancelJoin(4));
     table.apply(MemberChange::CancelJoin(5));
     assert_eq!(in_state(&table, MemberState::Leaving), [5]);

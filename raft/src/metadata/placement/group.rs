@@ -19,12 +19,16 @@ pub(crate) struct Placement {
     /// The desired number of replicas, if the application has chosen the servers. Otherwise the number depends on that
     /// of the servers.
     replica_count: Option<u32>,
-    /// The initial members of the group. Each replica starts with these, and gets later changes from the log.
+    /// The initial voters and learners of the group. Each replica starts with these, and gets later changes from the log.
     initial_members: Vec<NodeId>,
+    initial_learners: Vec<NodeId>,
     /// The desired voters. They are sorted, so that they can be compared.
     pub(crate) members: Vec<NodeId>,
-    /// The desired learners, also sorted. They are on the servers that the group will need when the current joins have ended.
+    /// The desired learners, also sorted. They are on the read replicas, and on the servers that the group will need
+    /// when the current joins have ended.
     pub(crate) learners: Vec<NodeId>,
+    /// The desired learners that may still have a vote, until the group's membership has changed.
+    demoted: Vec<NodeId>,
     /// Replicas that are being removed. The group may still need them until its membership has changed.
     pub(crate) leaving: Vec<NodeId>,
     /// The number of replicas that have left each server, by the server's node id. It is part of the id of the next
@@ -46,8 +50,10 @@ impl Placement {
             epoch,
             replica_count: None,
             initial_members: Vec::new(),
+            initial_learners: Vec::new(),
             members: Vec::new(),
             learners: Vec::new(),
+            demoted: Vec::new(),
             leaving: Vec::new(),
             departed: BTreeMap::new(),
             generation: 0,
@@ -62,6 +68,7 @@ impl Placement {
     /// Completes the creation of the group.
     pub(super) fn begin(&mut self) {
         self.initial_members.clone_from(&self.members);
+        self.initial_learners.clone_from(&self.learners);
         self.is_settled = true;
     }
 
@@ -70,6 +77,7 @@ impl Placement {
     pub(super) fn begin_again_on(&mut self, server: u64) {
         self.members = vec![replica_on(NodeId(server), 0)];
         self.learners.clear();
+        self.demoted.clear();
         self.leaving.clear();
         self.departed.clear();
         self.begin();
@@ -82,7 +90,10 @@ impl Placement {
 
     /// Returns the members with which the group began.
     pub(crate) fn initial_members(&self) -> Membership {
-        Membership::of_voters(self.initial_members.iter().copied())
+        Membership {
+            learners: self.initial_learners.clone(),
+            ..Membership::of_voters(self.initial_members.clone())
+        }
     }
 
     /// Returns the membership that the group should have.
@@ -131,6 +142,11 @@ impl Placement {
         self.learners.iter().any(|node| server_of(*node).0 == server)
     }
 
+    /// Returns whether the group has a voter on this server, or may still have one.
+    pub(crate) fn may_vote_on(&self, server: NodeId) -> bool {
+        self.members.iter().chain(&self.demoted).chain(&self.leaving).any(|node| server_of(*node) == server)
+    }
+
     /// Adds a replica on this server to the desired voters.
     pub(super) fn add_voter(&mut self, server: u64) {
         if !self.has_voter_on(server) {
@@ -142,9 +158,11 @@ impl Placement {
 
     /// Adds a replica on this server to the desired learners.
     pub(super) fn add_learner(&mut self, server: u64) {
-        debug_assert!(!self.has_voter_on(server), "a voter is never demoted");
+        debug_assert!(!self.has_voter_on(server), "a voter is removed before it is a learner");
         if !self.has_learner_on(server) {
+            let is_demoted = self.may_vote_on(NodeId(server));
             let node = self.take_replica(server);
+            self.demoted.extend(is_demoted.then_some(node));
             self.learners.push(node);
             self.learners.sort_unstable();
         }
@@ -156,6 +174,7 @@ impl Placement {
         let departed = self.departed.get(&server).copied().unwrap_or_default();
         let node = self.replica_on(NodeId(server)).unwrap_or(replica_on(NodeId(server), departed));
         self.learners.retain(|other| *other != node);
+        self.demoted.retain(|other| *other != node);
         self.leaving.retain(|other| *other != node);
         self.unsettle();
         node
@@ -170,11 +189,16 @@ impl Placement {
         }
     }
 
-    /// Removes the learners on the servers for which `leaves` returns true. They never had a vote, so they can be deleted at
-    /// once, even if the group has no leader.
+    /// Removes the learners on the servers for which `leaves` returns true. Those that certainly have no vote can be
+    /// deleted at once, even if the group has no leader.
     pub(super) fn remove_learners(&mut self, leaves: impl Fn(u64) -> bool) {
         for node in self.learners.extract_if(.., |node| leaves(server_of(*node).0)).collect::<Vec<_>>() {
-            self.record_departure(node);
+            if self.demoted.contains(&node) {
+                self.demoted.retain(|other| *other != node);
+                self.leaving.push(node);
+            } else {
+                self.record_departure(node);
+            }
             self.unsettle();
         }
     }
@@ -197,6 +221,7 @@ impl Placement {
         for node in std::mem::take(&mut self.leaving) {
             self.record_departure(node);
         }
+        self.demoted.clear();
         self.is_settled = true;
     }
 }

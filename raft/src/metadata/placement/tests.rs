@@ -10,6 +10,10 @@ fn servers(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
     ids.into_iter().collect()
 }
 
+fn voters(ids: impl IntoIterator<Item = u64>) -> PlacementTargets {
+    PlacementTargets { voters: servers(ids), ..PlacementTargets::default() }
+}
+
 fn create(name: &str, on: &[u64]) -> GroupChange {
     GroupChange::Create { name: name.to_owned(), servers: on.to_owned(), clock_ms: 1_000 }
 }
@@ -26,19 +30,22 @@ fn adapt(
     joining: impl IntoIterator<Item = u64>,
 ) -> Vec<GroupId> {
     let joining = joining.into_iter().map(|server| (server, None)).collect();
-    table.adapt(&PlacementTargets { voters: servers(voters), joining }, &BTreeSet::new())
+    table.adapt(
+        &PlacementTargets { voters: servers(voters), joining, learners: BTreeSet::new() },
+        &BTreeSet::new(),
+    )
 }
 
 /// Reports that the group has its desired members.
 fn settle(table: &mut PlacementTable, group: u32) {
     let generation = table.group(GroupId(group)).unwrap().generation;
     let change = GroupChange::Settle { group: GroupId(group), generation };
-    assert_eq!(table.apply(change, &BTreeSet::new()).0, GroupReply::Done);
+    assert_eq!(table.apply(change, &voters([])).0, GroupReply::Done);
 }
 
 #[test]
 fn a_group_that_is_created_anew_is_another_one() {
-    let (mut table, all) = (PlacementTable::default(), servers(1..=3));
+    let (mut table, all) = (PlacementTable::default(), voters(1..=3));
     assert_eq!(table.apply(create("a", &[]), &all), (GroupReply::Is(GroupId(1)), Some(GroupId(1))));
     assert_eq!(table.apply(create("a", &[]), &all), (GroupReply::Is(GroupId(1)), None));
     let epoch = table.group(GroupId(1)).unwrap().epoch;
@@ -54,7 +61,7 @@ fn a_group_that_is_created_anew_is_another_one() {
 
 #[test]
 fn replicas_go_to_the_servers_that_have_the_fewest() {
-    let (mut table, all) = (PlacementTable::default(), servers(1..=4));
+    let (mut table, all) = (PlacementTable::default(), voters(1..=4));
     for name in ["a", "b", "c", "d"] {
         table.apply(create(name, &[]), &all);
     }
@@ -67,7 +74,7 @@ fn replicas_go_to_the_servers_that_have_the_fewest() {
 
 #[test]
 fn a_replica_that_is_to_go_stays_until_the_group_has_settled_and_comes_back_as_another_node() {
-    let (mut table, all) = (PlacementTable::default(), servers(1..=4));
+    let (mut table, all) = (PlacementTable::default(), voters(1..=4));
     table.apply(create("a", &[1, 2, 3]), &all);
     let replace = |old, new| GroupChange::Replace { group: GroupId(1), old, new };
     let mut change = |old, new| {
@@ -101,7 +108,7 @@ fn a_replica_that_is_to_go_stays_until_the_group_has_settled_and_comes_back_as_a
 
 #[test]
 fn groups_follow_the_servers() {
-    let (mut table, alone) = (PlacementTable::default(), servers([1]));
+    let (mut table, alone) = (PlacementTable::default(), voters([1]));
     table.apply(create("a", &[]), &alone);
     table.apply(create("b", &[1]), &alone);
     assert_eq!(adapt(&mut table, [1], []), []);
@@ -129,8 +136,8 @@ fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
     let (mut table, learners) = (PlacementTable::default(), |table: &PlacementTable| {
         table.group(GroupId(1)).unwrap().learners.clone()
     });
-    table.apply(create("a", &[]), &servers([1]));
-    table.apply(create("b", &[1]), &servers([1]));
+    table.apply(create("a", &[]), &voters([1]));
+    table.apply(create("b", &[1]), &voters([1]));
     assert_eq!(adapt(&mut table, [1], [2, 3]), [GroupId(1)]);
     assert_eq!((members(&table, 1).0, learners(&table)), (vec![1], vec![NodeId(2), NodeId(3)]));
     // One join ends, and the other one is cancelled.
@@ -145,9 +152,25 @@ fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
 #[test]
 fn the_replicas_of_a_removed_server_avoid_servers_that_are_down() {
     let mut table = PlacementTable::default();
-    table.apply(create("a", &[1, 2, 3]), &servers(1..=5));
-    table.adapt(&PlacementTargets { voters: servers(2..=5), ..PlacementTargets::default() }, &servers([4]));
+    table.apply(create("a", &[1, 2, 3]), &voters(1..=5));
+    table.adapt(&voters(2..=5), &servers([4]));
     assert_eq!(members(&table, 1).0, [2, 3, 5]);
+}
+
+#[test]
+fn a_demoted_replica_is_not_deleted_while_it_may_have_a_vote() {
+    let (mut table, none) = (PlacementTable::default(), BTreeSet::new());
+    let with_learner = |voter, learner| PlacementTargets { learners: servers([learner]), ..voters([voter]) };
+    table.apply(create("a", &[]), &with_learner(1, 3));
+    assert_eq!(table.group(GroupId(1)).unwrap().initial_members().learners, [NodeId(3)]);
+    table.adapt(&with_learner(2, 1), &none);
+    assert_eq!(table.group(GroupId(1)).unwrap().learners, [NodeId(1)]);
+    assert!(!table.has_replicas_on(NodeId(3)), "it never had a vote");
+    // Server 1 is removed while it still has the only voter.
+    table.adapt(&voters([2]), &none);
+    assert!(table.has_replicas_on(NodeId(1)));
+    settle(&mut table, 1);
+    assert!(!table.has_replicas_on(NodeId(1)));
 }
 
 /// The computed fields are correct after any sequence of commands, and after restoring a snapshot.
@@ -162,9 +185,11 @@ fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twic
             let (old, new) = (server(), server());
             let before = table.clone();
             match random.random_range(0..6) {
-                0 => drop(table.apply(create(&format!("{}", group.0 % 3), &[]), &all)),
-                1 if step % 5 == 0 => drop(table.apply(GroupChange::Remove(group), &all)),
-                2 if old != new => drop(table.apply(GroupChange::Replace { group, old, new }, &all)),
+                0 => drop(table.apply(create(&format!("{}", group.0 % 3), &[]), &voters(all.clone()))),
+                1 if step % 5 == 0 => drop(table.apply(GroupChange::Remove(group), &voters(all.clone()))),
+                2 if old != new => {
+                    drop(table.apply(GroupChange::Replace { group, old, new }, &voters(all.clone())))
+                }
                 3 => {
                     if !all.remove(&old) || all.is_empty() {
                         all.insert(old);

@@ -59,6 +59,8 @@ pub(crate) struct ServerConnection {
     pub(crate) max_request_bytes: usize,
     /// The id of the server's cluster. `None` if the server does not belong to one yet.
     pub(crate) cluster: Option<u64>,
+    /// The node id of the server, or 0 if it has none yet.
+    pub(crate) node: NodeId,
 }
 
 /// Connects to the server at `address`, which may be a host name. The timeouts of `options` apply. Later reads and
@@ -89,9 +91,17 @@ pub(crate) fn connect_to_server(
         idle: options.idle_timeout,
         deadline,
     };
-    let (limits, cluster) = handshake.connect_as_client(&mut *channel)?;
+    let (limits, Identity { cluster, node, .. }) = handshake.connect_as_client(&mut *channel)?;
+    let cluster = Some(cluster).filter(|cluster| *cluster != 0);
     let (reading, writing) = channel.split(timeout).map_err(HandshakeError::from)?;
-    Ok(ServerConnection { reading, writing, socket, max_request_bytes: limits.max_message_bytes, cluster })
+    Ok(ServerConnection {
+        reading,
+        writing,
+        socket,
+        max_request_bytes: limits.max_message_bytes,
+        cluster,
+        node,
+    })
 }
 
 impl Caller {

@@ -1,5 +1,8 @@
 //! Servers that join, move, and are removed.
 
+mod addresses;
+mod learners;
+
 use quorate::{
     NodeId,
     client::{Admin, OperationError},

@@ -62,7 +62,10 @@ impl ServerCluster {
     fn request(&self, job: &Job) -> AdminRequest {
         let (address, group) = (|at: &usize| self.hosts[*at].address(), group_name(job.group));
         match &job.goal {
+            Goal::Add(new) if self.hosts[*new].options.is_learner => AdminRequest::AddLearner(address(new)),
             Goal::Add(new) => AdminRequest::Add(address(new)),
+            Goal::Promote(at) => AdminRequest::Promote(address(at)),
+            Goal::Demote(at) => AdminRequest::Demote(address(at)),
             Goal::Remove(old) => AdminRequest::Remove(address(old)),
             Goal::Replace { old, new } => AdminRequest::Replace { old: address(old), new: address(new) },
             Goal::Transfer(to) => AdminRequest::Transfer { group, to: address(to) },
@@ -140,8 +143,12 @@ impl ServerCluster {
         let is_refused = matches!(result, Err(OperationError::Refused(_)));
         self.operators.refusals += u64::from(is_refused);
         let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= self.last_action);
-        if result == Ok(true) && is_undisturbed && matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. })
-        {
+        // A read replica has all it needs before the leaders of its groups have recorded that.
+        let must_be_settled = match job.goal {
+            Goal::Add(new) => !self.hosts[new].options.is_learner,
+            _ => matches!(job.goal, Goal::MoveReplica { .. }),
+        };
+        if result == Ok(true) && is_undisturbed && must_be_settled {
             self.violate(
                 job.group,
                 EFFECT,
@@ -160,7 +167,12 @@ impl ServerCluster {
             Goal::Add(new) | Goal::Replace { new, .. } if text.contains("too old") => {
                 self.install(new, true, RESTART_AFTER);
             }
-            Goal::Add(_) | Goal::Replace { .. } | Goal::Remove(_) | Goal::RemoveGroup(_) => {}
+            Goal::Add(_)
+            | Goal::Replace { .. }
+            | Goal::Promote(_)
+            | Goal::Demote(_)
+            | Goal::Remove(_)
+            | Goal::RemoveGroup(_) => {}
             // These are possible in every healthy cluster.
             Goal::Backup | Goal::Inspect | Goal::BalanceLeaders if is_undisturbed => {
                 self.violate(0, EFFECT, format!("{:?} fails although nothing else does: {text}", job.goal));

@@ -24,6 +24,8 @@ impl ServerCluster {
                 state.history = History::default();
             }
             Goal::MoveReplica { .. } => self.context.count(Count::ReplicasMoved),
+            Goal::Promote(_) => self.context.count(Count::Promotions),
+            Goal::Demote(_) => self.context.count(Count::Demotions),
             Goal::Transfer(_) => self.context.count(Count::Transfers),
             Goal::Misdirected(ref request) => {
                 self.violate(
@@ -74,6 +76,8 @@ impl ServerCluster {
         let is_visible = match goal {
             Goal::Transfer(to) => self.leader_of(group) == Some(to),
             Goal::MoveReplica { old, new } => has_replica(new) && (old == new || !has_replica(old)),
+            Goal::Promote(at) => self.hosts[at].status().is_some_and(|status| status.is_voter()),
+            Goal::Demote(at) => self.hosts[at].status().is_some_and(|status| !status.has_vote),
             Goal::BalanceLeaders => self.are_leaders_balanced(),
             _ => true,
         };

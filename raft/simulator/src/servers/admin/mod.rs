@@ -2,10 +2,11 @@
 
 mod attempts;
 mod effects;
+mod roles;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use quorate::{GroupId, client::OperationError};
+use quorate::{GroupId, client::OperationError, server::GroupOverview};
 
 use super::{
     Abort, ServerCluster, Step,
@@ -32,12 +33,16 @@ pub(super) struct Operators {
     pub(super) backups: Vec<Backup>,
     /// How many attempts the library has refused.
     pub(super) refusals: u64,
+    /// The hosts whose servers were promoted or demoted.
+    pub(super) changed_roles: BTreeSet<usize>,
 }
 
 /// What an operation should achieve. Hosts are given by their indexes.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
     Add(usize),
+    Promote(usize),
+    Demote(usize),
     Remove(usize),
     Replace {
         old: usize,
@@ -85,7 +90,14 @@ struct Attempt {
 impl Operators {
     pub(super) fn new(context: &Context) -> Self {
         let machine = context.os.add_machine("admin", ip(1, 1));
-        Self { machine, jobs: Vec::new(), expectation: None, backups: Vec::new(), refusals: 0 }
+        Self {
+            machine,
+            jobs: Vec::new(),
+            expectation: None,
+            backups: Vec::new(),
+            refusals: 0,
+            changed_roles: BTreeSet::new(),
+        }
     }
 
     /// Describes an operation that is in progress, if there is one.
@@ -104,6 +116,10 @@ impl Operators {
         self.jobs
             .iter()
             .any(|job| matches!(job.goal, Goal::Add(new) | Goal::Replace { new, .. } if new == at))
+    }
+
+    fn is_changing_role(&self, at: usize) -> bool {
+        self.jobs.iter().any(|job| matches!(job.goal, Goal::Promote(host) | Goal::Demote(host) if host == at))
     }
 
     pub(super) fn is_removing_group(&self, group: usize) -> bool {
@@ -130,7 +146,7 @@ impl ServerCluster {
         via: Via,
         interrupt: Duration,
     ) -> Step {
-        if !self.was_settled && !matches!(op, AdminOp::Join | AdminOp::CreateGroup) {
+        if !self.was_settled && !matches!(op, AdminOp::Join | AdminOp::JoinLearner | AdminOp::CreateGroup) {
             self.await_settled()?;
         }
         // The effect of this operation can only be checked if nothing else happens until it is visible.
@@ -174,7 +190,6 @@ impl ServerCluster {
             undisturbed_since,
         });
         self.is_reconfiguring = true;
-        self.last_moved = None;
     }
 
     /// Does what an operator does before the operation itself. Returns `None` if that is all.
@@ -182,18 +197,20 @@ impl ServerCluster {
         let overview = self.statuses().find_map(|status| status.group(group).cloned());
         let is_wanted = self.context.lock().groups[group].is_wanted;
         Ok(Some(match op {
-            AdminOp::Join => {
+            AdminOp::Join | AdminOp::JoinLearner => {
                 if self.contact_addresses().iter().any(|address| self.network.has_foreign_server(address)) {
                     self.network.stop_foreign_servers();
                 }
-                return self.set_up(Bootstrap::Join(self.contact_addresses())).map(|_| None);
+                let bootstrap = Bootstrap::Join(self.contact_addresses());
+                return self.set_up_as(op == AdminOp::JoinLearner, bootstrap).map(|_| None);
             }
-            AdminOp::Add => Goal::Add(self.set_up(Bootstrap::WaitToBeAdded)?),
+            AdminOp::Add | AdminOp::AddLearner => {
+                Goal::Add(self.set_up_as(op == AdminOp::AddLearner, Bootstrap::WaitToBeAdded)?)
+            }
+            AdminOp::Promote(target) => self.prepare_promotion(group, target)?,
+            AdminOp::Demote(target) => self.prepare_demotion(group, target)?,
             AdminOp::Remove(target) => Goal::Remove(self.removable(group, target)?),
-            AdminOp::Replace(target) => Goal::Replace {
-                old: self.removable(group, target)?,
-                new: self.set_up(Bootstrap::WaitToBeAdded)?,
-            },
+            AdminOp::Replace(target) => self.prepare_replacement(group, target)?,
             AdminOp::Transfer(target) => Goal::Transfer(self.resolve(group, target)?),
             AdminOp::CreateGroup => {
                 self.run_until(Duration::from_secs(5), |cluster| {
@@ -211,27 +228,7 @@ impl ServerCluster {
                 (state.is_wanted, state.incarnation) = (false, state.incarnation + 1);
                 Goal::RemoveGroup(id)
             }
-            AdminOp::MoveReplica(target) => {
-                let mut servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
-                // The overview may not show the operator's own latest moves yet.
-                for job in self.operators.jobs.iter().filter(|job| job.group == group) {
-                    if let Goal::MoveReplica { old, new } = job.goal
-                        && let Some(server) =
-                            servers.iter_mut().find(|server| **server == self.hosts[old].address())
-                    {
-                        *server = self.hosts[new].address();
-                    }
-                }
-                let (with, without): (Vec<_>, Vec<_>) =
-                    self.wanted().into_iter().partition(|at| servers.contains(&self.hosts[*at].address()));
-                let old = self.resolve(group, target)?;
-                let old = if with.contains(&old) { old } else { with.first().copied().unwrap_or(old) };
-                // If all servers have a replica, the operator names one of them by mistake.
-                Goal::MoveReplica {
-                    old,
-                    new: self.random.pick(&without).or(with.last()).copied().unwrap_or(old),
-                }
-            }
+            AdminOp::MoveReplica(target) => self.prepare_move(group, target, overview)?,
             AdminOp::BalanceLeaders => Goal::BalanceLeaders,
             AdminOp::SetSessionBudget => Goal::SetSessionBudget,
             AdminOp::Inspect => Goal::Inspect,
@@ -249,6 +246,24 @@ impl ServerCluster {
         }))
     }
 
+    fn prepare_move(&mut self, group: usize, target: Target, overview: Option<GroupOverview>) -> Step<Goal> {
+        let mut servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
+        // The overview may not show the operator's own latest moves yet.
+        for job in self.operators.jobs.iter().filter(|job| job.group == group) {
+            if let Goal::MoveReplica { old, new } = job.goal
+                && let Some(server) = servers.iter_mut().find(|server| **server == self.hosts[old].address())
+            {
+                *server = self.hosts[new].address();
+            }
+        }
+        let (with, without): (Vec<_>, Vec<_>) =
+            self.wanted().into_iter().partition(|at| servers.contains(&self.hosts[*at].address()));
+        let old = self.resolve(group, target)?;
+        let old = if with.contains(&old) { old } else { with.first().copied().unwrap_or(old) };
+        // If all servers have a replica, the operator names one of them by mistake.
+        Ok(Goal::MoveReplica { old, new: self.random.pick(&without).or(with.last()).copied().unwrap_or(old) })
+    }
+
     /// Returns the addresses of the members, or those of the initial members if there are none yet.
     pub(super) fn contact_addresses(&self) -> Vec<String> {
         let mut members = self.members_except(usize::MAX);
@@ -259,11 +274,7 @@ impl ServerCluster {
     /// Returns a server that the operators may ask to remove. The library must refuse if the others need it now.
     fn removable(&mut self, group: usize, target: Target) -> Step<usize> {
         let at = self.resolve(group, target)?;
-        let stays = |other: &usize| self.hosts[*other].is_established && !self.operators.is_removing(*other);
-        require(self.lost_data_at.is_none(), "a server that has lost its data is not replaced yet")?;
-        require(stays(&at) && !self.operators.is_adding(at), "it is joining or leaving")?;
-        require(self.wanted().into_iter().filter(stays).count() > 1, "it is the last server")?;
-        Ok(at)
+        self.check_dispensable(at).map(|()| at)
     }
 
     /// Lets the programs start a group.

@@ -172,7 +172,10 @@ impl ServerCluster {
                 !self.wanted().into_iter().any(is_damaged),
                 "another server may have damage that it has not noticed",
             )?;
-            return require(self.replicas_min(at) >= 3, "the others cannot do without its data");
+            return require(
+                self.hosts[at].options.is_learner || self.replicas_min(at) >= 3,
+                "the others cannot do without its data",
+            );
         }
         // If an initial member was given a list that is too short, the initial members in this list may have created the cluster.
         let lists = self.hosts.iter().filter_map(|host| match &host.options.bootstrap {
@@ -192,7 +195,7 @@ impl ServerCluster {
     /// Does what the guide says before a server starts without its data. With a list that names only itself, it would
     /// create another cluster. And if it was added by an operator, it would wait to be added again.
     fn on_data_lost(&mut self, at: usize) {
-        (self.lost_data_at, self.last_moved) = (Some(self.now()), None);
+        self.lost_data_at = Some(self.now());
         self.network.stop_foreign_servers();
         let members = self.members_except(at);
         let options = &mut self.hosts[at].options;

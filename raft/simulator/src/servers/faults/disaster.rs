@@ -112,7 +112,7 @@ impl ServerCluster {
     /// most recent one. Returns the number of the old leader's machine.
     pub(super) fn depose_leader(&mut self) -> Step<Option<u64>> {
         self.heal()?;
-        let Some(old) = self.leader_of(0).filter(|_| self.wanted().len() >= 3) else { return Ok(None) };
+        let Some(old) = self.leader_of(0).filter(|_| self.voters().len() >= 3) else { return Ok(None) };
         self.isolate(old, ELECTION_MAX);
         self.disturb();
         self.while_idle(|cluster| {
@@ -210,7 +210,7 @@ impl ServerCluster {
         let state = self.context.lock().groups[group].clone();
         let servers = match self.statuses().find_map(|status| status.group(group).cloned()) {
             Some(overview) if state.is_wanted && !self.is_reconfiguring => overview.servers,
-            _ if group == 0 => self.members_except(usize::MAX),
+            _ if group == 0 => self.voters().into_iter().map(|at| self.hosts[at].address()).collect(),
             _ => return History::default(),
         };
         let replicas: Vec<_> =
@@ -305,7 +305,8 @@ impl ServerCluster {
     ) -> Step {
         let (earlier, address) = (self.context.lock().cluster, self.hosts[first].address());
         self.begin_cluster();
-        (self.lost_data_at, self.last_moved, self.network.is_unreliable) = (None, None, true);
+        (self.lost_data_at, self.network.is_unreliable) = (None, true);
+        self.hosts[first].options.is_learner = false;
         {
             let mut shared = self.context.lock();
             shared.predecessors = predecessors;

@@ -246,8 +246,11 @@ impl ServerCluster {
 
     fn replica_hosts(&self, group: usize) -> Vec<usize> {
         let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
-        let has_replica =
-            |at: &usize| group == 0 || servers.iter().flatten().any(|it| *it == self.hosts[*at].address());
+        let has_replica = |at: &usize| {
+            group == 0
+                || self.hosts[*at].options.is_learner
+                || servers.iter().flatten().any(|it| *it == self.hosts[*at].address())
+        };
         self.wanted().into_iter().filter(has_replica).collect()
     }
 

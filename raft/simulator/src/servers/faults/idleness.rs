@@ -54,12 +54,12 @@ impl ServerCluster {
         self.run_for((first.answered + lasts).saturating_sub(self.now()))?;
         let (failed, servers) = (self.now(), self.wanted());
         let (standstill, delay) = match then {
-            LeaderLoss::Crash if servers.len() >= 3 => {
+            LeaderLoss::Crash if self.voters().len() >= 3 => {
                 let leader = self.resolve(0, Target::Leader)?;
                 self.crash(leader, PowerLoss::None, FAILURE);
                 (Duration::ZERO, REPLICATION)
             }
-            LeaderLoss::NetworkFailure if servers.len() >= 2 => {
+            LeaderLoss::NetworkFailure if self.voters().len() >= 2 => {
                 servers.into_iter().for_each(|at| self.isolate(at, FAILURE));
                 (FAILURE - DETECTION, TIMESTAMP_INTERVAL + REPLICATION)
             }

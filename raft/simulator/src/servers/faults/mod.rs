@@ -5,6 +5,7 @@
 //! | `common` | the actions that bare nodes have too |
 //! | `network` | cut and slow links, the proxy, and servers of other clusters |
 //! | `directories` | directories that are emptied, damaged, or replaced by an old copy |
+//! | `addresses` | servers that start again at other addresses |
 //! | `outage` | a minority or a new server stops, and the others must continue |
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `overload` | clients that are greedy, do not read, or vanish |
@@ -13,6 +14,7 @@
 //! | `panics` | the state fails at a command, and an operator skips it |
 //! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
 
+mod addresses;
 mod common;
 mod directories;
 pub(super) mod disaster;
@@ -39,9 +41,6 @@ use crate::{
     world::Fault,
 };
 
-/// The guide says: "Wait a few seconds until they have stored it before you move the next server."
-const BETWEEN_MOVES: Duration = Duration::from_secs(2);
-
 impl ServerCluster {
     fn execute_server_action(&mut self, group: usize, action: &ServerAction) -> Step {
         match action {
@@ -54,6 +53,10 @@ impl ServerCluster {
                 self.outage(group, first, *two, during, *via)
             }
             ServerAction::FailJoin { after, via } => self.fail_join(*after, *via),
+            ServerAction::CancelReplace { target, via } => self.cancel_replacement(*target, *via),
+            ServerAction::Renumber { rotates, informs_all, has_latecomer, again } => {
+                self.renumber(*rotates, *informs_all, *has_latecomer, *again)
+            }
             ServerAction::Migrate { via } => self.while_idle(|cluster| cluster.migrate(*via)),
             ServerAction::SlowQuery { target } => {
                 self.while_idle(|cluster| cluster.slow_query(group, *target))
@@ -167,34 +170,6 @@ impl ServerCluster {
             self.crash(at, PowerLoss::None, downtime);
         }
         self.disturb();
-    }
-
-    /// Gives a server another address. It starts again there.
-    fn move_server(&mut self, at: usize, is_reused: bool, downtime: Duration) -> Step<Count> {
-        // If two servers move and do not know each other's new addresses, they can never find each other again. But the
-        // same server may move again, even if others are down, because it still knows where they are.
-        if self.last_moved != Some(at) {
-            self.await_settled()?;
-            self.run_for(BETWEEN_MOVES)?;
-            let since = self.context.lock().settled_since;
-            require(
-                since.is_some_and(|since| since + BETWEEN_MOVES <= self.now()),
-                "the cluster has not settled",
-            )?;
-        }
-        require(self.hosts[at].is_wanted, "it was removed")?;
-        self.last_moved = Some(at);
-        self.crash(at, PowerLoss::None, downtime);
-        if is_reused && !self.is_address_taken(at) {
-            self.start_foreign_server(at, Duration::from_secs(20));
-            self.context.count(Count::ForeignServers);
-        }
-        let host = &mut self.hosts[at];
-        host.port += 1;
-        host.options.address = format!("{}:{}", host.machine.host(), host.port);
-        // An old copy of any directory may know none of the current addresses.
-        self.hosts.iter_mut().for_each(|host| host.copy = None);
-        Ok(Count::ServersMoved)
     }
 
     /// Gives an initial member a list in which another initial member is missing, as if an operator had made a mistake.

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use quorate::NodeId;
+
 use crate::{
     counts::Count,
-    plan::{AdminOp, PowerLoss, Via},
+    plan::{AdminOp, PowerLoss, Target, Via},
     servers::{Abort, ServerCluster, Step, admin::Goal, api::Bootstrap, require, shared::ProbeKind},
     world::Fault,
 };
@@ -43,14 +45,14 @@ impl ServerCluster {
             }
             self.expect(|cluster| cluster.operators.unfinished())?;
             // Nothing tells an operator when these are done.
-            if matches!(op, AdminOp::Join | AdminOp::CreateGroup) {
+            if matches!(op, AdminOp::Join | AdminOp::JoinLearner | AdminOp::CreateGroup) {
                 self.heal()?;
             }
         }
         Ok(())
     }
 
-    /// Stops a minority of the servers, and checks that the others continue.
+    /// Stops a minority of the voters, and often all read replicas, and checks that the others continue.
     pub(super) fn outage(
         &mut self,
         group: usize,
@@ -59,11 +61,12 @@ impl ServerCluster {
         during: &[AdminOp],
         via: Via,
     ) -> Step {
-        let mut servers = self.wanted();
+        let mut servers = self.voters();
         require(servers.len() >= 3, "the cluster has too few servers")?;
         let count = if two && servers.len() >= 5 { 2 } else { 1 };
         servers.sort_by_key(|at| *at != first);
-        let stopped = &servers[..count];
+        let learners = if self.random.per_mille(700) { self.learners() } else { Vec::new() };
+        let stopped = &[&servers[..count], &learners].concat();
         for at in stopped {
             let power = if self.random.per_mille(500) { PowerLoss::Whole } else { PowerLoss::None };
             self.keep_down(*at, power);
@@ -75,7 +78,7 @@ impl ServerCluster {
             self.operate_during_outage(group, during, via, &servers[count..])?;
         }
         self.check_service(&groups)?;
-        if is_complete && count == 1 && self.operators.is_removing(first) {
+        if is_complete && count == 1 && self.operators.is_removing(servers[0]) {
             self.expect(|cluster| cluster.operators.unfinished())?;
         }
         self.context.count(Count::Outages);
@@ -88,7 +91,7 @@ impl ServerCluster {
 
     /// Begins operations while only these servers are running. One must be refused if together they would stop the cluster.
     fn operate_during_outage(&mut self, group: usize, ops: &[AdminOp], via: Via, running: &[usize]) -> Step {
-        let (servers, refusals) = (self.wanted().len(), self.operators.refusals);
+        let (servers, refusals) = (self.voters().len(), self.operators.refusals);
         for op in ops {
             match self.begin_operation(group, *op, via, Duration::ZERO) {
                 Err(Abort::Skipped(reason)) => self.context.note(format!("{op} is skipped: {reason}")),
@@ -97,7 +100,7 @@ impl ServerCluster {
         }
         let stays = |at: &&usize| !self.operators.is_removing(**at);
         let (staying, running_after) =
-            (self.wanted().iter().filter(stays).count(), running.iter().filter(stays).count());
+            (self.voters().iter().filter(stays).count(), running.iter().filter(stays).count());
         let takes_majority = ops.iter().all(|op| matches!(op, AdminOp::Remove(_)))
             && running_after < running.len()
             && 2 * running_after <= staying;
@@ -114,7 +117,7 @@ impl ServerCluster {
     /// Lets a new server vanish while it joins, and checks that nothing waits for it.
     pub(super) fn fail_join(&mut self, after: Duration, via: Via) -> Step {
         self.heal()?;
-        let (is_alone, groups) = (self.wanted().len() == 1, &self.context.plan.groups);
+        let (is_alone, groups) = (self.voters().len() == 1, &self.context.plan.groups);
         let grows = self.wanted_groups().into_iter().skip(1).any(|group| groups[group - 1].voters.is_empty());
         require(grows || !is_alone, "a second server would be a voter at once, and then both are needed")?;
         let joiner = self.set_up_joiner()?;
@@ -164,6 +167,34 @@ impl ServerCluster {
         Ok(())
     }
 
+    /// Begins to replace a server by one that cannot catch up, and removes that one. The old server must remain a member.
+    pub(super) fn cancel_replacement(&mut self, target: Target, via: Via) -> Step {
+        self.heal()?;
+        let old = self.resolve(0, target)?;
+        let (address, status) = (self.hosts[old].address(), self.hosts[old].status());
+        let mut groups = status.iter().flat_map(|status| &status.groups);
+        let has_replica =
+            groups.any(|group| group.servers.contains(&address) || group.learners.contains(&address));
+        require(has_replica, "without a named group, the new server would catch up at once")?;
+        let goal = self.prepare_replacement(0, Target::Node(NodeId(old as u64 + 1)))?;
+        let Goal::Replace { new, .. } = goal else { return Ok(()) };
+        self.context.lock().without_groups = Some(new);
+        self.disturb();
+        self.begin_job(0, goal, via, Duration::ZERO, false);
+        self.expect(|cluster| {
+            cluster.hosts[new].status().is_none().then(|| "a new server has not started".to_owned())
+        })?;
+        let wait = self.random.duration(Duration::ZERO, DETECTION);
+        self.run_for(wait)?;
+        self.operators.abandon(|_| true);
+        self.begin_job(0, Goal::Remove(new), via, Duration::ZERO, false);
+        self.heal()?;
+        self.context.lock().without_groups = None;
+        self.context.count(Count::ReplacementsCancelled);
+        self.network.is_unreliable = true;
+        Ok(())
+    }
+
     /// Starts a new server with `join`, and with the same program as the others.
     fn set_up_joiner(&mut self) -> Step<usize> {
         let is_latest = self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
@@ -172,7 +203,7 @@ impl ServerCluster {
         Ok(at)
     }
 
-    fn keep_down(&mut self, at: usize, power: PowerLoss) {
+    pub(super) fn keep_down(&mut self, at: usize, power: PowerLoss) {
         self.context.note(format!("m{} stops for a long time: {power}", at + 1));
         self.crash(at, power, Duration::ZERO);
         self.hosts[at].start_at = None;

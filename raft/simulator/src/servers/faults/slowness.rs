@@ -44,7 +44,7 @@ impl ServerCluster {
         self.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
         self.context.count(Count::SlowQueries);
         self.run_for(SLOW)?;
-        if blocked.is_none() || self.wanted().len() >= 3 {
+        if blocked.is_none() || self.voters().len() >= 3 {
             // Other groups may share the thread that is blocked.
             let groups = self.groups_with_majority(blocked.as_slice());
             self.context.lock().blocked = blocked;
@@ -69,7 +69,7 @@ impl ServerCluster {
         for at in self.wanted() {
             self.add_fault(&Fault::SlowClientLinks(at), UNTIL_ENDED);
         }
-        if self.wanted().len() >= 3 {
+        if self.voters().len() >= 3 {
             let follower = self.resolve(0, Target::Follower)?;
             self.add_fault(&Fault::SlowLinks(follower), UNTIL_ENDED);
         }

@@ -16,17 +16,18 @@ fn a_start_goes_on_where_the_last_one_was_interrupted() {
         let aside = path.join("damaged-1");
         let rejoin = Rejoin { files: &files, path, address: "a:1", named: &[], startup: &startup };
         names.iter().for_each(|name| fs::write(path.join(name), "old").unwrap());
+        let former = Some(FormerIdentity { cluster: 7, node: 3 });
         let prepare = || rejoin.prepare(false);
         let members = vec!["b:1".to_owned(), "c:1".to_owned()];
-        rejoin.write_decision(&Decision { aside: Some(1), members: members.clone() }).unwrap();
+        rejoin.write_decision(&Decision { aside: Some(1), members: members.clone(), former }).unwrap();
         fs::create_dir(&aside).unwrap();
         names[..moved].iter().for_each(|name| fs::rename(path.join(name), aside.join(name)).unwrap());
 
         // A program that does not use `rejoin_if_damaged` continues too.
-        assert_eq!(prepare().unwrap().as_ref(), Some(&members));
+        assert_eq!(prepare().unwrap(), Some((members.clone(), former)));
         assert!(names.iter().all(|name| aside.join(name).exists() && !path.join(name).exists()));
         fs::write(path.join("identity"), "new").unwrap();
-        assert_eq!(prepare().unwrap(), Some(members));
+        assert_eq!(prepare().unwrap(), Some((members, former)));
         assert_eq!(fs::read(path.join("identity")).unwrap(), b"new");
         rejoin.finish().unwrap();
         assert_eq!(prepare().unwrap(), None);

@@ -103,17 +103,17 @@ impl Handshake<'_> {
         }
     }
 
-    /// Performs the handshake as a caller that is not a node. Also returns the server's cluster, if it has one.
+    /// Performs the handshake as a caller that is not a node. Also returns the server's identity.
     pub(super) fn connect_as_client(
         &self,
         channel: &mut dyn Channel,
-    ) -> Result<(PeerLimits, Option<u64>), HandshakeError> {
+    ) -> Result<(PeerLimits, Identity), HandshakeError> {
         self.send(channel, Purpose::Client.code(), NodeId(0))?;
         let answer = self.receive(channel)?;
         check_version(&answer)?;
         let (expected, found) = (self.own.cluster, answer.own.cluster);
         if answer.code == ACCEPTED {
-            return Ok((PeerLimits::of(&answer), Some(found).filter(|found| *found != 0)));
+            return Ok((PeerLimits::of(&answer), answer.own));
         }
         let refusal = ConnectionRefusal::of(answer.code);
         Err(if refusal == ConnectionRefusal::Cluster {

@@ -24,7 +24,10 @@ pub(super) enum Kind {
     OmitInitialMember,
     Install,
     Move,
+    Renumber,
     Join,
+    Roles,
+    CancelReplace,
     ServerOp,
     GroupOp,
     MoveReplicas,
@@ -58,19 +61,7 @@ impl Drawing<'_> {
         match kind {
             Kind::Process => self.process_fault(target),
             Kind::RestartAll => self.restart_all(),
-            Kind::Network => {
-                use MachineFault::{ForeignServer, SlowLinks, Unreachable};
-                let [from, to] = [(); 2].map(|()| NodeId(1 + self.random.below(self.plan.voters)));
-                match self.random.index(7) {
-                    0 | 1 => self.lasting(at, |lasts| isolate(target, lasts)),
-                    2 => self.lasting(at, |lasts| Action::Cut { from, to, lasts }),
-                    other => self.fault(
-                        at,
-                        target,
-                        [Unreachable, Unreachable, SlowLinks, ForeignServer][other - 3],
-                    ),
-                }
-            }
+            Kind::Network => self.network_fault(at, target),
             Kind::Empty => self.lasting(at, |down| Action::Wipe { target, down }),
             Kind::Damage => self.damage(at, target),
             Kind::RestoreDirectory => self.restore_directory(),
@@ -86,7 +77,10 @@ impl Drawing<'_> {
                 let reused = self.random.per_mille(500);
                 self.fault(at, target, MachineFault::Move { reused });
             }
+            Kind::Renumber => self.renumber(),
             Kind::Join => self.admin(at, AdminOp::Join),
+            Kind::Roles => self.change_roles(target),
+            Kind::CancelReplace => self.add(at, ServerAction::CancelReplace { target, via }),
             Kind::ServerOp => {
                 let op = self.server_op();
                 self.admin(at, op);
@@ -169,6 +163,16 @@ impl Drawing<'_> {
         self.add(at, ServerAction::Admin { op, via, interrupt });
     }
 
+    fn network_fault(&mut self, at: Duration, target: Target) {
+        use MachineFault::{ForeignServer, SlowLinks, Unreachable};
+        let [from, to] = [(); 2].map(|()| NodeId(1 + self.random.below(self.plan.voters)));
+        match self.random.index(7) {
+            0 | 1 => self.lasting(at, |lasts| isolate(target, lasts)),
+            2 => self.lasting(at, |lasts| Action::Cut { from, to, lasts }),
+            other => self.fault(at, target, [Unreachable, Unreachable, SlowLinks, ForeignServer][other - 3]),
+        }
+    }
+
     fn process_fault(&mut self, target: Target) {
         let in_write = MachineFault::CrashInWrite(1 + self.random.below(40));
         let power = self.pick(&[PowerLoss::None, PowerLoss::Whole]);
@@ -177,6 +181,41 @@ impl Drawing<'_> {
             2 | 3 => self.fault(self.at, target, in_write),
             4 => self.fault(self.at, target, MachineFault::Stop),
             _ => self.lasting(self.at, |lasts| Action::Pause { target, lasts }),
+        }
+    }
+
+    /// Changes the addresses of servers, often while another one is joining.
+    fn renumber(&mut self) {
+        let [rotates, informs_all, has_latecomer] =
+            [400, 500, 300].map(|chance| self.random.per_mille(chance));
+        let again = self.random.duration(Duration::from_millis(100), Duration::from_secs(3));
+        let again = self.pick(&[again, Duration::ZERO]);
+        if self.random.per_mille(300) {
+            let (op, before) = (
+                self.pick(&[AdminOp::Join, AdminOp::JoinLearner, AdminOp::Add]),
+                around(self.random, Duration::from_millis(400)),
+            );
+            self.admin(self.at.saturating_sub(before), op);
+        }
+        self.add(self.at, ServerAction::Renumber { rotates, informs_all, has_latecomer, again });
+    }
+
+    /// Makes a read replica early, so that other actions meet it. Often it is promoted later, and a process fails meanwhile.
+    fn change_roles(&mut self, target: Target) {
+        let (early, demote) = (self.random.duration(Duration::ZERO, self.at), AdminOp::Demote(target));
+        let first = self.pick(&[AdminOp::JoinLearner, AdminOp::AddLearner, demote, demote]);
+        let mut ops = vec![(early, first)];
+        ops.extend(self.random.per_mille(600).then_some((self.at, AdminOp::Promote(target))));
+        for (at, op) in ops {
+            self.admin(at, op);
+            if self.random.per_mille(400) {
+                let delay = self
+                    .random
+                    .duration(Duration::ZERO, Duration::from_millis(200) + 20 * self.plan.network.delay_max);
+                let victim = self.pick(&[target, Target::Leader]);
+                self.at = self.plan.fault_phase.min(at + delay);
+                self.process_fault(victim);
+            }
         }
     }
 
@@ -330,13 +369,25 @@ impl Drawing<'_> {
         let lacking = (3 + u64::from(removes_two)).saturating_sub(self.plan.voters);
         let mut before = vec![AdminOp::Add; usize::try_from(lacking).unwrap_or(0)];
         let (other, any) = (self.target(), self.server_op());
-        let changes =
-            [AdminOp::Add, AdminOp::Replace(other), AdminOp::Remove(other), AdminOp::MoveReplica(target)];
+        let changes = [
+            AdminOp::Add,
+            AdminOp::Replace(other),
+            AdminOp::Remove(other),
+            AdminOp::MoveReplica(target),
+            AdminOp::Demote(other),
+            AdminOp::Promote(other),
+        ];
         if self.random.per_mille(400) {
             before.push(self.pick(&changes));
         }
         let of_group = self.group_op();
-        let during = self.pick(&[AdminOp::Remove(other), AdminOp::Remove(other), any, of_group]);
+        let during = self.pick(&[
+            AdminOp::Remove(other),
+            AdminOp::Remove(other),
+            AdminOp::Demote(other),
+            any,
+            of_group,
+        ]);
         let mut during = Vec::from_iter(self.random.per_mille(600).then_some(during));
         if removes_two {
             let first = self.random.below(4);

@@ -25,8 +25,9 @@ const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 #[rustfmt::skip]
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
-        Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
-        Network, OmitInitialMember, Outage, Overload, Panic, Process, Quiet, Rebuild, RestartAll, RestoreBackup, RestoreDirectory, ServerOp, SlowQuery,
+        CancelReplace, Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
+        Network, OmitInitialMember, Outage, Overload, Panic, Process, Quiet, Rebuild, Renumber, RestartAll, RestoreBackup, RestoreDirectory,
+        Roles, ServerOp, SlowQuery,
     };
     match profile {
         Profile::Bootstrap => {
@@ -36,21 +37,24 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Process, 5), (Network, 5), (Damage, 1), (Install, 2), (Move, 1), (ServerOp, 3), (GroupOp, 1),
             (Outage, 2), (Clients, 2), (RestartAll, 2), (SlowQuery, 2), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
             (Overload, 2),
+            (Renumber, 2), (Roles, 2),
         ],
         Profile::Disasters => &[
             (Disaster, 3), (RestoreBackup, 3), (Process, 4), (Network, 3), (Empty, 1), (ServerOp, 3),
-            (GroupOp, 1), (Move, 1),
+            (GroupOp, 1), (Move, 1), (Renumber, 1), (Roles, 3),
         ],
         Profile::Sharded => &[
             (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
-            (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Overload, 1),
+            (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Renumber, 2), (Roles, 4),
+            (CancelReplace, 2), (Overload, 1),
         ],
         Profile::Bugs => &[
             (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
+            (Roles, 2),
         ],
         _ => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
-            (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
+            (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1), (Renumber, 4), (Roles, 4),
         ],
     }
 }
@@ -75,6 +79,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::GroupsCreated,
             Count::GroupsRemoved,
             Count::ReplicasMoved,
+            Count::ReplacementsCancelled,
             Count::Outages,
             Count::QuietPeriods,
         ],
@@ -84,6 +89,11 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::ServersRemoved,
             Count::ServersReplaced,
             Count::ServersMoved,
+            Count::Renumberings,
+            Count::AddressesRotated,
+            Count::ReadReplicasJoined,
+            Count::Promotions,
+            Count::Demotions,
             Count::JoinsFailed,
             Count::Migrations,
             Count::DirectoriesEmptied,

@@ -1,0 +1,79 @@
+//! Promotes learners to voters, and demotes voters to learners.
+
+use super::{servers::Withdrawal, why_unsettled};
+use crate::{
+    client::{Obstacle, OperationError, refused},
+    cluster::Cluster,
+    consensus::NodeId,
+    group::GroupId,
+    metadata::{Member, MemberChange, MemberReply, MemberState, SystemCommand, SystemReply},
+    task::block_on,
+};
+
+impl Cluster {
+    /// Makes a learner a voter, and waits until the groups that get a voter there have it.
+    pub(super) fn promote(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
+        let Member { is_learner, generation, .. } = self.wait_for_join(node, obstacle)?;
+        if is_learner {
+            if !block_on(self.is_running(GroupId::MAIN, node)) {
+                return refused(format!(
+                    "{node} does not answer, and the cluster could stop if it had a vote: start it first"
+                ));
+            }
+            self.commit_one(SystemCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
+        }
+        self.wait_for(obstacle, || match self.member(node)? {
+            member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
+            member if member.is_voter() => Ok(None),
+            _ => Ok(block_on(self.join_obstacle_of(node))
+                .or_else(|| Some(format!("{node} has caught up, and needs a majority to become a voter")))),
+        })?;
+        self.wait_for_replicas_on(node, obstacle)
+    }
+
+    /// Makes a voter a learner, and waits until it has no vote in any group.
+    pub(super) fn demote(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
+        let generation = self.wait_for_join(node, obstacle)?.generation;
+        if self.withdraw_vote(node, Withdrawal::Demotion { generation })?
+            == SystemReply::Members(MemberReply::LastVoter)
+        {
+            return refused(format!(
+                "{node} is the last voter of its cluster: promote or add another server first"
+            ));
+        }
+        self.wait_for(obstacle, || {
+            let member = self.member(node)?;
+            if !member.is_learner {
+                return refused(format!("another operation has promoted {node} meanwhile"));
+            }
+            if member.state == MemberState::Changing {
+                return Ok(Some(format!(
+                    "{node} still votes in the main group: check that a majority of the others is running"
+                )));
+            }
+            let groups = &self.context.metadata.read().groups;
+            let needing = groups.unsettled().find(|(_, placement)| placement.may_vote_on(node));
+            Ok(needing.and_then(|(_, placement)| why_unsettled(placement)))
+        })
+    }
+
+    /// Returns a server when its join is complete.
+    fn wait_for_join(&self, node: NodeId, obstacle: &Obstacle) -> Result<Member, OperationError> {
+        self.wait_for(obstacle, || {
+            let is_joining = self.member(node)?.state == MemberState::Joining;
+            let why = || {
+                block_on(self.join_obstacle_of(node)).unwrap_or_else(|| format!("{node} is still joining"))
+            };
+            Ok(is_joining.then(why))
+        })?;
+        self.member(node)
+    }
+
+    /// Returns a server, unless it is leaving or has left.
+    fn member(&self, node: NodeId) -> Result<Member, OperationError> {
+        let member = self.context.metadata.read().members.get(node).cloned();
+        let member = member.filter(|member| member.state != MemberState::Leaving);
+        member
+            .map_or_else(|| refused(format!("{node} was removed from the cluster, or is being removed")), Ok)
+    }
+}

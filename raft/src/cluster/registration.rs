@@ -1,0 +1,77 @@
+//! Serves the requests of servers that join the cluster or have moved.
+
+use super::{Cluster, startup::check_clocks};
+use crate::{
+    consensus::NodeId,
+    group::GroupId,
+    metadata::{Admission, MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
+    protocol::{Reason, Response},
+};
+
+impl Cluster {
+    /// Records the address of another server, and responds with the identity of this one.
+    pub(crate) fn serve_locate(&self, server: u64, address: &str) -> Response {
+        let (own, metadata) = (self.context.server.0, &self.context.metadata);
+        if server != own {
+            metadata.locate(NodeId(server), address);
+        }
+        Response::Located { server: own, addresses: metadata.latest_addresses() }
+    }
+
+    /// [Registers](Self::register) another server, if its clock is right.
+    pub(crate) async fn serve_join(&self, new_member: NewMember, clock_ms: u64) -> Response {
+        match check_clocks(clock_ms) {
+            Ok(()) => self.register(new_member).await,
+            Err(apart) => Response::Failed(format!(
+                "the clocks of the two machines are {apart:.0?} apart: set both by NTP, then start it again"
+            )),
+        }
+    }
+
+    /// Adds a server to the table of members, or updates its address. Returns the information with which it can start.
+    pub(super) async fn register(&self, new_member: NewMember) -> Response {
+        if !self.refresh().await {
+            return Response::refused(Reason::NoLeader);
+        }
+        if let Some(objection) = self.objection_to(&new_member).await {
+            return objection;
+        }
+        let outcome = self.propose(&[SystemCommand::Members(MemberChange::Register(new_member))]).await;
+        self.response_of(outcome, |replies| match replies[..] {
+            [SystemReply::Members(MemberReply::Registered { node })] => Response::Admitted(self.admission(node)),
+            [SystemReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
+                "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
+                `take_over`; if it is another server, use another address for this one"
+            )),
+            [SystemReply::Members(MemberReply::WasRemoved { .. })] => Response::Removed,
+            _ => Response::NotUnderstood,
+        })
+    }
+
+    /// Objects to a registration that would take the address or the place of a server that is running.
+    pub(super) async fn objection_to(&self, new_member: &NewMember) -> Option<Response> {
+        let NewMember { address, store, former_node, .. } = new_member;
+        let (known, other) = {
+            let members = &self.context.metadata.read().members;
+            let known = members.node_of(*store);
+            (known, members.predecessor(address, former_node.filter(|_| known.is_none()))?)
+        };
+        if known == Some(other) || !self.is_running(GroupId::MAIN, other).await {
+            return None;
+        }
+        if self.context.metadata.address_of(other).as_ref() == Some(address) {
+            return Some(Response::Failed(format!(
+                "{other} is running at {address}: give each server its own address, and check `advertise`"
+            )));
+        }
+        // The other server has moved, and will register its new address in a moment. Until then, the table would take
+        // a new server at the old address for its successor.
+        known.is_none().then(|| Response::refused(Reason::NoLeader))
+    }
+
+    /// Returns the information with which the server that was registered as `node` starts.
+    pub(super) fn admission(&self, node: u64) -> Admission {
+        let addresses = self.context.metadata.latest_addresses();
+        Admission { node, initial_members: self.context.initial_members.clone(), addresses }
+    }
+}
