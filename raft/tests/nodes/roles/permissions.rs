@@ -46,6 +46,7 @@ const REQUESTS: Variants = &[
     ("export", SERVER),
     ("end download", ADMIN),
     ("digest", ADMIN),
+    ("locate", SERVER),
 ];
 
 const GROUP_REQUESTS: Variants = &[
@@ -70,6 +71,9 @@ const OPERATIONS: Variants = &[
     ("rebuild", ADMIN),
     ("skip", ADMIN),
     ("resume", ADMIN),
+    ("add learner", ADMIN),
+    ("promote", ADMIN),
+    ("demote", ADMIN),
 ];
 
 const DIGEST_STEPS: Variants =

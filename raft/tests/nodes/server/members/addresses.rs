@@ -20,7 +20,7 @@ fn wait_for_table<'a>(servers: impl IntoIterator<Item = &'a Server<Words>>, addr
 }
 
 #[test]
-fn all_servers_return_at_new_addresses_while_strangers_have_the_old_ones() {
+fn e21_all_servers_return_at_new_addresses_while_strangers_have_the_old_ones() {
     let (data, old, new) = (tempfile::tempdir().unwrap(), free_addresses::<3>(), free_addresses::<3>());
     let servers = cluster(data.path(), &old);
     let groups = servers.each_ref().map(|server| start_on(server, "orders"));
@@ -46,7 +46,7 @@ fn all_servers_return_at_new_addresses_while_strangers_have_the_old_ones() {
 }
 
 #[test]
-fn servers_that_rotate_their_addresses_keep_their_ids_and_the_last_one_may_come_later() {
+fn e22_servers_that_rotate_their_addresses_keep_their_ids_and_the_last_one_may_come_later() {
     let (data, old) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     cluster(data.path(), &old)[0].call(add("a")).unwrap();
     let new = [1, 2, 0].map(|at| old[at].clone());
@@ -65,7 +65,7 @@ fn servers_that_rotate_their_addresses_keep_their_ids_and_the_last_one_may_come_
 
 /// The server with the list is a read replica, so the voters must learn from it where the others are.
 #[test]
-fn one_server_with_the_new_list_connects_all_even_after_a_second_move() {
+fn e21_one_server_with_the_new_list_connects_all_even_after_a_second_move() {
     let (data, [old, between, new]) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| free_addresses::<3>()));
     let servers = cluster(data.path(), &old);
     servers[0].demote(&old[2]).wait(PATIENCE).unwrap();
@@ -82,7 +82,7 @@ fn one_server_with_the_new_list_connects_all_even_after_a_second_move() {
 }
 
 #[test]
-fn a_damaged_server_at_a_new_address_takes_its_own_place() {
+fn e22_a_damaged_server_at_a_new_address_takes_its_own_place() {
     let (data, old, [new]) = (tempfile::tempdir().unwrap(), free_addresses::<3>(), free_addresses::<1>());
     let [one, _two, three] = cluster(data.path(), &old);
     three.call(add("a")).unwrap();
