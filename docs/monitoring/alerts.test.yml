@@ -15,6 +15,8 @@ tests:
       - { series: 'quorate_running{job="hurt", instance="b"}', values: "1x30" }
       - { series: 'quorate_running{job="hurt", instance="c"}', values: "1 1 stale" }
       - { series: 'quorate_voters{job="hurt", instance="a"}', values: "3x30" }
+      - { series: 'quorate_fault_tolerance{job="well", instance="a"}', values: "1x30" }
+      - { series: 'quorate_fault_tolerance{job="hurt", instance="a"}', values: "1 1 0x28" }
     alert_rule_test:
       - { alertname: QuorateServerDown, eval_time: 5m, exp_alerts: [] }
       - alertname: QuorateServerDown
@@ -30,9 +32,25 @@ tests:
         exp_alerts:
           - exp_labels: { job: hurt, severity: page }
             exp_annotations:
-              summary: "If one more server of hurt fails, the cluster stops"
-              description: "Start the servers that are down, or replace them."
+              summary: "hurt can take no more failures"
+              description: "`quorate status` says which server or link does not work."
       - { alertname: QuorateNoLeader, eval_time: 20m, exp_alerts: [] }
+
+  # The disk of one server hangs, and another one has refused a stranger.
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_conditions{job="jobs", instance="a", condition="disk_stalled", severity="critical"}', values: "0 1x10" }
+      - { series: 'quorate_conditions{job="jobs", instance="b", condition="disk_stalled", severity="critical"}', values: "0x11" }
+      - { series: 'quorate_conditions{job="jobs", instance="b", condition="caller_refused", severity="notice"}', values: "1x11" }
+    alert_rule_test:
+      - alertname: QuorateCriticalCondition
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: jobs, instance: a, condition: disk_stalled, severity: page }
+            exp_annotations:
+              summary: "a has the condition disk_stalled"
+              description: "`quorate status` and the log of that server say what to do."
+      - { alertname: QuorateWarningCondition, eval_time: 10m, exp_alerts: [] }
 
   # One server still knows a leader, and then none does.
   - interval: 1m

@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The number of rows in each class.
-const ROWS: [(char, u32); 11] = [
+const ROWS: [(char, u32); 12] = [
     ('a', 22),
     ('b', 18),
     ('c', 23),
@@ -19,6 +19,7 @@ const ROWS: [(char, u32); 11] = [
     ('i', 7),
     ('j', 32),
     ('k', 3),
+    ('l', 5),
 ];
 
 /// The most frequent and most expensive bugs, and all of class J that lose or fork data. Each of these needs a test,
@@ -70,7 +71,7 @@ fn rows() -> Vec<Row> {
 fn ids(test: &str) -> Vec<String> {
     let mut ids = Vec::new();
     for word in test.split('_') {
-        let is_class = word.starts_with(|c| ('a'..='k').contains(&c));
+        let is_class = word.starts_with(|c| ('a'..='l').contains(&c));
         if is_class && word.len() > 1 && word[1..].chars().all(|c| c.is_ascii_digit()) {
             ids.push(word.to_owned());
         } else if word != "and" {

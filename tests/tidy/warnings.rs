@@ -82,3 +82,17 @@ fn every_warning_says_something_by_itself() {
     let offences: Vec<_> = logged.filter(is_empty).collect();
     expect_none(&offences, "say in the message what has happened, so that it can be found in the guide");
 }
+
+#[test]
+fn every_kind_of_condition_is_in_the_guide() {
+    let read = |path: &str| fs::read_to_string(repository().join(path)).unwrap();
+    let (table, guide) = (read("raft/src/health/kind.rs"), read("raft/src/guide/health.md"));
+    let names: Vec<_> =
+        table.lines().filter_map(|line| line.split_once(": \"")?.1.split('"').next()).collect();
+    assert!(names.len() > 30, "the table has another form");
+    let missing = names.into_iter().filter(|name| !guide.contains(&format!("| `{name}` |")));
+    expect_none(
+        &missing.map(str::to_owned).collect::<Vec<_>>(),
+        "describe these conditions in guide/health.md",
+    );
+}

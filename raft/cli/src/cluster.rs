@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     fn voters(&self) -> impl Iterator<Item = &MemberReport> {
-        self.members().iter().filter(|member| votes(member))
+        self.members().iter().filter(|member| member.role != "learner")
     }
 
     /// Returns the member with this address, or with this id, for example `n3`.
@@ -57,7 +57,7 @@ impl Cluster {
     /// Describes how many failures the cluster survives with the server at `added`, which has just become a voter.
     pub(crate) fn tolerance_with(&self, added: &str) -> String {
         // The leader's report may be a moment older than the change, and still show the new server as a learner.
-        let is_voter = |member: &&MemberReport| votes(member) || member.address == added;
+        let is_voter = |member: &&MemberReport| member.role != "learner" || member.address == added;
         tolerance(self.members().iter().filter(is_voter).count())
     }
 
@@ -91,16 +91,6 @@ impl Cluster {
         format!("cluster {id:016x}: {servers}, {leader}")
     }
 
-    /// Returns the role of a server: that in the election if it votes, and otherwise that in the membership.
-    pub(crate) fn role(&self, server: &ServerStatus) -> String {
-        let Ok(report) = &server.report else { return "no answer".to_owned() };
-        let member = self.members().iter().find(|member| member.node == report.node);
-        member
-            .filter(|member| !votes(member) && report.role != "stopped")
-            .map_or(&report.role, |member| &member.role)
-            .clone()
-    }
-
     /// Returns the server's worst condition if it has a critical one, and otherwise what the leader is doing for it.
     pub(crate) fn state(&self, server: &ServerStatus) -> String {
         let conditions = server.report.iter().flat_map(|report| &report.conditions);
@@ -123,10 +113,6 @@ impl Cluster {
             })
             .collect()
     }
-}
-
-fn votes(member: &MemberReport) -> bool {
-    matches!(member.role.as_str(), "leader" | "voter" | "leaving")
 }
 
 /// Describes how many failures a cluster with so many voters survives.

@@ -66,13 +66,13 @@ fn table(cluster: &Cluster, health: &Health) -> Table {
 fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 12] {
     let id = or_unknown(server.node.map(|node| format!("n{node}")));
     let behind = or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number));
-    let (role, state) = (cluster.role(server), cluster.state(server));
+    let state = cluster.state(server);
     let unknown = || UNKNOWN.to_owned();
     match &server.report {
         Ok(report) => [
             id,
             report.address.clone(),
-            role,
+            report.role.clone(),
             number(report.applied),
             behind,
             bytes(report.disk.log_bytes),
@@ -88,7 +88,7 @@ fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 12
             [
                 id,
                 address,
-                role,
+                "no answer".to_owned(),
                 unknown(),
                 behind,
                 unknown(),

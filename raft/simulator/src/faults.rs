@@ -107,6 +107,7 @@ impl Faults {
                 ServerAction::Diverge { .. } | ServerAction::Rebuild { .. } | ServerAction::Panic { .. },
             ) => self.operators && self.processes,
             Action::Server(ServerAction::LargeCommand) => self.network && self.operators,
+            Action::Server(ServerAction::CheckHealth { .. }) => self.network && self.processes && self.disks,
             Action::Server(ServerAction::Quiet { .. }) => self.network && self.processes,
         }
     }
@@ -117,6 +118,7 @@ impl Faults {
             MachineFault::Stop => self.processes,
             MachineFault::CrashInWrite(_)
             | MachineFault::DamageDirectory { .. }
+            | MachineFault::DeleteDirectory
             | MachineFault::CopyDirectory => self.disks,
             MachineFault::OmitInitialMember(_) | MachineFault::Install { .. } | MachineFault::Move { .. } => {
                 self.operators

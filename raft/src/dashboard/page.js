@@ -71,10 +71,9 @@ function showServers(view) {
     const isUp = answers(server);
     const title = element("th", { scope: "row" }, name(node), element("span", { className: "faint" }, address || "no address"));
     const member = members.find((other) => other.node === node);
-    const votes = ["leader", "voter", "leaving"].includes(member?.role ?? "voter");
     const role = isUp ? report.role : "down";
     const seen = report ? `seen ${duration(age_ms)} ago` : "never seen";
-    const badge = element("span", { className: `badge ${role}` }, isUp ? (votes ? role : member.role) : "does not answer");
+    const badge = element("span", { className: `badge ${role}` }, isUp ? role : "does not answer");
     const note = element("span", { className: "faint" }, isUp ? `term ${report.term}` : seen);
     const state = element("td", { label: "Role" }, badge, note);
     if (!report) return [title, state];

@@ -12,6 +12,7 @@
 //! | [`security`] | Roles, secrets and TLS, and what each of them protects against |
 //! | [`deployment`] | A program that can be stopped, systemd, containers, and slow networks |
 //! | [`operations`] | The first five minutes of an incident, monitoring, sizes, disks, clocks, updates and backups |
+//! | [`health`] | How many more failures a cluster can take, what can be wrong with a server, and the probes for Kubernetes |
 //! | [`limits`] | Every capacity: its value, the load that reaches it, what happens then, and how to raise it |
 //! | [`recovery`] | What to do when most of the servers have lost their data, and how to take and restore backups |
 //! | [`determinism`] | How servers find replicas whose states differ, what they cannot see, and how to repair a replica |
@@ -64,6 +65,10 @@ pub mod deployment {
 
 pub mod operations {
     #![doc = include_str!("operations.md")]
+}
+
+pub mod health {
+    #![doc = include_str!("health.md")]
 }
 
 pub mod limits {

@@ -168,7 +168,7 @@ fn table(cluster: &Cluster, rates: &[Option<Rates>], health: &Health) -> Table {
         table.row([
             or_unknown(server.node.map(|node| format!("n{node}"))),
             server.address.clone(),
-            cluster.role(server),
+            server.report.as_ref().map_or("no answer", |report| &report.role).to_owned(),
             commands,
             median,
             slowest,

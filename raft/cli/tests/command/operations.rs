@@ -87,7 +87,7 @@ fn a_budget_of_keys_that_runs_out_is_reported_and_raised() {
     assert!(server.call_once("two", ()).is_err() && group.call_once("two", ()).is_err());
     wait_until("both problems are reported", || {
         let status = cluster.run(&["status"]).output;
-        status.contains("uses 86 % of the budget") && status.contains("keys of the group orders")
+        status.contains("uses 86 % of the budget") && status.contains("`set_session_budget` (group orders)")
     });
 
     set(&["1MiB", "--group", "orders"]);

@@ -16,18 +16,19 @@ fn status_shows_all_servers_and_what_is_wrong() {
     let lines: Vec<_> = healthy.output.lines().collect();
     assert!(lines[0].starts_with("cluster ") && lines[0].contains(": 3 servers, led by n"), "{healthy:?}");
     assert!(
-        lines[2]
+        lines[3]
             .split_whitespace()
             .eq("server address role applied behind log disk free up release version commands state"
                 .split(' '))
     );
     for (place, address) in cluster.addresses.iter().enumerate() {
-        assert!(lines[3 + place].starts_with(&format!("  n{}      {address}", place + 1)), "{healthy:?}");
+        assert!(lines[4 + place].starts_with(&format!("  n{}      {address}", place + 1)), "{healthy:?}");
     }
-    assert_eq!(lines.len(), 6);
+    assert_eq!(lines[1], "The cluster can take 1 more failure");
 
     let report = json(&cluster.run(&["status", "--json"]));
     assert_eq!(report["problems"], Value::Array(Vec::new()));
+    assert_eq!(report["fault_tolerance"], 1);
     assert_eq!(report["servers"][2]["report"]["address"], cluster.addresses[2].as_str());
     assert_eq!(report["servers"][1]["report"]["members"].as_array().unwrap().len(), 3);
 
@@ -35,6 +36,7 @@ fn status_shows_all_servers_and_what_is_wrong() {
     wait_until("the others miss the third server", || {
         let ran = cluster.run(&["status"]);
         ran.code == 5
+            && ran.output.contains("The cluster can take no more failures")
             && ran.output.contains("! no answer from n3")
             && ran.output.contains(" says: n3 does not answer")
     });
@@ -52,7 +54,7 @@ fn status_shows_all_servers_and_what_is_wrong() {
     wait_until("the last server knows no leader", || {
         let ran = cluster.run(&["status"]);
         ran.output.contains(", no leader\n")
-            && ran.output.contains("no leader is known: a majority of the voters")
+            && ran.output.contains("there is no leader, so commands are refused")
     });
     let transfer = cluster.run(&["transfer", "n1"]);
     assert_eq!(transfer.code, 3, "{transfer:?}");
@@ -95,6 +97,24 @@ fn top_prints_tables_where_there_is_no_terminal() {
     assert_eq!((ran.code, ran.errors.as_str()), (0, ""), "{ran:?}");
     assert_eq!(ran.output.matches("commands/s  median").count(), 2, "{ran:?}");
     assert!(ran.output.contains(": 1 server, led by n1 at 127."), "{ran:?}");
+}
+
+#[test]
+fn top_keeps_the_important_columns_in_a_narrow_terminal() {
+    let mut cluster = Cluster::of(2);
+    drop(cluster.servers.pop());
+    let mut command = Command::new(COMMAND);
+    command
+        .args(["top", "--count", "1", "--server", &cluster.addresses[0], "--secret-file"])
+        .arg(cluster.secret_file());
+    let ran = run(command.env("COLUMNS", "80"));
+    assert!(ran.output.lines().all(|line| line.chars().count() <= 80), "{ran:?}");
+    let headings = ran.output.lines().find(|line| line.starts_with("  server")).unwrap();
+    assert!(
+        ["role", "commands/s", "99 %", "behind", "state"].iter().all(|it| headings.contains(it)),
+        "{ran:?}"
+    );
+    assert!(ran.output.contains("! no answer from n2"), "{ran:?}");
 }
 
 #[test]

@@ -247,6 +247,11 @@ impl File for OpenFile {
             Ok(())
         })
     }
+
+    fn is_gone_from(&self, path: &Path) -> bool {
+        let machine = self.machine.lock();
+        self.life == machine.life && machine.file_at(path).ok() != Some(self.file)
+    }
 }
 
 impl Drop for OpenFile {

@@ -143,4 +143,8 @@ impl File for OpenFile {
     fn set_size(&self, size: u64) -> io::Result<()> {
         self.owner.call(|| self.file.set_size(size))
     }
+
+    fn is_gone_from(&self, path: &Path) -> bool {
+        self.file.is_gone_from(path)
+    }
 }

@@ -25,7 +25,8 @@ pub use action::{Action, Claim, Direction, JointTransition, PowerLoss, Target};
 pub use conditions::{ClientSettings, DiskSettings, MachineSettings, NetworkConditions};
 pub use profile::{Profile, UnknownProfile};
 pub use servers::{
-    AdminOp, Bug, ClientBehavior, ClientProgram, ClientRoute, LeaderLoss, MachineFault, ServerAction, Via,
+    AdminOp, Bug, ClientBehavior, ClientProgram, ClientRoute, Impairment, LeaderLoss, MachineFault,
+    ServerAction, Via,
 };
 pub use settings::NodeSettings;
 pub use validate::PlanError;

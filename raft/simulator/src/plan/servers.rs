@@ -96,6 +96,16 @@ pub enum ServerAction {
         /// The server to which they send them.
         target: Target,
     },
+    /// All faults end, and the status must find nothing wrong. Then it must find the impairment. If it still says that the
+    /// cluster can take a failure, a server is killed, and all groups must continue.
+    CheckHealth {
+        /// What is wrong with the cluster, if anything is.
+        impairment: Option<Impairment>,
+        /// The server that is impaired.
+        target: Target,
+        /// The server that is killed.
+        victim: Target,
+    },
     /// All faults end, and then a large command makes the state large. The command and a backup must pass slow links, and
     /// a new server must get the state.
     LargeCommand,
@@ -174,6 +184,20 @@ pub enum ServerAction {
     },
 }
 
+/// A lasting fault that the [status](ServerAction::CheckHealth) must take into account.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Impairment {
+    /// The server is killed.
+    Down,
+    /// Its disk finishes no sync.
+    StalledDisk,
+    /// The packets of one follower do not reach another one.
+    LinkBetweenFollowers,
+    /// A query blocks its state machine.
+    StuckQuery,
+}
+
 /// How a group loses its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -207,6 +231,8 @@ pub enum MachineFault {
         /// Whether the server has `rejoin_if_damaged` already. Otherwise its operator adds it after reading the error.
         rejoins: bool,
     },
+    /// All faults end, and then the files in the directory are deleted while the server runs. It must stop by itself.
+    DeleteDirectory,
     /// The directory is copied, as a power failure would leave it.
     CopyDirectory,
     /// This initial member gets a list of initial members without the machine with this number, unless it has run before.
@@ -347,6 +373,7 @@ impl ServerAction {
             | Self::Migrate { .. }
             | Self::SlowQuery { .. }
             | Self::Overload { .. }
+            | Self::CheckHealth { .. }
             | Self::Rebuild { .. }
             | Self::LargeCommand
             | Self::Disaster { .. }
@@ -397,6 +424,12 @@ impl fmt::Display for ServerAction {
             Self::Migrate { via } => write!(f, "all servers are replaced via {via:?} while clients are idle"),
             Self::SlowQuery { target } => write!(f, "a slow query blocks {}", machine(*target)),
             Self::Overload { target } => write!(f, "clients overload {}", machine(*target)),
+            Self::CheckHealth { impairment, target, victim } => {
+                impairment
+                    .iter()
+                    .try_for_each(|impairment| write!(f, "{}: {impairment:?}, then ", machine(*target)))?;
+                write!(f, "{} is killed if the status allows it", machine(*victim))
+            }
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),

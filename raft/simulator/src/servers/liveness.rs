@@ -45,6 +45,9 @@ impl ServerCluster {
         self.converge()?;
         self.check_skips()?;
         self.check_digests()?;
+        if !workload::exists() {
+            self.await_health()?;
+        }
         self.check_workloads()
     }
 

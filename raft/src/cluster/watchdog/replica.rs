@@ -152,11 +152,13 @@ impl Check<'_> {
                 core.hard_state.commit.0,
                 self.moment,
             );
-            if is_late {
+            // A follower that does not answer is probably down, and advice about its disk would mislead.
+            let is_silent = status.silent_members.contains(node);
+            if is_late && !is_silent {
                 let entries = core.last_index.0.saturating_sub(progress.matched.0);
                 self.behind.entry(server_of(*node)).or_default().push((group, entries));
             }
-            if is_late || status.silent_members.contains(node) {
+            if is_late || is_silent {
                 self.impair(group, server_of(*node));
                 do_all_follow = false;
             }

@@ -78,6 +78,38 @@ fn the_page_tells_of_all_servers_also_when_one_is_down() {
 }
 
 #[test]
+fn a_follower_that_restarts_is_no_election_and_an_empty_log_is_small() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let servers = start(addresses.each_ref().map(|address| server(data.path(), address).cluster(&addresses)));
+    let mut servers = Vec::from(servers.map(|server| server.unwrap().with_timeout(PATIENCE)));
+    servers[0].call(add("a")).unwrap();
+    let follower = servers.iter().position(|server| server.report().role == "follower").unwrap();
+    drop(servers.remove(follower));
+    let restarted = server(data.path(), &addresses[follower]).start(Words::default()).unwrap();
+    wait_until("it knows the leader", || restarted.report().leader.is_some());
+    let report = restarted.report();
+    let mut told = report.events.iter().filter(|event| event.text.contains("leads term"));
+    assert!(told.all(|event| event.kind == "follow"), "{:?}", report.events);
+    assert!(report.disk.log_bytes < 100_000 && report.disk.allocated_bytes >= 1 << 20, "{:?}", report.disk);
+}
+
+#[test]
+fn a_server_without_a_leader_is_live_but_not_ready() {
+    let data = tempfile::tempdir().unwrap();
+    let (servers, page) = cluster_with_page(data.path());
+    let probe = |path: &str| say(page, &format!("GET {path} HTTP/1.1\r\nHost: balancer.example\r\n\r\n"));
+    wait_until("it is ready", || probe("/readyz").starts_with("HTTP/1.1 200 "));
+    servers[1..].iter().for_each(|server| server.stop().unwrap());
+    wait_until("it is not ready", || {
+        let answer = probe("/readyz");
+        answer.starts_with("HTTP/1.1 503 ") && answer.contains("no_leader")
+    });
+    wait_until("it is live", || probe("/livez").starts_with("HTTP/1.1 200 "));
+    std::fs::remove_dir_all(data.path()).unwrap();
+    wait_until("it is not live", || probe("/livez").ends_with("stopped\n"));
+}
+
+#[test]
 fn other_websites_cannot_read_the_page_through_a_name_of_their_own() {
     let data = tempfile::tempdir().unwrap();
     let (_server, page) = server_with_page(data.path());

@@ -1,6 +1,6 @@
 //! How the page looks in a browser, on a phone and on a desktop, dark and light.
 //!
-//! `QUORATE_SCREENSHOTS=DIRECTORY` keeps the pictures that the test has seen.
+//! `.ci/browser` runs this test. `QUORATE_SCREENSHOTS=DIRECTORY` keeps the pictures that the test has seen.
 
 use std::{env, fs, path::Path, thread};
 
@@ -16,10 +16,10 @@ const COMPLAINTS: &str = include_str!("complaints.js");
 const SIZES: [(&str, u32, u32); 2] = [("desktop", 1_200, 900), ("phone", 390, 844)];
 
 #[test]
+#[ignore = "needs Chromium: run .ci/browser"]
 fn everything_on_the_page_can_be_read() {
-    let Some(mut browser) = Browser::start() else {
-        return println!("skipped: there is no Chromium. Install it, or name it with QUORATE_CHROMIUM");
-    };
+    let mut browser =
+        Browser::start().expect("there is no Chromium: install it, or name it with QUORATE_CHROMIUM");
     let data = tempfile::tempdir().unwrap();
     let (servers, page) = cluster_with_page(data.path());
     let orders = servers.each_ref().map(|server| server.group("orders").start(()).unwrap());
@@ -37,6 +37,7 @@ fn everything_on_the_page_can_be_read() {
         is_drawn(&mut browser)
     });
     assert_eq!(browser.evaluate("document.getElementById('groups').innerText.includes('orders')"), true);
+    expect_truth(&mut browser);
 
     for (name, width, height) in SIZES {
         for scheme in ["light", "dark"] {
@@ -58,6 +59,23 @@ fn everything_on_the_page_can_be_read() {
     assert_eq!(browser.evaluate(look_back), true, "the keyboard chooses another time");
     assert!(browser.errors.is_empty(), "{:#?}", browser.errors);
     drop(orders);
+}
+
+/// Checks the verdict on a cluster without its third server, and that the numbers of the others fit together.
+fn expect_truth(browser: &mut Browser) {
+    wait_until("the page says what the cluster can take", || {
+        thread::sleep(std::time::Duration::from_millis(200));
+        let verdict = browser.evaluate("document.getElementById('verdict').innerText").to_string();
+        verdict.contains("can take no more failures") && verdict.contains("no answer from n3")
+    });
+    let rows = "[...document.querySelectorAll('#servers tbody tr')].slice(0, 2).map((row) => \
+                ['Behind', 'Committed', 'Applied', 'Log'].map((label) => row.querySelector(`[data-label=${label}]`).firstChild.data))";
+    let rows: Vec<[String; 4]> = serde_json::from_value(browser.evaluate(rows)).unwrap();
+    let number = |text: &String| text.replace(',', "").parse::<u64>().unwrap();
+    let committed = rows.iter().map(|row| number(&row[1])).max().unwrap();
+    for [behind, _, applied, log] in &rows {
+        assert!(number(behind) + number(applied) == committed && log.ends_with("KiB"), "{rows:?}");
+    }
 }
 
 fn keep_screenshot(browser: &mut Browser, name: &str) {

@@ -233,6 +233,8 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
             "`quorate_comparisons",
             "`quorate_replicas",
             "`quorate_disk",
+            "`quorate_available",
+            "`quorate_fault",
             "`quorate_client",
         ]
         .iter()

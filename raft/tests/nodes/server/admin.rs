@@ -35,7 +35,7 @@ fn admin_tells_of_all_servers_though_it_was_given_one_and_one_is_down() {
     // The servers have commands of their own.
     assert!(report.totals.commands >= 1 && report.totals.command_times.count() >= 1);
     assert!(report.applied > 0 && report.totals.entries_applied > 0);
-    wait_until("the size of the log is known", || first.report().disk.log_bytes >= 1 << 20);
+    wait_until("the size of the log is known", || first.report().disk.allocated_bytes >= 1 << 20);
 
     third.stop().unwrap();
     wait_until("the others say that it is silent", || {

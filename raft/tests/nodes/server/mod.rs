@@ -7,6 +7,7 @@ mod client;
 mod data_dirs;
 mod digests;
 mod groups;
+mod health;
 mod leadership;
 mod log_messages;
 mod members;

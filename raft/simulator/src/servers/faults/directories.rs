@@ -101,6 +101,26 @@ impl ServerCluster {
         Ok(())
     }
 
+    /// Deletes the files of a running server, which must notice that although its writes still succeed.
+    pub(super) fn delete_directory(&mut self, at: usize, downtime: Duration) -> Step<Count> {
+        self.heal()?;
+        self.check_can_lose_data(at)?;
+        let (disk, states) = (self.hosts[at].machine.disk(), Path::new(DIRECTORY).join("states"));
+        for path in
+            disk.files().iter().filter(|path| path.starts_with(DIRECTORY) && !path.starts_with(&states))
+        {
+            let _deleted = disk.remove(path);
+        }
+        self.hosts[at].has_disk_fault = true;
+        if !self.run_until(Duration::from_secs(5), |cluster| cluster.hosts[at].running.is_none())? {
+            return Err(self.violate(0, "durability", format!("m{} runs without its directory", at + 1)));
+        }
+        self.empty(at, downtime);
+        self.on_data_lost(at);
+        self.network.is_unreliable = true;
+        Ok(Count::DirectoriesDeleted)
+    }
+
     pub(super) fn damage_directory(
         &mut self,
         at: usize,

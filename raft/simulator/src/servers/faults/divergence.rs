@@ -244,7 +244,7 @@ impl ServerCluster {
         Ok(self.wanted().into_iter().filter_map(mark).collect())
     }
 
-    fn replica_hosts(&self, group: usize) -> Vec<usize> {
+    pub(super) fn replica_hosts(&self, group: usize) -> Vec<usize> {
         let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
         let has_replica = |at: &usize| {
             group == 0
@@ -274,7 +274,7 @@ impl ServerCluster {
         (process, task)
     }
 
-    fn await_admin<T: Send + 'static>(
+    pub(super) fn await_admin<T: Send + 'static>(
         &mut self,
         (process, task): AdminTask<T>,
         what: &str,

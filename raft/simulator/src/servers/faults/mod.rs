@@ -9,6 +9,7 @@
 //! | `outage` | a minority or a new server stops, and the others must continue |
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `overload` | clients that are greedy, do not read, or vanish |
+//! | `health` | the status must find what is wrong, and the cluster must survive what it promises |
 //! | `idleness` | time passes and servers change while no client sends anything |
 //! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
 //! | `panics` | the state fails at a command, and an operator skips it |
@@ -19,6 +20,7 @@ mod common;
 mod directories;
 pub(super) mod disaster;
 pub(super) mod divergence;
+mod health;
 mod idleness;
 pub(super) mod network;
 mod outage;
@@ -62,6 +64,9 @@ impl ServerCluster {
                 self.while_idle(|cluster| cluster.slow_query(group, *target))
             }
             ServerAction::Overload { target } => self.overload(group, *target),
+            ServerAction::CheckHealth { impairment, target, victim } => {
+                self.check_health(group, *impairment, *target, *victim)
+            }
             ServerAction::KillAllUnderLoad { lasts } => self.kill_all_under_load(*lasts),
             ServerAction::LargeCommand => self.while_idle(Self::large_command),
             ServerAction::Quiet { lasts, then } => {
@@ -120,6 +125,7 @@ impl ServerCluster {
             MachineFault::DamageDirectory { choice, rejoins } => {
                 self.damage_directory(at, choice, rejoins, lasts)?
             }
+            MachineFault::DeleteDirectory => self.delete_directory(at, lasts)?,
             MachineFault::CopyDirectory => return self.copy_directory(at),
             MachineFault::OmitInitialMember(initial_member) => {
                 self.omit_initial_member(at, initial_member)?

@@ -1,3 +1,5 @@
+//! Judges clusters whose reports are made up.
+
 use super::*;
 use crate::runtime::MemberReport;
 
@@ -47,7 +49,7 @@ fn a_healthy_cluster_can_lose_a_minority_of_its_voters() {
 }
 
 #[test]
-fn a_missing_link_between_followers_counts_even_in_one_direction() {
+fn l5_missing_link_between_followers_counts_even_in_one_direction() {
     let mut reports = cluster(3, 3);
     cut(&mut reports, 2, 3);
     assert_eq!(health(&reports).fault_tolerance, Some(0));

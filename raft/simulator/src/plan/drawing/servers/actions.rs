@@ -6,8 +6,8 @@ use quorate::NodeId;
 
 use crate::{
     plan::{
-        Action, AdminOp, Bug, Direction, LeaderLoss, MachineFault, Plan, Planned, PowerLoss, ServerAction,
-        Target, Via, drawing::around,
+        Action, AdminOp, Bug, Direction, Impairment, LeaderLoss, MachineFault, Plan, Planned, PowerLoss,
+        ServerAction, Target, Via, drawing::around,
     },
     random::Random,
 };
@@ -36,6 +36,7 @@ pub(super) enum Kind {
     Migrate,
     SlowQuery,
     Overload,
+    Health,
     LargeCommand,
     Quiet,
     Disaster,
@@ -102,6 +103,7 @@ impl Drawing<'_> {
                 let target = self.pick(&[Target::Leader, target]);
                 self.add(at, ServerAction::Overload { target });
             }
+            Kind::Health => self.check_health(target),
             Kind::LargeCommand => self.add(at, ServerAction::LargeCommand),
             Kind::Quiet => self.quiet(),
             Kind::Disaster => self.disaster(target),
@@ -250,6 +252,18 @@ impl Drawing<'_> {
                 down: lasts,
             });
         }
+    }
+
+    fn check_health(&mut self, target: Target) {
+        use Impairment::{Down, LinkBetweenFollowers, StalledDisk, StuckQuery};
+        if self.random.per_mille(150) {
+            return self.fault(self.at, target, MachineFault::DeleteDirectory);
+        }
+        let impairment =
+            self.pick(&[None, Some(Down), Some(StalledDisk), Some(LinkBetweenFollowers), Some(StuckQuery)]);
+        let any = self.machine();
+        let victim = self.pick(&[Target::Leader, any]);
+        self.add(self.at, ServerAction::CheckHealth { impairment, target, victim });
     }
 
     fn quiet(&mut self) {

@@ -25,7 +25,7 @@ const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 #[rustfmt::skip]
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
-        CancelReplace, Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
+        CancelReplace, Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Health, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
         Network, OmitInitialMember, Outage, Overload, Panic, Process, Quiet, Rebuild, Renumber, RestartAll, RestoreBackup, RestoreDirectory,
         Roles, ServerOp, SlowQuery,
     };
@@ -46,7 +46,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         Profile::Sharded => &[
             (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
             (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Renumber, 2), (Roles, 4),
-            (CancelReplace, 2), (Overload, 1),
+            (CancelReplace, 2), (Overload, 1), (Health, 3),
         ],
         Profile::Bugs => &[
             (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
@@ -55,6 +55,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         _ => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
             (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1), (Renumber, 4), (Roles, 4),
+            (Health, 4),
         ],
     }
 }
@@ -95,6 +96,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::Promotions,
             Count::Demotions,
             Count::JoinsFailed,
+            Count::HealthChecks,
             Count::Migrations,
             Count::DirectoriesEmptied,
             Count::DirectoriesDamaged,

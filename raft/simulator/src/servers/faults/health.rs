@@ -1,0 +1,161 @@
+//! Checks what [`Health`] says: that it finds nothing in a healthy cluster, that it finds each impairment, and that the cluster
+//! survives the failure that it promises to survive.
+
+use std::{sync::Arc, time::Duration};
+
+use quorate::{Consistency, NodeId, client::Health};
+
+use crate::{
+    counts::Count,
+    plan::{Impairment, PowerLoss, Target},
+    servers::{
+        ServerCluster, Step, api::Request, clients::OneShot, ledger::Command, load, program::Status, require,
+        workload,
+    },
+    violation::Violation,
+    world::Fault,
+};
+
+const TRUTH: &str = "truth of the status";
+
+/// The time between two questions of the operator.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often a healthy cluster is asked. That takes longer than a replica may make no progress.
+const QUESTIONS: usize = 4;
+
+/// The guide says that the status shows every impairment after this time.
+const DETECTION: Duration = Duration::from_secs(10);
+
+/// Longer than any action takes.
+const UNTIL_ENDED: Duration = Duration::from_secs(3600);
+
+impl ServerCluster {
+    /// Impairs a server, and kills `victim` if the status says that the cluster can take that.
+    pub(super) fn check_health(
+        &mut self,
+        group: usize,
+        impairment: Option<Impairment>,
+        target: Target,
+        victim: Target,
+    ) -> Step {
+        require(!workload::exists(), "a user's state may be slow enough for a warning")?;
+        self.heal()?;
+        self.await_health()?;
+        let query = match impairment {
+            Some(impairment) => self.impair(group, impairment, target)?,
+            None => self.expect_lasting_health().map(|()| None)?,
+        };
+        let mut promised = usize::MAX;
+        for _ in 0..2 {
+            let health = self.health()?;
+            if impairment.is_some() && health.problems.is_empty() {
+                return Err(self.violate(group, TRUTH, format!("it finds no problem after {impairment:?}")));
+            }
+            promised = promised.min(health.fault_tolerance.unwrap_or(0));
+            self.run_for(INTERVAL)?;
+        }
+        self.context.count(Count::HealthChecks);
+        if promised > 0 {
+            let victim = self.resolve(group, victim)?;
+            self.keep_down(victim, PowerLoss::None);
+            for group in self.wanted_groups() {
+                let what = "a command after a failure that the status has allowed";
+                self.run_one_shot(group, what, |caller| {
+                    caller.send(Request::Call(Command::Append(caller.next_number())))
+                })?;
+            }
+            self.context.count(Count::FailuresTolerated);
+        }
+        load::release_queries();
+        query.into_iter().for_each(OneShot::kill);
+        self.disturb();
+        self.heal()?;
+        self.network.is_unreliable = true;
+        Ok(())
+    }
+
+    /// Impairs the cluster until the status must know it. Returns the program whose query is stuck, if there is one.
+    fn impair(&mut self, group: usize, impairment: Impairment, target: Target) -> Step<Option<OneShot>> {
+        let (at, mut query) = (self.resolve(group, target)?, None);
+        match impairment {
+            Impairment::Down => {
+                require(self.wanted().len() > 1, "no server would answer")?;
+                self.keep_down(at, PowerLoss::None);
+            }
+            Impairment::StalledDisk => self.add_fault(&Fault::StallDisk(at), UNTIL_ENDED),
+            Impairment::LinkBetweenFollowers => {
+                let (leader, mut followers) = (self.leader_of(0), self.wanted());
+                followers.retain(|other| Some(*other) != leader);
+                followers.sort_by_key(|other| *other != at);
+                require(followers.len() >= 2, "there are no two followers")?;
+                let [from, to] = [0, 1].map(|position| NodeId(followers[position] as u64 + 1));
+                self.add_fault(&Fault::Cut(vec![(from, to)]), UNTIL_ENDED);
+            }
+            Impairment::StuckQuery => {
+                let group = if self.replica_hosts(group).contains(&at) { group } else { 0 };
+                load::hold_queries();
+                let request = Request::Query(Consistency::Local, Command::SlowGet);
+                query =
+                    Some(self.start_one_shot(group, vec![self.hosts[at].address()], |caller| {
+                        caller.send(request)
+                    }));
+                self.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+            }
+        }
+        self.disturb();
+        self.run_for(DETECTION)?;
+        Ok(query)
+    }
+
+    /// Waits until the status finds no problem. Nothing may fail meanwhile.
+    pub(in crate::servers) fn await_health(&mut self) -> Step {
+        let end = self.now() + self.context.plan.liveness_phase;
+        loop {
+            let problems = self.health()?.problems;
+            if problems.is_empty() {
+                return Ok(());
+            }
+            if self.now() >= end {
+                return Err(self.violate(
+                    0,
+                    Violation::RECOVERY,
+                    format!("the status still says {problems:?}"),
+                ));
+            }
+            self.run_for(INTERVAL / 2)?;
+        }
+    }
+
+    /// Checks that the status of a healthy cluster finds nothing, and allows a minority of its smallest group to fail.
+    fn expect_lasting_health(&mut self) -> Step {
+        // The last faults may have left connections behind that have yet to time out.
+        self.run_for(DETECTION / 2)?;
+        self.heal()?;
+        self.await_health()?;
+        for _ in 0..QUESTIONS {
+            self.run_for(INTERVAL)?;
+            let health = self.health()?;
+            let voters = |status: Arc<Status>| {
+                status.groups.iter().map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
+            };
+            let expected = self.statuses().map(voters).min().map(|voters| voters.saturating_sub(1) / 2);
+            if !health.problems.is_empty() || health.fault_tolerance != expected {
+                return Err(self.violate(
+                    0,
+                    TRUTH,
+                    format!("nothing fails, and it says {health:?} instead of {expected:?}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn health(&mut self) -> Step<Health> {
+        let task = self.start_admin(|admin| admin.health());
+        let health = self.await_admin(task, "the status")?;
+        let health = health.map_err(|error| self.violate(0, TRUTH, format!("there is none: {error}")))?;
+        self.context.note(format!("{health}: {:?}", health.problems));
+        Ok(health)
+    }
+}
