@@ -59,6 +59,7 @@ pub(crate) enum HandshakeError {
     )]
     Certificate(io::Error),
     #[error("its certificate is not for {}", .0)]
+    #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only a certificate names a node"))]
     Unproved(Identity),
     #[error(
         "it has only the role `{}`, and has tried to connect as a server: that needs {}",
