@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::*;
+use crate::tcp::support::proxy::Proxy;
 
 /// Starts the server that began at `old` at the address `new`, with this list of addresses.
 fn moved(data: &Path, old: &str, new: &str, list: &[String]) -> Server<Words> {
@@ -52,7 +53,7 @@ fn e22_servers_that_rotate_their_addresses_keep_their_ids_and_the_last_one_may_c
     let new = [1, 2, 0].map(|at| old[at].clone());
     let [one, two] = [0, 1].map(|at| moved(data.path(), &old[at], &new[at], &[]));
     wait_for_table([&one, &two], &[new[0].clone(), new[1].clone(), String::new()]);
-    // The table listed n3 at this address, and an answer of n2 must not count for it.
+    // This address names n2 now, and n3 is down.
     let refusal = one.remove(&old[2]).wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("without n2") && refusal.contains("start n3"), "{refusal}");
     let reports = Admin::builder([&new[0]]).secret(secret()).timeout(PATIENCE).connect().reports().unwrap();
@@ -101,4 +102,18 @@ fn a_server_that_advertises_the_address_of_a_running_one_does_not_remove_it() {
     let error = wrong.start(Words::default()).unwrap_err().to_string();
     assert!(error.contains("n2 is running at"), "{error}");
     wait_for_table(&servers, &addresses[..2]);
+}
+
+/// The old address of a server that is down leads to another one, which does not know that.
+#[test]
+fn the_answer_of_one_server_does_not_count_for_another() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let [one, _two, three] = cluster(data.path(), &addresses);
+    drop(three);
+    let to_two = Proxy::new(addresses[1].parse().unwrap()).address.to_string();
+    let three = server(data.path(), &addresses[2]).advertise(&to_two).start(Words::default()).unwrap();
+    wait_until("the address is registered", || one.addresses()[2].1 == to_two);
+    drop(three);
+    let refusal = one.remove("n2").wait(PATIENCE).unwrap_err().to_string();
+    assert!(refusal.contains("start n3"), "{refusal}");
 }
