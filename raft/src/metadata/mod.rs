@@ -12,6 +12,8 @@ mod placement;
 mod skip;
 mod system;
 
+#[cfg(test)]
+pub(crate) use self::placement::PlacementTargets;
 pub(crate) use self::{
     initial_members::{Admission, InitialMember, InitialMembers},
     members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},

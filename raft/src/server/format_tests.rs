@@ -370,7 +370,9 @@ fn replicas_understand_system_commands_of_every_version() {
 
 #[test]
 fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
-    let (mut cluster, servers) = (ClusterMetadata::new(&initial_members()), BTreeSet::from([1, 2, 4]));
+    let mut cluster = ClusterMetadata::new(&initial_members());
+    let servers =
+        crate::metadata::PlacementTargets { voters: BTreeSet::from([1, 2, 4]), ..Default::default() };
     cluster.predecessors.insert(7);
     for change in [
         create("orders"),

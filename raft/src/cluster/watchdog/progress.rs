@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_follower_that_catches_up_is_late_until_it_is_close() {
         let late = late(|second| (second.saturating_sub(20) * 3_000).min(second * 1_000));
-        assert_eq!(late, Vec::from_iter(6..30));
+        assert_eq!(late, Vec::from_iter(6..29), "at 29 s it is two seconds behind");
     }
 
     #[test]

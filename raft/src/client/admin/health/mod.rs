@@ -29,7 +29,7 @@ pub struct Health {
     /// The conditions that are only [notices](Severity::Notice).
     pub notices: Vec<String>,
     /// For the node id of each server, how many committed entries of the main group it has not applied. For a server that does
-    /// not answer, this is the number of entries that the leader has not sent it.
+    /// not answer, this is the number of entries that it lacks, as far as the leader knows.
     pub behind: BTreeMap<u64, u64>,
 }
 
