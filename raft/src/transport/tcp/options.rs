@@ -69,8 +69,9 @@ pub struct TcpOptions {
     /// the process may open (`ulimit -n`), the transport lowers this limit and logs a warning when it starts.
     pub max_connections: usize,
 
-    /// The maximum number of open connections whose caller has not introduced itself yet. Beyond that, the oldest is
-    /// closed. Default: 64.
+    /// The maximum number of open connections whose caller has not introduced itself yet. Beyond that, the
+    /// transport closes the oldest connection of the source address that has most. All addresses of an IPv6 /64 network
+    /// count as one. Default: 64.
     pub max_unauthenticated: usize,
 
     /// How long this node keeps a partly received snapshot after its connection has broken, so that the sender can

@@ -2,8 +2,9 @@
 //! threads that wait for it.
 
 use std::{
+    collections::BTreeMap,
     io::{self, IoSlice, Read, Write},
-    net::Shutdown,
+    net::{IpAddr, Ipv6Addr, Shutdown},
     ops::Deref,
     sync::{
         Arc, Weak,
@@ -72,6 +73,12 @@ impl Deref for Socket {
 
 impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&*self).read(buffer)
+    }
+}
+
+impl Read for &Socket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = (&self.0.stream).read(buffer)?;
         self.0.received_bytes.fetch_add(read as u64, Ordering::Relaxed);
         Ok(read)
@@ -98,10 +105,25 @@ pub(super) struct Sockets(Arc<Mutex<OpenSockets>>);
 
 #[derive(Default)]
 struct OpenSockets {
-    /// The sockets with their numbers, oldest first.
-    open: Vec<(u64, Socket)>,
+    /// The oldest comes first.
+    open: Vec<Entry>,
     next: u64,
     is_closed: bool,
+}
+
+struct Entry {
+    number: u64,
+    socket: Socket,
+    /// The [source](source_of) of an incoming connection.
+    source: Option<IpAddr>,
+}
+
+/// Returns the address under which a caller is counted. An IPv6 host can choose any address in its /64 network.
+fn source_of(caller: IpAddr) -> IpAddr {
+    match caller.to_canonical() {
+        IpAddr::V4(address) => address.into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+    }
 }
 
 /// A socket in the set. Dropping it closes the socket and removes it from the set.
@@ -116,27 +138,40 @@ impl Sockets {
     /// # Errors
     /// Returns an error if the set is closed.
     pub(super) fn add(&self, socket: &Socket) -> io::Result<OpenSocket> {
+        self.add_from(socket, None)
+    }
+
+    /// Like [`add`](Self::add), with the address of the caller if the connection is an incoming one.
+    pub(super) fn add_from(&self, socket: &Socket, caller: Option<IpAddr>) -> io::Result<OpenSocket> {
         let mut set = self.0.lock();
         if set.is_closed {
             return Err(io::Error::other("the transport has stopped"));
         }
         let number = set.next;
         set.next += 1;
-        set.open.push((number, socket.clone()));
+        set.open.push(Entry { number, socket: socket.clone(), source: caller.map(source_of) });
         Ok(OpenSocket { set: self.clone(), number })
     }
 
-    /// Closes the oldest sockets until at most `max` are left. Returns the number of closed sockets.
-    pub(super) fn close_oldest_beyond(&self, max: usize) -> usize {
+    /// Closes sockets until at most `max` are left, each time the oldest one of the source that has most. So a source
+    /// that opens many connections displaces only its own. Returns the number of closed sockets.
+    pub(super) fn close_beyond(&self, max: usize) -> usize {
         let mut set = self.0.lock();
         let surplus = set.open.len().saturating_sub(max);
-        set.open.drain(..surplus).for_each(|(_, socket)| socket.shut());
+        for _ in 0..surplus {
+            let mut counts = BTreeMap::<_, usize>::new();
+            set.open.iter().for_each(|entry| *counts.entry(entry.source).or_default() += 1);
+            let most = counts.values().max();
+            if let Some(oldest) = set.open.iter().position(|entry| counts.get(&entry.source) == most) {
+                set.open.remove(oldest).socket.shut();
+            }
+        }
         surplus
     }
 
     /// Closes all sockets that are in the set now.
     pub(super) fn close_all(&self) {
-        self.0.lock().open.drain(..).for_each(|(_, socket)| socket.shut());
+        self.0.lock().open.drain(..).for_each(|entry| entry.socket.shut());
     }
 
     /// Closes all sockets, and accepts no more.
@@ -153,15 +188,15 @@ impl Sockets {
 impl OpenSocket {
     /// Removes the socket from the set without closing it.
     pub(super) fn release(self) {
-        self.set.0.lock().open.retain(|(number, _)| *number != self.number);
+        self.set.0.lock().open.retain(|entry| entry.number != self.number);
     }
 
     /// Closes the socket, but leaves it in the set.
     pub(super) fn shut(&self) {
         let set = self.set.0.lock();
-        let own = set.open.iter().find(|(number, _)| *number == self.number);
-        if let Some((_, socket)) = own {
-            socket.shut();
+        let own = set.open.iter().find(|entry| entry.number == self.number);
+        if let Some(entry) = own {
+            entry.socket.shut();
         }
     }
 }
@@ -169,8 +204,8 @@ impl OpenSocket {
 impl Drop for OpenSocket {
     fn drop(&mut self) {
         let mut set = self.set.0.lock();
-        if let Some(at) = set.open.iter().position(|(number, _)| *number == self.number) {
-            set.open.remove(at).1.shut();
+        if let Some(at) = set.open.iter().position(|entry| entry.number == self.number) {
+            set.open.remove(at).socket.shut();
         }
     }
 }
@@ -178,4 +213,18 @@ impl Drop for OpenSocket {
 /// Returns whether the error is a timeout. Operating systems report it with two different kinds.
 pub(super) fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_network_is_one_source_but_mapped_ipv4_addresses_are_not() {
+        let source = |address: &str| source_of(address.parse().unwrap());
+        assert_eq!(source("2001:db8:0:1::1"), source("2001:db8:0:1:ffff::2"));
+        assert_ne!(source("2001:db8:0:1::1"), source("2001:db8:0:2::1"));
+        assert_eq!(source("::ffff:10.0.0.1"), source("10.0.0.1"));
+        assert_ne!(source("::ffff:10.0.0.1"), source("::ffff:10.0.0.2"));
+    }
 }

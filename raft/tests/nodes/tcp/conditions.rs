@@ -1,5 +1,11 @@
 //! What an operator reads of a transport that lacks its node, an address, or a peer.
 
+use std::{
+    io::{Read as _, Write as _},
+    net::{Shutdown, TcpStream},
+    time::Duration,
+};
+
 use quorate::{Envelope, Inbox, NodeId, SnapshotStatus, TcpOptions, TcpTransport, Transport as _};
 
 use crate::{
@@ -71,6 +77,31 @@ fn a_peer_that_is_absent_for_seconds_is_one_warning_until_it_is_there() {
     eventually("it says that the connection is lost", || {
         (log.count("lost the connection to n2") > 0).then_some(())
     });
+}
+
+#[test]
+fn probes_that_send_nothing_are_not_logged() {
+    let tcp =
+        in_memory(TcpOptions { handshake_timeout: Duration::from_millis(300), ..TcpOptions::default() });
+    let [probed, called] = [(); 2].map(|()| Log::default());
+    let transports = [&probed, &called]
+        .map(|log| TcpTransport::bind("127.0.0.1:0", identity(1), tcp.clone(), log.logger()).unwrap());
+    let connect = |transport: &TcpTransport, bytes: &[u8], closes: bool| {
+        let mut socket = TcpStream::connect(transport.local_address()).unwrap();
+        let _sent = socket.write_all(bytes);
+        let _closed = closes.then(|| socket.shutdown(Shutdown::Write));
+        let _ended = socket.read(&mut [0]);
+    };
+    // Callers that break off are reported only after some seconds. The second transport shows when these are over.
+    eventually("the callers that send something are reported", || {
+        for closes in [true, false] {
+            connect(&transports[0], b"", closes);
+            connect(&transports[1], b"q", closes);
+        }
+        (called.count("broke during the handshake") > 0 && called.count("did not introduce itself") > 0)
+            .then_some(())
+    });
+    assert_eq!(probed.lines().len(), 1, "{:#?}", probed.lines());
 }
 
 struct Nobody;

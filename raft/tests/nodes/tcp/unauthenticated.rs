@@ -241,6 +241,31 @@ fn of_too_many_strangers_the_oldest_go() {
     drop(others);
 }
 
+/// Connects from the address 127.0.0.2, which only Linux has without further setup.
+#[cfg(target_os = "linux")]
+fn stranger_from_elsewhere(endpoint: &Endpoint) -> TcpStream {
+    use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
+    let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+    bind(&socket, &std::net::SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+    connect(&socket, &endpoint.transport.local_address()).unwrap();
+    socket.into()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_flood_of_connections_displaces_only_those_from_its_own_address() {
+    let tcp =
+        TcpOptions { max_unauthenticated: 4, handshake_timeout: Duration::MAX, ..TcpOptions::default() };
+    let endpoint = Endpoint::new(1, tcp);
+    let mut slow_node = stranger(&endpoint, b"");
+    let _flood: Vec<_> = (0..50).map(|_| stranger_from_elsewhere(&endpoint)).collect();
+    eventually("all have arrived", || (endpoint.statistics().unauthenticated_closed == 47).then_some(()));
+    slow_node.write_all(&Hello::GOOD.to_bytes()).unwrap();
+    let mut answer = [0xff; 64];
+    slow_node.read_exact(&mut answer).unwrap();
+    assert_eq!(answer[10], 0, "welcome");
+}
+
 #[test]
 fn a_new_connection_of_a_node_takes_the_place_of_its_old_one() {
     let endpoint = Endpoint::new(1, TcpOptions::default());

@@ -43,7 +43,7 @@ pub(crate) fn bind(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
 pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
     let mut backoff = shared.backoff(0);
     while !shared.threads.are_stopping() {
-        match listener.accept().and_then(|(socket, _)| take(shared, socket)) {
+        match listener.accept().and_then(|(socket, caller)| take(shared, socket, caller.ip())) {
             Ok(()) => {
                 backoff.reset();
                 shared.conditions.clear(Kind::NotListening);
@@ -54,7 +54,7 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
                 if is_out_of_descriptors(&error) {
                     // Close connections whose caller has not introduced itself, because a peer may need their file
                     // descriptors.
-                    let closed = shared.unauthenticated.close_oldest_beyond(shared.unauthenticated.len() / 2);
+                    let closed = shared.unauthenticated.close_beyond(shared.unauthenticated.len() / 2);
                     add(&shared.counters.unauthenticated_closed, closed);
                 }
 
@@ -70,15 +70,16 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
 }
 
 /// Starts a thread for an incoming connection.
-fn take(shared: &Arc<Shared>, socket: TcpStream) -> io::Result<()> {
+fn take(shared: &Arc<Shared>, socket: TcpStream, caller: IpAddr) -> io::Result<()> {
     if shared.threads.are_stopping() {
         return Ok(());
     }
     add(&shared.counters.accepted, 1);
     let socket = Socket::new(socket);
-    let unauthenticated = shared.unauthenticated.add(&socket)?;
-    // Close the oldest ones first. A real node has introduced itself by then, and new callers still get a chance.
-    let closed = shared.unauthenticated.close_oldest_beyond(shared.options.max_unauthenticated);
+    let unauthenticated = shared.unauthenticated.add_from(&socket, Some(caller))?;
+    // Close an old connection instead of refusing the new one. A real caller has introduced itself by then, even if it
+    // shares its address with a stranger.
+    let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated);
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);
     let name = shared.thread_name("caller");

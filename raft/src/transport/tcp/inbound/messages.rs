@@ -69,6 +69,10 @@ fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
         shared.incoming.close_of(*node);
     }
     let count = shared.counters.refused.add(error.refusal().code(), 1);
+    if socket.received_bytes() == 0 {
+        // Load balancers and port scanners connect without sending anything.
+        return;
+    }
     if let HandshakeError::NotReady { cluster } = error {
         // Callers will try again, so this needs no warning.
         return shared.record_claim(*cluster);

@@ -106,7 +106,7 @@ impl Outgoing for Socket {
 
 /// A socket whose reads and writes fail after a deadline.
 pub(super) struct SocketWithDeadline<'a> {
-    pub(super) socket: &'a TcpStream,
+    pub(super) socket: &'a Socket,
     pub(super) deadline: Deadline,
 }
 
@@ -126,11 +126,11 @@ impl Read for SocketWithDeadline<'_> {
 impl Write for SocketWithDeadline<'_> {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         self.socket.set_write_timeout(self.remaining()?)?;
-        self.socket.write(buffer)
+        (&**self.socket).write(buffer)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.socket.flush()
+        Ok(())
     }
 }
 
