@@ -62,8 +62,10 @@ pub(crate) struct Applying {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
     records: Mutex<BTreeMap<GroupId, Record>>,
-    /// The position for the next group that has no record.
-    free: AtomicU64,
+    /// The positions of records whose groups were removed. They are used again before the file grows.
+    free: Mutex<Vec<u64>>,
+    /// The position after the last record.
+    end: AtomicU64,
 }
 
 /// Writes the marks of one replica.
@@ -86,8 +88,8 @@ impl Applying {
             let (group, applied, mark) = codec::decode(value.get(..usize::from(*length))?).ok()?;
             Some((group, Record { position, applied, mark }))
         });
-        let free = AtomicU64::new((bytes.len() / RECORD_BYTES) as u64);
-        Self { records: Mutex::new(records.collect()), free, files, path }
+        let end = AtomicU64::new((bytes.len() / RECORD_BYTES) as u64);
+        Self { records: Mutex::new(records.collect()), free: Mutex::default(), end, files, path }
     }
 
     /// Returns the tracker for a replica that starts with a log up to `until`.
@@ -115,11 +117,20 @@ impl Applying {
         }
     }
 
+    /// Frees the records of the groups that were removed. Their bytes can stay in the file until they are overwritten,
+    /// because the id of a group is never used again.
+    pub(crate) fn forget(&self, was_removed: impl Fn(GroupId) -> bool) {
+        let mut records = self.records.lock();
+        let removed: Vec<_> = records.keys().copied().filter(|group| was_removed(*group)).collect();
+        self.free.lock().extend(removed.iter().filter_map(|group| Some(records.remove(group)?.position)));
+    }
+
     /// Changes the record of a group. Only its replica calls this, so the writes of one record do not overtake each other.
     fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
         let Record { position, applied, mark } = {
-            let new =
-                || Record { position: self.free.fetch_add(1, Ordering::Relaxed), applied: 0, mark: None };
+            let position =
+                || self.free.lock().pop().unwrap_or_else(|| self.end.fetch_add(1, Ordering::Relaxed));
+            let new = || Record { position: position(), applied: 0, mark: None };
             let mut records = self.records.lock();
             let record = records.entry(group).or_insert_with(new);
             change(record);
@@ -224,5 +235,19 @@ mod tests {
         for ends_at in [3, 4, 3, 4, 9, 2, 1] {
             assert_eq!(run(directory.path(), Some(ends_at)), None);
         }
+    }
+
+    #[test]
+    fn the_file_does_not_grow_while_groups_come_and_go() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Applying::open(env::file_system(), directory.path().join("applying"));
+        open().on_stopped(GroupId::MAIN, 7);
+        for group in 1..20 {
+            let applying = open();
+            applying.forget(|other| other != GroupId::MAIN);
+            applying.on_stopped(GroupId(group), 5);
+        }
+        assert_eq!([0, 18, 19].map(|group| open().applied_before(GroupId(group))), [7, 0, 5]);
+        assert_eq!(std::fs::read(directory.path().join("applying")).unwrap().len(), 2 * RECORD_BYTES);
     }
 }

@@ -29,13 +29,18 @@ impl Replicas {
             return;
         }
         self.due.extend(context.metadata.take_changed());
-        if !mem::replace(&mut self.has_searched, true) {
+        let is_first = !mem::replace(&mut self.has_searched, true);
+        if is_first {
             self.due.extend(
                 context.resources().and_then(|resources| resources.log.groups().ok()).unwrap_or_default(),
             );
         }
-        for group in mem::take(&mut self.due) {
-            self.reconcile_group(group);
+        let due = mem::take(&mut self.due);
+        due.iter().for_each(|group| self.reconcile_group(*group));
+        let context = &self.cluster.context;
+        let groups = &context.metadata.read().groups;
+        if is_first || due.iter().any(|group| groups.was_removed(*group)) {
+            context.failures.applying.forget(|group| groups.was_removed(group));
         }
     }
 
