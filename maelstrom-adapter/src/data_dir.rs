@@ -12,6 +12,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -97,7 +98,7 @@ fn next_boot(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
 /// Writes `identity` atomically and durably. This must happen before the node sends anything.
 fn save(directory: &Path, path: &Path, identity: &Identity) -> io::Result<()> {
     let unfinished = path.with_extension("tmp");
-    let mut file = File::create(&unfinished)?;
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
     file.write_all(&serde_json::to_vec(identity)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;

@@ -44,6 +44,20 @@ use crate::{
     typed::States,
 };
 
+/// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it alone.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+
+/// Creates a data directory if it does not exist. Returns whether it is empty.
+fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
+    files.create_directories(path)?;
+    let is_empty = files.list(path)?.iter().all(|name| name == Path::new(LOST_AND_FOUND));
+    if is_empty {
+        // This fails if the directory belongs to another user, as a volume often does. Everything in it is still private.
+        let _changed = files.make_private(path);
+    }
+    Ok(is_empty)
+}
+
 /// The data directory of a server. No other process can use it at the same time.
 pub(crate) struct DataDir {
     files: Arc<dyn FileSystem>,
@@ -57,6 +71,7 @@ impl DataDir {
     pub(crate) fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, ServerError> {
         let path = path.to_owned();
         let failed = |source| ServerError::Directory { path: path.clone(), source };
+        create(&*files, &path).map_err(failed)?;
         files.create_directories(&path.join("arriving")).map_err(failed)?;
         let lock = files.lock(&path.join("lock")).map_err(|error| {
             if error.kind() == io::ErrorKind::WouldBlock {

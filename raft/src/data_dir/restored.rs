@@ -88,8 +88,7 @@ impl RestoredCluster {
         // Most of the data are in snapshots, so small files suffice. When the server is started, it creates further
         // files with the configured size.
         let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
-        files.create_directories(path).map_err(|source| failed(path, source))?;
-        if !files.list(path).map_err(|source| failed(path, source))?.is_empty() {
+        if !super::create(&*files, path).map_err(|source| failed(path, source))? {
             return Err(RestoredClusterError::NotEmpty(path.to_owned()));
         }
         let lock = files.lock(&path.join("lock")).map_err(|source| failed(path, source))?;

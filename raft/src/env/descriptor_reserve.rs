@@ -65,6 +65,10 @@ impl FileSystem for ReservingFileSystem {
         LocalFileSystem.create_directories(path)
     }
 
+    fn make_private(&self, directory: &Path) -> io::Result<()> {
+        LocalFileSystem.make_private(directory)
+    }
+
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         self.with_reserve(|| LocalFileSystem.list(directory))
     }

@@ -6,6 +6,7 @@
 
 use std::{
     fs, io,
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     thread,
     time::Duration,
@@ -14,6 +15,10 @@ use std::{
 /// The number of attempts to take a lock, and the time between two of them.
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
+
+/// Only their owner may use the files and directories that the library creates, because they contain the whole state.
+pub(super) const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
 
 /// The operations on files and directories that the log needs.
 ///
@@ -26,6 +31,14 @@ pub trait FileSystem: Send + Sync + 'static {
     /// # Errors
     /// Returns the error of the operating system.
     fn create_directories(&self, path: &Path) -> io::Result<()>;
+
+    /// Takes away the access of other users to an existing directory. The default implementation does nothing.
+    ///
+    /// # Errors
+    /// Returns the error of the operating system.
+    fn make_private(&self, _directory: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Returns the paths of the files in a directory, in any order.
     ///
@@ -209,19 +222,32 @@ pub(crate) fn sync_directories_above(
         match files.sync_directory(above) {
             // If this process has no permission to read a directory, it cannot have created anything in it.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
+            // The directory is a volume, which is mounted in a read-only file system. Some of those do not support syncs.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::InvalidInput
+                ) =>
+            {
+                break;
+            }
             synced => synced.map_err(|error| (above.to_owned(), error))?,
         }
     }
     Ok(())
 }
 
-/// The file system of the operating system.
+/// The file system of the operating system. It creates files with the mode 600, and directories with 700.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalFileSystem;
 
 impl FileSystem for LocalFileSystem {
     fn create_directories(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)
+    }
+
+    fn make_private(&self, directory: &Path) -> io::Result<()> {
+        fs::set_permissions(directory, fs::Permissions::from_mode(DIRECTORY_MODE))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -231,7 +257,7 @@ impl FileSystem for LocalFileSystem {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(mode != OpenMode::Read).create_new(mode == OpenMode::CreateNew);
-        Ok(Box::new(options.open(path)?))
+        Ok(Box::new(options.mode(FILE_MODE).open(path)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -251,7 +277,8 @@ impl FileSystem for LocalFileSystem {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file =
+            fs::OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         // The lock of a log that was just closed may still be taken for a moment. If this process has just started
         // another program, the new process holds copies of all open files until that program begins.
         let mut attempts = LOCK_ATTEMPTS;

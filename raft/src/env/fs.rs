@@ -6,11 +6,11 @@
 use std::{
     fs::{self, TryLockError},
     io::{self, Read, Write},
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
-use super::{OpenMode, file_system, simulated};
+use super::{OpenMode, file_system, file_system::FILE_MODE, simulated};
 
 /// An open file that is read or written in order.
 pub struct File {
@@ -67,7 +67,7 @@ impl File {
 fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
     loop {
         // Truncate the file only after locking it, because another process may be writing to it.
-        let file = fs::File::options().create(true).write(true).truncate(false).open(path)?;
+        let file = fs::File::options().create(true).write(true).truncate(false).mode(FILE_MODE).open(path)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Ok(None),
@@ -81,6 +81,8 @@ fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
             if opened.len() > 0 {
                 file.set_len(0)?;
             }
+            // The file may have existed with another mode. Some file systems have no modes.
+            let _changed = file.set_permissions(fs::Permissions::from_mode(FILE_MODE));
             return Ok(Some(file));
         }
     }

@@ -32,7 +32,7 @@ use super::Startup;
 use crate::{
     cluster::Cluster,
     consensus::{NodeId, RoleKind},
-    data_dir::{Identity, meta_file, read_identity},
+    data_dir::{Identity, LOST_AND_FOUND, meta_file, read_identity},
     error::ServerError,
     group::{GroupId, server_of},
     protocol::{GroupRequest, Reason, Request, Response, SpareVote},
@@ -259,7 +259,7 @@ impl Rejoin<'_> {
         self.files.create_directories(&folder)?;
         for name in self.files.list(self.path)? {
             let stays = match name.to_str() {
-                Some("lock" | "rejoining") => true,
+                Some("lock" | "rejoining" | LOST_AND_FOUND) => true,
                 Some(name @ "versions") => meta_file::is_intact(&**self.files, &self.path.join(name)),
                 Some(name) => name.starts_with(ASIDE),
                 None => false,

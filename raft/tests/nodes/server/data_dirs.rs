@@ -1,6 +1,8 @@
 //! What happens to the directories of servers: they are emptied, copied, damaged.
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+use quorate::{backup, recovery};
 
 use super::*;
 use crate::log::Log;
@@ -114,4 +116,47 @@ fn a_directory_that_cannot_be_used_is_named() {
     copy(&data.path().join("2/log"), &data.path().join("1/log"));
     let error = refused(server_in(&data.path().join("1"), address));
     assert!(error.contains("its data are lost"), "{error}");
+}
+
+/// Creates what `mkfs` and `mount` leave: a directory for all users, with a `lost+found` that only root can read.
+fn fresh_volume(path: &Path) {
+    fs::create_dir_all(path.join("lost+found")).unwrap();
+    fs::set_permissions(path.join("lost+found"), fs::Permissions::from_mode(0o000)).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+/// Checks the modes of `path`, and of everything in it.
+fn expect_private(path: &Path) {
+    // A running server may remove a file meanwhile.
+    let Ok(metadata) = fs::metadata(path) else { return };
+    let expected = if metadata.is_dir() { 0o700 } else { 0o600 };
+    assert_eq!(metadata.permissions().mode() & 0o777, expected, "{}", path.display());
+    let entries = fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
+    entries.filter(|path| !path.ends_with("lost+found")).for_each(|path| expect_private(&path));
+}
+
+#[test]
+fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let [restored, recovered, file] = ["restored", "recovered", "backup"].map(|name| data.path().join(name));
+    let [first, second] = addresses.each_ref().map(|address| directory(data.path(), address));
+    let volumes = [&first, &restored, &recovered];
+    volumes.into_iter().for_each(|path| fresh_volume(path));
+    let servers = cluster(data.path(), &addresses);
+    servers[0].call(add("a")).unwrap();
+    // An earlier attempt has left this behind.
+    fs::write(file.with_extension("unfinished"), "").unwrap();
+    servers[0].backup(&file).wait(PATIENCE).unwrap();
+    drop(servers);
+    backup::open(&file).unwrap().restore(&restored, |_| ()).unwrap();
+    recovery::Plan::of(vec![recovery::inspect(&first).unwrap()])
+        .unwrap()
+        .execute(&recovered, |_, _| ())
+        .unwrap();
+    for path in [&restored, &recovered] {
+        let server = server_in(path, &addresses[0]).start(Words::default()).unwrap().with_timeout(PATIENCE);
+        assert_eq!(server.call(add("a")), Ok(2));
+    }
+    [&first, &second, &restored, &recovered, &file].into_iter().for_each(|path| expect_private(path));
+    volumes.into_iter().for_each(|path| fs::remove_dir(path.join("lost+found")).unwrap());
 }

@@ -37,6 +37,7 @@ fn a_server_whose_log_or_identity_is_damaged_takes_its_own_place() {
     servers[0].call(add("a")).unwrap();
     let at = (leader(&servers) + 1) % 3;
     let path = directory(data.path(), &addresses[at]);
+    fs::create_dir(path.join("lost+found")).unwrap();
     for (number, damage) in
         [damage_log, |path: &Path| fs::write(path.join("identity"), "?").unwrap()].iter().enumerate()
     {
@@ -54,6 +55,7 @@ fn a_server_whose_log_or_identity_is_damaged_takes_its_own_place() {
         assert_ne!(servers[at].status().core.id, before, "it has forgotten what it had promised");
         let aside = path.join(format!("damaged-{}", number + 1));
         assert!(aside.join("log").exists() && aside.join("identity").exists());
+        assert!(path.join("lost+found").exists(), "only root could move it");
         wait_until("the server is a voter in its own place", || {
             let voters = servers[at].status().core.membership.voters;
             voters.nodes().count() == 3 && !voters.contains(before)
