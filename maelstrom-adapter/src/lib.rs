@@ -150,6 +150,8 @@ where
     A: Serialize + Send,
 {
     options.validate()?;
-    let logger = logging::to_stderr(options.log_level.level());
-    raw::serve(Service::new(state, options, logger), input, output)
+    let logger = logging::non_blocking(logging::to_stderr(options.log_level.level()));
+    let served = raw::serve(Service::new(state, options, logger), input, output);
+    logging::flush();
+    served
 }

@@ -46,8 +46,6 @@ const FORBIDDEN: &[&str] = &[
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     // The HTTP port of the dashboard is not simulated.
     ("dashboard", &["std::net::Tcp", "std::thread", "std::time::Instant", "mio::", "parking_lot"]),
-    // The time of a log message has no effect on the program.
-    ("logging/stderr.rs", &["SystemTime::now"]),
     // Users may pass any type of address. IP addresses are converted without the operating system.
     ("transport/tcp/mod.rs", &[".to_socket_addrs("]),
     // This is where users find the type.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::io::stderr::notice;
 use crate::{
     error::{Error, ErrorCode, Result},
     io::{
@@ -124,7 +125,7 @@ impl Node {
     pub fn send(&self, to: &str, body: impl Serialize) {
         match self.line(to, &body, None) {
             Ok(line) => self.shared.outbox.push(&line),
-            Err(error) => eprintln!("maelstrom: a message to {to} cannot be sent: {error}"),
+            Err(error) => notice(&format!("a message to {to} cannot be sent: {error}")),
         }
     }
 
@@ -148,7 +149,7 @@ impl Node {
             Ok(line) => send_until_answered(self.clone(), msg_id, line, FIRST_WAIT),
             Err(error) => {
                 self.shared.calls.forget(msg_id);
-                eprintln!("maelstrom: a message to {to} cannot be sent: {error}");
+                notice(&format!("a message to {to} cannot be sent: {error}"));
             }
         }
     }

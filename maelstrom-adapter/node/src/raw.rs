@@ -90,7 +90,7 @@ pub trait Handler {
 
     /// Logs something, usually that an invalid line was dropped. By default, it is written to stderr.
     fn notice(&mut self, text: &str) {
-        eprintln!("maelstrom: {text}");
+        crate::io::stderr::notice(text);
     }
 }
 
@@ -126,9 +126,13 @@ pub fn serve(
         match ending {
             Ending::Input(result) => outcome = result,
             Ending::Output(Ok(())) => break,
-            Ending::Output(Err(error)) => return Err(failure("writing replies failed", &error)),
+            Ending::Output(Err(error)) => {
+                outcome = Err(failure("writing replies failed", &error));
+                break;
+            }
         }
     }
+    crate::io::stderr::flush();
     outcome
 }
 

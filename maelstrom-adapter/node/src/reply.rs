@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::io::stderr::notice;
 use crate::{
     error::{Error, Result},
     io::{
@@ -46,10 +47,10 @@ impl ReturnAddress {
     /// `type` and `in_reply_to` are added, unless the object has them.
     pub fn answer<T: Serialize>(&self, answer: &Result<T>) {
         if self.end.is_some_and(|end| Instant::now() >= end) {
-            eprintln!(
-                "maelstrom: an answer of type {} is ready after the client has gone: it is not sent",
+            notice(&format!(
+                "an answer of type {} is ready after the client has gone: it is not sent",
                 self.kind
-            );
+            ));
             return;
         }
         // The line is not written directly to the queue, because the conversion runs code of the node, which could take
@@ -57,7 +58,7 @@ impl ReturnAddress {
         let mut line = self.route.to_vec();
         if let Err(error) = self.append(&mut line, answer) {
             let error = Error::from(error);
-            eprintln!("maelstrom: the answer to a request cannot be sent: {error}");
+            notice(&format!("the answer to a request cannot be sent: {error}"));
             // An error can always be written.
             let _ = self.append::<()>(&mut line, &Err(error));
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
+use crate::io::stderr::notice;
 use crate::{
     error::{Error, ErrorCode, Result},
     scheduler::later,
@@ -81,7 +82,7 @@ impl Calls {
                 table.waiting.insert(msg_id, Requester::Delivery);
             }
             (Some(Requester::Delivery), Err(error)) => {
-                eprintln!("maelstrom: a message was refused, and is not sent again: {error}");
+                notice(&format!("a message was refused, and is not sent again: {error}"));
             }
             // The ticket may have been dropped.
             (Some(Requester::Ticket(ticket)), answer) => drop(ticket.send(answer)),

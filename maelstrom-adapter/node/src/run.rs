@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ErrorCode, Result};
+use crate::io::stderr::notice;
 use crate::message::{kind_of, parse};
 use crate::node::Node;
 use crate::raw::{self, Message, ReturnAddress};
@@ -121,7 +122,7 @@ impl Task {
             }
             (Some(address), answer) => address.answer(&answer),
             (None, Ok(_)) => {}
-            (None, Err(error)) => eprintln!("maelstrom: a message of {}: {error}", self.node.sender()),
+            (None, Err(error)) => notice(&format!("a message of {}: {error}", self.node.sender())),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::io::stderr::notice;
 use crate::{
     raw::spawn,
     sync::{lock, wait, wait_for},
@@ -59,7 +60,7 @@ impl Scheduler {
             if let Err(error) = spawn("timers", move || schedule.work()) {
                 // The next job tries to start the thread again.
                 lock(&self.shared.state).has_thread = false;
-                eprintln!("maelstrom: timers stand still: {error}");
+                notice(&format!("timers stand still: {error}"));
             }
         }
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::io::stderr::notice;
 use crate::{node::Node, scheduler::later};
 
 impl Node {
@@ -52,7 +53,7 @@ impl Node {
 
     fn body_to_itself(&self, message: &impl Serialize) -> Option<String> {
         let body = self.body(message);
-        body.inspect_err(|error| eprintln!("maelstrom: a timer has no message: {error}")).ok()
+        body.inspect_err(|error| notice(&format!("a timer has no message: {error}"))).ok()
     }
 }
 

@@ -15,6 +15,7 @@ pub mod fs;
 mod interface;
 mod local;
 pub mod net;
+mod panics;
 mod poller;
 pub mod sync;
 pub mod thread;
@@ -33,6 +34,7 @@ pub(crate) use self::{
     descriptor_reserve::is_out_of_descriptors,
     file_system::sync_directories_above,
     local::{PerProcess, PerThread, per_thread},
+    panics::guard_panic_messages,
 };
 pub use self::{
     file_system::{File, FileSystem, LocalFileSystem, OpenMode},

@@ -12,6 +12,7 @@ pub use std::thread::Result;
 
 use super::{
     channel::{Receiver, bounded},
+    panics::IS_OWN_THREAD,
     simulated,
 };
 
@@ -82,7 +83,10 @@ impl Builder {
         body: Box<dyn FnOnce() -> T + Send>,
     ) -> io::Result<JoinHandle<T>> {
         let Some(env) = simulated() else {
-            let handle = real::Builder::new().name(self.name).spawn(body)?;
+            let handle = real::Builder::new().name(self.name).spawn(|| {
+                IS_OWN_THREAD.set(true);
+                body()
+            })?;
             return Ok(JoinHandle {
                 thread: Thread(RealOrSimulated::Real(handle.thread().clone())),
                 end: End::Real(handle),

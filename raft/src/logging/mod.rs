@@ -15,6 +15,20 @@
 //!
 //! A [`Logger`] is one of the crate [`slog`](https://docs.rs/slog). A program that uses `slog` itself passes its own.
 //!
+//! # Logging never blocks
+//! A logger can block, for example if nobody reads the pipe behind the standard error. So a server or a node passes its
+//! messages to the logger on a separate thread. If too many are waiting, it **drops** further ones, and warnings last.
+//! It also drops a message at which the logger panics. The metric `quorate_log_lines_dropped_total` counts them, and a
+//! warning says how many are missing when the logger has caught up.
+//!
+//! Starting, stopping and dropping a server or a node wait until the messages are written, and so does
+//! [`Server::wait`](crate::Server::wait). If your program exits in another way, call [`flush`] first. That thread also
+//! asks the logger which levels it wants, so a change of its level takes effect after the next message.
+//!
+//! The message of a **panic** goes to the standard error, and could block too. So the first node of a process installs a
+//! [panic hook](std::panic::set_hook). It calls the hook that was installed before, unless the panic is on a thread of
+//! this library and the standard error is full. If you install a hook, do so before you start a server.
+//!
 //! # Levels
 //! - **Error**: the node has stopped, or a part of it has failed for good.
 //! - **Warning**: an operator has to do something. The message says what is wrong and what to do. While the problem
@@ -36,6 +50,7 @@
 //! ```
 
 mod pairs;
+mod queue;
 mod stderr;
 #[cfg(feature = "tracing")]
 mod tracing;
@@ -43,8 +58,12 @@ mod tracing;
 use slog::{Discard, o};
 pub use slog::{Level, Logger};
 
-pub(crate) use self::pairs::Pairs;
+pub use self::queue::{flush, non_blocking};
 use self::stderr::Stderr;
+pub(crate) use self::{
+    pairs::Pairs,
+    queue::{count_dropped_line, counting_drops, dropped_lines},
+};
 
 /// Returns a logger that writes messages to the standard error, one line each. Messages below the level `least` are
 /// omitted.

@@ -2,12 +2,12 @@
 
 use std::{
     io::{self, Write as _},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use slog::{Drain, Level, Never, OwnedKVList, Record};
 
-use super::pairs::Pairs;
+use super::{pairs::Pairs, queue::logged_at};
 
 /// Writes messages whose level is `least` or more severe.
 pub(super) struct Stderr {
@@ -21,7 +21,7 @@ impl Drain for Stderr {
     fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
         if self.is_enabled(record.level()) {
             // Write the line with a single call, so that the lines of several threads or processes are not mixed.
-            let line = line(record, of_logger, SystemTime::now());
+            let line = line(record, of_logger, UNIX_EPOCH + Duration::from_millis(logged_at()));
             // Ignore errors, because there is no other place to report them.
             let _written = io::stderr().lock().write_all(line.as_bytes());
         }
@@ -35,7 +35,7 @@ impl Drain for Stderr {
 
 fn line(record: &Record<'_>, of_logger: &OwnedKVList, now: SystemTime) -> String {
     let pairs = Pairs::of(record, of_logger);
-    let time = humantime::format_rfc3339_millis(now.max(UNIX_EPOCH));
+    let time = humantime::format_rfc3339_millis(now);
     // Some error messages of other libraries have several lines.
     let message = record.msg().to_string().replace('\n', " ");
     format!("{time} {} {message} {pairs}", record.level().as_short_str()).trim_end().to_owned() + "\n"
@@ -43,10 +43,7 @@ fn line(record: &Record<'_>, of_logger: &OwnedKVList, now: SystemTime) -> String
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        sync::{Arc, Mutex},
-        time::Duration,
-    };
+    use std::sync::{Arc, Mutex};
 
     use slog::{Logger, info, o, warn};
 

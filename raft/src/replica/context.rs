@@ -1,6 +1,6 @@
 //! The resources that all groups of a server share: the log, the network and the threads.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 
 use slog::Logger;
 
@@ -61,6 +61,8 @@ pub(crate) struct ServerContext {
     /// The threads for reads in the background.
     pub(crate) read_threads: Arc<BlockingPool>,
     pub(crate) failures: Arc<Failures>,
+    /// How many log lines this server has dropped since the watchdog's last check.
+    pub(crate) dropped_lines: Arc<AtomicU64>,
     pub(crate) seed: u64,
     pub(crate) conditions: Conditions,
     pub(crate) logger: Logger,

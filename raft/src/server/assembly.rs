@@ -16,6 +16,7 @@ use crate::{
     error::ServerError,
     group::GroupId,
     health::Conditions,
+    logging,
     metadata::Admission,
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
@@ -68,6 +69,7 @@ impl Threads {
         // The transport and the service refer to each other, so dropping them is not enough.
         self.cluster.context.transport.iter().for_each(TcpTransport::stop);
         self.cluster.pool.close();
+        logging::flush();
         stopped
     }
 }
@@ -126,6 +128,7 @@ impl Admitted {
             read_threads: read_threads(),
             digests: Digests::new(self.settings.config.verify_interval),
             failures,
+            dropped_lines: Arc::clone(&self.settings.dropped_lines),
             seed: env::random_u64(),
             conditions,
             logger,

@@ -4,7 +4,7 @@ use std::{
     fmt,
     marker::PhantomData,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use crate::{
     consensus::{Config, NodeId},
     env,
     error::ServerError,
-    logging::default_logger,
+    logging::{self, default_logger},
     runtime::Options,
     storage::{DiskOptions, FileSystem},
     transport::{
@@ -52,6 +52,8 @@ pub(super) struct Settings {
     pub(super) dashboard: Option<String>,
     pub(super) file_system: Arc<dyn FileSystem>,
     pub(super) logger: Logger,
+    /// Counts the lines that do not reach the logger.
+    pub(super) dropped_lines: Arc<AtomicU64>,
     /// The latest version of the state that the program supports.
     pub(super) known_version: u32,
 }
@@ -153,6 +155,7 @@ impl Settings {
             dashboard: None,
             file_system: env::file_system(),
             logger: default_logger(),
+            dropped_lines: Arc::default(),
             known_version,
         }
     }
@@ -330,7 +333,14 @@ impl<R: State> ServerBuilder<R> {
     ///
     /// # Errors
     /// [`ServerError`], whose message says what to do.
-    pub fn start(self, state: R) -> Result<Server<R>, ServerError> {
+    pub fn start(mut self, state: R) -> Result<Server<R>, ServerError> {
+        self.settings.logger = logging::counting_drops(self.settings.logger, &self.settings.dropped_lines);
+        let started = self.assemble(state);
+        logging::flush();
+        started
+    }
+
+    fn assemble(self, state: R) -> Result<Server<R>, ServerError> {
         #[cfg(feature = "dashboard")]
         let browsers = self.settings.listen_for_browsers()?;
         let server = self.settings.enter_cluster()?.start(state)?;

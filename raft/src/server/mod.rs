@@ -92,6 +92,7 @@ use crate::{
     consensus::NodeId,
     env::sync::Mutex,
     group::GroupId,
+    logging,
     metrics::Metrics,
     runtime::{NodeStatus, StatusChanges, StopReason, leadership::LeadershipChanges},
     typed::State,
@@ -329,7 +330,8 @@ impl<R: State> Server<R> {
     /// Returns why the server has stopped by itself, or `None` while it is running.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
-        self.cluster.main.node.stop_reason()
+        // The program may exit as soon as it knows the reason.
+        self.cluster.main.node.stop_reason().inspect(|_| logging::flush())
     }
 
     /// Waits until the server has stopped, and returns the reason. Use this in the main thread of a program that only
@@ -340,6 +342,7 @@ impl<R: State> Server<R> {
     /// restarts it.
     pub fn wait(&self) -> StopReason {
         let stopped = self.status_changes().find_map(|status| status.stopped);
+        logging::flush();
         stopped.unwrap_or(StopReason::Requested)
     }
 

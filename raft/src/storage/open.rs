@@ -35,6 +35,7 @@ use crate::{
     env::{FileSystem, OpenMode, file_system, random_u64, sync_directories_above},
     group::GroupId,
     health::Conditions,
+    logging,
 };
 
 impl DiskLog {
@@ -63,7 +64,10 @@ impl DiskLog {
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
-        Self::open_with(files, directory.into(), options, Conditions::new(logger))
+        let opened =
+            Self::open_with(files, directory.into(), options, Conditions::new(logging::non_blocking(logger)));
+        logging::flush();
+        opened
     }
 
     /// Like [`open_in`](Self::open_in), for a log that shares a registry of conditions.

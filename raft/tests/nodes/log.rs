@@ -27,6 +27,7 @@ impl Log {
     }
 
     pub(crate) fn lines(&self) -> Vec<(Level, String)> {
+        quorate::logging::flush();
         self.0.lock().unwrap().clone()
     }
 

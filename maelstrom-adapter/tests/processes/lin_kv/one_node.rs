@@ -6,7 +6,7 @@ use std::{thread, time::Duration};
 use serde_json::{Value, json};
 
 use super::{
-    process::{SILENCE, spawn},
+    process::{PATIENCE, SILENCE, spawn},
     single_node::Lone,
 };
 
@@ -280,4 +280,26 @@ fn a_node_whose_output_nobody_reads_any_more_ends_and_says_why() {
     assert_eq!(child.wait().unwrap().code(), Some(1));
     assert!(log.contains("writing replies failed"), "{log}");
     asking.join().unwrap();
+}
+
+#[test]
+fn a_node_whose_stderr_is_never_read_answers_and_ends() {
+    let mut child = spawn();
+    let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let (sender, output) = crossbeam_channel::bounded(1);
+    thread::spawn(move || {
+        let body = json!({"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1"]});
+        // The node warns about each invalid line, which is more than a pipe holds.
+        let input =
+            format!("{}{}\n", "invalid\n".repeat(3_000), json!({"src": "c1", "dest": "n1", "body": body}));
+        stdin.write_all(input.as_bytes()).unwrap();
+        drop(stdin);
+        let mut text = String::new();
+        stdout.read_to_string(&mut text).unwrap();
+        sender.send(text)
+    });
+    let output = output.recv_timeout(PATIENCE);
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(output.unwrap().contains("init_ok"));
 }

@@ -17,7 +17,7 @@ mod replica;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -156,6 +156,7 @@ impl Cluster {
         check.replicas(&mut watchdog.replicas);
         check.followers();
         check.states();
+        check.logger();
         for (group, kind) in watchdog.raised.difference(&check.raised) {
             self.context.conditions.of_group(group).clear(*kind);
         }
@@ -231,6 +232,17 @@ impl Check<'_> {
                 Kind::FollowerBehind,
                 "{server} does not keep up, and is {entries} entries behind in {}{others}: check its disk and its network",
                 self.cluster.describe(*group)
+            );
+        }
+    }
+
+    fn logger(&self) {
+        let context = &self.cluster.context;
+        if context.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
+            raise!(
+                context.conditions,
+                Kind::LogLinesDropped,
+                "this server drops log lines, because its logger is blocked or panics: check the program that reads the log"
             );
         }
     }

@@ -24,6 +24,7 @@ use super::{
 use crate::{
     consensus::{Config, StorageWriter},
     env::thread,
+    logging,
     state_machine::StateMachine,
     transport::Transport,
     util::latch::Ended,
@@ -50,6 +51,8 @@ pub struct Node<S: StateMachine> {
     applier: Option<thread::ThreadId>,
     /// The maximum time to wait for the end.
     timeout: Duration,
+    /// Whether the end also waits for the log messages. A server does that itself, once for all its nodes.
+    flushes_log: bool,
     /// Keeps the host's threads running for as long as the node needs them.
     _host: Host,
 }
@@ -130,6 +133,9 @@ impl<S: StateMachine> Node<S> {
         }
         if !end.wait(self.timeout) {
             self.handle.give_up(Part::Loop);
+        }
+        if self.flushes_log {
+            logging::flush();
         }
     }
 }

@@ -14,9 +14,10 @@ use super::{
 };
 use crate::{
     consensus::{Config, StorageWriter},
-    env::thread::ThreadId,
+    env::{guard_panic_messages, thread::ThreadId},
     group::GroupId,
     health::Conditions,
+    logging,
     runtime::{
         clock::{Clock as _, SystemClock},
         driver::{
@@ -33,7 +34,7 @@ use crate::{
         },
         options::{ApplyOn, Options},
         quiesce::registry::Registration,
-        scheduler::{LoopWaker, Runnable},
+        scheduler::{LoopWaker, Runnable, runs_a_loop},
     },
     state_machine::StateMachine,
     transport::Transport,
@@ -53,6 +54,7 @@ fn start<S: StateMachine>(
     transport: impl Transport + 'static,
     conditions: &Conditions,
 ) -> Result<Node<S>, StartError> {
+    guard_panic_messages(runs_a_loop, logging::count_dropped_line);
     let logger = conditions.logger().new(o!("node" => config.id.to_string()));
     let conditions = conditions.with_logger(logger.clone());
     check_message_size(&config, &transport)?;
@@ -71,7 +73,14 @@ fn start<S: StateMachine>(
     let (senders, applier, end) =
         run(host, driver, writer, Box::new(applier), apply_on, Box::new(transport), stall_detector)?;
     let handle = Handle::new(senders, apply_on == ApplyOn::AnyThread, host.workers().pool().clock);
-    Ok(Node { handle, end: Some(end), applier, timeout: stop_deadline(options), _host: host.clone() })
+    Ok(Node {
+        handle,
+        end: Some(end),
+        applier,
+        timeout: stop_deadline(options),
+        flushes_log: false,
+        _host: host.clone(),
+    })
 }
 
 /// Connects the parts of a node, and has the workers run its loop. Returns the channels into the loop, the id of the
@@ -172,14 +181,13 @@ impl Host {
         transport: impl Transport + 'static,
         logger: Logger,
     ) -> Result<Node<S>, StartError> {
-        self.start_supervised(
-            config,
-            options,
-            (state_machine, None),
-            storage,
-            transport,
-            &Conditions::new(logger),
-        )
+        let conditions = Conditions::new(logging::non_blocking(logger));
+        let started =
+            self.start_supervised(config, options, (state_machine, None), storage, transport, &conditions);
+        logging::flush();
+        let mut node = started?;
+        node.flushes_log = true;
+        Ok(node)
     }
 
     /// Like [`start`](Self::start), for a state machine that may have a supervisor, and a node that shares a registry of conditions.

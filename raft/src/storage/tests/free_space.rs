@@ -29,7 +29,10 @@ fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
     let mut storage =
         DiskStorage::open_in(Arc::new(files.clone()), directory.path(), initial_members(), options(), logger)
             .unwrap();
-    let told = || std::mem::take(&mut *lines.0.lock().unwrap());
+    let told = || {
+        crate::logging::flush();
+        std::mem::take(&mut *lines.0.lock().unwrap())
+    };
     assert!(told().concat().contains("is almost full, with 0 MiB left: free some space"));
 
     // The log checks the free space when segments are created or removed.

@@ -183,6 +183,7 @@ use crate::{
     },
     group::GroupId,
     health::Conditions,
+    logging,
 };
 
 /// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to the same
@@ -208,7 +209,10 @@ impl TcpTransport {
         options: TcpOptions,
         logger: Logger,
     ) -> Result<Self, TcpError> {
-        Self::bind_with(listen, identity, options, &Conditions::new(logger))
+        let bound =
+            Self::bind_with(listen, identity, options, &Conditions::new(logging::non_blocking(logger)));
+        logging::flush();
+        bound
     }
 
     /// Like [`bind`](Self::bind), for a transport that shares a registry of conditions.

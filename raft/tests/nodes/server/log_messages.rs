@@ -1,8 +1,9 @@
 //! What operators read in the log of a server.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, mpsc};
 
-use quorate::logging::Level;
+use quorate::logging::{self, Level, Logger};
+use slog::{Drain, Never, OwnedKVList, Record, info, o, warn};
 
 use super::*;
 use crate::log::Log;
@@ -103,6 +104,7 @@ fn with_the_feature_tracing_a_server_that_was_given_no_logger_logs_to_tracing_an
     let data = tempfile::tempdir().unwrap();
     let _server = Server::open(data.path()).start(Words::default()).unwrap();
     let expected = format!("INFO quorate: starting a new server with its data in {}", data.path().display());
+    logging::flush();
     let records = RECORDS.lock().unwrap();
     assert!(records.iter().any(|record| record.starts_with(&expected)), "{records:#?}");
 }
@@ -120,4 +122,71 @@ fn an_initial_member_that_waits_for_others_says_for_whom() {
     });
     assert_eq!(log.count("still waiting"), 1, "{:#?}", log.lines());
     assert_eq!(log.count("created a cluster"), 1, "{:#?}", log.lines());
+}
+
+/// A drain of a user, which runs a function before it passes a message on.
+struct Before<F>(F, Log);
+
+impl<F: Fn(&str)> Drain for Before<F> {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, pairs: &OwnedKVList) -> Result<(), Never> {
+        self.0(&record.msg().to_string());
+        self.1.log(record, pairs)
+    }
+}
+
+/// Returns a logger that blocks until the sender is dropped. It is in a mutex, so asking for its level blocks too.
+fn blocked(log: &Log) -> (Logger, mpsc::Sender<()>) {
+    let (unblock, blocked) = mpsc::channel();
+    let drain = Mutex::new(Before(move |_: &str| _ = blocked.recv(), log.clone()));
+    (Logger::root(drain.ignore_res(), o!()), unblock)
+}
+
+#[test]
+fn servers_whose_loggers_block_or_panic_elect_a_leader() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let [(one, _blocks), (two, _also_blocks)] = [(); 2].map(|()| blocked(&Log::default()));
+    // This prints no message.
+    let panics = |_: &str| std::panic::resume_unwind(Box::new(()));
+    let loggers = [one, two, Logger::root(Before(panics, Log::default()), o!())];
+    let builder =
+        |at: usize| server(data.path(), &addresses[at]).cluster(&addresses).logger(loggers[at].clone());
+    let mut servers = Vec::from(start([0, 1, 2].map(builder)).map(Result::unwrap));
+    let client = client(addresses);
+    assert_eq!(client.call(add("a")), Ok(1));
+    drop(servers.remove(leader(&servers)));
+    assert_eq!(client.call(add("a")), Ok(2));
+    let metrics = servers[0].metrics().render();
+    let dropped = metrics.lines().find(|line| line.starts_with("quorate_log_lines_dropped_total")).unwrap();
+    assert!(!dropped.ends_with(" 0"), "{dropped}");
+}
+
+#[test]
+fn a_blocked_logger_loses_lines_but_no_warning_and_is_told_how_many() {
+    let (log, text) = (Log::default(), "x".repeat(100_000));
+    let (logger, unblock) = blocked(&log);
+    let logger = logging::non_blocking(logger);
+    (0..100).for_each(|_| info!(logger, "{text}"));
+    warn!(logger, "the disk is full");
+    drop(unblock);
+    wait_until("the gap is reported", || log.count("log lines") > 0);
+    let lines: Vec<_> = log.lines().into_iter().map(|(_, line)| line).collect();
+    let [kept @ .., warning, gap] = &lines[..] else { panic!("too few lines") };
+    assert!(kept.len() < 25 && warning == "the disk is full", "{} lines", kept.len());
+    assert!(gap.starts_with(&format!("dropped {} log lines", 100 - kept.len())), "{gap}");
+}
+
+#[test]
+fn a_slow_logger_has_all_lines_when_a_start_has_failed() {
+    let (data, lines) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
+    let written = Arc::clone(&lines);
+    let write_slowly = move |line: &str| {
+        thread::sleep(Duration::from_millis(50));
+        written.lock().unwrap().push(line.to_owned());
+    };
+    let logger = Logger::root(Before(write_slowly, Log::default()), o!());
+    assert!(Server::open(data.path()).take_over().logger(logger).start(Words::default()).is_err());
+    assert!(lines.lock().unwrap().concat().contains("starting a new server"));
 }

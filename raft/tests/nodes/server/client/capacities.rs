@@ -97,3 +97,23 @@ fn the_budget_of_keys_warns_early_and_is_raised_while_the_server_runs() {
     assert_eq!(pay(&server, 5), Ok(5));
     wait_until("the warning has ended", || !server.status().to_string().contains("keys"));
 }
+
+#[test]
+fn a_dropped_client_closes_its_sessions_and_does_not_wait_for_a_cluster_that_is_down() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
+    let [server] = cluster(data.path(), &addresses);
+    let group = server.group("words").start(Words::default()).unwrap();
+    let open = |group: &quorate::Group<Words>| group.status().unwrap().session_usage.unwrap().sessions;
+    let [leaving, staying] = [(); 2].map(|()| client(addresses.clone()));
+    let named = leaving.group::<Words>("words");
+    assert!([&*leaving, &named, &*staying].iter().all(|group| group.call(add("a")).is_ok()));
+    wait_until("the sessions are open", || (open(&server), open(&group)) == (2, 1));
+    drop(leaving);
+    wait_until("one session is closed", || (open(&server), open(&group)) == (1, 1));
+    drop(named);
+    wait_until("the other one is closed", || open(&group) == 0);
+    server.stop().unwrap();
+    // Now the address accepts connections, but never answers.
+    let _silent = TcpListener::bind(&addresses[0]);
+    drop(staying);
+}
