@@ -133,6 +133,8 @@ counts! {
     Migrations = "clusters whose servers were all replaced while clients were idle",
     SlowQueries = "faults: queries that blocked a state machine or a thread for reads",
     Overloads = "faults: clients that overloaded a server",
+    LogsBlocked = "faults: loggers that block for good",
+    GreedyClients = "greedy clients that exhausted the budget for sessions",
     LargeCommands = "large commands on slow links",
     QuietPeriods = "periods without requests in which the log's time was checked",
     Comparisons = "groups whose digests were compared",

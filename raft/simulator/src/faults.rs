@@ -106,8 +106,10 @@ impl Faults {
             Action::Server(
                 ServerAction::Diverge { .. } | ServerAction::Rebuild { .. } | ServerAction::Panic { .. },
             ) => self.operators && self.processes,
-            Action::Server(ServerAction::LargeCommand) => self.network && self.operators,
             Action::Server(ServerAction::CheckHealth { .. }) => self.network && self.processes && self.disks,
+            Action::Server(ServerAction::LargeCommand | ServerAction::GreedyClient) => {
+                self.network && self.operators
+            }
             Action::Server(ServerAction::Quiet { .. }) => self.network && self.processes,
         }
     }
@@ -115,7 +117,7 @@ impl Faults {
     const fn has_machine_fault(self, fault: MachineFault) -> bool {
         match fault {
             MachineFault::Unreachable | MachineFault::SlowLinks | MachineFault::ForeignServer => self.network,
-            MachineFault::Stop => self.processes,
+            MachineFault::Stop | MachineFault::BlockLog => self.processes,
             MachineFault::CrashInWrite(_)
             | MachineFault::DamageDirectory { .. }
             | MachineFault::DeleteDirectory

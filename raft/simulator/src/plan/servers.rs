@@ -109,6 +109,9 @@ pub enum ServerAction {
     /// All faults end, and then a large command makes the state large. The command and a backup must pass slow links, and
     /// a new server must get the state.
     LargeCommand,
+    /// All faults end, and then the operators set a small budget for sessions. One client exhausts it, with many sessions
+    /// and large replies. Another one, whose connection broke before its reply arrived, must still get that reply.
+    GreedyClient,
     /// All faults end, and then no client sends anything. A lease must end on time, and the log's time must keep up with
     /// the true time.
     Quiet {
@@ -222,6 +225,8 @@ pub enum MachineFault {
     Unreachable,
     /// The links to and from the machine are slow.
     SlowLinks,
+    /// The server's logger blocks for the rest of the simulation, like a pipe that nobody reads.
+    BlockLog,
     /// The server is killed, and a server of another cluster runs at its address.
     ForeignServer,
     /// A file of the directory is damaged or lost.
@@ -376,6 +381,7 @@ impl ServerAction {
             | Self::CheckHealth { .. }
             | Self::Rebuild { .. }
             | Self::LargeCommand
+            | Self::GreedyClient
             | Self::Disaster { .. }
             | Self::RestoreBackup { .. }
             | Self::RestartClients => Vec::new(),
@@ -431,6 +437,7 @@ impl fmt::Display for ServerAction {
                 write!(f, "{} is killed if the status allows it", machine(*victim))
             }
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
+            Self::GreedyClient => f.write_str("a greedy client exhausts the budget for sessions"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),
             Self::Disaster { target, lost, damage, after_election } => {

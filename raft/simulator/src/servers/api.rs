@@ -33,8 +33,11 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 const VERIFY_INTERVALS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
-/// The budget for sessions and keys that operators set. It is more than any simulation uses.
-const SESSION_BUDGET: u64 = 64 << 20;
+/// Returns the budget for sessions and keys that operators set. It has room for about 25 sessions, unless the checks of a
+/// user's workload would have to expect that.
+fn session_budget() -> u64 {
+    if workload::exists() { 512 << 20 } else { 512 << 10 }
+}
 
 /// The seed chooses one of these budgets for the memory of clients. The last is the default.
 const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
@@ -278,7 +281,7 @@ pub(super) fn administer(
         AdminRequest::MoveReplica { group, old, new } => admin.move_replica(group, old, new),
         AdminRequest::BalanceLeaders => admin.balance_leaders(),
         AdminRequest::SetSessionBudget(group) => {
-            return admin.set_session_budget(group.as_deref(), SESSION_BUDGET);
+            return admin.set_session_budget(group.as_deref(), session_budget());
         }
         AdminRequest::Inspect { servers } => {
             admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).map(drop))?;
@@ -436,7 +439,7 @@ impl<S: AnyLedger> Handle for Group<S> {
             AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
             AdminRequest::MoveReplica { old, new, .. } => self.move_replica(old, new).wait(Duration::MAX),
             AdminRequest::SetSessionBudget(_) => {
-                self.set_session_budget(SESSION_BUDGET).map_err(|_| OperationError::Aborted)
+                self.set_session_budget(session_budget()).map_err(|_| OperationError::Aborted)
             }
             _ => return None,
         })

@@ -87,6 +87,8 @@ pub(super) enum Command {
     Lease(u64, Duration),
     /// Does the same as `Append`, and replaces the blob in the state.
     Store(u64, Blob),
+    /// Does the same as `Append`, and adds this many bytes to the reply.
+    Fetch(u64, usize),
     /// Does the same as `Append`, and applies a command that needs this version to the user's state.
     User(u64, u32, Bytes),
     Get,
@@ -113,6 +115,7 @@ impl Command {
             | Self::AppendV2(number)
             | Self::Lease(number, _)
             | Self::Store(number, _)
+            | Self::Fetch(number, _)
             | Self::User(number, ..) => Some(*number),
             Self::Get
             | Self::SlowGet
@@ -182,6 +185,9 @@ impl Contents {
         match command {
             Command::Lease(_, lasts) => (view.has_lease, self.lease_end) = (true, self.clock + *lasts),
             Command::Store(_, blob) => self.blob = blob.clone(),
+            Command::Fetch(_, bytes) => {
+                return View { user_reply: Some(vec![1; *bytes].into()), ..view.clone() };
+            }
             _ => {}
         }
         let (Some(user), Command::User(.., command)) = (&mut self.user, command) else { return view.clone() };

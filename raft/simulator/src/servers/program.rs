@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate::{
-    FencingToken, GroupId, NodeId, StateError,
+    FencingToken, GroupId, NodeId, SessionUsage, StateError,
     client::OperationError,
     runtime::{Failure, StopReason},
     server::{Comparison, GroupError, GroupOverview, ServerError},
@@ -18,7 +18,7 @@ use quorate::{
 use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
     clients,
-    faults::{divergence::check_alarms, panics},
+    faults::{divergence::check_alarms, greed::check_budget, panics},
     history::check_rules,
     ledger::Contents,
     shared::{Context, group_name},
@@ -80,6 +80,8 @@ pub(super) struct Status {
     pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) groups: Vec<GroupOverview>,
+    /// What the sessions of the main group use.
+    pub(super) sessions: Option<SessionUsage>,
     pub(super) differences: Vec<Comparison>,
     /// The failures of replicas that planted bugs have caused, by their groups.
     pub(super) failures: BTreeMap<usize, Arc<Failure>>,
@@ -224,6 +226,7 @@ impl Program {
                 return reason;
             }
             self.check_replica_ids(context);
+            context.report(0, status.session_usage.map_or(Ok(()), check_budget));
             let groups = self.all_groups();
             let mut stopped = groups.values().filter_map(|(_, handle)| handle.status()?.stopped);
             if let Some(reason) =
@@ -259,6 +262,7 @@ impl Program {
                 is_changing,
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
+                sessions: status.session_usage,
                 differences: self.server.differences(),
                 failures,
                 suspended: self.server.suspended(),

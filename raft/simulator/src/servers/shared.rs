@@ -15,7 +15,7 @@ use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 use super::{history::History, workload::comparison::FirstStates};
 use crate::{
     counts::{Count, Counts},
-    os::{Os, Process},
+    os::{self, Os, Process},
     plan::Plan,
     trace::{Trace, What},
     violation::{BrokenGuarantee, Violation},
@@ -52,6 +52,8 @@ pub(super) struct Shared {
     pub(super) is_idle: bool,
     /// The host whose state machine is blocked by a slow query.
     pub(super) blocked: Option<usize>,
+    /// The machines on which the logger of a server never returns.
+    pub(super) blocked_logs: BTreeSet<IpAddr>,
     /// The group in which a command that is not deterministic was planted, until it is repaired.
     pub(super) diverged: Option<usize>,
     /// The host whose program does not start the named groups yet.
@@ -157,20 +159,11 @@ impl Context {
         }
     }
 
-    /// Returns a logger that writes a server's messages into the trace.
+    /// Returns a logger that writes a server's messages into the trace. It takes the same messages whether or not the
+    /// trace is kept, because they start threads of the server, and so affect the run.
     pub(super) fn logger(&self, name: String) -> Logger {
-        if self.lock().trace.keeps_records() {
-            Logger::root(
-                TraceDrain {
-                    process: AssertUnwindSafe(Process::current()),
-                    context: AssertUnwindSafe(self.clone()),
-                    name,
-                },
-                o!(),
-            )
-        } else {
-            quorate::logging::discard()
-        }
+        let (process, context) = (AssertUnwindSafe(Process::current()), AssertUnwindSafe(self.clone()));
+        Logger::root(TraceDrain { context, process, name }, o!())
     }
 }
 
@@ -186,10 +179,18 @@ impl Drain for TraceDrain {
 
     fn log(&self, record: &Record<'_>, _values: &OwnedKVList) -> Result<(), Never> {
         // The destructors of a killed process may still log errors.
-        if record.level().is_at_least(Level::Info) && self.process.is_alive() {
+        if self.process.is_alive() && self.context.lock().trace.keeps_records() {
             let (now, text) = (self.context.now(), format!("{} logs: {}", self.name, record.msg()));
             self.context.lock().trace.annotate(now, What::Action(text));
         }
+        let host = self.process.machine().host();
+        while self.process.is_alive() && self.context.lock().blocked_logs.contains(&host) {
+            os::sleep(Duration::from_secs(1));
+        }
         Ok(())
+    }
+
+    fn is_enabled(&self, level: Level) -> bool {
+        level.is_at_least(Level::Info)
     }
 }

@@ -54,7 +54,7 @@ pub(super) enum Step {
 /// The handle of one client for one group. Clones are used by several threads.
 #[derive(Clone)]
 pub(in crate::servers) struct Caller {
-    pub(super) context: Context,
+    pub(in crate::servers) context: Context,
     pub(super) id: ClientId,
     pub(super) group: usize,
     /// The [incarnation](crate::servers::shared::GroupState::incarnation) of the group for which the handle is used.

@@ -18,7 +18,7 @@ use crate::{
 
 /// Such a program while it runs.
 pub(in crate::servers) struct OneShot {
-    process: Process,
+    pub(in crate::servers) process: Process,
     task: Task<Result<TimeSample, CallError>>,
     group: usize,
 }

@@ -10,6 +10,7 @@
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `overload` | clients that are greedy, do not read, or vanish |
 //! | `health` | the status must find what is wrong, and the cluster must survive what it promises |
+//! | `greed` | a greedy client exhausts the budget for sessions, and a modest one must not notice it |
 //! | `idleness` | time passes and servers change while no client sends anything |
 //! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
 //! | `panics` | the state fails at a command, and an operator skips it |
@@ -21,6 +22,7 @@ mod directories;
 pub(super) mod disaster;
 pub(super) mod divergence;
 mod health;
+pub(super) mod greed;
 mod idleness;
 pub(super) mod network;
 mod outage;
@@ -69,6 +71,7 @@ impl ServerCluster {
             }
             ServerAction::KillAllUnderLoad { lasts } => self.kill_all_under_load(*lasts),
             ServerAction::LargeCommand => self.while_idle(Self::large_command),
+            ServerAction::GreedyClient => self.while_idle(Self::greedy_client),
             ServerAction::Quiet { lasts, then } => {
                 self.while_idle(|cluster| cluster.quiet(group, *lasts, *then))
             }
@@ -115,6 +118,11 @@ impl ServerCluster {
             MachineFault::SlowLinks => {
                 self.add_fault(&Fault::SlowLinks(at), lasts);
                 Count::FaultDegradedNetwork
+            }
+            MachineFault::BlockLog => {
+                let host = self.hosts[at].machine.host();
+                self.context.lock().blocked_logs.insert(host);
+                Count::LogsBlocked
             }
             MachineFault::ForeignServer => {
                 self.await_settled()?;

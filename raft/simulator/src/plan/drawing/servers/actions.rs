@@ -38,6 +38,8 @@ pub(super) enum Kind {
     Overload,
     Health,
     LargeCommand,
+    GreedyClient,
+    BlockLog,
     Quiet,
     Disaster,
     RestoreBackup,
@@ -105,6 +107,8 @@ impl Drawing<'_> {
             }
             Kind::Health => self.check_health(target),
             Kind::LargeCommand => self.add(at, ServerAction::LargeCommand),
+            Kind::GreedyClient => self.add(at, ServerAction::GreedyClient),
+            Kind::BlockLog => self.fault(at, target, MachineFault::BlockLog),
             Kind::Quiet => self.quiet(),
             Kind::Disaster => self.disaster(target),
             Kind::RestoreBackup => self.restore_backup(target),
@@ -147,7 +151,9 @@ impl Drawing<'_> {
 
     fn fault(&mut self, at: Duration, target: Target, fault: MachineFault) {
         let lasts = match fault {
-            MachineFault::CopyDirectory | MachineFault::OmitInitialMember(_) => Duration::ZERO,
+            MachineFault::CopyDirectory | MachineFault::BlockLog | MachineFault::OmitInitialMember(_) => {
+                Duration::ZERO
+            }
             _ => around(self.random, Duration::from_millis(600)),
         };
         self.add(at, ServerAction::Machine { target, fault, lasts });

@@ -38,6 +38,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Outage, 2), (Clients, 2), (RestartAll, 2), (SlowQuery, 2), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
             (Overload, 2),
             (Renumber, 2), (Roles, 2),
+            (Kind::GreedyClient, 2), (Kind::BlockLog, 2),
         ],
         Profile::Disasters => &[
             (Disaster, 3), (RestoreBackup, 3), (Process, 4), (Network, 3), (Empty, 1), (ServerOp, 3),
@@ -74,6 +75,8 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::SlowQueries,
             Count::Overloads,
             Count::LargeCommands,
+            Count::GreedyClients,
+            Count::LogsBlocked,
         ],
         Profile::Disasters => &[Count::Disasters, Count::BackupsRestored, Count::OldServersReturned],
         Profile::Sharded => &[

@@ -1,0 +1,114 @@
+//! A greedy client exhausts a small budget for sessions. Nothing else fails meanwhile.
+
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use quorate::{SessionUsage, typed::CallError};
+
+use crate::{
+    counts::Count,
+    os,
+    plan::{AdminOp, Via},
+    servers::{
+        ServerCluster, Step,
+        api::{self, Request},
+        clients::{Caller, OneShot},
+        ledger::{Command, View},
+        require, workload,
+    },
+    violation::{BrokenGuarantee, ensure},
+};
+
+/// The greedy client opens more sessions, and asks for more bytes, than the budget of a simulation has room for.
+const SESSIONS: usize = 40;
+const LARGE_REPLIES: usize = 8;
+const LARGE_REPLY_BYTES: usize = 20_000;
+
+/// The reply of the modest client is not so small that the servers would keep it in any case.
+const MODEST_REPLY_BYTES: usize = 1_000;
+
+/// Long enough for a command to be applied.
+const APPLIED: Duration = Duration::from_millis(500);
+
+/// Other clients may still open this many sessions, for commands that they have sent before they became idle.
+const LATE_SESSIONS: u64 = 4;
+
+/// Checks what the guide says about the parts of the budget.
+pub(in crate::servers) fn check_budget(usage: SessionUsage) -> Result<(), BrokenGuarantee> {
+    let is_kept =
+        usage.session_bytes + usage.key_budget() <= usage.budget && usage.key_bytes <= usage.key_budget();
+    ensure(is_kept, "the budget for sessions", || format!("{usage:?}"))
+}
+
+impl ServerCluster {
+    /// Lets a greedy client exhaust the budget while a modest one has lost a reply. The modest one must still get that
+    /// reply, and the sessions of the greedy one must be closed when it exits.
+    pub(super) fn greedy_client(&mut self) -> Step {
+        require(!workload::exists(), "the budget is not small")?;
+        self.heal()?;
+        self.complete_operations(0, &[AdminOp::SetSessionBudget], Via::Admin)?;
+        let modest = self.lose_reply()?;
+        let (before, addresses) = (self.open_sessions(), self.contact_addresses());
+        self.run_one_shot(0, "a greedy client", move |caller| exhaust_budget(caller, &addresses))?;
+        modest.process.resume();
+        self.await_one_shot(modest, "a modest client beside a greedy one")?;
+        self.expect(|cluster| {
+            let open = cluster.open_sessions();
+            (open > before + LATE_SESSIONS).then(|| format!("{open} sessions are open instead of {before}"))
+        })?;
+        if self.statuses().any(|status| status.sessions.is_some_and(|usage| usage.evictions > 0)) {
+            self.context.count(Count::GreedyClients);
+        }
+        self.network.is_unreliable = true;
+        Ok(())
+    }
+
+    fn open_sessions(&self) -> u64 {
+        self.statuses().filter_map(|status| Some(status.sessions?.sessions)).max().unwrap_or_default()
+    }
+
+    /// Returns a paused client whose command was applied, and whose connections broke before the reply arrived.
+    fn lose_reply(&mut self) -> Step<OneShot> {
+        let servers: Vec<IpAddr> = self.hosts.iter().map(|host| host.machine.host()).collect();
+        let (own, is_blocked) = (self.operators.machine.host(), Arc::new(AtomicBool::new(false)));
+        let (senders, has_blocked) = (servers.clone(), Arc::clone(&is_blocked));
+        let (os, in_client) = (self.context.os.clone(), self.context.os.clone());
+        let modest = self.start_one_shot(0, self.contact_addresses(), move |caller| {
+            caller.append()?;
+            senders.iter().for_each(|server| in_client.block(*server, own));
+            has_blocked.store(true, Ordering::Relaxed);
+            caller.send(Request::Call(Command::Fetch(caller.next_number(), MODEST_REPLY_BYTES)))
+        });
+        let has_begun = || is_blocked.load(Ordering::Relaxed) || modest.is_finished();
+        self.expect(|_| (!has_begun()).then(|| "a modest client has no session".to_owned()))?;
+        self.run_for(APPLIED)?;
+        modest.process.pause();
+        for server in servers {
+            os.reset_connections(server, own);
+            os.unblock(server, own);
+        }
+        Ok(modest)
+    }
+}
+
+fn exhaust_budget(caller: &Caller, addresses: &[String]) -> Result<View, CallError> {
+    let connect =
+        || api::remote_group(&api::connect(&caller.context.plan, addresses, None, Duration::MAX), None);
+    let mut handles = Vec::new();
+    for _ in 0..SESSIONS {
+        let handle = connect();
+        handle.send(Request::Call(Command::Append(caller.next_number())), Duration::MAX)?;
+        handles.push(handle);
+    }
+    let handle = connect();
+    let fetch = |_| handle.call_async(Command::Fetch(caller.next_number(), LARGE_REPLY_BYTES));
+    let _uncollected: Vec<_> = (0..LARGE_REPLIES).map(fetch).collect();
+    os::sleep(APPLIED);
+    caller.append()
+}
