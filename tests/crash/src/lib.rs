@@ -16,6 +16,8 @@
 //! With `--disaster-recovery`, each round destroys the cluster: a majority of its servers loses its data, and a new
 //! cluster continues with a backup or with the data of the surviving servers (`disaster_recovery`).
 //!
+//! `cargo crash-test soak` injects no faults, but looks for leaks: see [`soak`].
+//!
 //! The operating system keeps what a killed process has written. So the servers use a file system that holds writes
 //! back until they are synced. A killed process loses the rest, as in a power failure.
 //!
@@ -35,6 +37,7 @@ mod rounds;
 mod run;
 pub mod server;
 pub mod servers;
+pub mod soak;
 
 pub use options::{CommandLine, Fault};
 pub use report::Report;

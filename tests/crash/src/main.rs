@@ -1,14 +1,18 @@
 //! The crash test as a program, which also runs each of its servers. See the library for a description.
 #![expect(clippy::print_stdout, reason = "this program prints a report")]
 
-use std::{env, process::ExitCode};
+use std::{env, path::Path, process::ExitCode};
 
 use clap::Parser as _;
-use crash::{CommandLine, Report, server};
+use crash::{CommandLine, Report, server, soak};
 
 fn main() -> ExitCode {
-    if env::args().nth(1).is_some_and(|argument| argument == "serve") {
-        return serve();
+    let program = env::current_exe().unwrap_or_else(|_| "crash-test".into());
+    match env::args().nth(1).as_deref() {
+        Some("serve") => return serve(),
+        Some("soak") => return run_soak(&program),
+        Some("vanish") => soak::vanish(env::args().skip(2).collect()),
+        _ => {}
     }
     let options = CommandLine::parse();
     let seed = options.seed();
@@ -18,7 +22,6 @@ fn main() -> ExitCode {
             println!("{line}");
         }
     };
-    let program = env::current_exe().unwrap_or_else(|_| "crash-test".into());
     match crash::run(&options, seed, program, say) {
         Ok(report) => conclude(&report, &options.replay(seed)),
         Err(error) => {
@@ -34,6 +37,19 @@ fn serve() -> ExitCode {
         Err(error) => {
             eprintln!("{error}");
             ExitCode::FAILURE
+        }
+    }
+}
+
+fn run_soak(program: &Path) -> ExitCode {
+    match soak::run(&soak::CommandLine::parse_from(env::args().skip(1)), program) {
+        Ok(report) => {
+            println!("{report}");
+            if report.is_level() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        }
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::from(2)
         }
     }
 }

@@ -1,11 +1,12 @@
 //! One of the servers, in its own process: a normal [`Server`] with a disk that can be made to fail.
 //!
 //! The crash test sends requests to its standard input, one in each line, and reads the answers from its standard
-//! output: `state GROUP`, `values GROUP`, `remove ADDRESS`, `transfer ADDRESS`, `backup FILE`.
+//! output: `state GROUP`, `values GROUP`, `remove ADDRESS`, `transfer ADDRESS`, `backup FILE`, `start NAME`, `panic MESSAGE`.
 
 use std::{
     error::Error,
     io,
+    panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     sync::{Arc, mpsc},
     thread,
@@ -63,6 +64,9 @@ pub struct Arguments {
     /// Make most syncs do nothing.
     #[arg(long, requires = "lose_unsynced")]
     pub lie: bool,
+    /// Log only from the level info on.
+    #[arg(long)]
+    pub quiet: bool,
 }
 
 /// Runs a server until its standard input is closed.
@@ -73,7 +77,7 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let requests = requests();
     let mut builder = Server::open(arguments.data)
         .listen(arguments.listen)
-        .logger(logging::to_stderr(Level::Debug))
+        .logger(logging::to_stderr(if arguments.quiet { Level::Info } else { Level::Debug }))
         // Segments and snapshots are small, so that there are many of them.
         .configure(|config| {
             config.node.tick = Duration::from_millis(arguments.tick_ms);
@@ -135,10 +139,24 @@ fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str
         Some(("remove", address)) => println!("{}", removal(server, address)),
         Some(("transfer", address)) => println!("{}", outcome(&mut server.transfer(address))),
         Some(("backup", file)) => println!("{}", outcome(&mut server.backup(file))),
+        Some(("start", name)) => println!("{}", start_group(server, name)),
+        Some(("panic", message)) => println!("{}", panic_in_read(server, message.to_owned())),
         Some(("values", group)) => println!("{}", values(server, groups, group.parse().unwrap_or_default())),
         Some(("state", group)) => println!("{}", state(server, groups, group.parse().unwrap_or_default())),
         _ => println!("what is {request}?"),
     }
+}
+
+fn start_group(server: &Server<Registers>, name: &str) -> String {
+    let started = server.group(name).timeout(TIMEOUT).start(Registers::default());
+    started.map_or_else(|error| error.to_string(), |_| "done".to_owned())
+}
+
+/// Panics on the thread that reads the state.
+#[expect(clippy::panic, reason = "the test asks for it")]
+fn panic_in_read(server: &Server<Registers>, message: String) -> &'static str {
+    let read = || server.with_consistency(Consistency::Local).read::<()>(move |_| panic!("{message}"));
+    if catch_unwind(AssertUnwindSafe(read)).is_err() { "done" } else { "the read has not run" }
 }
 
 /// Returns what the replica on this server has applied, and how many voters its group has.
@@ -197,6 +215,7 @@ fn requests() -> mpsc::Receiver<String> {
             // If there is no receiver, the server has ended.
             let _ended = sender.send(line);
         }
+        logging::flush();
         std::process::exit(0);
     });
     requests

@@ -129,6 +129,12 @@ impl Servers {
         self.directory.join(format!("n{id}"))
     }
 
+    /// Returns the process id of server `id`, if it is running.
+    #[must_use]
+    pub fn pid(&self, id: u64) -> Option<u32> {
+        self.running.get(&id).map(|process| process.child.id())
+    }
+
     /// Starts server `id`, unless it is running.
     ///
     /// # Errors

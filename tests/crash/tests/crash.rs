@@ -6,10 +6,23 @@
     reason = "a test should fail at once if an assumption is wrong, and show it"
 )]
 
-use std::path::Path;
+use std::{
+    fs::{self, File},
+    io::Write as _,
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    process,
+    time::Duration,
+};
 
 use clap::Parser as _;
-use crash::{CommandLine, Report};
+use crash::{
+    CommandLine, Report,
+    registers::{Command, Registers},
+    servers::Servers,
+};
+use quorate::Client;
+use rustix::fs::OFlags;
 
 /// Returns the result of a test, and the command that repeats it.
 fn test(flags: &str) -> (Report, String) {
@@ -58,7 +71,7 @@ const SEED: u64 = 1464;
 fn finds(fault: &str) {
     let (report, replay) = test(&format!("--rounds 30 --broken {fault} --seed {SEED}"));
     if let Some(directory) = &report.kept {
-        std::fs::remove_dir_all(directory).unwrap();
+        fs::remove_dir_all(directory).unwrap();
     }
     assert!(!report.violations.is_empty(), "{fault} is not found: {report}\n  run it again: {replay}");
 }
@@ -71,4 +84,36 @@ fn servers_that_acknowledge_what_is_not_durable_are_found() {
 #[test]
 fn servers_that_come_back_with_older_data_are_found() {
     finds("old-copy");
+}
+
+/// How long something may take on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Creates a named pipe, and fills it. It stays full while the result exists.
+fn full_pipe(path: &Path) -> File {
+    assert!(process::Command::new("mkfifo").arg(path).status().unwrap().success());
+    let nonblocking = OFlags::NONBLOCK.bits().cast_signed();
+    let mut pipe = File::options().read(true).write(true).custom_flags(nonblocking).open(path).unwrap();
+    while pipe.write(&[b'\n'; 4_096]).is_ok() {}
+    pipe
+}
+
+#[test]
+fn servers_whose_stderr_is_full_or_closed_survive_panics_and_elect_a_leader() {
+    let directory = tempfile::tempdir().unwrap();
+    let program = env!("CARGO_BIN_EXE_crash-test").into();
+    let mut servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();
+    let [_full, closed] = [2, 3].map(|id| full_pipe(&servers.log(id)));
+    (1..=3).for_each(|id| servers.start(id).unwrap());
+    drop(closed);
+    let client = Client::<Registers>::builder(servers.member_addresses()).timeout(TIMEOUT).connect();
+    assert_eq!(client.call(Command::Swap { register: 1, value: 7 }), Ok(0));
+    let transfer = format!("transfer {}", servers.address(1));
+    assert!((0..10).any(|_| servers.ask(1, &transfer, TIMEOUT).is_some_and(|answer| answer == "done")));
+    for id in 1..=3 {
+        assert_eq!(servers.ask(id, "panic on purpose", TIMEOUT).as_deref(), Some("done"), "n{id}");
+    }
+    servers.kill(1);
+    assert_eq!(client.call(Command::Swap { register: 1, value: 8 }), Ok(7));
+    assert!(fs::read_to_string(servers.log(1)).unwrap().contains("on purpose"), "n1 has a working stderr");
 }

@@ -1,0 +1,213 @@
+//! Runs three servers for a long time while clients and groups come and go, and checks that their memory, file
+//! descriptors, threads and disk usage stay level. It reads these from `/proc`, so it needs Linux.
+//!
+//! In each **round**, a group is created and the oldest one is removed. Clients connect, write, read and leave. One
+//! client exits without closing anything, a stranger connects without a word, and an operator asks for the reports.
+
+use std::{
+    error::Error,
+    fmt, fs, io,
+    net::TcpStream,
+    path::Path,
+    process, thread,
+    time::{Duration, Instant},
+};
+
+use clap::Parser;
+use quorate::{Client, client::Admin};
+
+use crate::{
+    registers::{Command, Registers},
+    servers::Servers,
+};
+
+/// How long a request may take on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The number of groups that exist at the same time, and of the clients in a round.
+const GROUPS: u64 = 10;
+const CLIENTS: u64 = 4;
+
+/// The sessions of clients that vanish stay for ten minutes. The budget lets them reach their limit much earlier.
+const SESSION_BUDGET: u64 = 1 << 20;
+const KEY_LIFETIME: Duration = Duration::from_secs(10);
+
+/// What is measured, and by how much it may grow. Each server keeps a few bytes for each group that was removed.
+const RESOURCES: [(&str, u64); 4] =
+    [("memory, KiB", 1_024), ("descriptors", 4), ("threads", 3), ("disk, KiB", 512)];
+
+type Sample = [u64; RESOURCES.len()];
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// Checks that servers do not leak while clients and groups come and go.
+#[derive(Parser, Clone, Debug)]
+#[command(name = "cargo crash-test soak", bin_name = "cargo crash-test soak", long_about = None)]
+pub struct CommandLine {
+    /// How long it runs. The first quarter is not judged, because buffers and logs grow to their sizes then.
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
+    pub minutes: u32,
+    /// The time from the beginning of a round to that of the next one.
+    #[arg(long, value_name = "MS", default_value_t = 1_000)]
+    pub round_ms: u64,
+}
+
+/// The samples of each server, one for each round.
+#[derive(Debug)]
+pub struct Report(Vec<Vec<Sample>>);
+
+/// Runs the test. `program` is the crash test itself.
+///
+/// # Errors
+/// Fails if a server cannot be started or measured, or if a request fails.
+pub fn run(options: &CommandLine, program: &Path) -> Result<Report> {
+    let directory = tempfile::tempdir()?;
+    let flags = vec!["--quiet".to_owned()];
+    let mut servers = Servers::new(program.to_owned(), directory.path().to_owned(), 3, flags)?;
+    (1..=3).try_for_each(|id| servers.start(id))?;
+    let addresses = servers.member_addresses();
+    let steady = connect(&addresses);
+    steady.call(Command::Swap { register: 0, value: 0 })?;
+    admin(&addresses).set_session_budget(None, SESSION_BUDGET)?;
+
+    let (begin, mut report) = (Instant::now(), Report(vec![Vec::new(); 3]));
+    for round in 0.. {
+        let next = Instant::now() + Duration::from_millis(options.round_ms);
+        if begin.elapsed() >= options.minutes * Duration::from_secs(60) {
+            break;
+        }
+        replace_group(&mut servers, round)?;
+        (0..CLIENTS).try_for_each(|number| visit(&connect(&addresses), round, number))?;
+        visit(&steady, round, CLIENTS)?;
+        process::Command::new(program).arg("vanish").args(&addresses).status()?;
+        addresses.iter().try_for_each(|address| TcpStream::connect(address).map(drop))?;
+        thread::sleep(next.saturating_duration_since(Instant::now()));
+        for (id, samples) in (1..).zip(&mut report.0) {
+            samples.push(measure(&servers, id)?);
+        }
+    }
+    Ok(report)
+}
+
+fn connect(addresses: &[String]) -> Client<Registers> {
+    Client::builder(addresses).timeout(TIMEOUT).connect()
+}
+
+fn admin(addresses: &[String]) -> Admin {
+    Admin::builder(addresses).timeout(TIMEOUT).connect()
+}
+
+fn group_name(round: u64) -> String {
+    format!("round-{round}")
+}
+
+/// Creates the group of this round, and removes the oldest one.
+fn replace_group(servers: &mut Servers, round: u64) -> Result<()> {
+    for id in 1..=3 {
+        let answer = servers.ask(id, &format!("start {}", group_name(round)), TIMEOUT);
+        if answer.as_deref() != Some("done") {
+            return Err(format!("n{id} has not started the group of round {round}: {answer:?}").into());
+        }
+    }
+    let admin = admin(&servers.member_addresses());
+    if let Some(oldest) = round.checked_sub(GROUPS) {
+        admin.remove_group(group_name(oldest)).wait(TIMEOUT)?;
+    }
+    admin.reports()?;
+    Ok(())
+}
+
+/// Uses the main group and a named one, and leaves a watch behind.
+fn visit(client: &Client<Registers>, round: u64, number: u64) -> Result<()> {
+    let (write, read) =
+        (Command::Swap { register: number, value: round }, Command::Read { register: number });
+    // The newest group may still be electing its leader.
+    let group = client.group::<Registers>(group_name(round.saturating_sub(2 + number)));
+    for group in [&**client, &group] {
+        group.call(write)?;
+        group.with_key_lifetime(KEY_LIFETIME).call_once(format!("{round}-{number}"), write)?;
+        let seen = group.query(read)?;
+        drop(group.watch_async(read, &seen));
+    }
+    Ok(())
+}
+
+/// Runs a client that exits with an open session, a watch and a command in flight.
+pub fn vanish(addresses: Vec<String>) -> ! {
+    let client = Client::<Registers>::connect(addresses);
+    let write = Command::Swap { register: u64::MAX, value: 0 };
+    // The servers are measured, and not this client.
+    let _reply = client.call(write);
+    let _pending = (client.watch_async(Command::Read { register: u64::MAX }, &0), client.call_async(write));
+    process::exit(0)
+}
+
+fn measure(servers: &Servers, id: u64) -> Result<Sample> {
+    let process = Path::new("/proc").join(servers.pid(id).unwrap_or_default().to_string());
+    let status = fs::read_to_string(process.join("status"))?;
+    let field = |name: &str| {
+        let value =
+            status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+        value.ok_or_else(|| format!("n{id} has ended, or its status has no field {name}"))
+    };
+    let descriptors = fs::read_dir(process.join("fd"))?.count() as u64;
+    Ok([field("RssAnon:")?, descriptors, field("Threads:")?, size_of_tree(&servers.data(id))? >> 10])
+}
+
+/// Returns the bytes below `path`. Each file counts at least as one block, so that leaked empty files are noticed too.
+fn size_of_tree(path: &Path) -> io::Result<u64> {
+    let size = |entry: fs::DirEntry| {
+        let own = entry.metadata().ok()?;
+        if own.is_dir() { size_of_tree(&entry.path()).ok() } else { Some(own.len().max(4_096)) }
+    };
+    // Files may be removed meanwhile.
+    Ok(4_096 + fs::read_dir(path)?.filter_map(|entry| size(entry.ok()?)).sum::<u64>())
+}
+
+impl Report {
+    /// Returns a row for each server and resource: the server, the resource's name, its median in each quarter of the run,
+    /// and whether it is level.
+    fn rows(&self) -> impl Iterator<Item = (usize, &'static str, [u64; 4], bool)> {
+        (1..).zip(&self.0).flat_map(|(server, samples)| {
+            RESOURCES.into_iter().enumerate().map(move |(resource, (name, growth))| {
+                let medians = [0, 1, 2, 3].map(|quarter| {
+                    let part = &samples[samples.len() * quarter / 4..samples.len() * (quarter + 1) / 4];
+                    let mut values: Vec<_> = part.iter().map(|sample| sample[resource]).collect();
+                    values.sort_unstable();
+                    values.get(values.len() / 2).copied().unwrap_or_default()
+                });
+                (server, name, medians, medians[3] <= medians[1] + growth)
+            })
+        })
+    }
+
+    /// Returns whether nothing has grown from the second quarter of the run to the last one.
+    #[must_use]
+    pub fn is_level(&self) -> bool {
+        self.rows().all(|(.., is_level)| is_level)
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "medians in the four quarters of {} rounds", self.0.first().map_or(0, Vec::len))?;
+        self.rows().try_for_each(|(server, name, [first, second, third, last], is_level)| {
+            let verdict = if is_level { "level" } else { "GROWS" };
+            write!(f, "\nn{server} {name:<12} {first:>7} {second:>7} {third:>7} {last:>7}  {verdict}")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_growth_is_a_leak_but_warming_up_and_peaks_are_not() {
+        let is_level = |descriptors: fn(u64) -> u64| {
+            Report(vec![(0..400).map(|round| [9_000, descriptors(round), 20, 500]).collect()]).is_level()
+        };
+        assert!(is_level(|round| round.min(80)));
+        assert!(is_level(|round| if round % 10 == 0 { round } else { 30 }));
+        assert!(!is_level(|round| 30 + round / 20));
+    }
+}
