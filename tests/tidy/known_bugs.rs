@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The number of rows in each class.
-const ROWS: [(char, u32); 12] = [
+const ROWS: [(char, u32); 13] = [
     ('a', 22),
     ('b', 18),
     ('c', 23),
@@ -20,6 +20,7 @@ const ROWS: [(char, u32); 12] = [
     ('j', 32),
     ('k', 3),
     ('l', 5),
+    ('m', 9),
 ];
 
 /// The most frequent and most expensive bugs, and all of class J that lose or fork data. Each of these needs a test,
