@@ -12,12 +12,11 @@ use bytes::Bytes;
 use super::{
     Sessions,
     attempts::{Attempts, Repeatable},
-    close::CloseBarrier,
     command::{SessionCommand, SessionId, SessionOptions},
     error::SessionError,
     response::{SessionResponse, StoredResponse},
     route::Route,
-    shared::{Shared, client_id},
+    shared::{CloseBarrier, Shared, client_id},
     ticket::SessionTicket,
 };
 use crate::{

@@ -127,7 +127,6 @@
 mod attempts;
 mod budget;
 mod client;
-mod close;
 mod command;
 mod error;
 mod format;
@@ -144,12 +143,12 @@ mod ticket;
 
 pub(crate) use client::KeyedCall;
 pub use client::Session;
-pub(crate) use close::CloseBarrier;
 pub use command::{SessionCommand, SessionId, SessionOptions};
 pub use error::SessionError;
 pub use format::FormatError;
 pub use response::{SessionRefusal, SessionResponse, StoredResponse};
 pub(crate) use route::Route;
+pub(crate) use shared::CloseBarrier;
 pub(crate) use snapshot::{skip as skip_sessions, write_none as write_no_sessions};
 pub use state_machine::Sessions;
 pub use ticket::SessionTicket;

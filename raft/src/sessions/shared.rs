@@ -8,6 +8,8 @@
 //!
 //! The session is closed when the user has dropped all its handles, and no command waits for a response any more.
 
+mod close;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
@@ -15,8 +17,9 @@ use std::{
 
 use bytes::Bytes;
 
+pub(crate) use self::close::CloseBarrier;
+use self::close::{BarrierToken, close};
 use super::{
-    close::{BarrierToken, close},
     command::{SessionCommand, SessionId, SessionOptions},
     response::{SessionResponse, StoredResponse},
     route::Route,

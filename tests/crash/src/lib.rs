@@ -32,7 +32,6 @@ pub mod options;
 mod placement;
 pub mod plan;
 pub mod registers;
-mod report;
 mod rounds;
 mod run;
 pub mod server;
@@ -40,5 +39,4 @@ pub mod servers;
 pub mod soak;
 
 pub use options::{CommandLine, Fault};
-pub use report::Report;
-pub use run::{Error, run};
+pub use run::{Error, Report, run};

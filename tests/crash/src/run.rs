@@ -1,5 +1,7 @@
 //! Runs the test: starts the servers, and then one round after another.
 
+mod report;
+
 use std::{
     io,
     path::PathBuf,
@@ -11,6 +13,7 @@ use std::{
 
 use tempfile::TempDir;
 
+pub use self::report::Report;
 use crate::{
     client::Worker,
     convergence::settle,
@@ -18,7 +21,6 @@ use crate::{
     history::Record,
     options::{CommandLine, Fault},
     placement::Placement,
-    report::Report,
     rounds::Rounds,
     servers::{Servers, ServersError},
 };

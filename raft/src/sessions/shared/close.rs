@@ -6,13 +6,10 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    command::{SessionCommand, SessionId},
-    route::Route,
-};
 use crate::{
     env::channel::{Receiver, Sender, bounded},
     runtime::{Outcome, runs_a_loop},
+    sessions::{Route, SessionCommand, SessionId},
     task::wake_after,
 };
 
@@ -33,7 +30,7 @@ pub(crate) struct CloseBarrier {
 }
 
 /// Lets a session delay a [`CloseBarrier`], if that still exists.
-pub(super) type BarrierToken = Weak<Sender<()>>;
+pub(in crate::sessions) type BarrierToken = Weak<Sender<()>>;
 
 impl CloseBarrier {
     pub(crate) fn new() -> Self {
@@ -41,7 +38,7 @@ impl CloseBarrier {
         Self { token: Some(Arc::new(token)), ended }
     }
 
-    pub(super) fn token(&self) -> BarrierToken {
+    pub(in crate::sessions) fn token(&self) -> BarrierToken {
         self.token.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
 }
