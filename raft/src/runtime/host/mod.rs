@@ -1,14 +1,14 @@
 //! The threads and limits that the nodes of one server share.
 
+pub(crate) mod apply_queue;
 pub(crate) mod heartbeat_thread;
 pub(crate) mod writer_thread;
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
-use self::writer_thread::WriterThread;
+use self::{apply_queue::ApplyQueue, writer_thread::WriterThread};
 use super::{
-    driver::memory_budget::MemoryBudget, metrics::NodeMetrics, node::apply_queue::ApplyQueue,
-    options::Options, scheduler::Workers,
+    driver::memory_budget::MemoryBudget, metrics::NodeMetrics, options::Options, scheduler::Workers,
 };
 use crate::{env::sync::Mutex, transport::heartbeat::HeartbeatTransport, util::blocking_pool::BlockingPool};
 use heartbeat_thread::HeartbeatThread;

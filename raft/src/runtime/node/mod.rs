@@ -1,6 +1,5 @@
 //! Starts and stops a node.
 
-pub(crate) mod apply_queue;
 pub(crate) mod effects;
 pub(crate) mod executors;
 pub(crate) mod running;

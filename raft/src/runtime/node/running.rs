@@ -8,16 +8,14 @@ use std::{
 
 use slog::{Logger, error, info};
 
-use super::{
-    apply_queue::{ApplyQueue, Permit},
-    effects::NodeEffects,
-};
+use super::effects::NodeEffects;
 use crate::{
     consensus::StorageWriter,
     env::sync::Mutex,
     runtime::{
         clock::Clock,
         error::{Part, StopReason},
+        host::apply_queue::{ApplyQueue, Permit},
         main_loop::{
             Effects as _, MainLoop,
             mailbox::{RequestSender, Shared},

@@ -20,6 +20,7 @@ use crate::{
     consensus::{
         Entries, Entry, EntryId, MemStorage, Membership, SnapshotData, SnapshotWriter, StorageWriter as _,
     },
+    env::sync::Mutex,
     runtime::{
         Completion, Outcome, Ticket, UnknownReason, driver::snapshot::compaction::Compaction,
         request::completion::ReplySender,
@@ -211,7 +212,13 @@ fn who_is_given_up_is_told_at_once_and_not_again() {
     let mut applier = Applier::new(Counter::default());
     let clients = applier.clients();
     let (client, mut ticket) = client();
-    applier.apply(batch(1, &["a"], vec![(1, client)]), &mut ApplyReport::default()).unwrap();
+    applier
+        .apply(
+            batch(1, &["a"], vec![(1, client)]),
+            &mut TimeSlice::new(Duration::MAX),
+            &mut ApplyReport::default(),
+        )
+        .unwrap();
     assert_eq!(ticket.try_take(), None, "the batch has not ended");
     clients.give_up();
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));

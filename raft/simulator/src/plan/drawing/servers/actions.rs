@@ -97,14 +97,8 @@ impl Drawing<'_> {
                 self.add(at, ServerAction::FailJoin { after, via });
             }
             Kind::Migrate => self.add(at, ServerAction::Migrate { via }),
-            Kind::SlowQuery => {
-                let target = self.pick(&[Target::Leader, target]);
-                self.add(at, ServerAction::SlowQuery { target });
-            }
-            Kind::Overload => {
-                let target = self.pick(&[Target::Leader, target]);
-                self.add(at, ServerAction::Overload { target });
-            }
+            Kind::SlowQuery => self.often_at_leader(target, |target| ServerAction::SlowQuery { target }),
+            Kind::Overload => self.often_at_leader(target, |target| ServerAction::Overload { target }),
             Kind::Health => self.check_health(target),
             Kind::LargeCommand => self.add(at, ServerAction::LargeCommand),
             Kind::GreedyClient => self.add(at, ServerAction::GreedyClient),
@@ -130,6 +124,11 @@ impl Drawing<'_> {
 
     fn add(&mut self, at: Duration, action: ServerAction) {
         self.actions.push(Planned { at, group: self.group, action: Action::Server(action) });
+    }
+
+    fn often_at_leader(&mut self, target: Target, action: fn(Target) -> ServerAction) {
+        let target = self.pick(&[Target::Leader, target]);
+        self.add(self.at, action(target));
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
