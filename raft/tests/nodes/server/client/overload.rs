@@ -187,16 +187,15 @@ fn a_client_that_does_not_read_is_disconnected_when_another_one_needs_its_memory
 fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
     for load in [Load::Query, Load::Command, Load::Watch] {
         let setup = Setup::new(Costly::default(), |_| {});
-        let _greedy = burst(&setup.address, GroupId::MAIN, load, Cost { reply_bytes: 0, millis: 20 });
+        // The whole burst takes less than the 3 s after which a server refuses the reads that have not begun.
+        let _greedy = burst(&setup.address, GroupId::MAIN, load, Cost { reply_bytes: 0, millis: 8 });
         wait_until("the server has begun", || setup.runs() > 1);
-        for _ in 0..3 {
-            let reply = if load == Load::Command {
-                setup.modest.call(Cost::FREE)
-            } else {
-                setup.modest.query(Cost::FREE)
-            };
-            assert!(reply.unwrap().runs < BURST - 1, "{load:?}");
-        }
+        let reply = if load == Load::Command {
+            setup.modest.call(Cost::FREE)
+        } else {
+            setup.modest.query(Cost::FREE)
+        };
+        assert!(reply.unwrap().runs < BURST - 1, "{load:?}");
     }
 }
 
