@@ -64,9 +64,9 @@ pub struct Arguments {
     /// Make most syncs do nothing.
     #[arg(long, requires = "lose_unsynced")]
     pub lie: bool,
-    /// Log only from the level info on.
+    /// Run for the soak test: log less, and keep few entries in memory.
     #[arg(long)]
-    pub quiet: bool,
+    pub soak: bool,
 }
 
 /// Runs a server until its standard input is closed.
@@ -77,13 +77,17 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let requests = requests();
     let mut builder = Server::open(arguments.data)
         .listen(arguments.listen)
-        .logger(logging::to_stderr(if arguments.quiet { Level::Info } else { Level::Debug }))
+        .logger(logging::to_stderr(if arguments.soak { Level::Info } else { Level::Debug }))
         // Segments and snapshots are small, so that there are many of them.
         .configure(|config| {
             config.node.tick = Duration::from_millis(arguments.tick_ms);
             config.node.compact_after_bytes = 32 << 10;
             config.node.keep_entries = 64;
             config.disk.segment_bytes = 64 << 10;
+            if arguments.soak {
+                // With the default, this cache would fill for most of the test, which would look like a leak.
+                config.raft.max_log_bytes_in_memory = 16 << 10;
+            }
         });
     if arguments.lose_unsynced {
         let files =

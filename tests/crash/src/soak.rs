@@ -61,7 +61,7 @@ pub struct Report(Vec<Vec<Sample>>);
 /// Fails if a server cannot be started or measured, or if a request fails.
 pub fn run(options: &CommandLine, program: &Path) -> Result<Report> {
     let directory = tempfile::tempdir()?;
-    let flags = vec!["--quiet".to_owned()];
+    let flags = vec!["--soak".to_owned()];
     let mut servers = Servers::new(program.to_owned(), directory.path().to_owned(), 3, flags)?;
     (1..=3).try_for_each(|id| servers.start(id))?;
     let addresses = servers.member_addresses();
