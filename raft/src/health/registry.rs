@@ -134,6 +134,7 @@ impl Registry {
     fn end(&self, key: &Key, record: &mut Record, now: Duration) -> Option<Resolved> {
         record.entry.since()?;
         self.counts[key.kind as usize].fetch_sub(1, Ordering::Relaxed);
+        record.message = String::new();
         let lasted = record.entry.clear(now)?;
         let text = key.kind.definition().resolved.replace("{}", key.subject.as_deref().unwrap_or_default());
         Some(Resolved { text, lasted, logger: record.logger.clone() })

@@ -42,6 +42,7 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
     // No command is sent yet, so only the probe can find it.
     await_health(&admin, Some(0), &[&format!("{name} says: the disk has finished no write")]);
     assert_eq!(servers[follower].report().readiness_failures().next().unwrap().name, "disk_stalled");
+    assert_eq!(servers[follower].report().impaired, [follower as u64 + 1], "also in groups that are idle");
     let metrics = servers[follower].metrics().render();
     assert!(metrics.contains("condition=\"disk_stalled\",severity=\"critical\"} 1"), "{metrics}");
     assert!(metrics.contains(&format!("quorate_fault_tolerance{{node=\"{name}\"}} 0")), "{metrics}");
@@ -140,7 +141,10 @@ fn l3_directory_without_permissions_is_no_full_disk() {
         let conditions = server.report().conditions;
         conditions.iter().any(|it| it.name == "log_not_extended" && it.message.contains("permission denied"))
     });
-    server.call(add("b")).unwrap();
+    // The writer would report a full disk after one command, and the next ones would be refused.
+    for _ in 0..5 {
+        server.call(add("b")).unwrap();
+    }
     assert!(!server.report().disk.is_full);
 }
 
