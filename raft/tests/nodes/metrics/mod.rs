@@ -229,6 +229,7 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
     let is_of_server = |metric: &Metric| {
         [
             "`quorate_key",
+            "`quorate_session",
             "`quorate_group",
             "`quorate_comparisons",
             "`quorate_replicas",
