@@ -198,7 +198,7 @@ impl IoThread {
             Ok(Ok(next @ (Next::Wait | Next::Yield))) => return next == Next::Yield,
             Ok(Ok(Next::Close)) => {}
             Ok(Err(error)) => {
-                debug!(self.conditions.logger(), "{error} -> closing the connection of a client")
+                debug!(self.conditions.logger(), "{error} -> closing the connection of a client");
             }
             Err(panic) => {
                 let message = panic_message(&*panic);

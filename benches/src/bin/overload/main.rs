@@ -179,10 +179,10 @@ fn measure(
             scope.spawn(|| clients.run(Clients::greedy));
             if let Some(interval) = interval {
                 scope.spawn(move || {
-                    clients.run(|clients, connection| clients.not_reading(connection, interval))
+                    clients.run(|clients, connection| clients.not_reading(connection, interval));
                 });
                 scope.spawn(move || {
-                    clients.run(|clients, connection| clients.vanishing(connection, interval))
+                    clients.run(|clients, connection| clients.vanishing(connection, interval));
                 });
             }
         }

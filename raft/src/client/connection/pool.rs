@@ -35,14 +35,16 @@ use crate::{
 /// A write fails if the server accepts no byte for this time, although it sends pongs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// An address, and the node that a connection expects there.
+type Endpoint = (String, Option<NodeId>);
+
 /// One connection to each server, and the addresses of the servers.
 pub(crate) struct ConnectionPool {
     dialer: Arc<Dialer>,
     /// Returns the addresses that the program has given. They are never forgotten, because the cluster may list its
     /// servers with addresses that this program cannot reach.
     seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// By their addresses, and the nodes that they expect there.
-    connections: Mutex<BTreeMap<(String, Option<NodeId>), Arc<Connection>>>,
+    connections: Mutex<BTreeMap<Endpoint, Arc<Connection>>>,
     /// See [`for_groups`](Self::for_groups).
     for_groups: OnceLock<Arc<Self>>,
 }

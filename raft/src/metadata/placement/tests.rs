@@ -188,7 +188,7 @@ fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twic
                 0 => drop(table.apply(create(&format!("{}", group.0 % 3), &[]), &voters(all.clone()))),
                 1 if step % 5 == 0 => drop(table.apply(GroupChange::Remove(group), &voters(all.clone()))),
                 2 if old != new => {
-                    drop(table.apply(GroupChange::Replace { group, old, new }, &voters(all.clone())))
+                    _ = table.apply(GroupChange::Replace { group, old, new }, &voters(all.clone()));
                 }
                 3 => {
                     if !all.remove(&old) || all.is_empty() {

@@ -103,7 +103,7 @@ impl<C: Credentials> Reloadable<C> {
         let mut contents = self.contents.lock();
         let reloaded = read::<C>(&self.paths).and_then(|new| {
             if new != *contents {
-                self.replace(Arc::new(C::parse(&self.paths, &new)?))?;
+                self.replace(&Arc::new(C::parse(&self.paths, &new)?))?;
                 *contents = new;
             }
             Ok(())
@@ -115,14 +115,14 @@ impl<C: Credentials> Reloadable<C> {
     /// Uses the current credentials of `other`.
     pub(super) fn renew(&self, other: &Self) -> Result<(), C::Error> {
         let _replacing = self.contents.lock();
-        self.replace(other.current())
+        self.replace(&other.current())
     }
 
-    fn replace(&self, next: Arc<C>) -> Result<(), C::Error> {
-        self.current().check_successor(&next)?;
+    fn replace(&self, next: &Arc<C>) -> Result<(), C::Error> {
+        self.current().check_successor(next)?;
         let mut connections = {
             let mut state = self.state.lock();
-            (state.current, state.reloads) = (Arc::clone(&next), state.reloads + 1);
+            (state.current, state.reloads) = (Arc::clone(next), state.reloads + 1);
             mem::take(&mut state.connections)
         };
         // Verifying thousands of certificates takes a while, so the lock is not held.

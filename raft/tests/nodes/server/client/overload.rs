@@ -147,7 +147,7 @@ fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
         let far = scope.spawn(|| start(&addresses[1]));
         (start(&addresses[0]), far.join().unwrap())
     });
-    let group = far.group("far").on(&addresses[1..]).timeout(PATIENCE).start(state.clone()).unwrap();
+    let group = far.group("far").on(&addresses[1..]).timeout(PATIENCE).start(state).unwrap();
     group.with_timeout(PATIENCE).call(Cost::FREE).unwrap();
     wait_until("the first server knows the group", || !near.groups().is_empty());
 
