@@ -236,7 +236,7 @@ fn exercise(profile: Profile) {
 }
 
 #[test]
-#[ignore = "it takes 15 seconds, and can only fail after a change of how plans are drawn; `.ci/run` includes it"]
+#[ignore = "it takes 15 seconds, and can only fail after a change of how plans are drawn; `.ci/nightly` includes it"]
 fn each_profile_exercises_what_it_is_for() {
     // One after another, they would take longer than all other tests together.
     thread::scope(|scope| Profile::ALL.iter().for_each(|profile| drop(scope.spawn(|| exercise(*profile)))));
