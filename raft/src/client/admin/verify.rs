@@ -48,7 +48,8 @@ impl RemoteAdmin {
         let contact = |server: &ServerStatus| {
             // This program may reach a server under another address than the one that the cluster knows.
             let listed = server.report.as_ref().map_or(&server.address, |report| &report.address);
-            let has_replica = group.is_none_or(|group| group.servers.contains(listed));
+            let has_replica =
+                group.is_none_or(|group| group.servers.contains(listed) || group.learners.contains(listed));
             let contact =
                 if server.report.is_ok() { Contact::Address(server.address.clone()) } else { Contact::Down };
             server.node.filter(|_| has_replica).map(|node| (node, contact))
