@@ -21,8 +21,9 @@ const MORE: usize = 100;
 /// Each group has a replica on each of three servers.
 const REPLICAS: usize = 3;
 
-/// The most heap memory that a quiesced replica may need, without the allocator's own data.
-const BYTES_MAX: usize = 8_000;
+/// The most heap memory that a quiesced replica may need, without the allocator's own data. These nodes run without a
+/// `Server`, so each has its own registry of conditions and its own queue for the log.
+const BYTES_MAX: usize = 8_700;
 
 /// On a busy machine, buffers that all groups share may grow during a measurement. That only ever adds to the result.
 const ATTEMPTS: usize = 5;

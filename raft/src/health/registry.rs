@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -20,7 +20,7 @@ use super::{
 use crate::env::{Instant, sync::Mutex};
 
 /// The maximum number of subjects with a condition of one kind. Strangers could claim any number of node ids.
-const SUBJECTS_MAX: usize = 256;
+const SUBJECTS_MAX: u32 = 256;
 
 /// The maximum number of conditions of one kind in a list, because thousands of groups may have the same one.
 const LISTED_MAX: usize = 20;
@@ -47,7 +47,7 @@ pub(super) struct Registry {
     created: Instant,
     /// The number of conditions of each kind that have not ended. Each node clears several kinds in each tick, and this
     /// spares it the lock.
-    counts: [AtomicUsize; Kind::ALL.len()],
+    counts: [AtomicU32; Kind::ALL.len()],
     table: Mutex<Table>,
 }
 
@@ -65,7 +65,7 @@ struct Record {
 
 impl Registry {
     pub(super) fn new() -> Self {
-        let counts = std::array::from_fn(|_| AtomicUsize::new(0));
+        let counts = std::array::from_fn(|_| AtomicU32::new(0));
         Self { created: Instant::now(), counts, table: Mutex::default() }
     }
 
@@ -97,11 +97,17 @@ impl Registry {
 
     /// Ends the conditions with the group and the kind of `like`, except for those whose subject `stays`.
     pub(super) fn clear(&self, like: &Key, stays: impl Fn(Option<&str>) -> bool) -> Vec<Resolved> {
-        let mut table = self.table.lock();
+        let (mut table, now) = (self.table.lock(), self.now());
         let records = table.records.range_mut(Key { subject: None, ..like.clone() }..);
         let alike = records.take_while(|(key, _)| key.group == like.group && key.kind == like.kind);
         let ended = alike.filter(|(key, _)| !stays(key.subject.as_deref()));
-        ended.filter_map(|(key, record)| self.end(key, record, self.now())).collect()
+        let ends = ended.filter_map(|(key, record)| self.end(key, record, now)).collect();
+        // Each node without a server has a registry, and does not call `expire` while it is quiesced. Even an empty map
+        // would keep two kilobytes.
+        if table.records.values().all(|record| record.entry.is_obsolete(now)) {
+            table.records = BTreeMap::new();
+        }
+        ends
     }
 
     /// Ends the conditions of a group silently, or only those about `subject`.
@@ -239,7 +245,7 @@ mod tests {
         let conditions = Conditions::new(discard());
         (0..1_000).for_each(|node| raise!(conditions.about(node), Kind::CallerRefused, ""));
         raise!(conditions, Kind::NotListening, "");
-        assert_eq!(conditions.0.registry.table.lock().records.len(), SUBJECTS_MAX + 1);
+        assert_eq!(conditions.0.registry.table.lock().records.len(), SUBJECTS_MAX as usize + 1);
         assert_eq!(conditions.list().len(), LISTED_MAX + 1);
     }
 }
