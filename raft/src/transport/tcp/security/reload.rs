@@ -101,7 +101,12 @@ impl<C: Credentials> Reloadable<C> {
             return Ok(());
         }
         let mut contents = self.contents.lock();
-        let reloaded = read::<C>(&self.paths).and_then(|new| {
+        // Reading a pipe could block for ever, and then no later change would be noticed.
+        let new = match self.paths.iter().find(|path| !fs::is_regular_file(path)) {
+            Some(path) => Err(C::unreadable(path, io::Error::other("there is no regular file"))),
+            None => read::<C>(&self.paths),
+        };
+        let reloaded = new.and_then(|new| {
             if new != *contents {
                 self.replace(&Arc::new(C::parse(&self.paths, &new)?))?;
                 *contents = new;
