@@ -5,6 +5,7 @@
 //! it on another server. The functions here block, and run on the operation's own thread.
 
 mod balance;
+mod defects;
 mod groups;
 mod rebuild;
 mod roles;

@@ -20,6 +20,13 @@ impl Cluster {
                     "{node} does not answer, and the cluster could stop if it had a vote: start it first"
                 ));
             }
+            // A defect of one named group may be the same on all servers, and must not keep a lost voter from being replaced.
+            if let Some(defect) = self.defects([node]).remove(&node).filter(|defect| defect.group.is_empty())
+            {
+                return refused(format!(
+                    "{node} must be repaired before it gets a vote, because it says: {defect}"
+                ));
+            }
             self.commit_one(SystemCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
         }
         self.wait_for(obstacle, || match self.member(node)? {

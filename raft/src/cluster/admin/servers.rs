@@ -265,11 +265,32 @@ impl Cluster {
             // Removing a server that is down never reduces the number of running replicas.
             if running.contains(&node) {
                 check_removal(node, &metadata, command.clone(), &down)?;
+                self.check_defects(node, &metadata, &command, &down)?;
             }
             self.commit_one(command)
         };
         let is_outdated = Ok(SystemReply::Members(MemberReply::VotersChanged));
         self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
+    }
+
+    /// Refuses to take the vote of a healthy server if a majority would then need one with a defect.
+    fn check_defects(
+        &self,
+        node: NodeId,
+        metadata: &ClusterMetadata,
+        command: &SystemCommand,
+        down: &BTreeSet<u64>,
+    ) -> Result<(), OperationError> {
+        let defects = self.defects(metadata.members.voters().difference(down).copied().map(NodeId));
+        let unfit = defects.keys().map(|server| server.0).chain(down.iter().copied()).collect();
+        match defects.first_key_value().filter(|_| !defects.contains_key(&node)) {
+            Some((server, defect)) if check_removal(node, metadata, command.clone(), &unfit).is_err() => {
+                refused(format!(
+                    "without {node}, too few healthy servers would be left: first repair or remove {server}, which says: {defect}"
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

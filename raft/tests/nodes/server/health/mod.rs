@@ -49,6 +49,11 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
     wait_until("the log has it too", || log.count("so this server acknowledges nothing") > 0);
     servers[leader].call(add("a")).unwrap();
     await_health(&admin, Some(0), &[&format!("{name} does not keep up")]);
+    let healthy = format!("n{}", (leader + 2) % 3 + 1);
+    for mut operation in [servers[leader].demote(&healthy), admin.remove(&healthy)] {
+        let error = operation.wait(PATIENCE).unwrap_err().to_string();
+        assert!(error.contains(&format!("first repair or remove {name}, which says: the disk")), "{error}");
+    }
 
     disks[follower].hangs.store(false, Ordering::Relaxed);
     await_health(&admin, Some(1), &[]);
