@@ -36,6 +36,9 @@ use crate::{
 
 const RECOVERY: &str = "recovery from a disaster";
 
+/// The advice of a recovery if only damaged data contain a committed entry.
+const LEAVE_OUT: &str = "leave out the damaged data";
+
 /// The path of a backup on the machine on which it is restored.
 const BACKUP: &str = "/backup";
 
@@ -95,7 +98,7 @@ impl ServerCluster {
             *disk = copy;
         }
         let mut recovered = self.recover(first, &disks);
-        if recovered.as_ref().is_err_and(|error| error.contains("leave out the damaged data")) {
+        if recovered.as_ref().is_err_and(|error| error.contains(LEAVE_OUT)) {
             disks.retain(|(at, _)| intact.contains(at));
             recovered = self.recover(first, &disks);
         }
@@ -268,7 +271,12 @@ impl ServerCluster {
             let copied = serde_json::to_string(&reports).and_then(|json| serde_json::from_str(&json));
             let plan =
                 Plan::of(copied.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
-            context.note(plan.to_string());
+            let text = plan.to_string();
+            context.note(text.clone());
+            // For a named group this is only a warning. The operator reads it, and does not give up the whole group.
+            if text.contains(LEAVE_OUT) {
+                return Err(text);
+            }
             let logs = reports.iter().flat_map(DataDirReport::groups);
             let intact = logs.filter(|(group, log)| *group == GroupId::MAIN && log.damage.is_none());
             let (latest, chosen) = (intact.filter_map(|(_, log)| log.last()).max(), plan.choices()[0].last);
