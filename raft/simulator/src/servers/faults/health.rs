@@ -42,9 +42,9 @@ impl ServerCluster {
         require(!workload::exists(), "a user's state may be slow enough for a warning")?;
         self.heal()?;
         self.await_health()?;
-        let query = match impairment {
+        let programs = match impairment {
             Some(impairment) => self.impair(group, impairment, target)?,
-            None => self.expect_lasting_health().map(|()| None)?,
+            None => self.expect_lasting_health().map(|()| Vec::new())?,
         };
         let mut promised = usize::MAX;
         for _ in 0..2 {
@@ -68,16 +68,16 @@ impl ServerCluster {
             self.context.count(Count::FailuresTolerated);
         }
         load::release_queries();
-        query.into_iter().for_each(OneShot::kill);
+        programs.into_iter().for_each(OneShot::kill);
         self.disturb();
         self.heal()?;
         self.network.is_unreliable = true;
         Ok(())
     }
 
-    /// Impairs the cluster until the status must know it. Returns the program whose query is stuck, if there is one.
-    fn impair(&mut self, group: usize, impairment: Impairment, target: Target) -> Step<Option<OneShot>> {
-        let (at, mut query) = (self.resolve(group, target)?, None);
+    /// Impairs the cluster until the status must know it. Returns the programs whose requests may be stuck.
+    fn impair(&mut self, group: usize, impairment: Impairment, target: Target) -> Step<Vec<OneShot>> {
+        let (at, mut programs) = (self.resolve(group, target)?, Vec::new());
         match impairment {
             Impairment::Down => {
                 require(self.wanted().len() > 1, "no server would answer")?;
@@ -96,16 +96,21 @@ impl ServerCluster {
                 let group = if self.replica_hosts(group).contains(&at) { group } else { 0 };
                 load::hold_queries();
                 let request = Request::Query(Consistency::Local, Command::SlowGet);
-                query =
-                    Some(self.start_one_shot(group, vec![self.hosts[at].address()], |caller| {
-                        caller.send(request)
-                    }));
+                let address = self.hosts[at].address();
+                programs
+                    .push(self.start_one_shot(group, vec![address.clone()], |caller| caller.send(request)));
                 self.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+                if self.context.is_on_disk() {
+                    // A state on disk is read on another thread. Nothing is stuck until a command waits for the query's lock.
+                    programs.push(self.start_one_shot(group, vec![address], |caller| {
+                        caller.send(Request::Call(Command::Append(caller.next_number())))
+                    }));
+                }
             }
         }
         self.disturb();
         self.run_for(DETECTION)?;
-        Ok(query)
+        Ok(programs)
     }
 
     /// Waits until the status finds no problem. Nothing may fail meanwhile.
