@@ -132,6 +132,20 @@ mod downloads {
 #[path = "../../../raft/src/transport"]
 #[expect(dead_code, reason = "the rest of the library uses more of these files")]
 mod transport {
+    /// No request is forbidden here.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub(crate) struct Role(&'static str);
+
+    impl Role {
+        pub(crate) const fn name(self) -> &'static str {
+            self.0
+        }
+
+        pub(crate) const fn credential(self) -> &'static str {
+            self.0
+        }
+    }
+
     pub(crate) mod tcp {
         pub(crate) mod deadline;
 
