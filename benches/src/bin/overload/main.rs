@@ -72,7 +72,7 @@ struct Measurement {
     /// The replies that greedy clients have received, or the commands that were applied, in a second.
     throughput: f64,
     modest: Service,
-    /// How often an operator has asked for the status, and how often in vain.
+    /// The number of requests for the status, and how many of them failed.
     statuses: (usize, usize),
 }
 
@@ -127,7 +127,7 @@ impl Arguments {
                     "modest client: {requests} requests, {failures} failed, median {median:.0?}, slowest {slowest:.0?}"
                 ),
             ),
-            (statuses.1 == 0, format!("status: asked {} times, {} in vain", statuses.0, statuses.1)),
+            (statuses.1 == 0, format!("status: {} requests, {} failed", statuses.0, statuses.1)),
             (ratio >= self.ratio, format!("throughput: {throughput:.0}/s, which is {ratio:.2} of the best")),
         ];
         for (has_passed, result) in &gates {

@@ -254,7 +254,7 @@ impl TcpTransport {
         options.validate()?;
         let logger = conditions.logger().new(o!("node" => identity.node.to_string()));
         let wanted = options.max_connections;
-        let options = options.fitted(max_descriptors());
+        let mut options = options.fitted(max_descriptors());
         if options.max_connections < wanted {
             warn!(
                 logger,
@@ -274,7 +274,6 @@ impl TcpTransport {
         let boot_id = random_u64();
         let listener = inbound::listener::bind(&listen).map_err(TcpError::Listen)?;
         let local_address = listener.local_addr().map_err(TcpError::Listen)?;
-        let mut options = options;
         if let Some(address) = options.address.as_mut().filter(|address| address.ends_with(":0")) {
             *address = local_address.to_string();
         }
