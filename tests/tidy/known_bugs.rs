@@ -8,7 +8,7 @@ use std::{
 
 /// The number of rows in each class.
 const ROWS: [(char, u32); 13] = [
-    ('a', 22),
+    ('a', 24),
     ('b', 18),
     ('c', 23),
     ('d', 19),

@@ -39,6 +39,9 @@
 //! split the votes. Second, a leader steps down if no majority has answered it for an election timeout, and nodes that
 //! hear from a leader refuse to vote (thesis §6.2, §4.2.3).
 //!
+//! If the program notices that the leader's process has ended, it [reports](RawNode::report_down) that, and the followers
+//! need not wait for their timeouts. `failover.rs` explains why a false report is harmless.
+//!
 //! # How logs become equal: `replication.rs`
 //!
 //! The leader sends each follower the entries that it lacks, together with the id of the entry right before them

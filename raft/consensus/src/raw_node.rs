@@ -152,7 +152,7 @@ impl RawNode {
     }
 
     /// Makes a call that may produce work for the next `Ready`.
-    fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
+    pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
         self.may_have_ready = true;
         let result = self.checked(call);
         self.notify_tracers(&Call::Other);
@@ -271,7 +271,7 @@ impl RawNode {
     }
 
     /// Stops following the current leader, but stays in the term. From then on, this node does not refuse its vote
-    /// because it has heard its leader a moment ago. Use this if you know by other means that the leader is gone.
+    /// because it has heard its leader a moment ago. [`report_down`](Self::report_down) also starts an election.
     ///
     /// If the leader is alive after all, the node follows it again at its next message. With [`Config::lease_reads`]
     /// this does nothing, because the leader's lease relies on the followers to refuse their votes.

@@ -142,7 +142,7 @@ pub enum ForwardOutcome {
     /// The leader has refused it because its storage is full: see
     /// [`ProposeError::StorageFull`](super::ProposeError::StorageFull).
     StorageFull,
-    /// The leader has not answered in time. The proposal may still be committed, or not.
+    /// The leader has not answered in time, or was reported as down. The proposal may still be committed, or not.
     Unknown,
 }
 

@@ -112,7 +112,10 @@ impl Call {
             Self::Transfer(to) => drop(raw.transfer_leader(NodeId(to))),
             Self::StepDown => raw.step_down(),
             Self::ForgetLeader => raw.forget_leader(),
-            Self::Unreachable(node) => raw.report_unreachable(NodeId(node)),
+            Self::Unreachable(node) => {
+                raw.report_unreachable(NodeId(node));
+                raw.report_down(NodeId(node));
+            }
             Self::SnapshotReport(node, status) => raw.report_snapshot(NodeId(node), status),
             Self::Applied(index) => raw.on_applied(LogIndex(index)),
             Self::Written(number) => raw.on_written(number),

@@ -25,6 +25,7 @@ impl Raft {
     /// Advances the clock of a node that does not lead by one tick.
     pub(crate) fn tick_election(&mut self) {
         debug_assert!(!self.is_leader(), "the leader of term {} waits for a leader", self.term);
+        self.take_turn_if_due();
         if self.now < self.election_timer + self.election_timeout {
             return;
         }
@@ -151,7 +152,7 @@ impl Raft {
     /// §5.4.1: the candidate's log must be at least as up to date as the voter's. If the two are equally up to date,
     /// the voter refuses a candidate of lower priority than its own. A node that has no vote, as far as it knows, does
     /// not do that, because it will never be a candidate itself.
-    fn accepts(&self, candidacy: Candidacy) -> bool {
+    pub(crate) fn accepts(&self, candidacy: Candidacy) -> bool {
         let own = self.log.last_id();
         let is_preferred = candidacy.priority >= self.priority() || !self.membership.voters.contains(self.id);
         candidacy.last > own || (candidacy.last == own && is_preferred)
@@ -164,11 +165,11 @@ impl Raft {
     /// If both votes are needed for a majority, nobody is elected, and the cluster waits for another election timeout.
     ///
     /// The precedence ends with the tick. Otherwise, a node whose own requests are lost could keep others from being
-    /// elected.
+    /// elected. In a failover it lasts until the election timeout, because the next voter asks only a few ticks later.
     fn has_precedence(&self, candidate: NodeId, candidacy: Candidacy) -> bool {
         let asks_now = matches!(self.role, Role::PreCandidate(_)) && self.now == self.election_timer;
         let is_caught_up = candidacy.last == self.log.last_id() && candidacy.priority == self.priority();
-        asks_now && is_caught_up && self.id > candidate
+        (asks_now || self.is_taking_turn()) && is_caught_up && self.id > candidate
     }
 
     /// Whether a candidate is certainly not a member: it is not in this node's membership, and it does not know of a
@@ -202,32 +203,40 @@ impl Raft {
         self.config.lease_reads && self.now < self.leader_heard + self.config.election_ticks
     }
 
-    /// Answers a pre-vote request for `term`. The state of this node does not change.
+    /// Answers a pre-vote request for `term`. The term and the vote of this node do not change.
     pub(crate) fn on_pre_vote_request(
         &mut self,
         candidate: NodeId,
         term: Term,
         candidacy: Candidacy,
     ) -> Result<(), StepError> {
+        let granted = self.answer_pre_vote(candidate, term, candidacy);
+        if granted { Ok(()) } else { self.learn_commit(candidate, candidacy.committed) }
+    }
+
+    /// Grants or refuses a pre-vote. Returns whether it was granted.
+    pub(crate) fn answer_pre_vote(&mut self, candidate: NodeId, term: Term, candidacy: Candidacy) -> bool {
         let vote_is_free = term > self.term || self.vote == Some(candidate);
         let candidate_is_current = self.accepts(candidacy);
         let may_vote = !self.has_lost_entries()
             && !self.has_active_leader()
             && !self.has_precedence(candidate, candidacy)
             && !self.is_known_non_member(candidate, candidacy.committed);
-        if vote_is_free && candidate_is_current && may_vote {
+        let is_granted = vote_is_free && candidate_is_current && may_vote;
+        if is_granted {
             debug!(self.logger, "{candidate} could win term {term} -> grant pre-vote");
             // The answer carries the term of the request. Otherwise the candidate would take it for a late answer.
             self.send_in_term(candidate, term, Message::PreVoteResponse { granted: true, committed: None });
+            self.on_pre_vote_granted();
         } else {
             // A refusal carries this node's own term, so that a candidate that is behind catches up and can win the
             // next election.
             self.explain_refusal(candidate, candidacy);
             let committed = self.last_committed();
             self.send(candidate, Message::PreVoteResponse { granted: false, committed });
-            self.learn_commit(candidate, candidacy.committed)?;
+            self.on_pre_vote_refused(candidate, term, candidacy);
         }
-        Ok(())
+        is_granted
     }
 
     /// Answers a candidate that asks for this node's vote in the current term.
@@ -355,7 +364,8 @@ impl Raft {
         if granted && term != self.term.next() {
             // This grant belongs to an earlier round of pre-votes.
             self.ignore(voter, "pre_vote_response", "it is for another term");
-        } else {
+        } else if granted || !self.is_taking_turn() {
+            // In a failover, a voter that has refused may answer again.
             self.count_pre_vote(voter, granted);
         }
         Ok(())

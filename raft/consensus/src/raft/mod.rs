@@ -3,6 +3,7 @@
 pub(crate) mod commit;
 pub(crate) mod conf_change;
 pub(crate) mod election;
+pub(crate) mod failover;
 pub(crate) mod leader_transfer;
 pub(crate) mod lost_entries;
 pub(crate) mod proposals;
@@ -30,6 +31,7 @@ use super::{
     storage::{HardState, Storage},
     types::{LogIndex, NodeId, Term, Tick},
 };
+use failover::Failover;
 use leader_transfer::PendingTransfer;
 use lost_entries::{LostEntries, MatchedPrefix};
 use proposals::forwards::PendingForwards;
@@ -83,6 +85,7 @@ pub(super) struct Raft {
     pub(super) settled: LogIndex,
     /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a leader again.
     pub(super) awaited_transfer: Option<PendingTransfer>,
+    pub(super) failover: Option<Box<Failover>>,
     pub(super) logger: Logger,
     pub(super) random: Pcg64Mcg,
     /// How many messages were ignored because they came too late.
@@ -138,6 +141,7 @@ impl Raft {
             forwards: PendingForwards::of_boot(random.random()),
             reads: PendingReads::starting_at(random.random()),
             awaited_transfer: None,
+            failover: None,
             transfers: Vec::new(),
             outbox: Outbox::default(),
             config,
@@ -187,6 +191,7 @@ impl Raft {
     /// §5.2: the election timeout is drawn at random each time, so that split votes are rare and do not repeat.
     pub(super) fn restart_election_timer(&mut self) {
         let shortest = self.config.election_ticks;
+        self.failover = None;
         self.election_timer = self.now;
         self.election_timeout = self.random.random_range(shortest..=shortest.saturating_add(shortest - 1));
     }

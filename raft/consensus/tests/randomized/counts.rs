@@ -10,7 +10,7 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// All that is counted, and must happen.
-    const ALL: [&str; 60] = [
+    const ALL: [&str; 61] = [
         "elections",
         "leaders",
         "entries committed",
@@ -62,6 +62,7 @@ impl Counts {
         "leaders told to step down",
         "leaders that stepped down with a change to apply",
         "leaders forgotten",
+        "running leaders reported as down",
         "reads on a leader",
         "reads on a follower",
         "reads on a learner",

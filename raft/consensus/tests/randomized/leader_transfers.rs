@@ -118,7 +118,7 @@ impl World {
 
     /// Calls that change who leads, at any time.
     pub(crate) fn nudge(&mut self, at: usize) {
-        match self.dice(8) {
+        match self.dice(10) {
             0..5 => {
                 self.counts.count("campaigns called for");
                 self.call(at, "campaign", |raw| drop(raw.campaign()));
@@ -127,6 +127,19 @@ impl World {
                 let at = self.any_leader().unwrap_or(at);
                 self.counts.count("leaders told to step down");
                 self.call(at, "step down", RawNode::step_down);
+            }
+            6 | 7 => {
+                let leader = self.any_leader();
+                if leader.is_some() {
+                    self.counts.count("running leaders reported as down");
+                }
+                let down = leader.unwrap_or_else(|| self.any_node());
+                let down = self.nodes[down].id();
+                for at in 0..self.nodes.len() {
+                    if self.chance(70) {
+                        self.call(at, "report down", |raw| raw.report_down(down));
+                    }
+                }
             }
             _ => {
                 self.counts.count("leaders forgotten");

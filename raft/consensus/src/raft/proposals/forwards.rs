@@ -93,6 +93,14 @@ impl PendingForwards {
         forwarded.waiting.iter_mut().for_each(|(_, last)| *last = end.min(*last));
     }
 
+    /// The leader is down, so it will answer none of the proposals.
+    pub(crate) fn give_up(&mut self) {
+        let Some(forwarded) = &mut self.forwarded else { return };
+        while let Some((sequence, _)) = forwarded.waiting.front().copied() {
+            forwarded.end(sequence, ForwardOutcome::Unknown);
+        }
+    }
+
     pub(crate) fn tick(&mut self, now: Tick) {
         let Some(forwarded) = &mut self.forwarded else { return };
         let is_over = |(_, last): &(u64, Tick)| now > *last;

@@ -1,5 +1,6 @@
 //! Elections, votes, election timers, and leaders that step down.
 
+pub(crate) mod failover;
 pub(crate) mod non_members;
 pub(crate) mod pre_votes;
 pub(crate) mod transfers;
