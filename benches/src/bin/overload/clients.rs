@@ -18,6 +18,9 @@ use crate::cluster::{Cluster, Command, VALUE_BYTES};
 /// The pause of the modest client between its requests.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The number of cheap commands before a burst.
+const WARM_UP: usize = 3_000;
+
 /// What the clients of one measurement have in common.
 pub(crate) struct Clients<'a> {
     pub(crate) address: &'a str,
@@ -41,13 +44,15 @@ pub(crate) struct Service {
 impl Clients<'_> {
     /// Runs `client` on a connection with outstanding requests, and again on a new one whenever it has ended.
     pub(crate) fn run(&self, client: impl Fn(&Self, RawClient) -> io::Result<()>) {
+        self.reconnect(|mut connection| {
+            connection.send_load(GroupId::MAIN, self.load, self.command, self.depth)?;
+            client(self, connection)
+        });
+    }
+
+    fn reconnect(&self, client: impl Fn(RawClient) -> io::Result<()>) {
         while let Some(rest) = self.end.checked_duration_since(Instant::now()) {
-            let ended =
-                RawClient::connect(self.address, &TcpOptions::default(), rest).and_then(|mut connection| {
-                    connection.send_load(GroupId::MAIN, self.load, self.command, self.depth)?;
-                    client(self, connection)
-                });
-            if ended.is_err() {
+            if RawClient::connect(self.address, &TcpOptions::default(), rest).and_then(&client).is_err() {
                 thread::sleep(PAUSE);
             }
         }
@@ -82,6 +87,22 @@ impl Clients<'_> {
         drop(connection);
         self.sleep(interval);
         received.map(drop)
+    }
+
+    /// Widens the window of a connection with commands that cost nothing, and then sends a burst of the expensive ones. Begins
+    /// again on a new connection when a tenth of those are applied.
+    pub(crate) fn bursting(&self, cheap: &Bytes) {
+        self.reconnect(|mut connection| {
+            for (command, sent, received) in
+                [(cheap, WARM_UP, WARM_UP), (self.command, self.depth, self.depth / 10)]
+            {
+                connection.send_load(GroupId::MAIN, self.load, command, sent)?;
+                for _ in (0..received).take_while(|_| Instant::now() < self.end) {
+                    connection.receive_load()?;
+                }
+            }
+            Ok(())
+        });
     }
 
     /// Sends one small command or query after another, with a [`quorate::Client`].

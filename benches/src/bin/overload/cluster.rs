@@ -7,6 +7,7 @@ use std::{
     net::TcpListener,
     path::Path,
     process::{Child, Command as Process, Stdio},
+    thread,
     time::Duration,
 };
 
@@ -29,6 +30,8 @@ pub(crate) enum Command {
     Get(u32),
     /// Replies with all values.
     List,
+    /// Takes this number of milliseconds.
+    Sleep(u64),
 }
 
 impl Replicated for Store {
@@ -36,16 +39,17 @@ impl Replicated for Store {
     type Reply = Vec<String>;
 
     fn apply(&mut self, command: Command) -> Vec<String> {
-        if let Command::Put(key, value) = command {
-            self.0.insert(key, value);
-            return Vec::new();
+        match command {
+            Command::Put(key, value) => drop(self.0.insert(key, value)),
+            Command::Sleep(millis) => thread::sleep(Duration::from_millis(millis)),
+            Command::Get(_) | Command::List => return self.query(&command).unwrap_or_default(),
         }
-        self.query(&command).unwrap_or_default()
+        Vec::new()
     }
 
     fn query(&self, command: &Command) -> Option<Vec<String>> {
         match command {
-            Command::Put(..) => None,
+            Command::Put(..) | Command::Sleep(_) => None,
             Command::Get(key) => Some(self.0.get(key).cloned().into_iter().collect()),
             Command::List => Some(self.0.values().cloned().collect()),
         }

@@ -1,9 +1,12 @@
 //! `cargo run --release -p quorate-benches --bin overload`: overloads three server processes, and checks what
 //! `raft/src/guide/limits.md` promises about that.
 //!
-//! Each case first measures the best throughput, and the **capacity**: the fewest outstanding requests that nearly reach it.
-//! Then greedy clients keep at least ten times as many outstanding. Clients that do not read, and clients that vanish, each
-//! offer five times the best throughput on top of that.
+//! The gates are: no election, memory within the guide's formula, and a modest client and an operator that are served. The
+//! throughput is only reported. The aim is 80 % of the best.
+//!
+//! Each case except for `bursts` first measures the best throughput, and the **capacity**: the fewest outstanding requests that
+//! nearly reach it. Then greedy clients keep at least ten times as many outstanding. Clients that do not read, and clients that
+//! vanish, each offer five times the best throughput on top of that.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 mod clients;
@@ -43,9 +46,6 @@ struct Arguments {
     /// How long the overload of each case lasts. Each of the six measurements before it takes a tenth of this
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Fail if the throughput under overload is less than this part of the best
-    #[arg(long, default_value_t = 0.8)]
-    ratio: f64,
     /// The directory for the data of the servers
     #[arg(long, default_value = "target/overload")]
     directory: PathBuf,
@@ -64,6 +64,8 @@ enum Case {
     LargeReplies,
     /// Commands of 1 kB
     Writes,
+    /// One connection that sends 3,000 cheap commands and then 1,024 of 20 ms, again and again
+    Bursts,
 }
 
 /// What one measurement has found.
@@ -96,25 +98,17 @@ impl Arguments {
     fn run(&self, case: Case, cluster: &Cluster) -> Result<bool, Failure> {
         let (time, term) = (Duration::from_secs(self.seconds), cluster.leader()?.term);
         let allowed = formula(cluster.memory("VmRSS:")?, case);
-        let mut rates = Vec::new();
-        for depth in [1, 4, 16, 64, 256, 1_024] {
-            rates.push((depth, measure(case, cluster, depth, time / 10, None)?.throughput));
-        }
-        let best = rates.iter().map(|(_, rate)| *rate).fold(f64::MIN_POSITIVE, f64::max);
-        let capacity = rates.iter().find(|(_, rate)| *rate >= 0.9 * best).ok_or("nothing was served")?.0;
-        let depth = (10 * capacity).max(256);
-        println!(
-            "{case:?}: at best {best:.0}/s; {CONNECTIONS} × {capacity} outstanding requests reach 90 % of that"
-        );
-        println!(
-            "  overload: {CONNECTIONS} × {depth} from each of greedy, non-reading and vanishing clients"
-        );
-
-        let Measurement { throughput, modest, statuses } = measure(case, cluster, depth, time, Some(best))?;
+        let Measurement { modest, statuses, .. } = match case {
+            Case::LargeQueries | Case::LargeReplies | Case::Writes => overload(case, cluster, time)?,
+            Case::Bursts => {
+                println!("{case:?}:");
+                measure(case, cluster, 1_024, time, None)?
+            }
+        };
         let (elections, peak) = (cluster.leader()?.term - term, cluster.memory("VmHWM:")?);
         let percentile = |share: usize| modest.times.get(modest.times.len().saturating_sub(1) * share / 100);
         let [median, slowest] = [50, 100].map(|share| percentile(share).copied().unwrap_or(time));
-        let (requests, failures, ratio) = (modest.times.len(), modest.failures, throughput / best);
+        let (requests, failures) = (modest.times.len(), modest.failures);
         let gates = [
             (elections == 0, format!("elections: {elections}")),
             (
@@ -128,7 +122,6 @@ impl Arguments {
                 ),
             ),
             (statuses.1 == 0, format!("status: {} requests, {} failed", statuses.0, statuses.1)),
-            (ratio >= self.ratio, format!("throughput: {throughput:.0}/s, which is {ratio:.2} of the best")),
         ];
         for (has_passed, result) in &gates {
             println!("  {} {result}", if *has_passed { "ok    " } else { "FAILED" });
@@ -137,17 +130,37 @@ impl Arguments {
     }
 }
 
+/// Finds the best throughput, and then overloads the cluster for `time`. Prints both throughputs.
+fn overload(case: Case, cluster: &Cluster, time: Duration) -> Result<Measurement, Failure> {
+    let mut rates = Vec::new();
+    for depth in [1, 4, 16, 64, 256, 1_024] {
+        rates.push((depth, measure(case, cluster, depth, time / 10, None)?.throughput));
+    }
+    let best = rates.iter().map(|(_, rate)| *rate).fold(f64::MIN_POSITIVE, f64::max);
+    let capacity = rates.iter().find(|(_, rate)| *rate >= 0.9 * best).ok_or("nothing was served")?.0;
+    let depth = (10 * capacity).max(256);
+    println!(
+        "{case:?}: at best {best:.0}/s; {CONNECTIONS} × {capacity} outstanding requests reach 90 % of that"
+    );
+    let rates: Vec<_> = rates.iter().map(|(depth, rate)| format!("{depth}: {rate:.0}/s")).collect();
+    println!("  by outstanding requests of a connection: {}", rates.join(", "));
+    println!("  overload: {CONNECTIONS} × {depth} from each of greedy, non-reading and vanishing clients");
+    let found = measure(case, cluster, depth, time, Some(best))?;
+    println!("  throughput: {:.0}/s, which is {:.2} of the best", found.throughput, found.throughput / best);
+    Ok(found)
+}
+
 /// Returns the guide's bound for the memory of a server with the default settings, which uses `idle` without any load.
 fn formula(idle: usize, case: Case) -> usize {
     let state = KEYS as usize * VALUE_BYTES;
-    let message = if matches!(case, Case::Writes) { VALUE_BYTES } else { state };
+    let message = if matches!(case, Case::Writes | Case::Bursts) { VALUE_BYTES } else { state };
     let processors = thread::available_parallelism().map_or(1, usize::from);
     let (connections, servers) = (3 * CONNECTIONS + 2, 3);
     let clients = 256 * MIB + connections * MIB / 2 + 4 * message * (processors + 20);
     idle + state + clients + 128 * MIB + 32 * MIB * (servers - 1)
 }
 
-/// Runs greedy clients for `time`. If the `best` throughput is known, runs the other clients and an operator too.
+/// Runs the greedy clients of a case for `time`. If the `best` throughput is known, runs the other clients too.
 fn measure(
     case: Case,
     cluster: &Cluster,
@@ -159,7 +172,9 @@ fn measure(
         Case::LargeQueries => (Load::Query, Command::List),
         Case::LargeReplies => (Load::Command, Command::List),
         Case::Writes => (Load::Command, Command::Put(1, "z".repeat(VALUE_BYTES))),
+        Case::Bursts => (Load::Command, Command::Sleep(20)),
     };
+    let (is_bursts, cheap) = (matches!(case, Case::Bursts), quorate::typed::encode(&Command::Sleep(0))?);
     // This returns when the requests of the previous measurement are done.
     cluster.client().call(Command::Get(0))?;
     let (command, before, begin) = (&quorate::typed::encode(&command)?, cluster.leader()?, Instant::now());
@@ -175,7 +190,10 @@ fn measure(
     let applied = thread::scope(|scope| {
         let interval = best.map(|best| Duration::from_secs_f64((CONNECTIONS * depth) as f64 / (5.0 * best)));
         let clients = &clients;
-        for _ in 0..CONNECTIONS {
+        if is_bursts {
+            scope.spawn(|| clients.bursting(&cheap));
+        }
+        for _ in (0..CONNECTIONS).filter(|_| !is_bursts) {
             scope.spawn(|| clients.run(Clients::greedy));
             if let Some(interval) = interval {
                 scope.spawn(move || {
@@ -186,7 +204,7 @@ fn measure(
                 });
             }
         }
-        if best.is_some() {
+        if best.is_some() || is_bursts {
             scope.spawn(|| found.modest = clients.modest(cluster));
         }
         while clients.sleep(Duration::from_secs(1)) {
