@@ -70,10 +70,10 @@ fn write_session<R: StoredResponse>(
     state: &SessionState<R>,
     output: &mut dyn Write,
 ) -> io::Result<()> {
-    let SessionState { client, timeout_ms, window, heard_ms, used, first_outstanding, responses } = state;
+    let SessionState { client, timeout_ms, window, used_ms, used, first_outstanding, responses } = state;
     let count = responses.size() as u64;
     for number in
-        [id.index.0, id.nonce, *client, *timeout_ms, *window, *heard_ms, used.0, *first_outstanding, count]
+        [id.index.0, id.nonce, *client, *timeout_ms, *window, *used_ms, used.0, *first_outstanding, count]
     {
         write_number(output, number)?;
     }
@@ -129,7 +129,7 @@ fn read_sessions<R: StoredResponse>(
     for _ in 0..read_number(input)? {
         let (id, state) = read_session(input)?;
         let is_next = sessions.last().is_none_or(|(last, _)| *last < id);
-        if !is_next || state.heard_ms > now_ms {
+        if !is_next || state.used_ms > now_ms {
             return Err(RestoreError::new(FormatError::Contradiction));
         }
         sessions.insert_mut(id, state);
@@ -146,7 +146,7 @@ fn read_session<R: StoredResponse>(
         client: number()?,
         timeout_ms: number()?,
         window: number()?,
-        heard_ms: number()?,
+        used_ms: number()?,
         used: LogIndex(number()?),
         first_outstanding: number()?,
         responses: RedBlackTreeMapSync::new_sync(),
@@ -193,7 +193,7 @@ mod tests {
             client: index,
             timeout_ms: 1_000 + index,
             window: 16,
-            heard_ms: 70_000,
+            used_ms: 70_000,
             used: LogIndex(index + 5),
             first_outstanding: 3,
             responses: [(3, stored("three")), (4, Stored::new(None)), (9, stored(""))].into_iter().collect(),
@@ -223,7 +223,7 @@ mod tests {
             client: 2,
             timeout_ms: 1,
             window: 1,
-            heard_ms: 5,
+            used_ms: 5,
             used: LogIndex(6),
             first_outstanding: 3,
             responses,

@@ -15,7 +15,7 @@ use super::{
     format::FormatError,
     response::{SessionRefusal, SessionResponse, StoredResponse},
     snapshot,
-    table::{Decision, Numbered, Table},
+    table::{CommandId, Decision, Table},
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
@@ -84,9 +84,9 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
                 SessionResponse::Opened(self.table.open(index, nonce, client, options))
             }
             SessionCommand::Apply { session, sequence, first_outstanding, command } => {
-                let numbered = Numbered { session, sequence, first_outstanding };
-                let decision = self.table.decide(index, numbered);
-                self.apply_once(index, &command, decision, |table, response| table.keep(numbered, response))?
+                let id = CommandId { session, sequence, first_outstanding };
+                let decision = self.table.decide(index, id);
+                self.apply_once(index, &command, decision, |table, response| table.keep(id, response))?
             }
             SessionCommand::Once { client, lifetime, key, command } => {
                 let decision = self.table.decide_key(client, &key);
@@ -147,7 +147,7 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
                 keep(&mut self.table, response.clone());
                 SessionResponse::Applied(response)
             }
-            Decision::Again(response) => SessionResponse::Applied(response),
+            Decision::Duplicate(response) => SessionResponse::Applied(response),
             Decision::Refuse(refusal) => SessionResponse::Refused(refusal),
         })
     }

@@ -69,7 +69,7 @@ pub(super) struct SessionState<R> {
     pub(super) timeout_ms: u64,
     pub(super) window: u64,
     /// The log's time of its last command, in milliseconds.
-    pub(super) heard_ms: u64,
+    pub(super) used_ms: u64,
     /// The index of its last command.
     pub(super) used: LogIndex,
     /// The client has acknowledged all sequence numbers below this one, and does not wait for their responses.
@@ -80,7 +80,7 @@ pub(super) struct SessionState<R> {
 
 /// The parts of a session's command that identify it.
 #[derive(Clone, Copy)]
-pub(super) struct Numbered {
+pub(super) struct CommandId {
     pub(super) session: SessionId,
     pub(super) sequence: u64,
     pub(super) first_outstanding: u64,
@@ -92,7 +92,7 @@ pub(super) enum Decision<R> {
     /// [`Table::keep_key`].
     Apply,
     /// The command was applied before. Answer with its first response.
-    Again(R),
+    Duplicate(R),
     Refuse(SessionRefusal),
 }
 
@@ -192,7 +192,7 @@ impl<R: StoredResponse> Table<R> {
             client,
             timeout_ms: milliseconds(options.timeout),
             window: options.window.max(1),
-            heard_ms: self.time.now_ms,
+            used_ms: self.time.now_ms,
             used: index,
             first_outstanding: 0,
             responses: RedBlackTreeMapSync::new_sync(),
@@ -218,11 +218,11 @@ impl<R: StoredResponse> Table<R> {
 
     /// Notes a command of a session at `index`.
     pub(super) fn keep_alive(&mut self, id: SessionId, index: LogIndex) -> Result<(), SessionRefusal> {
-        self.hear_of(id, index, 0).map(drop)
+        self.touch(id, index, 0).map(drop)
     }
 
     /// Notes a command of a session at `index`, which acknowledges the responses below `first_outstanding`.
-    fn hear_of(
+    fn touch(
         &mut self,
         id: SessionId,
         index: LogIndex,
@@ -234,17 +234,17 @@ impl<R: StoredResponse> Table<R> {
         state.acknowledge(id, first_outstanding, &mut self.large_responses);
         self.records.update(state.client, Some(before), Some(state.charge(id)));
         // Many commands come within one millisecond, and most of them do not change when the session ends.
-        if state.heard_ms != self.time.now_ms {
+        if state.used_ms != self.time.now_ms {
             self.ends.remove(&(state.end_ms(), id));
-            state.heard_ms = self.time.now_ms;
+            state.used_ms = self.time.now_ms;
             self.ends.insert((state.end_ms(), id));
         }
         Ok(state)
     }
 
     /// Decides what to do with a session's command at `index`.
-    pub(super) fn decide(&mut self, index: LogIndex, command: Numbered) -> Decision<R> {
-        let state = match self.hear_of(command.session, index, command.first_outstanding) {
+    pub(super) fn decide(&mut self, index: LogIndex, command: CommandId) -> Decision<R> {
+        let state = match self.touch(command.session, index, command.first_outstanding) {
             Ok(state) => state,
             Err(refusal) => return Decision::Refuse(refusal),
         };
@@ -263,7 +263,7 @@ impl<R: StoredResponse> Table<R> {
     }
 
     /// Stores the response to a command that had [to be applied](Decision::Apply).
-    pub(super) fn keep(&mut self, command: Numbered, response: R) {
+    pub(super) fn keep(&mut self, command: CommandId, response: R) {
         let is_new = self.store(command.session, command.sequence, Some(response));
         assert!(is_new, "{}: command {} was applied twice", command.session, command.sequence);
         self.evict();
@@ -310,7 +310,7 @@ impl<R: StoredResponse> SessionState<R> {
 
     /// Returns the log's time after which the session ends.
     pub(super) fn end_ms(&self) -> u64 {
-        self.heard_ms.saturating_add(self.timeout_ms)
+        self.used_ms.saturating_add(self.timeout_ms)
     }
 
     /// Forgets the responses below `first_outstanding`. Commands may arrive in a different order than they were sent,

@@ -49,12 +49,7 @@ impl<T> BatchCompletion<T> {
     }
 
     /// Adds the outcome of the requests at `positions`. The last one fills the ticket.
-    pub(super) fn put(
-        &self,
-        positions: Range<usize>,
-        outcome: Outcome<Vec<T>>,
-        moment: &SystemClock,
-    ) -> WakeUp {
+    pub(super) fn put(&self, positions: Range<usize>, outcome: Outcome<Vec<T>>, now: &SystemClock) -> WakeUp {
         let mut gathered = self.gathered.lock();
         debug_assert!(positions.end <= self.count, "an outcome belongs to requests of this batch");
         gathered.open -= positions.len();
@@ -72,7 +67,7 @@ impl<T> BatchCompletion<T> {
         let (outcome, measured_for) = (gathered.take_outcome(), gathered.measured_for.take());
         drop(gathered);
         if let Some(requests) = measured_for {
-            requests.record(&outcome, self.slot.age(moment), self.count);
+            requests.record(&outcome, self.slot.age(now), self.count);
         }
         self.slot.fill(outcome)
     }

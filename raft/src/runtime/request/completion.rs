@@ -61,14 +61,14 @@ const OF_ANOTHER_TYPE: Failure = Outcome::Unknown(UnknownReason::Stopped);
 
 /// A [`Slot`] for a response of any type.
 trait AnySlot: Any + Send + Sync {
-    fn age(&self, moment: &SystemClock) -> Duration;
+    fn age(&self, now: &SystemClock) -> Duration;
     fn fail(&self, failure: Failure) -> WakeUp;
 }
 
 /// A [`BatchCompletion`] of responses of any type.
 trait AnyBatchCompletion: Any + Send + Sync {
     fn measure_for(&self, requests: &Arc<RequestMetrics>);
-    fn fail(&self, positions: Range<usize>, failure: Failure, moment: &SystemClock) -> WakeUp;
+    fn fail(&self, positions: Range<usize>, failure: Failure, now: &SystemClock) -> WakeUp;
 }
 
 impl<T: Send + 'static> Completion<T> {
@@ -116,15 +116,15 @@ impl<T: Send + 'static> Completion<T> {
     /// Tells the client that all requests were applied or answered. Takes one response for each of them from
     /// `responses`.
     ///
-    /// `moment` is the current time. If a thread waits for the ticket, it is woken when the returned value is dropped.
-    pub(crate) fn respond(mut self, responses: &mut impl Iterator<Item = T>, moment: &SystemClock) -> WakeUp {
+    /// `now` is the current time. If a thread waits for the ticket, it is woken when the returned value is dropped.
+    pub(crate) fn respond(mut self, responses: &mut impl Iterator<Item = T>, now: &SystemClock) -> WakeUp {
         match self.client.receiver.take() {
             Some(Receiver::One { slot, measured_for }) => {
                 // If there is no response for the command, its outcome is unknown.
                 let outcome =
                     responses.next().map_or(Outcome::Unknown(UnknownReason::Stopped), Outcome::Applied);
                 if let Some(requests) = measured_for {
-                    requests.record(&outcome, slot.age(moment), 1);
+                    requests.record(&outcome, slot.age(now), 1);
                 }
                 match (&*slot as &dyn Any).downcast_ref::<Slot<T>>() {
                     Some(slot) => slot.fill(outcome),
@@ -134,8 +134,8 @@ impl<T: Send + 'static> Completion<T> {
             Some(Receiver::Many { batch, positions }) => {
                 let responses = responses.take(positions.len()).collect();
                 match (&*batch as &dyn Any).downcast_ref::<BatchCompletion<T>>() {
-                    Some(batch) => batch.put(positions, Outcome::Applied(responses), moment),
-                    None => batch.fail(positions, OF_ANOTHER_TYPE, moment),
+                    Some(batch) => batch.put(positions, Outcome::Applied(responses), now),
+                    None => batch.fail(positions, OF_ANOTHER_TYPE, now),
                 }
             }
             None => WakeUp::NOOP,
@@ -241,8 +241,8 @@ impl Drop for ReplySender {
 }
 
 impl<T: Send + 'static> AnySlot for Slot<T> {
-    fn age(&self, moment: &SystemClock) -> Duration {
-        self.age(moment)
+    fn age(&self, now: &SystemClock) -> Duration {
+        self.age(now)
     }
 
     fn fail(&self, failure: Failure) -> WakeUp {
@@ -255,8 +255,8 @@ impl<T: Send + 'static> AnyBatchCompletion for BatchCompletion<T> {
         self.measure_for(requests);
     }
 
-    fn fail(&self, positions: Range<usize>, failure: Failure, moment: &SystemClock) -> WakeUp {
-        self.put(positions, failure.map(|never| match never {}), moment)
+    fn fail(&self, positions: Range<usize>, failure: Failure, now: &SystemClock) -> WakeUp {
+        self.put(positions, failure.map(|never| match never {}), now)
     }
 }
 

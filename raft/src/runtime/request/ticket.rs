@@ -176,9 +176,9 @@ impl<T> Slot<T> {
         Self::new(State::Called(Box::new(callback)))
     }
 
-    /// Returns the time between the client's request and `moment`.
-    pub(crate) fn age(&self, moment: &SystemClock) -> Duration {
-        moment.since(&self.begin)
+    /// Returns the time between the client's request and `now`.
+    pub(crate) fn age(&self, now: &SystemClock) -> Duration {
+        now.since(&self.begin)
     }
 
     /// Returns whether there is an outcome, or was one.

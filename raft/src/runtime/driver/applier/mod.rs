@@ -398,8 +398,8 @@ impl<S: StateMachine> Applier<S> {
         report.responses += self.responses.len();
         // Release the lock before the clients are told, because a callback may take long.
         let mut clients = std::mem::take(&mut *self.clients.responses.lock());
-        let (moment, mut responses) = (SystemClock::new(), self.responses.drain(..));
-        let wakes = clients.drain(..).map(|client| client.expecting().respond(&mut responses, &moment));
+        let (now, mut responses) = (SystemClock::new(), self.responses.drain(..));
+        let wakes = clients.drain(..).map(|client| client.expecting().respond(&mut responses, &now));
         // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
         // and does not compete with this thread for the processor after each one.
         drop(wakes.filter(WakeUp::is_due).collect::<Vec<_>>());
