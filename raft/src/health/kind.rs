@@ -102,6 +102,7 @@ kinds! {
     Overloaded: "overloaded", Warning, Event, 0 s, "this node has dropped nothing for a minute, and keeps up again";
     ClientsThrottled: "clients_throttled", Warning, Event, 5 s, "for a minute, this server has kept up with its clients";
     ClientRefused: "client_refused", Warning, Event, 0 s, "for a minute, all new clients were served";
+    RequestForbidden: "request_forbidden", Notice, Event, 0 s, "no request was forbidden for a minute";
     KeysScarce: "keys_scarce", Warning, State, 0 s, "`call_once` has enough keys again";
     SlowTurn: "slow_turn", Notice, Event, 0 s, "heartbeats have been on time for a minute: this node keeps up again";
     LogLinesDropped: "log_lines_dropped", Warning, Event, 0 s, "no log line was dropped for a minute";

@@ -196,9 +196,15 @@ pub(crate) const ID_BYTES: usize = 8;
 
 /// Returns the body of a frame with a request or a response.
 pub(crate) fn encode(id: u64, message: &impl Serialize) -> Vec<u8> {
-    let mut body = id.to_be_bytes().to_vec();
-    codec::append(message, &mut body);
+    let mut body = Vec::new();
+    append(id, message, &mut body);
     body
+}
+
+/// Appends such a body to `out`.
+pub(crate) fn append(id: u64, message: &impl Serialize, out: &mut Vec<u8>) {
+    out.extend_from_slice(&id.to_be_bytes());
+    codec::append(message, out);
 }
 
 /// Returns the id in the body of a frame, and the message if it can be decoded. `None` if the body has no id.

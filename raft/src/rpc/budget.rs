@@ -16,14 +16,13 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
 };
 
 use crate::{
     env::sync::{Mutex, MutexGuard},
-    metrics::{MetricSource, Page},
     runtime::{Completion, Outcome, Ticket},
 };
 
@@ -33,30 +32,9 @@ const GUARANTEED_BYTES: usize = 16 << 10;
 /// An account may take more while it holds at most the free bytes divided by this.
 const SHARE_DIVISOR: usize = 8;
 
-/// The budgets of a server, and what it has done to keep them.
-pub(crate) struct Budgets {
-    pub(super) requests: Arc<Budget>,
-    pub(super) replies: Arc<Budget>,
-    /// How often each [`Measure`] was taken.
-    measures: [AtomicU64; 4],
-}
-
-/// What a server does to a connection that asks for more than its share.
-#[derive(Clone, Copy)]
-pub(super) enum Measure {
-    /// A read was put back into its queue.
-    Deferred,
-    /// A read has waited for too long, and was refused as busy.
-    Refused,
-    /// The reply to a command was dropped. Its client fetches the one that the session has stored.
-    ReplyDropped,
-    /// A slow connection was closed, because others needed its memory.
-    Disconnected,
-}
-
 /// The bytes that all connections together may hold.
 pub(super) struct Budget {
-    max: usize,
+    pub(super) max: usize,
     state: Mutex<State>,
 }
 
@@ -85,35 +63,16 @@ pub(super) struct Charge {
 #[derive(Default)]
 pub(super) struct Reservation(Option<Ticket<Charge>>);
 
-impl Budgets {
-    /// Creates budgets that have `max_bytes` together.
-    pub(crate) fn new(max_bytes: usize) -> Arc<Self> {
-        let half = || Arc::new(Budget { max: (max_bytes / 2).max(1), state: Mutex::default() });
-        Arc::new(Self { requests: half(), replies: half(), measures: Default::default() })
-    }
-
-    pub(super) fn count(&self, measure: Measure) {
-        self.measures[measure as usize].fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-impl MetricSource for Arc<Budgets> {
-    fn describe(&self, page: &mut Page<'_>) {
-        let budgets = [("requests", &self.requests), ("replies", &self.replies)];
-        let help = "The memory that the connections of clients hold, beyond 16 KiB each";
-        let used = budgets.map(|(name, budget)| (name, budget.state.lock().used as u64));
-        page.gauges("quorate_client_bytes", help, "budget", used);
-        let help = "The budgets for that memory";
-        let limits = budgets.map(|(name, budget)| (name, budget.max as u64));
-        page.gauges("quorate_client_budget_bytes", help, "budget", limits);
-        let help = "What the server has done to clients that asked for more than their share";
-        let names = ["deferred", "refused", "reply_dropped", "disconnected"].into_iter();
-        let counts = names.zip(self.measures.iter().map(|count| count.load(Ordering::Relaxed)));
-        page.counters("quorate_client_throttles", help, "measure", counts);
-    }
-}
-
 impl Budget {
+    pub(super) fn new(max: usize) -> Arc<Self> {
+        Arc::new(Self { max: max.max(1), state: Mutex::default() })
+    }
+
+    /// Returns the bytes that the accounts hold beyond their guarantees.
+    pub(super) fn used(&self) -> usize {
+        self.state.lock().used
+    }
+
     pub(super) fn account(self: &Arc<Self>) -> Arc<Account> {
         Arc::new(Account { budget: Arc::clone(self), held: AtomicUsize::new(0) })
     }
@@ -261,22 +220,22 @@ mod tests {
 
     #[test]
     fn each_greedy_connection_gets_a_part_of_what_is_left_and_all_stay_within_the_budget() {
-        let budget = Arc::clone(&Budgets::new(256 * MIB).replies);
+        let budget = Budget::new(128 * MIB);
         let take_all = |_| {
             let account = budget.account();
             iter::from_fn(|| take(&account, MIB)).collect::<Vec<_>>()
         };
         let charges: Vec<_> = (0..100).map(take_all).collect();
         assert_eq!((charges[0].len(), charges[99].len()), (15, 0));
-        assert!((128 * MIB..129 * MIB).contains(&budget.state.lock().used));
+        assert!((128 * MIB..129 * MIB).contains(&budget.used()));
         assert!(take(&budget.account(), GUARANTEED_BYTES).is_some());
         drop(charges);
-        assert_eq!(budget.state.lock().used, 0);
+        assert_eq!(budget.used(), 0);
     }
 
     #[test]
     fn freed_bytes_go_to_the_connection_that_has_waited_longest() {
-        let budget = Arc::clone(&Budgets::new(MIB).requests);
+        let budget = Budget::new(MIB / 2);
         let accounts = [(); 3].map(|()| budget.account());
         let mut places = [(); 3].map(|()| Reservation::default());
         let mut poll = |at: usize| places[at].poll(&accounts[at], MIB, Waker::noop());

@@ -9,12 +9,15 @@ use std::{
 use bytes::{Bytes, BytesMut};
 
 use super::{
+    Shared,
     budget::{Account, Charge},
-    requests::{Requests, Service, Serving},
+    requests::{Requests, Serving},
 };
 use crate::{
     env::{Instant, net::Event},
-    protocol::{self, NOTICE_ID, Request, Response},
+    health::{self, raise},
+    protocol::{self, GroupRequest, NOTICE_ID, Reason, Request, Response},
+    sessions::SessionCommand,
     transport::tcp::{
         ClientConnection, Codec, Role, Socket,
         frame::{self, FrameError, Kind},
@@ -55,6 +58,8 @@ pub(super) struct Connection {
     codec: Box<dyn Codec>,
     /// The role that the client has proved.
     pub(super) role: Role,
+    /// The client that is charged for the sessions and keys of this connection: see [`SessionCommand::bind_client`].
+    client: Option<u64>,
     /// Whether there may be something to read.
     is_readable: bool,
     /// Whether the client has closed its side of the connection. Bytes may still be left to read.
@@ -118,6 +123,7 @@ impl Connection {
             socket,
             codec,
             role,
+            client: None,
             is_readable: true,
             is_ending: false,
             has_ended: false,
@@ -208,32 +214,28 @@ impl Connection {
     }
 
     /// Does everything that is possible without blocking. `buffer` is for reading.
-    pub(super) fn run(
-        &mut self,
-        service: &dyn Service,
-        max_bytes: usize,
-        buffer: &mut [u8],
-    ) -> Result<Next, FrameError> {
+    pub(super) fn run(&mut self, shared: &Shared, buffer: &mut [u8]) -> Result<Next, FrameError> {
         if mem::take(&mut self.is_pong_due) {
             let mut pong = BytesMut::new();
             frame::put(&mut pong, Kind::Pong, &[]);
             self.codec.seal(&pong, &mut self.output)?;
         }
-        let begin = Instant::now();
+        let (begin, mut has_read) = (Instant::now(), false);
         for step in 0..STEPS_PER_TURN {
             if !self.send()? {
                 return Ok(Next::Wait);
             }
-            if step > 0 && begin.elapsed() > TURN_TIME {
+            // Requests that would only wait are read slowly, so that the thread has time for those that can begin.
+            if (has_read && self.requests.has_backlog()) || (step > 0 && begin.elapsed() > TURN_TIME) {
                 break;
             }
             if self.responses.is_some() {
                 continue;
             }
-            let mut has_progressed = self.take_requests(service, max_bytes)?;
+            let mut has_progressed = self.take_requests(shared)?;
             if self.may_read() && self.read(buffer)? {
-                self.take_requests(service, max_bytes)?;
-                has_progressed = true;
+                self.take_requests(shared)?;
+                (has_progressed, has_read) = (true, true);
             }
             has_progressed |= self.requests.poll();
             if let Some((rest, charge)) = self.requests.take_output() {
@@ -253,11 +255,11 @@ impl Connection {
     }
 
     /// Passes on the complete requests that have arrived, as long as there is room. Returns whether there were any.
-    fn take_requests(&mut self, service: &dyn Service, max_bytes: usize) -> Result<bool, FrameError> {
+    fn take_requests(&mut self, shared: &Shared) -> Result<bool, FrameError> {
         let mut taken = 0;
         self.is_throttled = false;
         while self.requests.has_room()
-            && let Some(size) = frame::size_of_first(&self.input[taken..], max_bytes)?
+            && let Some(size) = frame::size_of_first(&self.input[taken..], shared.max_bytes)?
         {
             // The whole request is charged before it is read. Otherwise parts of requests could use up the budget.
             let (charge, since) = self.admitted.take().unzip();
@@ -265,7 +267,7 @@ impl Connection {
                 self.is_throttled = true;
                 break;
             };
-            let Some((kind, body, length)) = frame::first_of(&self.input[taken..], max_bytes)? else {
+            let Some((kind, body, length)) = frame::first_of(&self.input[taken..], shared.max_bytes)? else {
                 if since.is_none() && size > KEPT_BYTES {
                     // This leaves room for the last read, so that the buffer does not double.
                     self.input.reserve_exact(size + KEPT_BYTES);
@@ -275,10 +277,8 @@ impl Connection {
             };
             let request = protocol::decode(body).filter(|_| kind == Kind::Request);
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
-            self.follows_members |= matches!(request, Some(Request::Group { .. }));
-            let serving = request.map_or(Serving::Ready(Response::NotUnderstood), |request| {
-                request.refusal_for(self.role).map_or_else(|| service.serve(request), Serving::Ready)
-            });
+            let serving = request
+                .map_or(Serving::Ready(Response::NotUnderstood), |request| self.serve(request, shared));
             self.requests.add(id, charge, serving);
             taken += length;
         }
@@ -290,6 +290,35 @@ impl Connection {
                 .shrink_to(self.admitted.as_ref().map_or(0, |(charge, _)| charge.bytes()) + 2 * KEPT_BYTES);
         }
         Ok(taken > 0)
+    }
+
+    /// Passes a request to the service, if the role of the client allows it.
+    fn serve(&mut self, mut request: Request, shared: &Shared) -> Serving {
+        self.follows_members |= matches!(request, Request::Group { .. });
+        if let Some(refusal) = request.refusal_for(self.role) {
+            if let Response::Refused { reason: Reason::Forbidden { needs }, .. } = refusal {
+                self.report_forbidden(needs, shared);
+            }
+            return Serving::Ready(refusal);
+        }
+        // A server that forwards requests has bound each of them to the client of its own connection.
+        if let Request::Group { request: GroupRequest::Propose(command), .. } = &mut request {
+            SessionCommand::bind_client(command, &mut self.client);
+        }
+        shared.service.serve(request)
+    }
+
+    fn report_forbidden(&self, needs: Role, shared: &Shared) {
+        shared.control.count_forbidden();
+        let caller = self.socket.peer_addr().map_or_else(|_| "a caller".to_owned(), |from| from.to_string());
+        raise!(
+            shared.conditions,
+            health::Kind::RequestForbidden,
+            "refused a request of {caller}, which has the role `{}` and needs `{}`: check which program this is, and its \
+             secret or certificate",
+            self.role.name(),
+            needs.name()
+        );
     }
 
     /// Reads bytes that have arrived. Returns whether there were any.

@@ -5,8 +5,8 @@ use std::{any::Any, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    budget::Measure,
-    lanes::{RequestKind, Turn},
+    admission::Throttle,
+    lanes::{Permit, RequestKind},
     requests::Serving,
 };
 use crate::{
@@ -50,9 +50,9 @@ pub(super) fn serve(
             }
         }
         (_, None) => Serving::Ready(cluster.no_replica(group)),
-        (GroupRequest::Propose(command), Some(replica)) => Serving::queued((RequestKind::Command, group), {
+        (GroupRequest::Propose(command), Some(replica)) => Serving::queued((group, RequestKind::Command), {
             let service = service(replica);
-            |turn| service.propose(command, turn)
+            |permit| service.propose(command, permit)
         }),
         (GroupRequest::Read { read, consistency, in_background }, Some(replica)) => {
             let (options, watch_end) =
@@ -90,13 +90,14 @@ struct PendingRead {
 }
 
 impl GroupService {
-    async fn propose(self, command: Bytes, turn: Arc<Turn>) -> Serving {
-        let outcome = charged(self.replica.propose(command), Response::Applied, &turn, self.max_bytes).await;
-        let response = self.cluster.response_of(outcome, |response| unknown_if_dropped(response, &turn));
+    async fn propose(self, command: Bytes, permit: Arc<Permit>) -> Serving {
+        let outcome =
+            charged(self.replica.propose(command), Response::Applied, &permit, self.max_bytes).await;
+        let response = self.cluster.response_of(outcome, |response| unknown_if_dropped(response, &permit));
         if self.replica.node.is_congested() {
-            turn.on_congestion();
+            permit.on_congestion();
         }
-        respond(response, &turn)
+        respond(response, &permit)
     }
 }
 
@@ -107,30 +108,30 @@ impl PendingRead {
             Read::Watch { .. } => RequestKind::Watch,
             Read::State => RequestKind::State,
         };
-        Serving::queued((kind, self.service.replica.group), |turn| self.attempt(turn))
+        Serving::queued((self.service.replica.group, kind), |permit| self.attempt(permit))
     }
 
-    async fn attempt(mut self, turn: Arc<Turn>) -> Serving {
+    async fn attempt(mut self, permit: Arc<Permit>) -> Serving {
         let GroupService { cluster, replica, max_bytes } = &self.service;
         let (watcher, change) = matches!(self.read, Read::Watch { .. }).then(NextChange::new).unzip();
         // If the connection is closed meanwhile, the read does not run.
-        let (own, max_bytes) = (Arc::downgrade(&turn), *max_bytes);
+        let (own, max_bytes) = (Arc::downgrade(&permit), *max_bytes);
         let evaluate = replica.evaluator(self.read.clone(), max_bytes.saturating_sub(HEAD_BYTES));
         let run = move |state: &dyn Any| {
-            let turn = own.upgrade()?;
-            let result = turn.read(|| evaluate(state))?;
-            charge(Response::Read { result, index: 0 }, &turn, max_bytes)
+            let permit = own.upgrade()?;
+            let result = permit.read(|| evaluate(state))?;
+            charge(Response::Read { result, index: 0 }, &permit, max_bytes)
         };
         let deadline = Instant::now() + READ_START_TIMEOUT;
         // This needs no timer, because the connection polls all reads in each tick.
         let cancelled = poll_fn(|_| {
-            if Instant::now() >= deadline && turn.cancel() { Poll::Ready(()) } else { Poll::Pending }
+            if Instant::now() >= deadline && permit.cancel() { Poll::Ready(()) } else { Poll::Pending }
         });
         let Some(outcome) = until(cancelled, replica.run_read(self.options, watcher, run)).await else {
             return Serving::Ready(Response::refused(Reason::ReadTimeout));
         };
         if replica.node.is_congested() {
-            turn.on_congestion();
+            permit.on_congestion();
         }
         // The state was current enough, and it never goes back.
         self.options.consistency = Consistency::Local;
@@ -143,11 +144,11 @@ impl PendingRead {
             }
             (Outcome::Applied(Ok(Some(Response::Read { result, .. }))), _) => result,
             (Outcome::Applied(Ok(_)), _) => {
-                turn.on_throttled(Measure::Deferred);
+                permit.on_throttled(Throttle::Deferred);
                 return self.queue();
             }
             (Outcome::Applied(Err(failure)), _) => failure.into(),
-            (refused, _) => return respond(cluster.response_of(refused, |_| Response::Unknown), &turn),
+            (refused, _) => return respond(cluster.response_of(refused, |_| Response::Unknown), &permit),
         };
         self.answer(result)
     }
@@ -179,14 +180,14 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
         | GroupRequest::Skip { .. }
         | GroupRequest::Report => RequestKind::Command,
     };
-    Serving::queued((kind, group), move |turn| async move {
+    Serving::queued((group, kind), move |permit| async move {
         let sent = forwarder.forward(group, request.clone());
-        match charged(sent, |response| response, &turn, max_bytes).await.applied() {
+        match charged(sent, |response| response, &permit, max_bytes).await.applied() {
             Some(None) if kind.is_read() => {
-                turn.on_throttled(Measure::Deferred);
+                permit.on_throttled(Throttle::Deferred);
                 forward(forwarder, group, request, max_bytes)
             }
-            Some(response) => respond(unknown_if_dropped(response, &turn), &turn),
+            Some(response) => respond(unknown_if_dropped(response, &permit), &permit),
             None => Serving::Ready(Response::Unknown),
         }
     })
@@ -198,15 +199,15 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
 fn charged<T: 'static>(
     ticket: Ticket<T>,
     convert: fn(T) -> Response,
-    turn: &Arc<Turn>,
+    permit: &Arc<Permit>,
     max_bytes: usize,
 ) -> Ticket<Option<Response>> {
-    let ((mut completion, charged), turn) = (Completion::ticket(), Arc::clone(turn));
+    let ((mut completion, charged), permit) = (Completion::ticket(), Arc::clone(permit));
     completion.mark_in_doubt();
     ticket.on_done(move |outcome| {
-        let outcome = outcome.map(|result| charge(convert(result), &turn, max_bytes));
+        let outcome = outcome.map(|result| charge(convert(result), &permit, max_bytes));
         // The connection must hold the last reference, so that it notices when the charges are released.
-        drop(turn);
+        drop(permit);
         completion.complete(outcome);
     });
     charged
@@ -215,7 +216,7 @@ fn charged<T: 'static>(
 /// Charges the user's data in a response, or replaces them with an error if they do not fit into a message. Returns `None` if
 /// they do not fit into the budget.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other response contains data of the user")]
-fn charge(response: Response, turn: &Turn, max_bytes: usize) -> Option<Response> {
+fn charge(response: Response, permit: &Permit, max_bytes: usize) -> Option<Response> {
     let max = max_bytes.saturating_sub(HEAD_BYTES);
     let too_large = || EncodingError::TooLarge { max }.to_string();
     let (bytes, response) = match response {
@@ -229,21 +230,21 @@ fn charge(response: Response, turn: &Turn, max_bytes: usize) -> Option<Response>
         Response::Read { result: ReadResult::Value(ref value), .. } => (value.len(), response),
         _ => (0, response),
     };
-    turn.charge_reply(bytes).then_some(response)
+    permit.charge_reply(bytes).then_some(response)
 }
 
 /// If the reply to a command was dropped, has the client send the command again. Its session then returns the stored reply.
-fn unknown_if_dropped(response: Option<Response>, turn: &Turn) -> Response {
+fn unknown_if_dropped(response: Option<Response>, permit: &Permit) -> Response {
     response.unwrap_or_else(|| {
-        turn.on_throttled(Measure::ReplyDropped);
+        permit.on_throttled(Throttle::ReplyDropped);
         Response::Unknown
     })
 }
 
 /// Ends a request. A refusal because of overload narrows the window of its lane.
-fn respond(response: Response, turn: &Turn) -> Serving {
+fn respond(response: Response, permit: &Permit) -> Serving {
     if matches!(response, Response::Refused { reason: Reason::Busy | Reason::RefusedByLeader, .. }) {
-        turn.on_congestion();
+        permit.on_congestion();
     }
     Serving::Ready(response)
 }

@@ -12,14 +12,16 @@ use std::{
 use slog::{debug, error};
 
 use super::{
-    budget::{Account, Budget, Budgets, Measure},
+    Shared,
+    admission::Throttle,
+    budget::{Account, Budget},
     connection::{Connection, Next},
-    requests::{Requests, Service},
+    requests::Requests,
     wakeups::Wakeups,
 };
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
-    health::{Conditions, Kind, raise},
+    health::{Kind, raise},
     runtime::simulated::panic_message,
     transport::tcp::{ClientConnection, Role},
 };
@@ -39,13 +41,10 @@ pub(super) struct IoThread {
     /// The number of the next connection. Numbers are never used again, so a late wakeup cannot reach another
     /// connection.
     next_number: usize,
-    service: Arc<dyn Service>,
-    budgets: Arc<Budgets>,
+    shared: Arc<Shared>,
     /// The addresses of the servers at the last tick.
     members: Vec<String>,
     max_connections: usize,
-    max_bytes: usize,
-    conditions: Conditions,
 }
 
 /// The new clients of an I/O thread.
@@ -72,29 +71,12 @@ impl Queue {
 }
 
 impl IoThread {
-    pub(super) fn new(
-        service: Arc<dyn Service>,
-        budgets: Arc<Budgets>,
-        max_connections: usize,
-        max_bytes: usize,
-        conditions: Conditions,
-    ) -> io::Result<Self> {
+    pub(super) fn new(shared: Arc<Shared>, max_connections: usize) -> io::Result<Self> {
         let (poll, waker) = Poller::new()?;
         let wakeups = Arc::new(Wakeups::new(waker));
         let queue = Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), wakeups });
-        let connections = BTreeMap::new();
-        Ok(Self {
-            poll,
-            queue,
-            connections,
-            next_number: 0,
-            members: service.members(),
-            service,
-            budgets,
-            max_connections,
-            max_bytes,
-            conditions,
-        })
+        let (connections, members) = (BTreeMap::new(), shared.service.members());
+        Ok(Self { poll, queue, connections, next_number: 0, shared, members, max_connections })
     }
 
     pub(super) fn queue(&self) -> Arc<Queue> {
@@ -111,7 +93,7 @@ impl IoThread {
                 && error.kind() != io::ErrorKind::Interrupted
             {
                 return error!(
-                    self.conditions.logger(),
+                    self.shared.conditions.logger(),
                     "this server no longer serves clients, because polling their connections has failed: {error}; restart it"
                 );
             }
@@ -174,7 +156,8 @@ impl IoThread {
             self.next_number += 1;
             match self.poll.register(&client.socket, number) {
                 Ok(()) => {
-                    let requests = Requests::new(number, Arc::clone(&self.queue.wakeups), &self.budgets);
+                    let requests =
+                        Requests::new(number, Arc::clone(&self.queue.wakeups), &self.shared.control);
                     self.connections.insert(number, Connection::new(client, requests));
                     ready.push(number);
                 }
@@ -185,25 +168,25 @@ impl IoThread {
     }
 
     fn warn_of_lost_client(&self, why: &dyn fmt::Display) {
-        raise!(self.conditions, Kind::ClientRefused, "closed the connection of a new client: {why}");
+        raise!(self.shared.conditions, Kind::ClientRefused, "closed the connection of a new client: {why}");
     }
 
     /// Serves a connection as far as possible without blocking. Returns whether there is more to do immediately.
     fn serve(&mut self, number: usize, buffer: &mut [u8]) -> bool {
         let Some(connection) = self.connections.get_mut(&number) else { return false };
-        let run = || connection.run(&*self.service, self.max_bytes, buffer);
+        let run = || connection.run(&self.shared, buffer);
         // Code of the user decodes commands here. If it panics, the other clients must still be
         // served.
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(Ok(next @ (Next::Wait | Next::Yield))) => return next == Next::Yield,
             Ok(Ok(Next::Close)) => {}
             Ok(Err(error)) => {
-                debug!(self.conditions.logger(), "{error} -> closing the connection of a client");
+                debug!(self.shared.conditions.logger(), "{error} -> closing the connection of a client");
             }
             Err(panic) => {
                 let message = panic_message(&*panic);
                 error!(
-                    self.conditions.logger(),
+                    self.shared.conditions.logger(),
                     "a request has caused a panic: {message} -> closing the client's connection"
                 );
             }
@@ -250,11 +233,11 @@ impl IoThread {
             && !(is_moving && slow.is_empty())
         {
             debug!(
-                self.conditions.logger(),
+                self.shared.conditions.logger(),
                 "closing the connection of a client: it is slow, and others need its memory"
             );
             self.connections.remove(&number);
-            self.budgets.count(Measure::Disconnected);
+            self.shared.control.count(Throttle::Disconnected);
             shortage = shortage.saturating_sub(bytes);
         }
         true
@@ -262,19 +245,19 @@ impl IoThread {
 
     /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
     fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
-        let budgets = Arc::clone(&self.budgets);
-        let lacks_memory = self.reclaim(&budgets.requests, |requests| &requests.request_account, now)
-            | self.reclaim(&budgets.replies, |requests| &requests.reply_account, now);
+        let control = Arc::clone(&self.shared.control);
+        let lacks_memory = self.reclaim(&control.requests, |requests| &requests.request_account, now)
+            | self.reclaim(&control.replies, |requests| &requests.reply_account, now);
         if lacks_memory || self.connections.values().any(|connection| connection.requests.is_overloaded()) {
             raise!(
-                self.conditions,
+                self.shared.conditions,
                 Kind::ClientsThrottled,
                 "clients ask for more than this server can do, so their requests wait or are refused: have them send less and \
                  read their replies, or spread the load over more groups"
             );
         }
-        let have_changed = mem::replace(&mut self.members, self.service.members()) != self.members;
-        let (logger, members) = (&self.conditions.logger(), &self.members);
+        let have_changed = mem::replace(&mut self.members, self.shared.service.members()) != self.members;
+        let (logger, members) = (&self.shared.conditions.logger(), &self.members);
         self.connections.retain(|number, connection| {
             let has_news = have_changed && connection.announce(members);
             if connection.tick() || has_news {

@@ -9,9 +9,13 @@
 //! - The [budget](super::budget) has room for its reply. The size is not known yet, so the lane expects that of its recent
 //!   replies.
 //!
-//! Both are estimates, and a client can change its requests at any time. So the [`Turn`] of a request checks again on the
+//! Both are estimates, and a client can change its requests at any time. So the [`Permit`] of a request checks again on the
 //! thread that produces the reply. There a read is **deferred** to its lane if the lane has used up its time, or if the
 //! reply does not fit. A command cannot be deferred once it is in the log, so only its reply is dropped.
+//!
+//! The cost of a command is unknown until it is applied, and depends on its arguments. So a window that cheap commands have
+//! widened may fill with expensive ones, for which all clients of the group then wait. Only a limit on the number of commands
+//! bounds this wait. It also bounds the throughput, so it is narrow only while other connections use the group.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,7 +27,10 @@ use std::{
     time::Duration,
 };
 
-use super::budget::{Account, Budgets, Charge, Measure, Reservation};
+use super::{
+    admission::{AdmissionControl, Registration, Throttle},
+    budget::{Account, Charge, Reservation},
+};
 use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
@@ -32,6 +39,9 @@ use crate::{
 /// A read is deferred if other reads of its lane have taken this time since it began. So however many reads a connection
 /// has in the queue of a replica, the reads of other connections wait for little more than this.
 const QUANTUM: Duration = Duration::from_millis(5);
+
+/// While other connections have lanes to a group, a window for commands is at most the widest one divided by this.
+const CONTENDED_DIVISOR: usize = 4;
 
 /// A read that has waited in its lane for this number of ticks (5 s) is refused as busy. Its client may have given up.
 const QUEUE_TICKS: u64 = 20;
@@ -59,7 +69,8 @@ pub(crate) enum RequestKind {
     ForwardedWatch,
 }
 
-pub(super) type LaneId = (RequestKind, GroupId);
+/// Identifies a lane of a connection. The lanes of a group are sorted next to each other.
+pub(super) type LaneId = (GroupId, RequestKind);
 
 /// The lanes of one connection, with their waiting requests of the type `T`.
 pub(super) struct Lanes<T> {
@@ -67,7 +78,7 @@ pub(super) struct Lanes<T> {
     /// The lanes in which requests wait. The first one has the next turn.
     backlogged: VecDeque<LaneId>,
     replies: Arc<Account>,
-    budgets: Arc<Budgets>,
+    control: Arc<AdmissionControl>,
     ticks: u64,
 }
 
@@ -81,26 +92,27 @@ struct Lane<T> {
     /// The tick in which a request has last ended.
     used_at: u64,
     reservation: Reservation,
-    meter: Arc<Meter>,
+    usage: Arc<Usage>,
+    _registration: Registration,
 }
 
 /// What the requests of a lane have cost. The threads that produce the replies update it.
-struct Meter {
+struct Usage {
     /// The total time of its reads, in nanoseconds.
     read_time: AtomicU64,
     /// The expected size of a reply.
     reply_bytes: AtomicUsize,
-    budgets: Arc<Budgets>,
+    control: Arc<AdmissionControl>,
 }
 
-/// A request that is in flight.
-pub(crate) struct Turn {
+/// The place of a request in the window of its lane, and its charges.
+pub(crate) struct Permit {
     pub(super) lane: LaneId,
     /// The request stays charged while a replica or another server has it, even if its connection is closed.
     pub(super) request: Arc<Charge>,
     reply: Mutex<Charge>,
-    meter: Arc<Meter>,
-    /// The [`Meter::read_time`] at the beginning of this turn.
+    usage: Arc<Usage>,
+    /// The [`Usage::read_time`] when the request began.
     read_time: u64,
     /// Decides the race between a read that begins (`true`) and its cancellation.
     has_begun: OnceLock<bool>,
@@ -109,11 +121,11 @@ pub(crate) struct Turn {
 
 impl RequestKind {
     /// Returns the first and the widest window of a lane. That for commands begins narrow, because they cannot be deferred.
-    const fn windows(self) -> (usize, usize) {
+    fn windows(self, max_commands: usize) -> (usize, usize) {
         match self {
             Self::Control => (1_024, 1_024),
             Self::Lookup => (64, 64),
-            Self::Command => (2, 1_024),
+            Self::Command => (max_commands.min(2), max_commands),
             Self::Query | Self::Watch => (256, 256),
             Self::State => (1, 1),
             Self::ForwardedWatch => (4_096, 4_096),
@@ -130,22 +142,24 @@ impl RequestKind {
 }
 
 impl<T> Lanes<T> {
-    pub(super) fn new(replies: Arc<Account>, budgets: Arc<Budgets>) -> Self {
-        Self { lanes: BTreeMap::new(), backlogged: VecDeque::new(), replies, budgets, ticks: 0 }
+    pub(super) fn new(replies: Arc<Account>, control: Arc<AdmissionControl>) -> Self {
+        Self { lanes: BTreeMap::new(), backlogged: VecDeque::new(), replies, control, ticks: 0 }
     }
 
     /// Adds a request to the end of its lane.
     pub(super) fn push(&mut self, id: LaneId, request: T, charge: Arc<Charge>) {
+        let (group, kind) = id;
         let lane = self.lanes.entry(id).or_insert_with(|| {
-            let budgets = Arc::clone(&self.budgets);
+            let control = Arc::clone(&self.control);
             Lane {
                 queue: VecDeque::new(),
                 in_flight: 0,
-                window: id.0.windows().0,
+                window: kind.windows(control.max_commands).0,
                 is_congested: false,
                 used_at: self.ticks,
                 reservation: Reservation::default(),
-                meter: Arc::new(Meter { read_time: 0.into(), reply_bytes: 0.into(), budgets }),
+                _registration: control.register_lane(group),
+                usage: Arc::new(Usage { read_time: 0.into(), reply_bytes: 0.into(), control }),
             }
         });
         if lane.queue.is_empty() {
@@ -155,10 +169,12 @@ impl<T> Lanes<T> {
     }
 
     /// Takes the next request that may begin. `waker` is called when the budget has room for one that may not.
-    pub(super) fn begin(&mut self, waker: &Waker) -> Option<(T, Arc<Turn>)> {
+    pub(super) fn begin(&mut self, waker: &Waker) -> Option<(T, Arc<Permit>)> {
         for _ in 0..self.backlogged.len() {
             let id = self.backlogged.pop_front()?;
+            let limit = self.contended_window(id);
             let lane = self.lanes.get_mut(&id)?;
+            lane.window = lane.window.min(limit.unwrap_or(usize::MAX));
             let next = lane.begin(id, &self.replies, waker);
             if !lane.queue.is_empty() {
                 self.backlogged.push_back(id);
@@ -170,15 +186,26 @@ impl<T> Lanes<T> {
         None
     }
 
-    /// Ends a turn, and adapts the window of its lane.
-    pub(super) fn end(&mut self, turn: &Turn) {
-        let Some(lane) = self.lanes.get_mut(&turn.lane) else { return };
-        lane.is_congested = turn.is_congested.load(Ordering::Relaxed);
+    /// Returns the limit for a lane of commands if it has reached that, and another connection uses its group.
+    fn contended_window(&self, id @ (group, kind): LaneId) -> Option<usize> {
+        let limit = self.control.max_commands.div_ceil(CONTENDED_DIVISOR);
+        if kind != RequestKind::Command || self.lanes.get(&id)?.in_flight < limit {
+            return None;
+        }
+        let own = self.lanes.range((group, RequestKind::Control)..).take_while(|(id, _)| id.0 == group);
+        (self.control.lanes_to(group) > own.count()).then_some(limit)
+    }
+
+    /// Ends a request that was in flight, and adapts the window of its lane.
+    pub(super) fn end(&mut self, permit: &Permit) {
+        let Some(lane) = self.lanes.get_mut(&permit.lane) else { return };
+        lane.is_congested = permit.is_congested.load(Ordering::Relaxed);
         if lane.is_congested {
             lane.window = (lane.window - 1).max(1);
         } else if 2 * (lane.in_flight + lane.queue.len()) > lane.window {
             // A window that is not used does not widen. Otherwise a few cheap requests would admit a burst of expensive ones.
-            lane.window = (lane.window + 1).min(turn.lane.0.windows().1);
+            let (_, widest) = permit.lane.1.windows(self.control.max_commands);
+            lane.window = (lane.window + 1).min(widest);
         }
         (lane.in_flight, lane.used_at) = (lane.in_flight - 1, self.ticks);
     }
@@ -187,10 +214,10 @@ impl<T> Lanes<T> {
     pub(super) fn tick(&mut self) -> Vec<T> {
         self.ticks += 1;
         let (now, mut expired) = (self.ticks, Vec::new());
-        self.lanes.retain(|(kind, _), lane| {
+        self.lanes.retain(|(_, kind), lane| {
             while kind.is_read() && lane.is_overdue(now) {
                 expired.extend(lane.queue.pop_front().map(|(request, ..)| request));
-                self.budgets.count(Measure::Refused);
+                self.control.count(Throttle::Refused);
             }
             if lane.queue.is_empty() {
                 (lane.queue, lane.reservation) = Default::default();
@@ -201,6 +228,10 @@ impl<T> Lanes<T> {
         expired
     }
 
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.backlogged.is_empty()
+    }
+
     /// Returns whether congestion has held a request back for so long that the next tick would refuse it if it were a read.
     pub(super) fn is_overloaded(&self) -> bool {
         self.lanes.values().any(|lane| lane.is_congested && lane.is_overdue(self.ticks + 1))
@@ -208,23 +239,23 @@ impl<T> Lanes<T> {
 }
 
 impl<T> Lane<T> {
-    fn begin(&mut self, id: LaneId, replies: &Arc<Account>, waker: &Waker) -> Option<(T, Arc<Turn>)> {
+    fn begin(&mut self, id: LaneId, replies: &Arc<Account>, waker: &Waker) -> Option<(T, Arc<Permit>)> {
         if self.in_flight >= self.window {
             return None;
         }
-        let reply = self.reservation.poll(replies, self.meter.reply_bytes.load(Ordering::Relaxed), waker)?;
+        let reply = self.reservation.poll(replies, self.usage.reply_bytes.load(Ordering::Relaxed), waker)?;
         let (request, charge, _) = self.queue.pop_front()?;
         self.in_flight += 1;
-        let turn = Turn {
+        let permit = Permit {
             lane: id,
             request: charge,
             reply: Mutex::new(reply),
-            meter: Arc::clone(&self.meter),
-            read_time: self.meter.read_time.load(Ordering::Relaxed),
+            usage: Arc::clone(&self.usage),
+            read_time: self.usage.read_time.load(Ordering::Relaxed),
             has_begun: OnceLock::new(),
             is_congested: AtomicBool::new(false),
         };
-        Some((request, Arc::new(turn)))
+        Some((request, Arc::new(permit)))
     }
 
     fn is_overdue(&self, now: u64) -> bool {
@@ -232,10 +263,10 @@ impl<T> Lane<T> {
     }
 }
 
-impl Turn {
+impl Permit {
     /// Runs a read, unless it is cancelled or must be deferred.
     pub(super) fn read<R>(&self, read: impl FnOnce() -> R) -> Option<R> {
-        let Meter { read_time, reply_bytes, .. } = &*self.meter;
+        let Usage { read_time, reply_bytes, .. } = &*self.usage;
         let others = Duration::from_nanos(read_time.load(Ordering::Relaxed).wrapping_sub(self.read_time));
         let may_run = *self.has_begun.get_or_init(|| true)
             && others < QUANTUM
@@ -256,19 +287,56 @@ impl Turn {
     /// Charges a reply of this size. Returns `false` if it does not fit, and must be dropped.
     pub(super) fn charge_reply(&self, bytes: usize) -> bool {
         let charged = |bytes: usize| if bytes > SMALL_REPLY_BYTES { bytes } else { 0 };
-        let before = self.meter.reply_bytes.load(Ordering::Relaxed);
-        self.meter.reply_bytes.store(charged(bytes.max(before / 2)), Ordering::Relaxed);
+        let before = self.usage.reply_bytes.load(Ordering::Relaxed);
+        self.usage.reply_bytes.store(charged(bytes.max(before / 2)), Ordering::Relaxed);
         self.reply.lock().try_grow(charged(bytes))
     }
 
-    /// Narrows the window of the lane when this turn ends.
+    /// Narrows the window of the lane when this request ends.
     pub(super) fn on_congestion(&self) {
         self.is_congested.store(true, Ordering::Relaxed);
     }
 
-    /// Records that the request gets no reply in this turn, because its lane has had its share.
-    pub(super) fn on_throttled(&self, measure: Measure) {
-        self.meter.budgets.count(measure);
+    /// Records that the request gets no reply with this permit, because its lane has had its share.
+    pub(super) fn on_throttled(&self, throttle: Throttle) {
+        self.usage.control.count(throttle);
         self.on_congestion();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+
+    use super::*;
+
+    /// Queues 1,024 requests, and returns how many of them begin at once. Then serves all of them.
+    fn burst(lanes: &mut Lanes<()>, id: LaneId) -> usize {
+        let charge = Arc::new(lanes.replies.charge());
+        (0..1_024).for_each(|_| lanes.push(id, (), Arc::clone(&charge)));
+        let round = || {
+            let in_flight: Vec<_> = iter::from_fn(|| lanes.begin(Waker::noop())).collect();
+            in_flight.iter().for_each(|((), permit)| lanes.end(permit));
+            Some(in_flight.len()).filter(|count| *count > 0)
+        };
+        Vec::from_iter(iter::from_fn(round))[0]
+    }
+
+    #[test]
+    fn the_window_for_commands_is_narrow_only_while_another_connection_uses_the_group() {
+        let control = AdmissionControl::new(1 << 20, 256);
+        let [mut own, mut other] =
+            [(); 2].map(|()| Lanes::new(control.replies.account(), Arc::clone(&control)));
+        let (commands, queries) = ((GroupId(1), RequestKind::Command), (GroupId(1), RequestKind::Query));
+        burst(&mut own, queries);
+        burst(&mut other, (GroupId(2), RequestKind::Command));
+        assert_eq!([(); 2].map(|()| burst(&mut own, commands)), [2, 256]);
+        burst(&mut other, queries);
+        assert_eq!([burst(&mut own, commands), burst(&mut own, queries)], [64, 256]);
+        (0..IDLE_TICKS).for_each(|_| drop(other.tick()));
+        burst(&mut own, commands);
+        assert_eq!(burst(&mut own, commands), 256);
+        drop(own);
+        assert_eq!(control.lanes_to(GroupId(1)), 0);
     }
 }

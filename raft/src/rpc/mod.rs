@@ -18,6 +18,7 @@
 //! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that was idle for
 //!   longest is closed. Clients do not notice this, because they open a new connection for their next request.
 
+mod admission;
 mod budget;
 mod connection;
 mod downloads;
@@ -38,7 +39,7 @@ use std::{
 };
 
 use self::io_thread::{IoThread, Queue};
-pub(crate) use self::{budget::Budgets, requests::Service, service::RpcService};
+pub(crate) use self::{admission::AdmissionControl, requests::Service, service::RpcService};
 use crate::{
     env::thread,
     health::Conditions,
@@ -54,7 +55,16 @@ pub(crate) struct RpcServer {
     queues: Vec<Arc<Queue>>,
     /// A counter that selects the thread for the next connection.
     next: AtomicUsize,
+    shared: Arc<Shared>,
+}
+
+/// What all connections of a server use.
+struct Shared {
     service: Arc<dyn Service>,
+    control: Arc<AdmissionControl>,
+    /// The size of the largest request.
+    max_bytes: usize,
+    conditions: Conditions,
 }
 
 impl RpcServer {
@@ -62,22 +72,16 @@ impl RpcServer {
     /// requests of at most `max_bytes`.
     pub(crate) fn start(
         service: Arc<dyn Service>,
-        budgets: &Arc<Budgets>,
+        control: Arc<AdmissionControl>,
         max_connections: usize,
         max_bytes: usize,
         conditions: &Conditions,
     ) -> io::Result<Self> {
         let threads = (thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, THREADS_MAX);
-        let mut server = Self { queues: Vec::new(), next: AtomicUsize::new(0), service };
+        let shared = Arc::new(Shared { service, control, max_bytes, conditions: conditions.clone() });
+        let mut server = Self { queues: Vec::new(), next: AtomicUsize::new(0), shared };
         for number in 0..threads {
-            let max = (max_connections / threads).max(1);
-            let io = IoThread::new(
-                Arc::clone(&server.service),
-                Arc::clone(budgets),
-                max,
-                max_bytes,
-                conditions.clone(),
-            )?;
+            let io = IoThread::new(Arc::clone(&server.shared), (max_connections / threads).max(1))?;
             let queue = io.queue();
             thread::Builder::new().name(format!("quorate-rpc-{number}")).spawn(move || io.run())?;
             // If one of the next threads cannot be started, `server` is dropped, and this one ends.
@@ -94,7 +98,7 @@ impl ClientAcceptor for RpcServer {
     }
 
     fn knows_predecessors(&self) -> bool {
-        self.service.knows_predecessors()
+        self.shared.service.knows_predecessors()
     }
 }
 

@@ -11,11 +11,12 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{
-    budget::{Account, Budgets, Charge, Reservation},
-    lanes::{LaneId, Lanes, RequestKind, Turn},
+    admission::AdmissionControl,
+    budget::{Account, Charge, Reservation},
+    lanes::{LaneId, Lanes, Permit, RequestKind},
     wakeups::Wakeups,
 };
 use crate::{
@@ -60,26 +61,26 @@ impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
 /// The next step of a request.
 pub(crate) enum Serving {
     Ready(Response),
-    /// The request waits for a turn in this lane.
+    /// The request waits for a permit of this lane.
     Queued(LaneId, Work),
     /// The request waits for something that costs nothing, such as a change of the state.
     Waiting(BoxFuture<Serving>),
 }
 
-/// What a request does in its turn.
-type Work = Box<dyn FnOnce(Arc<Turn>) -> BoxFuture<Serving> + Send>;
+/// What a request does when it has its permit.
+type Work = Box<dyn FnOnce(Arc<Permit>) -> BoxFuture<Serving> + Send>;
 
 impl Serving {
     /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is polled.
     pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
-        Self::queued((RequestKind::Control, GroupId::MAIN), |_| async { Self::Ready(response.await) })
+        Self::queued((GroupId::MAIN, RequestKind::Control), |_| async { Self::Ready(response.await) })
     }
 
     pub(super) fn queued<F: Future<Output = Self> + Send + 'static>(
         lane: LaneId,
-        work: impl FnOnce(Arc<Turn>) -> F + Send + 'static,
+        work: impl FnOnce(Arc<Permit>) -> F + Send + 'static,
     ) -> Self {
-        Self::Queued(lane, Box::new(|turn| Box::pin(work(turn))))
+        Self::Queued(lane, Box::new(|permit| Box::pin(work(permit))))
     }
 }
 
@@ -95,7 +96,7 @@ struct Caller {
 struct Task {
     caller: Caller,
     charge: Arc<Charge>,
-    turn: Option<Arc<Turn>>,
+    permit: Option<Arc<Permit>>,
     future: BoxFuture<Serving>,
     waker: Waker,
 }
@@ -121,26 +122,26 @@ pub(super) struct Requests {
     /// The numbers of the tasks that must be polled.
     woken: VecDeque<u64>,
     /// The frames with the responses that are ready, and their charge.
-    output: (BytesMut, Charge),
+    output: (Vec<u8>, Charge),
 }
 
 impl Requests {
-    pub(super) fn new(connection: usize, wakeups: Arc<Wakeups>, budgets: &Arc<Budgets>) -> Self {
-        let reply_account = budgets.replies.account();
+    pub(super) fn new(connection: usize, wakeups: Arc<Wakeups>, control: &Arc<AdmissionControl>) -> Self {
+        let reply_account = control.replies.account();
         Self {
             connection,
             // No task has this number.
             waker: wakeups.waker(connection, 0),
             wakeups,
-            request_account: budgets.requests.account(),
+            request_account: control.requests.account(),
             reservation: Reservation::default(),
-            lanes: Lanes::new(Arc::clone(&reply_account), Arc::clone(budgets)),
+            lanes: Lanes::new(Arc::clone(&reply_account), Arc::clone(control)),
             tasks: BTreeMap::new(),
             next_number: 0,
             unanswered: 0,
             watches: 0,
             woken: VecDeque::new(),
-            output: (BytesMut::new(), reply_account.charge()),
+            output: (Vec::new(), reply_account.charge()),
             reply_account,
         }
     }
@@ -159,6 +160,11 @@ impl Requests {
         self.unanswered == self.watches
     }
 
+    /// Returns whether requests wait in their lanes.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.lanes.has_backlog()
+    }
+
     /// See [`Lanes::is_overloaded`].
     pub(super) fn is_overloaded(&self) -> bool {
         self.lanes.is_overloaded()
@@ -171,7 +177,7 @@ impl Requests {
 
     /// Adds the request with this id.
     pub(super) fn add(&mut self, id: u64, charge: Charge, serving: Serving) {
-        let is_watch = matches!(&serving, Serving::Queued((kind, _), _) if kind.is_watch());
+        let is_watch = matches!(&serving, Serving::Queued((_, kind), _) if kind.is_watch());
         self.unanswered += 1;
         self.watches += usize::from(is_watch);
         self.advance(Caller { id, is_watch }, Arc::new(charge), serving);
@@ -179,7 +185,7 @@ impl Requests {
 
     /// Adds a response to the output.
     pub(super) fn put(&mut self, id: u64, response: &Response) {
-        frame::put(&mut self.output.0, Kind::Response, &protocol::encode(id, response));
+        frame::put_with(&mut self.output.0, Kind::Response, |body| protocol::append(id, response, body));
     }
 
     pub(super) fn wake(&mut self, number: u64) {
@@ -193,28 +199,34 @@ impl Requests {
             self.respond(caller, &Response::refused(Reason::Busy));
         }
         if self.woken.is_empty() {
-            let is_read = |task: &Task| task.turn.as_ref().is_some_and(|turn| turn.lane.0.is_read());
+            let is_read = |task: &Task| task.permit.as_ref().is_some_and(|permit| permit.lane.1.is_read());
             self.woken.extend(self.tasks.iter().filter(|(_, task)| is_read(task)).map(|(number, _)| *number));
         }
         !self.is_empty() || !self.output.0.is_empty()
     }
 
-    /// Continues some of the requests that were woken, and begins some whose turn it is. Returns whether there were any.
+    /// Begins some requests whose turn it is, and continues some that were woken. Returns whether there were any.
     pub(super) fn poll(&mut self) -> bool {
+        // One large reply fills the output. If replies came first, the replica would get no work until all of them are sent.
+        self.poll_tasks(Self::begin_next) | self.poll_tasks(|requests| requests.woken.pop_front())
+    }
+
+    /// Polls some of the tasks whose numbers `next` returns. Returns whether there were any.
+    fn poll_tasks(&mut self, next: fn(&mut Self) -> Option<u64>) -> bool {
         let mut polls = 0;
         while polls < POLLS_PER_STEP
             && self.has_room()
-            && let Some(number) = self.woken.pop_front().or_else(|| self.begin_next())
+            && let Some(number) = next(self)
         {
             polls += 1;
             let Some(task) = self.tasks.get_mut(&number) else { continue };
             if let Poll::Ready(serving) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
-                && let Some(Task { caller, charge, turn, .. }) = self.tasks.remove(&number)
+                && let Some(Task { caller, charge, permit, .. }) = self.tasks.remove(&number)
             {
-                turn.iter().for_each(|turn| self.lanes.end(turn));
+                permit.iter().for_each(|permit| self.lanes.end(permit));
                 self.advance(caller, charge, serving);
                 if !self.has_room() {
-                    // The reply is large. Its bytes must not seem to be free when the turn is dropped.
+                    // The reply is large. Its bytes must not seem to be free when the permit is dropped.
                     self.output.1.grow(self.output.0.len());
                 }
             }
@@ -227,10 +239,9 @@ impl Requests {
         if self.output.0.is_empty() {
             return None;
         }
-        let (frames, mut charge) =
-            mem::replace(&mut self.output, (BytesMut::new(), self.reply_account.charge()));
+        let (frames, mut charge) = mem::replace(&mut self.output, (Vec::new(), self.reply_account.charge()));
         charge.grow(frames.len());
-        Some((frames.freeze(), charge))
+        Some((frames.into(), charge))
     }
 
     fn advance(&mut self, caller: Caller, charge: Arc<Charge>, serving: Serving) {
@@ -246,21 +257,21 @@ impl Requests {
 
     /// Begins the next request whose turn it is, and returns the number of its task.
     fn begin_next(&mut self) -> Option<u64> {
-        let ((caller, work), turn) = self.lanes.begin(&self.waker)?;
-        let future = work(Arc::clone(&turn));
-        Some(self.spawn(caller, Arc::clone(&turn.request), Some(turn), future))
+        let ((caller, work), permit) = self.lanes.begin(&self.waker)?;
+        let future = work(Arc::clone(&permit));
+        Some(self.spawn(caller, Arc::clone(&permit.request), Some(permit), future))
     }
 
     fn spawn(
         &mut self,
         caller: Caller,
         charge: Arc<Charge>,
-        turn: Option<Arc<Turn>>,
+        permit: Option<Arc<Permit>>,
         future: BoxFuture<Serving>,
     ) -> u64 {
         self.next_number += 1;
         let waker = self.wakeups.waker(self.connection, self.next_number);
-        self.tasks.insert(self.next_number, Task { caller, charge, turn, future, waker });
+        self.tasks.insert(self.next_number, Task { caller, charge, permit, future, waker });
         self.next_number
     }
 

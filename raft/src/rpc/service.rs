@@ -55,12 +55,12 @@ impl Service for RpcService {
             }
             Request::FindGroup { name, must_exist } => {
                 let lookup = find_group(shared(), name, must_exist);
-                return Serving::queued((RequestKind::Lookup, GroupId::MAIN), |_| async {
+                return Serving::queued((GroupId::MAIN, RequestKind::Lookup), |_| async {
                     Serving::Ready(lookup.await)
                 });
             }
             Request::FindServer(server) => {
-                return later(find_server(shared(), server));
+                return Serving::later(find_server(shared(), server));
             }
             Request::Report => Response::Report(to_json(&cluster.report())),
             Request::ListGroups { after } => Response::Report(to_json(&cluster.overview(after, GROUPS_MAX))),
@@ -74,13 +74,17 @@ impl Service for RpcService {
             Request::Backup => self.begin_backup(),
             Request::CanExport(groups) => {
                 let cluster = shared();
-                return later(async move { Response::Obstacles(cluster.export_obstacles(&groups).await) });
+                return Serving::later(async move {
+                    Response::Obstacles(cluster.export_obstacles(&groups).await)
+                });
             }
             Request::Pause { millis } => {
                 let (cluster, time) = (shared(), Duration::from_millis(millis.into()));
-                return later(async move { Response::Committed(cluster.pause_replicas(time).await) });
+                return Serving::later(
+                    async move { Response::Committed(cluster.pause_replicas(time).await) },
+                );
             }
-            Request::Export(groups) => return later(self.begin_export(groups)),
+            Request::Export(groups) => return Serving::later(self.begin_export(groups)),
             Request::EndDownload(download) => self.downloads.end(download),
             Request::Digest { group, server, id, request } => {
                 Response::Digest(cluster.serve_digest(group, server, id, request))
@@ -95,7 +99,7 @@ impl Service for RpcService {
             }
             Request::Join { new_member, clock_ms, .. } => {
                 let cluster = shared();
-                return later(async move { cluster.serve_join(new_member, clock_ms).await });
+                return Serving::later(async move { cluster.serve_join(new_member, clock_ms).await });
             }
             Request::Invite(_) => Response::Failed(
                 "the server belongs to a cluster already: empty its directory first".to_owned(),
@@ -108,7 +112,7 @@ impl Service for RpcService {
             Request::Locate { server, address } => cluster.serve_locate(server, &address),
             Request::CanSpare { address, former_node } => {
                 let cluster = shared();
-                return later(async move { cluster.vote_to_spare(&address, former_node).await });
+                return Serving::later(async move { cluster.vote_to_spare(&address, former_node).await });
             }
         })
     }
@@ -159,11 +163,6 @@ impl RpcService {
             }
         }
     }
-}
-
-/// Serves a request that waits for the cluster.
-fn later(response: impl Future<Output = Response> + Send + 'static) -> Serving {
-    Serving::later(response)
 }
 
 /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if the main group

@@ -22,7 +22,7 @@ use crate::{
         Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
         StartReplicaError, read_threads,
     },
-    rpc::{Budgets, RpcServer, RpcService},
+    rpc::{AdmissionControl, RpcServer, RpcService},
     runtime::{Host, StopReason, Workers, free_descriptors},
     storage::DiskLog,
     transport::{
@@ -198,8 +198,8 @@ impl Admitted {
             Some(WatchdogThreads::start(&cluster, &self.directory).map_err(ServerError::Thread)?);
         let (context, metrics) = (&cluster.context, cluster.main.node.metrics());
         metrics.add(ClusterMetrics(Arc::downgrade(&cluster)));
-        let budgets = Budgets::new(config.max_client_bytes);
-        metrics.add(Arc::clone(&budgets));
+        let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
+        metrics.add(Arc::clone(&control));
         if let Some(transport) = &context.transport {
             metrics.add(transport.statistics());
             let free = || free_descriptors(&context.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
@@ -207,7 +207,7 @@ impl Admitted {
                 (Arc::clone(&threads.service), config.max_clients.unwrap_or_else(free));
             let rpc = RpcServer::start(
                 service,
-                &budgets,
+                control,
                 max_clients,
                 config.tcp.max_message_bytes,
                 &context.conditions,

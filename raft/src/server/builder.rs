@@ -82,6 +82,12 @@ pub struct ServerConfig {
     /// If this is too small, clients with large messages wait for each other. If it is too large, clients that do not read
     /// their replies can use that much memory.
     pub max_client_bytes: usize,
+    /// The maximum number of commands of one connection that are in the log of a group, and not applied yet. While other
+    /// connections to this server use the group, the limit is a quarter of this. Default: 256. 0 means 1.
+    ///
+    /// If this is too small, a busy client is slow: the group commits at most this many of its commands at a time. If it is
+    /// too large, a burst of expensive commands [delays the other clients](crate::guide::limits#expensive-commands) for long.
+    pub max_client_commands: usize,
     /// The leader cancels the join of a server that has not answered for this time, and removes it. The server must then
     /// be started with an empty directory. Default: 3 minutes.
     ///
@@ -136,6 +142,7 @@ impl Settings {
             tcp: TcpOptions { max_snapshot_bytes: u64::MAX, ..TcpOptions::default() },
             max_clients: None,
             max_client_bytes: 256 << 20,
+            max_client_commands: 256,
             join_timeout: Duration::from_secs(180),
             verify_interval: Some(Duration::from_secs(10)),
         };

@@ -17,7 +17,7 @@ use crate::{
     error::ServerError,
     health::Conditions,
     metadata::{Admission, NewMember},
-    rpc::{Budgets, RpcServer, Service},
+    rpc::{AdmissionControl, RpcServer, Service},
     transport::TcpTransport,
 };
 
@@ -99,7 +99,7 @@ impl Settings {
         let port = port.map_err(|error| listen_error(listen, error))?;
         let rpc = RpcServer::start(
             Arc::new(service),
-            &Budgets::new(self.config.max_client_bytes),
+            AdmissionControl::new(self.config.max_client_bytes, self.config.max_client_commands),
             CONNECTIONS_MAX,
             self.config.tcp.max_message_bytes,
             &Conditions::new(self.logger.clone()),

@@ -1,6 +1,6 @@
 //! The commands that clients of sessions put into the log, and their encoding.
 
-use std::{fmt, time::Duration};
+use std::{fmt, mem, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -94,7 +94,8 @@ pub enum SessionCommand {
         /// A new random number, which becomes [part of the id](SessionId::nonce).
         nonce: u64,
         /// The client that is charged for the session in [the budget](super#the-budget). A [`Session`](super::Session)
-        /// uses one random number for its whole process.
+        /// uses one random number for its whole process. A [`Server`](crate::Server) replaces it with the first one that it
+        /// has received on the same connection.
         client: u64,
         /// The options of the session.
         options: SessionOptions,
@@ -164,6 +165,22 @@ impl SessionCommand {
     /// Returns the command for the inner state machine if `bytes` are a [plain](Self::Plain) command.
     pub(crate) fn plain_payload(bytes: &[u8]) -> Option<&[u8]> {
         bytes.strip_prefix(&[PLAIN])?.get(TIMESTAMP_BYTES..)
+    }
+
+    /// Charges an encoded command to the client `bound`, or sets `bound` if this is the first command that names a client.
+    ///
+    /// A server does this for each connection. Otherwise a connection could invent any number of clients, and would get a
+    /// share of the budget for each of them.
+    pub(crate) fn bind_client(bytes: &mut Bytes, bound: &mut Option<u64>) {
+        if matches!(bytes.first(), Some(&(OPEN | ONCE)))
+            && let Ok(mut command) = Self::decode(bytes)
+            && let Self::Open { client, .. } | Self::Once { client, .. } = &mut command
+        {
+            let bound = *bound.get_or_insert(*client);
+            if mem::replace(client, bound) != bound {
+                *bytes = command.encode();
+            }
+        }
     }
 
     /// Encodes the command, with an empty timestamp.

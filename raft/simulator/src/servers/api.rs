@@ -225,6 +225,7 @@ fn builder<S: State>(context: &Context, directory: &str, address: &str) -> Serve
         config.join_timeout = JOIN_TIMEOUT;
         config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
         config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
+        config.max_client_commands = [1, 8, 256][Random::new(context.plan.seed, "windows").index(3)];
         config.disk.segment_bytes = nodes.segment_bytes;
     })
 }

@@ -241,7 +241,7 @@ pub(super) fn begin(buffer: &mut BytesMut) -> usize {
 
 /// Completes the frame that starts at `start`. `tail` describes the part of the body that is not in `buffer` and is
 /// sent after it.
-pub(super) fn end(buffer: &mut BytesMut, start: usize, kind: Kind, tail: Option<(&Hasher, usize)>) {
+pub(super) fn end(buffer: &mut [u8], start: usize, kind: Kind, tail: Option<(&Hasher, usize)>) {
     let (hash, tail_length) = tail.unzip();
     let length = buffer.len() - start - HEADER_LENGTH + tail_length.unwrap_or_default();
     let length = u32::try_from(length).unwrap_or(u32::MAX);
@@ -261,6 +261,14 @@ pub fn put(buffer: &mut BytesMut, kind: Kind, body: &[u8]) {
     buffer.reserve(HEADER_LENGTH + body.len());
     let start = begin(buffer);
     buffer.put_slice(body);
+    end(buffer, start, kind, None);
+}
+
+/// Like [`put`], for a body that `append_body` writes directly into `buffer`.
+pub(crate) fn put_with(buffer: &mut Vec<u8>, kind: Kind, append_body: impl FnOnce(&mut Vec<u8>)) {
+    let start = buffer.len();
+    buffer.put_bytes(0, HEADER_LENGTH);
+    append_body(buffer);
     end(buffer, start, kind, None);
 }
 

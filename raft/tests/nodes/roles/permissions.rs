@@ -10,6 +10,7 @@ use quorate::{
 };
 
 use super::*;
+use crate::log::Log;
 
 const CLIENT: Option<Role> = Some(Role::Client);
 const ADMIN: Option<Role> = Some(Role::Admin);
@@ -213,6 +214,21 @@ fn k1_a_forwarded_request_gains_no_rights() {
         || matches!(send(Role::Admin), Verdict::Served(response) if response.contains("Epoch")),
     );
     assert_eq!(send(Role::Client), Verdict::Forbidden(Role::Admin));
+}
+
+#[test]
+fn forbidden_requests_are_all_counted_and_rarely_logged() {
+    let (data, [address], log) = (tempfile::tempdir().unwrap(), free_addresses(), Log::default());
+    let server = start(server(data.path(), &address, derived(&secret(), Role::Server)).logger(log.logger()));
+    let mut connection = connect(&address, derived(&secret(), Role::Client)).unwrap();
+    // This asks for a report.
+    (0..100).for_each(|id| connection.send(id, &[1, 3]).unwrap());
+    (0..100).for_each(|_| assert_eq!(connection.receive().unwrap().1, Verdict::Forbidden(Role::Admin)));
+    assert!((1..5).contains(&log.count("has the role `client` and needs `admin`")), "{:?}", log.lines());
+    assert!(log.count("refused a request of 127.") > 0, "{:?}", log.lines());
+    let metrics = server.metrics().render();
+    let counter = metrics.lines().find(|line| line.starts_with("quorate_client_requests_forbidden_total"));
+    assert!(counter.unwrap().ends_with(" 100"), "{counter:?}");
 }
 
 /// Without a timeout, a caller that tried again would never return.

@@ -4,9 +4,10 @@ use std::sync::{Arc, atomic::AtomicUsize};
 
 use bytes::Bytes;
 use quorate::{
-    GroupId, TcpOptions,
+    GroupId, LogIndex, TcpOptions,
     internals::{Load, RawClient, Verdict},
     server::ServerConfig,
+    sessions::{SessionCommand, SessionId, SessionOptions},
     typed::CallError,
 };
 
@@ -197,6 +198,56 @@ fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
         };
         assert!(reply.unwrap().runs < BURST - 1, "{load:?}");
     }
+}
+
+/// The window of the greedy client is at most 64 commands here. The rest is a margin for a modest client that is slow itself.
+#[test]
+fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
+    for cost in [Cost { reply_bytes: 0, millis: 20 }, Cost::bytes(MIB / 2)] {
+        let setup = Setup::new(Costly::default(), |config| config.max_client_bytes = 8 * MIB);
+        let mut greedy = RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap();
+        let [cheap, expensive] = [Cost::FREE, cost].map(|cost| quorate::typed::encode(&cost).unwrap());
+        greedy.send_load(GroupId::MAIN, Load::Command, &cheap, 3_000).unwrap();
+        (0..3_000).for_each(|_| assert!(greedy.receive_load().unwrap()));
+        let warm = setup.modest.call(Cost::FREE).unwrap().runs + 1;
+        greedy.send_load(GroupId::MAIN, Load::Command, &expensive, 1_024).unwrap();
+        wait_until("the server has begun", || setup.runs() > warm);
+        let before = setup.runs();
+        let waited_for = setup.modest.call(Cost::FREE).unwrap().runs - before;
+        assert!(waited_for < 200, "{waited_for} commands");
+    }
+}
+
+#[test]
+fn h16_a_connection_that_invents_clients_has_only_one_share_of_the_session_budget() {
+    let setup = Setup::new(Costly::default(), |_| {});
+    // This is enough for 32 sessions, and for 148 keys.
+    setup.server.set_session_budget(64 << 10).unwrap();
+    let [mut modest, mut greedy] =
+        [(); 2].map(|()| RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap());
+    let propose = |connection: &mut RawClient, command: SessionCommand| {
+        let command = command.encode();
+        connection
+            .send(0, &[&[1, 0, 0, 0, command.len().try_into().unwrap()], &command[..]].concat())
+            .unwrap();
+        format!("{:?}", connection.receive().unwrap().1)
+    };
+    let open = |client| SessionCommand::Open { nonce: 0, client, options: SessionOptions::default() };
+    let once = |client: u64| SessionCommand::Once {
+        client,
+        lifetime: Duration::MAX,
+        key: client.to_string().into(),
+        command: quorate::typed::encode(&Cost::FREE).unwrap(),
+    };
+    let opened = propose(&mut modest, open(0));
+    let index = opened.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok()).unwrap();
+
+    (1..50).for_each(|client| assert!(propose(&mut greedy, open(client)).contains("Opened")));
+    let keep_alive = SessionCommand::KeepAlive(SessionId { index: LogIndex(index), nonce: 0 });
+    assert!(propose(&mut modest, keep_alive).contains("KeptAlive"));
+
+    assert!((1..200).any(|client| propose(&mut greedy, once(client)).contains("as many keys as")));
+    assert!(propose(&mut modest, once(0)).contains("Applied(Applied"));
 }
 
 #[test]
