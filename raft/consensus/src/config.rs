@@ -99,10 +99,10 @@ pub struct Config {
     pub max_uncommitted_bytes: usize,
 
     /// The maximum number of reads that may wait on this node to be confirmed by a quorum, or answered by the leader.
-    /// Beyond that, the node refuses reads. A leader ignores further reads of its followers, which time out after an
-    /// election timeout. Default: 65,536.
+    /// Beyond that, the node refuses reads. A leader ignores further reads of its followers, which time out after two
+    /// election timeouts. Default: 65,536.
     ///
-    /// Each read waits for an election timeout at most, and takes about 100 bytes. If this is too small, reads are
+    /// Each read waits for two election timeouts at most, and takes about 100 bytes. If this is too small, reads are
     /// refused when many come at once. If it is too large, a node without a quorum uses much memory.
     pub max_pending_reads: usize,
 

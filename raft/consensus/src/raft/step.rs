@@ -195,7 +195,7 @@ impl Raft {
                 self.forwards.refused(&sequences, is_storage_full);
             }
             (Message::ReadIndexResponse { token, index }, Follower) => {
-                self.on_read_index_response(&token, index);
+                self.on_read_index_response(from, &token, index);
             }
             (Message::TransferRequest, Leader) => self.on_transfer_request(from),
             (Message::TimeoutNow, Follower) => self.on_timeout_now(from),

@@ -8,7 +8,7 @@
 //!   get them instead of the next regular heartbeat, in as many windows as it takes.
 //! - **Commit notices** are sent at once only to the follower that has forwarded the command.
 //! - **Regular heartbeats** are not sent to followers that have just answered something else.
-//! - **Reads** are confirmed by as few nodes as make a quorum: see `reads.rs`.
+//! - **Reads** are confirmed by as few nodes as make a quorum: see `read_index/mod.rs`.
 //!
 //! This choice does not affect safety: an entry is committed when any quorum has it. But if a chosen follower fails,
 //! the entry has to wait. So everything that has waited since the last regular heartbeats is sent to all followers with

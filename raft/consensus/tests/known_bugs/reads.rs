@@ -1,7 +1,9 @@
 //! Linearizable reads.
 
+use std::collections::VecDeque;
+
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{Echo, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome};
+use quorate_consensus::{Echo, Envelope, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome, Term};
 
 fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
     cluster.node(id).reads.drain(..).map(|read| read.outcome).collect()
@@ -187,7 +189,7 @@ fn f6_every_read_ends() {
     cluster.elect(1);
     cluster.read(3);
     cluster.lose_in_flight();
-    cluster.pass(15);
+    cluster.pass(25);
     assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::Lost], "the question was lost on its way");
     cluster.read(3);
     cluster.settle();
@@ -280,7 +282,7 @@ fn f8_reads_beyond_the_bound_are_refused() {
     cluster.pass(3);
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1))]);
     assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::At(LogIndex(1)); 2]);
-    cluster.pass(15);
+    cluster.pass(25);
     assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::Lost], "it was not taken on, and is asked again");
     assert_eq!(cluster.status(1).pending_reads, 0);
     // Reads that wait for a round of heartbeats count too.
@@ -289,4 +291,78 @@ fn f8_reads_beyond_the_bound_are_refused() {
         cluster.read(1);
     }
     assert_eq!(cluster.on(1, RawNode::read_index), Err(ReadError::Busy { pending: 3 }));
+}
+
+/// A cluster that n1 leads, on a network in which each message takes the same number of ticks.
+struct SlowNetwork {
+    cluster: Cluster,
+    /// The messages that arrive in each of the next ticks.
+    in_flight: VecDeque<Vec<Envelope>>,
+}
+
+impl SlowNetwork {
+    fn new(voters: u64, thrifty: bool, latency: usize) -> Self {
+        let mut cluster = Cluster::with_config(voters, |config| config.thrifty = thrifty);
+        cluster.elect(1);
+        Self { cluster, in_flight: vec![Vec::new(); latency - 1].into() }
+    }
+
+    /// Lets the last node read in each of so many ticks. Returns the terms of its requests to the leader.
+    fn read_for(&mut self, ticks: u32) -> Vec<Term> {
+        let (cluster, mut terms) = (&mut self.cluster, Vec::new());
+        for _ in 0..ticks {
+            cluster.read(*cluster.ids().end());
+            let sent = cluster.network.take(|_| true);
+            terms.extend(sent.iter().filter(|m| kind(m) == "read_index").map(|m| m.term));
+            self.in_flight.push_back(sent);
+            cluster.ids().for_each(|id| cluster.tick(id, 1));
+            self.in_flight.pop_front().into_iter().flatten().for_each(|message| cluster.step(message));
+        }
+        terms
+    }
+}
+
+/// An earlier version of this library had this bug: a follower gave up a read after an election timeout, although the
+/// read needs two round trips, and each of them may take almost that long.
+#[test]
+fn f11_reads_succeed_on_every_network_that_keeps_its_leader() {
+    for (voters, thrifty) in [3, 5, 7].into_iter().flat_map(|voters| [(voters, false), (voters, true)]) {
+        for latency in 1..=4 {
+            let mut network = SlowNetwork::new(voters, thrifty, latency);
+            network.read_for(60);
+            let ended = outcomes(&mut network.cluster, voters);
+            let is_served = ended.len() >= 40 && !ended.contains(&ReadOutcome::Lost);
+            assert!(is_served, "{voters} voters, thrifty={thrifty}, {latency} ticks: {ended:?}");
+        }
+    }
+}
+
+/// An earlier version of this library had this bug: if the answer to a read was slow, the follower of a thrifty leader
+/// fell back to a slower path. The answers on that path were slow too, so it never returned to the fast one.
+#[test]
+fn f12_slow_answers_cause_no_lasting_fallback_and_no_retries() {
+    for voters in [3, 5] {
+        // The first reads fall back, because the reader does not know the latency yet. A late answer of the third voter ends
+        // that. On the slowest network, the leader has not asked a third voter for them, so the fallback has to expire.
+        for (latency, ticks) in [(1, 40), (2, 40), (3, 40), (4, 140)] {
+            let mut network = SlowNetwork::new(voters, true, latency);
+            network.read_for(ticks);
+            assert_eq!(network.read_for(20), [Term(1); 20], "{voters} voters, {latency} ticks");
+        }
+    }
+}
+
+/// When the fallback ends, the follower tries the third voter again. It does so even if answers were overdue all the time.
+#[test]
+fn fallback_is_not_prolonged_by_its_own_retries() {
+    let mut cluster = Cluster::with_config(5, |config| config.thrifty = true);
+    cluster.elect(1);
+    cluster.lose("read_index_response");
+    for _ in 0..9 {
+        cluster.read(5);
+        cluster.pass(9);
+    }
+    cluster.pass(25);
+    cluster.read(5);
+    assert_eq!(cluster.network.take(|m| kind(m) == "read_index")[0].term, Term(1));
 }

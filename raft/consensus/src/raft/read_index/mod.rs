@@ -7,7 +7,8 @@
 //! A follower asks its leader for the index. When it asks, it still follows that leader, so it counts towards the
 //! quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at once. If one more
 //! voter is needed, a thrifty leader lets that voter answer. This takes three steps instead of four: from the reader to
-//! the leader, to the voter, and back to the reader.
+//! the leader, to the voter, and back to the reader. If the answer of that voter is overdue, the reader falls back to the
+//! four steps, which do not depend on any single follower.
 
 pub(crate) mod pending;
 
@@ -21,6 +22,13 @@ use crate::{
     types::{LogIndex, NodeId, Term},
 };
 use pending::{Reader, SentRead, WaitingRead};
+
+/// A follower gives up a read after so many election timeouts. The read may need two round trips, and a leader stays in
+/// office as long as each takes less than an election timeout. So reads succeed on every network on which writes do.
+const FOLLOWER_TIMEOUT: u32 = 2;
+
+/// For so many election timeouts after an answer was overdue, a follower asks a thrifty leader to answer itself.
+const FALLBACK_TIME: u32 = 10;
 
 impl Raft {
     /// Starts a linearizable read.
@@ -82,7 +90,7 @@ impl Raft {
     /// A follower asks for a read index for one of its clients.
     pub(crate) fn on_read_index(&mut self, from: NodeId, term: Term, token: Bytes) {
         let is_ours = term == self.term || term == Term::ZERO;
-        // If the request is ignored, the read times out on the follower after an election timeout.
+        // If the request is ignored, the read times out on the follower.
         if !self.is_leader() || !is_ours {
             self.ignore(from, "read_index", "this node does not lead that term");
         } else if self.check_read_limit().is_err() {
@@ -169,16 +177,16 @@ impl Raft {
         }
     }
 
-    /// Called once for each tick. A read that has waited for an election timeout is lost, on followers and on leaders.
+    /// Called once for each tick. A read that has waited for too long is lost, on followers and on leaders.
     ///
     /// A leader needs this limit too. Without CheckQuorum, it does not step down when it is cut off, and its reads
     /// would wait for ever.
     pub(crate) fn tick_reads(&mut self) {
-        let (now, patience) = (self.now, self.config.election_ticks);
-        self.reads.tick(now, patience);
+        let (now, timeout) = (self.now, self.config.election_ticks);
+        self.reads.tick(now, timeout.saturating_mul(FOLLOWER_TIMEOUT));
         self.ask_again();
         let Role::Leader(leader) = &mut self.role else { return };
-        while let Some(asked) = leader.reads.take_overdue(now, patience) {
+        while let Some(asked) = leader.reads.take_overdue(now, timeout) {
             match asked.reader {
                 Reader::Here(id) => self.reads.end(id, ReadOutcome::Lost),
                 // The node that has asked gives the read up by itself.
@@ -191,7 +199,7 @@ impl Raft {
     /// quorum, and answers itself.
     fn ask_leader(&mut self, leader: NodeId, id: ReadId) {
         debug_assert!(leader != self.id, "{leader} asks itself for a read index");
-        let term = if self.now < self.reads.plain_until { Term::ZERO } else { self.term };
+        let term = if self.now < self.reads.fallback_until { Term::ZERO } else { self.term };
         self.send_in_term(leader, term, Message::ReadIndex { token: id.to_token() });
     }
 
@@ -201,8 +209,13 @@ impl Raft {
         let Some(leader) = self.leader().filter(|leader| self.config.thrifty && *leader != self.id) else {
             return;
         };
-        for id in self.reads.unanswered_for(self.now, self.config.heartbeat_ticks + 1) {
-            self.reads.plain_until = self.now + self.config.election_ticks.saturating_mul(10);
+        for id in self.reads.take_retries(self.now, self.config.heartbeat_ticks + 1) {
+            let needs_third = !self.membership.voters.is_quorum(|node| node == self.id || node == leader);
+            // The fallback is slower, so its own late answers must not prolong it.
+            if needs_third && self.now >= self.reads.fallback_until {
+                self.reads.fallback_until =
+                    self.now + self.config.election_ticks.saturating_mul(FALLBACK_TIME);
+            }
             self.ask_leader(leader, id);
         }
     }
@@ -247,13 +260,17 @@ impl Raft {
         }
     }
 
-    /// The leader has answered a read: the state machine must have applied `index`.
-    pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
+    /// The leader or a third voter has answered a read: the state machine must have applied `index`.
+    pub(crate) fn on_read_index_response(&mut self, from: NodeId, token: &Bytes, index: LogIndex) {
+        if self.leader() != Some(from) {
+            // The third voter works. If its answer was overdue, the network is only slow.
+            self.reads.fallback_until = self.now;
+        }
         // Everything that the leader has committed is committed here too, as far as this log is known to be equal to
         // the leader's.
         self.log.commit_to(index.min(self.matched_prefix.shown));
         if let Some(id) = ReadId::from_token(token) {
-            self.reads.answered(id, index);
+            self.reads.answered(id, index, self.now);
         }
     }
 }

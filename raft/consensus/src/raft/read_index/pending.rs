@@ -110,12 +110,12 @@ impl LeaderReads {
         self.waiting.pop_front()
     }
 
-    /// Removes and returns the next read that has waited for more than `patience` ticks.
-    pub(crate) fn take_overdue(&mut self, now: Tick, patience: u32) -> Option<SentRead> {
-        if self.early.front().is_some_and(|asked| now > asked.since + patience) {
+    /// Removes and returns the next read that has waited for more than `timeout` ticks.
+    pub(crate) fn take_overdue(&mut self, now: Tick, timeout: u32) -> Option<SentRead> {
+        if self.early.front().is_some_and(|asked| now > asked.since + timeout) {
             return self.early.pop_front();
         }
-        self.waiting.front().filter(|read| now > read.asked.since + patience)?;
+        self.waiting.front().filter(|read| now > read.asked.since + timeout)?;
         self.waiting.pop_front().map(|read| read.asked)
     }
 
@@ -201,23 +201,34 @@ impl LeaderReads {
 /// The reads of this node's own clients.
 pub(crate) struct PendingReads {
     next: u64,
-    /// Until this tick, the leader is asked to answer itself: see `reads.rs`.
-    pub(crate) plain_until: Tick,
+    /// Until this tick, the leader is asked to answer itself: see `Raft::ask_again`.
+    pub(crate) fallback_until: Tick,
     /// `None` until the first read.
     own: Option<Box<OwnReads>>,
 }
 
 #[derive(Default)]
 struct OwnReads {
-    /// Reads for which the leader was asked, and when, oldest first.
-    asked: VecDeque<(ReadId, Tick)>,
+    /// Oldest first.
+    asked: VecDeque<AskedRead>,
     ended: Vec<Read>,
+    /// The number of ticks that the latest answered read took.
+    latency: u64,
+}
+
+/// A read for which the leader was asked.
+#[derive(Clone, Copy)]
+struct AskedRead {
+    id: ReadId,
+    since: Tick,
+    /// When the leader was last asked for it.
+    last_sent: Tick,
 }
 
 impl PendingReads {
     /// `next` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
     pub(crate) fn starting_at(next: u64) -> Self {
-        Self { next, plain_until: Tick::default(), own: None }
+        Self { next, fallback_until: Tick::default(), own: None }
     }
 
     pub(crate) fn next_id(&mut self) -> ReadId {
@@ -233,28 +244,31 @@ impl PendingReads {
 
     pub(crate) fn wait(&mut self, id: ReadId, now: Tick) {
         let asked = &mut self.own.get_or_insert_default().asked;
-        if let Some((before, since)) = asked.back() {
+        if let Some(AskedRead { id: before, since, .. }) = asked.back() {
             debug_assert!(*since <= now, "{id:?} begins at {now:?}, and {before:?} began at {since:?}");
             debug_assert!(*before != id, "two reads have the same id {id:?}");
         }
-        asked.push_back((id, now));
+        asked.push_back(AskedRead { id, since: now, last_sent: now });
     }
 
-    /// The reads that have waited for exactly `interval` ticks, or a multiple of that.
-    pub(crate) fn unanswered_for(&self, now: Tick, interval: u32) -> Vec<ReadId> {
-        let is_due = |since: Tick| now > since && (now.0 - since.0).is_multiple_of(interval.into());
-        self.own
-            .iter()
-            .flat_map(|own| &own.asked)
-            .filter(|(_, since)| is_due(*since))
-            .map(|(id, _)| *id)
-            .collect()
+    /// Returns the reads for which the leader must be asked again now: those whose answer is `margin` ticks
+    /// overdue. An answer may take half as long again as the previous one, because the leader may choose the slower path.
+    pub(crate) fn take_retries(&mut self, now: Tick, margin: u32) -> Vec<ReadId> {
+        let Some(own) = &mut self.own else { return Vec::new() };
+        let interval = own.latency + own.latency / 2 + u64::from(margin);
+        let mut retries = Vec::new();
+        for read in own.asked.iter_mut().filter(|read| now.0 - read.last_sent.0 >= interval) {
+            read.last_sent = now;
+            retries.push(read.id);
+        }
+        retries
     }
 
-    pub(crate) fn answered(&mut self, id: ReadId, index: LogIndex) {
+    pub(crate) fn answered(&mut self, id: ReadId, index: LogIndex, now: Tick) {
         let Some(own) = &mut self.own else { return };
         // Usually this is the first one.
-        if let Some(position) = own.asked.iter().position(|(asked, _)| *asked == id) {
+        if let Some(position) = own.asked.iter().position(|read| read.id == id) {
+            own.latency = now.0 - own.asked[position].since.0;
             own.asked.remove(position);
             own.ended.push(Read { id, outcome: ReadOutcome::At(index) });
         }
@@ -275,14 +289,14 @@ impl PendingReads {
         self.lose_asked_if(|_| true);
     }
 
-    pub(crate) fn tick(&mut self, now: Tick, patience: u32) {
-        self.lose_asked_if(|since| now > since + patience);
+    pub(crate) fn tick(&mut self, now: Tick, timeout: u32) {
+        self.lose_asked_if(|since| now > since + timeout);
     }
 
     /// Reports reads as lost, oldest first, as long as `is_lost` is true for the tick in which the leader was asked.
     fn lose_asked_if(&mut self, is_lost: impl Fn(Tick) -> bool) {
         let Some(own) = &mut self.own else { return };
-        while let Some((id, _)) = own.asked.front().copied().filter(|(_, since)| is_lost(*since)) {
+        while let Some(AskedRead { id, .. }) = own.asked.front().copied().filter(|read| is_lost(read.since)) {
             own.asked.pop_front();
             own.ended.push(Read { id, outcome: ReadOutcome::Lost });
         }
