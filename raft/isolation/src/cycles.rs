@@ -35,7 +35,7 @@ pub(crate) fn cycles(graph: &Graph) -> Vec<Cycle> {
     let mut found = Vec::new();
     let mut graver = &CycleKind::ALL[..];
     for order in Order::ALL {
-        let walk = |kind| Walk { graph, kind, order };
+        let walk = |kind| Walk { graph, kind, order, has_inferred: kind >= CycleKind::GSingle };
         // This kind allows all edges that the others allow.
         let all = walk(CycleKind::G2Item).components();
         if all.is_acyclic() {
@@ -77,26 +77,33 @@ struct Walk<'a> {
     graph: &'a Graph,
     kind: CycleKind,
     order: Order,
+    /// Whether the paths may use the inferred order of versions.
+    has_inferred: bool,
 }
 
 impl<'a> Walk<'a> {
+    /// Returns whether an edge counts as an anti-dependency in this order.
+    fn is_anti_dependency(self, kind: Kind) -> bool {
+        kind == Kind::Rw || matches!(kind, Kind::InferredRw(order) if order <= self.order)
+    }
+
     /// Returns where an edge leads, or `None` if it is not allowed here.
     fn follow(self, from: Place, edge: &Edge) -> Option<Place> {
         let is_allowed = match edge.kind {
             Kind::Ww | Kind::Onwards => true,
+            Kind::InferredWw(order) => self.has_inferred && order <= self.order,
             Kind::Wr => self.kind >= CycleKind::G1c,
-            Kind::Rw => self.kind >= CycleKind::GSingle && !from.is_barred,
-            Kind::StaleRead => {
-                self.order == Order::Realtime && self.kind >= CycleKind::GSingle && !from.is_barred
+            Kind::Rw | Kind::InferredRw(_) => {
+                self.is_anti_dependency(edge.kind) && self.kind >= CycleKind::GSingle && !from.is_barred
             }
             Kind::Process => self.order == Order::Process,
             Kind::Realtime => self.order == Order::Realtime,
         };
         let is_barred = match edge.kind {
             Kind::Onwards => from.is_barred,
-            Kind::Rw | Kind::StaleRead => self.kind != CycleKind::G2Item,
+            Kind::Rw | Kind::InferredRw(_) => self.kind != CycleKind::G2Item,
             // After another dependency the next anti-dependency is not adjacent, but it would still be a second one.
-            Kind::Ww | Kind::Wr | Kind::Process | Kind::Realtime => {
+            Kind::Ww | Kind::InferredWw(_) | Kind::Wr | Kind::Process | Kind::Realtime => {
                 from.is_barred && self.kind == CycleKind::GSingle
             }
         };
@@ -120,6 +127,10 @@ impl<'a> Walk<'a> {
     /// `all` are the components with all edges of the order.
     fn shortest_cycle(self, all: &Components) -> Option<Vec<Dependency>> {
         if self.kind == CycleKind::GSingle {
+            // If the inferred order contradicts itself, its assumption is wrong: there is a G-single cycle.
+            if let Some(cycle) = (Walk { kind: CycleKind::G1c, ..self }).shortest_cycle(all) {
+                return Some(cycle);
+            }
             let starts = self.starts_with_one_rw(all).into_iter();
             let index = |place: Place| Place::free(place.node).index();
             self.shortest_from(starts, |one, other| all.are_on_a_cycle(index(one), index(other)))
@@ -218,12 +229,11 @@ impl<'a> Walk<'a> {
     /// anti-dependency leads back to its source by other dependencies.
     fn starts_with_one_rw(self, all: &Components) -> Vec<Place> {
         let others = Walk { kind: CycleKind::G1c, ..self };
-        let is_allowed = |kind| kind == Kind::Rw || kind == Kind::StaleRead && self.order == Order::Realtime;
         let first_first: Vec<_> = others.components().last_first.into_iter().rev().map(Place::of).collect();
         let are_near = |one, other| all.are_on_a_cycle(Place::free(one).index(), Place::free(other).index());
         let anti_dependencies = |node: usize| {
             let edges = self.graph.edges[node].iter();
-            edges.filter(move |edge| is_allowed(edge.kind) && are_near(node, edge.to))
+            edges.filter(move |edge| self.is_anti_dependency(edge.kind) && are_near(node, edge.to))
         };
         let sources: Vec<_> =
             (0..self.graph.transactions).filter(|node| anti_dependencies(*node).next().is_some()).collect();

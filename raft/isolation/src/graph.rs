@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{Outcome, Transaction};
+use crate::{Order, Outcome, Transaction};
 
 /// Why one transaction must come before another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,8 +18,10 @@ pub(crate) enum Kind {
     Wr,
     /// It read a version that the other replaced.
     Rw,
-    /// It read a version that the other had already replaced according to the clock.
-    StaleRead,
+    /// Like `Ww`, but the order of the two versions is inferred. It holds unless there is a G-single cycle of this order.
+    InferredWw(Order),
+    /// The same for `Rw`.
+    InferredRw(Order),
     /// The same client ran it earlier.
     Process,
     /// It ended before the other began.

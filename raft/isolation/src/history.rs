@@ -3,7 +3,7 @@
 use std::{collections::HashSet, fmt::Debug};
 
 use crate::{
-    Anomaly, Outcome, Step, Transaction,
+    Anomaly, Order, Outcome, Step, Transaction,
     cycles::{Dependency, cycles},
     graph::{Graph, Kind},
     report::{Finding, Report},
@@ -80,7 +80,7 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
                 updates().map(|write| write.transaction).collect(),
                 |history, _| {
                     let writes = updates().map(|write| history.write(write)).collect::<Vec<_>>();
-                    format!("  They had all read the same version when they {}.", writes.join(", and "))
+                    format!("  They all built on the same version when they {}.", writes.join(", and "))
                 },
             );
         }
@@ -133,9 +133,11 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
     fn explain(&self, versions: &Versions<'_>, step: &Dependency, names: &Names<'_>) -> String {
         let Dependency { before, after, kind, version } = *step;
         let written = versions.write(version).map(|write| self.write(write));
-        let next = versions.all.get(version).into_iter().flat_map(|version| {
-            version.next.iter().chain(version.stale_reads.iter().map(|(_, write)| write))
-        });
+        let next = versions
+            .all
+            .get(version)
+            .into_iter()
+            .flat_map(|version| version.next.iter().chain(version.inferred_next.keys()));
         let mut next = next.map(|write| &versions.writes[*write]).filter(|write| write.transaction == after);
         let replaced = next.next().map(|write| self.write(write)).unwrap_or_default();
         let (one, other) = (names.of(before), names.of(after));
@@ -143,10 +145,28 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
             Kind::Ww => format!("{other} {replaced} after {one} {}", written.unwrap_or_default()),
             Kind::Wr => format!("{other} saw that {one} {}", written.unwrap_or_default()),
             Kind::Rw => format!("{one} did not see that {other} {replaced}"),
-            Kind::StaleRead => format!("{one} read what was there before {other} {replaced}"),
+            Kind::InferredWw(order) => {
+                format!("{other} {replaced} after {one} {}, {}", written.unwrap_or_default(), evidence(order))
+            }
+            Kind::InferredRw(order) => {
+                format!("{one} read what was there before {other} {replaced}, {}", evidence(order))
+            }
             Kind::Process => "the same client made it earlier".to_owned(),
             Kind::Realtime | Kind::Onwards => format!("it ended before {other} began"),
         };
         format!("  {one} comes before {other}: {reason}.")
+    }
+}
+
+/// Says how the order of two versions was inferred.
+const fn evidence(order: Order) -> &'static str {
+    match order {
+        Order::Data => {
+            "because a transaction had the later value although it saw the writer of the earlier one"
+        }
+        Order::Process => "because one client had the two values in this order",
+        Order::Realtime => {
+            "because a transaction with the earlier value ended before one with the later value began"
+        }
     }
 }

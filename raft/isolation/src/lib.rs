@@ -27,8 +27,8 @@
 //!
 //! Two kinds of objects can be checked. **Prefer lists**: a transaction appends to a list, and reads the whole list
 //! ([`check_lists`]). Each read shows all earlier writes in their order, so almost every anomaly is found. With
-//! registers, a write replaces the old value ([`check_registers`]). The order of two writes is only known if a
-//! transaction read the register before it wrote to it, so fewer anomalies are found. There are no false alarms with
+//! registers, a write replaces the old value ([`check_registers`]). The order of two writes must then be inferred
+//! from what else their readers saw, and from the clock, so fewer anomalies are found. There are no false alarms with
 //! either kind.
 //!
 //! In both cases, the test must **never write the same value to the same object twice**, so that each read shows which
@@ -41,6 +41,29 @@
 //! - **Aborted transactions**, which certainly had no effect. No other transaction may see their writes.
 //! - **Transactions with an unknown outcome**, for example after a timeout or a broken connection. They may take effect
 //!   at any time after their call, or never.
+//!
+//! # What it cannot see
+//!
+//! [`Report::allows`] means that no anomaly was found, which is not always a proof that there is none. The tests compare it
+//! with a search of all executions of small histories, for serializability and snapshot isolation, each also with the order
+//! of clients and with real time. These are the cases:
+//!
+//! | history | serializability | snapshot isolation |
+//! |---|---|---|
+//! | lists, and another transaction has read each append | exact | exact |
+//! | lists with appends that no other transaction has read | exact | may miss a violation |
+//! | registers, with one step in each transaction | exact with real time | exact with real time |
+//! | other histories of registers | may miss a violation | may miss a violation |
+//!
+//! A violation is missed if the order of some writes is unknown, and each possible order leads to another cycle. The checker
+//! does not try these orders, because the problem is NP-complete (Papadimitriou, 1979). For example, a write skew between
+//! two transactions violates snapshot isolation if both also append to the same list. This is only found if a transaction
+//! reads that list. So **end the test with a read of all lists**.
+//!
+//! Some models have no anomalies of their own here, and are only ruled out together with a weaker one that they include. These
+//! are `monotonic-view`, `monotonic-snapshot-read`, `monotonic-atomic-view`, `forward-consistent-view`, `causal-cerone`,
+//! `prefix`, `parallel-snapshot-isolation` and `update-serializable`. A read that sees only some writes of a transaction is
+//! reported as G-single, which does not rule out `read-atomic`. Reads with predicates are not supported.
 //!
 //! # How it works
 //!
@@ -58,6 +81,7 @@ mod lists;
 mod model;
 mod registers;
 mod report;
+mod version_order;
 mod versions;
 mod writes;
 

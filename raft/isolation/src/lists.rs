@@ -39,8 +39,8 @@ pub fn check_lists<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
                 Some(Access::Read(latest.unwrap_or_else(|| versions.first(writes.object(key)))))
             }
         });
-        let accesses: Vec<_> = accesses.collect();
-        versions.add(index, accesses.into_iter());
+        let accesses = accesses.collect();
+        versions.add(index, accesses, true);
     }
     let orders = reads.orders(&mut judge);
     put_in_order(&mut versions, &orders, |write| history[write].outcome != Outcome::Aborted);

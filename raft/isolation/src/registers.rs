@@ -1,15 +1,15 @@
 //! Registers: a write replaces the old value.
 //!
-//! Reads do not show in which order the values were written. Only three things are certain. First, a register is empty
-//! before anything is written. Second, if a transaction read a value and then wrote another one, its value came later.
-//! Elle calls this "writes follow reads". Third, if the clock is used, a write came after all writes that had ended
-//! when it began.
+//! Reads do not show in which order the values were written. Only two things hold in every model. First, a
+//! register is empty before anything is written. Second, if a transaction read a value and then wrote another one, its value
+//! came later. Elle calls this "writes follow reads". For stronger models, `version_order` infers more.
 
-use std::{collections::HashMap, fmt::Debug, hash::Hash, time::Duration};
+use std::{collections::HashMap, fmt::Debug, hash::Hash};
 
 use crate::{
     Anomaly, NotUnique, Outcome, Report, Step, Transaction,
     history::History,
+    version_order,
     versions::{Access, Versions},
     writes::Writes,
 };
@@ -29,11 +29,14 @@ pub fn check_registers<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
         verbs: ("write", "wrote"),
         show: |seen| seen.as_ref().map_or_else(|| "nothing".to_owned(), |value| format!("{value:?}")),
     };
+    let mut accessed = vec![Vec::new(); history.len()];
     for (index, transaction) in history.iter().enumerate() {
         if let Outcome::Committed(_) = transaction.outcome {
             find_internal(&mut judge, index);
             let accesses = accesses(&mut judge, &writes, &versions, index);
-            versions.add(index, accesses.into_iter());
+            accessed[index] =
+                accesses.iter().map(|&(Access::Read(version) | Access::Write(version))| version).collect();
+            versions.add(index, accesses, false);
         }
     }
     for version in &mut versions.all {
@@ -45,35 +48,8 @@ pub fn check_registers<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
             versions.all[first].next.push(number);
         }
     }
-    find_stale_reads(&mut versions, history);
+    version_order::infer(&mut versions, history, accessed);
     Ok(judge.judge(&versions))
-}
-
-/// Finds reads of values that had already been overwritten according to the clock: another write began after the write
-/// of the value had ended, and ended before the read began. One such write for each read is enough.
-fn find_stale_reads<K, V, R>(versions: &mut Versions<'_>, history: &[Transaction<K, V, R>]) {
-    // For each object, the times when writes ended, and which of the writes that had ended by then began last.
-    let mut latest = HashMap::<usize, Vec<(Duration, usize)>>::new();
-    let call = |write: usize| history[versions.writes[write].transaction].call;
-    let mut ended: Vec<_> = versions.writes.iter().enumerate().collect();
-    ended.sort_by_key(|(_, write)| history[write.transaction].answer());
-    for (number, write) in ended {
-        let Some(answer) = history[write.transaction].answer() else { continue };
-        let latest = latest.entry(write.object).or_default();
-        let before = latest.last().map(|(_, number)| *number).filter(|before| call(*before) > call(number));
-        latest.push((answer, before.unwrap_or(number)));
-    }
-    for (version, write) in versions.all.iter_mut().zip(versions.writes) {
-        let Some(end) = history[write.transaction].answer() else { continue };
-        for reader in &version.readers {
-            let ended = &latest[&write.object];
-            let by_then = ended.partition_point(|(answer, _)| *answer < history[*reader].call);
-            let replacing = by_then.checked_sub(1).map(|last| ended[last].1);
-            version
-                .stale_reads
-                .extend(replacing.filter(|write| call(*write) > end).map(|write| (*reader, write)));
-        }
-    }
 }
 
 /// Returns the steps of a transaction. Notes an anomaly if a read has a value that it must not see.

@@ -39,7 +39,8 @@ impl Report {
         self.findings.iter().filter(move |finding| model.forbids(finding.anomaly))
     }
 
-    /// Returns whether the history is possible for a database that satisfies `model`.
+    /// Returns whether `model` allows all anomalies that were found. Some violations
+    /// [cannot be found](crate#what-it-cannot-see).
     #[must_use]
     pub fn allows(&self, model: Model) -> bool {
         self.violations(model).next().is_none()

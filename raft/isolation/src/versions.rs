@@ -1,8 +1,9 @@
 //! The versions of all objects: which transactions wrote, read and replaced each of them. The graph is built from this.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::{
+    Order,
     graph::{Graph, Kind},
     writes::Write,
 };
@@ -12,12 +13,13 @@ use crate::{
 pub(crate) struct Version {
     /// The committed transactions that read it.
     pub(crate) readers: Vec<usize>,
-    /// The writes of transactions that had read this version immediately before.
+    /// The writes of transactions that built on this version: they read it immediately before, or they saw their
+    /// write appended to it.
     pub(crate) updates: Vec<usize>,
     /// The writes that came after it. A write that came after one of these may be left out.
     pub(crate) next: Vec<usize>,
-    /// Transactions that read it although this write had already replaced it according to the clock.
-    pub(crate) stale_reads: Vec<(usize, usize)>,
+    /// Further writes that came after it, unless there is a G-single cycle of that order.
+    pub(crate) inferred_next: BTreeMap<usize, Order>,
 }
 
 /// What a transaction did to an object.
@@ -50,9 +52,12 @@ impl<'a> Versions<'a> {
         self.writes.get(version)
     }
 
-    /// Adds the steps of a committed transaction.
-    pub(crate) fn add(&mut self, transaction: usize, accesses: impl Iterator<Item = Access>) {
+    /// Adds the steps of a committed transaction. `shows_base` says whether a read after a write shows the version to which
+    /// the write was applied, as it does for lists.
+    pub(crate) fn add(&mut self, transaction: usize, accesses: Vec<Access>, shows_base: bool) {
         let (mut seen, mut written) = (HashMap::new(), HashSet::new());
+        // For each object, the first write of the transaction, if it has not read the object before.
+        let mut blind_writes = HashMap::new();
         for access in accesses {
             match access {
                 Access::Read(version) => {
@@ -60,13 +65,18 @@ impl<'a> Versions<'a> {
                     let object =
                         self.write(version).map_or_else(|| version - self.writes.len(), |write| write.object);
                     seen.insert(object, version);
+                    let is_own = self.write(version).is_some_and(|write| write.transaction == transaction);
+                    if !is_own && let Some(write) = blind_writes.remove(&object) {
+                        self.all[version].updates.push(write);
+                    }
                 }
                 Access::Write(write) => {
                     let object = self.writes[write].object;
-                    if written.insert(object)
-                        && let Some(version) = seen.get(&object)
-                    {
-                        self.all[*version].updates.push(write);
+                    match seen.get(&object) {
+                        _ if !written.insert(object) => {}
+                        Some(version) => self.all[*version].updates.push(write),
+                        None if shows_base => drop(blind_writes.insert(object, write)),
+                        None => {}
                     }
                 }
             }
@@ -81,8 +91,14 @@ impl<'a> Versions<'a> {
             }
             let before = writer.into_iter().map(|writer| (writer, Kind::Ww));
             let before = before.chain(version.readers.iter().map(|reader| (*reader, Kind::Rw)));
-            for (reader, write) in &version.stale_reads {
-                graph.link(*reader, self.writes[*write].transaction, Kind::StaleRead, number);
+            for (write, order) in &version.inferred_next {
+                let after = self.writes[*write].transaction;
+                writer
+                    .into_iter()
+                    .for_each(|writer| graph.link(writer, after, Kind::InferredWw(*order), number));
+                for reader in &version.readers {
+                    graph.link(*reader, after, Kind::InferredRw(*order), number);
+                }
             }
             let after = version.next.iter().map(|write| self.writes[*write].transaction);
             graph.link_to_others(before, after.collect(), number);

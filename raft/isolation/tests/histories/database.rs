@@ -26,7 +26,7 @@ pub(crate) enum Isolation {
     None,
 }
 
-type State = BTreeMap<char, Vec<u32>>;
+pub(crate) type State = BTreeMap<char, Vec<u32>>;
 
 struct Database {
     isolation: Isolation,

@@ -86,6 +86,26 @@ fn a_lost_update_is_found_though_nobody_reads_what_became_of_it() {
 }
 
 #[test]
+fn a_lost_update_is_found_if_the_reads_come_after_the_appends() {
+    let history = at_once([vec![Write('x', 1), read('x', &[1])], vec![Write('x', 2), read('x', &[2])]]);
+    assert_found(&history, &["lost-update", "G2-item"], &[Model::CursorStability, Model::Rola]);
+    assert!(!check(&history).allows(Model::SnapshotIsolation));
+}
+
+/// The example of the documentation for what the checker cannot see.
+#[test]
+fn a_conflict_of_appends_only_shows_if_their_list_is_read() {
+    let skew = [
+        vec![read('x', &[]), Write('y', 1), Write('z', 1)],
+        vec![read('y', &[]), Write('x', 1), Write('z', 2)],
+    ];
+    assert!(check(&at_once(skew.clone())).allows(Model::SnapshotIsolation));
+    assert!(
+        !check(&at_once(skew.into_iter().chain([vec![read('z', &[1, 2])]]))).allows(Model::SnapshotIsolation)
+    );
+}
+
+#[test]
 fn a_long_fork_is_g_nonadjacent() {
     let history = at_once([
         vec![Write('x', 1)],

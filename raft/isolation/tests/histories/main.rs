@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
+mod brute_force;
 mod database;
 mod definition;
 mod lists;

@@ -10,7 +10,8 @@ use isolation::{
 
 use crate::{
     OnLists, OnRegisters, Random,
-    database::{Isolation, Size, history, run},
+    brute_force::{MODELS, Objects, is_possible},
+    database::{Isolation, Size, history},
     definition, ms,
 };
 
@@ -62,31 +63,14 @@ fn as_registers(history: &[OnLists]) -> Vec<OnRegisters> {
     history.iter().map(transaction).collect()
 }
 
-/// Returns whether there is an order of all committed and some unknown transactions that explains all reads. With
-/// `by_clock`, a transaction must come after all others that had ended when it began.
-fn has_order(history: &[OnLists], by_clock: bool, state: &BTreeMap<char, Vec<u32>>, left: &[usize]) -> bool {
-    let answer = |index: &usize| match history[*index].outcome {
-        Outcome::Committed(answer) => Some(answer),
-        Outcome::Aborted | Outcome::Unknown => None,
-    };
-    let Some(first_answer) = left.iter().filter_map(answer).min() else { return true };
-    left.iter().any(|next| {
-        let Transaction { call, outcome, steps, .. } = &history[*next];
-        if *outcome == Outcome::Aborted || by_clock && *call > first_answer {
-            return false;
-        }
-        let (mut after, mut explained) = (state.clone(), steps.clone());
-        run(&mut after, &mut explained);
-        let left: Vec<_> = left.iter().copied().filter(|other| other != next).collect();
-        (*outcome == Outcome::Unknown || explained == *steps) && has_order(history, by_clock, &after, &left)
-    })
-}
-
 /// Changes the result of a read.
 fn mutate(history: &mut [OnLists], random: &mut Random) {
     let steps = history.iter_mut().flat_map(|transaction| &mut transaction.steps);
     let mut reads: Vec<_> =
         steps.filter_map(|step| if let Read(_, seen) = step { Some(seen) } else { None }).collect();
+    if reads.is_empty() {
+        return;
+    }
     let place = usize::try_from(random.below(reads.len() as u64)).unwrap();
     let seen = &mut reads[place];
     match random.below(4) {
@@ -98,32 +82,86 @@ fn mutate(history: &mut [OnLists], random: &mut Random) {
     }
 }
 
-#[test]
-fn serializability_agrees_with_the_definition() {
+/// Returns small histories of all databases. Half of them lack the final read of all lists, and half have a wrong read.
+fn small_histories(size: Size, count: usize) -> impl Iterator<Item = Vec<OnLists>> {
     let mut random = Random(2);
-    let mut counts = [0; 2];
     let isolations =
         [Isolation::None, Isolation::Snapshot, Isolation::Committed, Isolation::Serial, Isolation::Strict];
-    for number in 0..20_000 {
-        let mut history = history(isolations[number % 5], SMALL, &mut random);
+    isolations.into_iter().cycle().take(count).map(move |isolation| {
+        let mut history = history(isolation, size, &mut random);
+        if random.below(2) == 0 {
+            history.pop();
+        }
         if random.below(2) == 0 {
             mutate(&mut history, &mut random);
         }
-        let report = check_lists(&history).unwrap();
-        let registers = check_registers(&as_registers(&history)).unwrap();
-        let all: Vec<_> = (0..history.len()).collect();
-        let models = [(Model::Serializable, false), (Model::StrictSerializable, true)];
-        for ((model, by_clock), count) in models.into_iter().zip(&mut counts) {
-            let is_there = has_order(&history, by_clock, &BTreeMap::new(), &all);
-            assert_eq!(report.allows(model), is_there, "history {number}, {model}: {history:#?}\n{report}");
+        history
+    })
+}
+
+/// Checks that the checker raises no false alarm, that it misses no violation if `is_exact` says so, and that it misses less
+/// than `per_mille` of the violations of each model.
+fn compare_with_brute_force(
+    histories: impl Iterator<Item = Vec<OnLists>>,
+    objects: Objects,
+    is_exact: impl Fn(&[OnLists], Model) -> bool,
+    per_mille: u32,
+) {
+    let mut counts = MODELS.map(|model| (model, 0, 0));
+    for (number, history) in histories.enumerate() {
+        let report = match objects {
+            Objects::Lists => check_lists(&history).unwrap(),
+            Objects::Registers => check_registers(&as_registers(&history)).unwrap(),
+        };
+        for (model, violations, missed) in &mut counts {
+            let (is_possible, is_allowed) = (is_possible(&history, objects, *model), report.allows(*model));
+            let is_excused = is_allowed && !is_exact(&history, *model);
             assert!(
-                !is_there || registers.allows(model),
-                "history {number}, {model}: {history:#?}\n{registers}"
+                is_allowed == is_possible || is_excused,
+                "history {number}, {model}: {history:#?}\n{report}"
             );
-            *count += u32::from(!is_there);
+            *violations += u32::from(!is_possible);
+            *missed += u32::from(is_allowed && !is_possible);
         }
     }
-    assert!(counts.iter().all(|count| (4_000..16_000).contains(count)), "{counts:?} of 20,000 are broken");
+    for (model, violations, missed) in counts {
+        println!("{objects:?}, {model}: {missed} of {violations} violations are missed");
+        assert!(violations > 50 && 1000 * missed < per_mille * violations);
+    }
+}
+
+/// Returns whether each append that may have committed was read by another transaction.
+fn is_every_append_read(history: &[OnLists]) -> bool {
+    let is_read = |writer: &OnLists, key: &char, value| {
+        let others =
+            history.iter().filter(|other| *other != writer && matches!(other.outcome, Outcome::Committed(_)));
+        others
+            .flat_map(|other| &other.steps)
+            .any(|step| matches!(step, Read(own, seen) if own == key && seen.contains(value)))
+    };
+    history.iter().filter(|writer| writer.outcome != Outcome::Aborted).all(|writer| {
+        writer.steps.iter().all(|step| !matches!(step, Write(key, value) if !is_read(writer, key, value)))
+    })
+}
+
+#[test]
+fn lists_agree_with_brute_force() {
+    let is_exact = |history: &[OnLists], model: Model| {
+        model.includes(Model::Serializable) || is_every_append_read(history)
+    };
+    compare_with_brute_force(small_histories(SMALL, 2_000), Objects::Lists, is_exact, 30);
+}
+
+#[test]
+fn registers_agree_with_brute_force() {
+    compare_with_brute_force(small_histories(SMALL, 2_000), Objects::Registers, |_, _| false, 60);
+}
+
+#[test]
+fn single_steps_on_registers_agree_with_brute_force_in_real_time() {
+    let histories = small_histories(Size { clients: 3, transactions: 6, keys: 1, steps: 1 }, 1_500);
+    let is_exact = |_: &[OnLists], model: Model| model.includes(Model::StrongSnapshotIsolation);
+    compare_with_brute_force(histories, Objects::Registers, is_exact, 60);
 }
 
 #[test]
@@ -216,8 +254,7 @@ fn whatever_a_database_answers_is_judged() {
         };
         let history: Vec<_> = (0..6).map(|_| any_transaction()).collect();
         let report = check_lists(&history).unwrap();
-        let all: Vec<_> = (0..history.len()).collect();
-        let is_serializable = has_order(&history, false, &BTreeMap::new(), &all);
+        let is_serializable = is_possible(&history, Objects::Lists, Model::Serializable);
         let is_allowed = report.allows(Model::Serializable);
         assert_eq!(is_allowed, is_serializable, "history {number}: {history:#?}\n{report}");
         let text = format!("{report}{}", check_registers(&as_registers(&history)).unwrap());

@@ -85,8 +85,10 @@ fn an_overwritten_value_is_stale_though_nobody_read_what_came_after_it() {
     for seen in [1, 2] {
         assert_found(&with(Some(seen)), &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);
     }
-    let reason = "\n  T1 comes before T2: T1 read what was there before T2 wrote 3 to 'x'.\n";
-    assert!(check(&with(Some(1))).to_string().contains(reason));
+    let reason =
+        "wrote 3 to 'x', because a transaction with the earlier value ended before one with the later";
+    let report = check(&with(Some(2))).to_string();
+    assert!(report.contains(reason), "{report}");
     let mut during = with(Some(2));
     during[3].call = ms(20);
     assert_found(&during, &[], &[]);
@@ -97,4 +99,26 @@ fn stale_reads_show_by_the_clock() {
     let history =
         in_turn([vec![Write('x', 1)], vec![Read('x', Some(1)), Write('x', 2)], vec![Read('x', Some(1))]]);
     assert_found(&history, &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);
+}
+
+#[test]
+fn reads_that_go_back_and_forth_between_concurrent_writes_are_found() {
+    let reads = in_turn([
+        vec![],
+        vec![],
+        vec![Read('x', Some(1))],
+        vec![Read('x', Some(2))],
+        vec![Read('x', Some(1))],
+    ]);
+    let mut history = [&at_once([vec![Write('x', 1)], vec![Write('x', 2)]]), &reads[2..]].concat();
+    assert_found(&history, &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);
+    history[2..].iter_mut().for_each(|read| read.client = 7);
+    assert_found(&history, &["G-single-process"], &[Model::StrongSessionSnapshotIsolation]);
+}
+
+#[test]
+fn a_read_that_mixes_the_writes_of_two_transactions_is_found() {
+    let write = |value| vec![Write('x', value), Write('y', value)];
+    let history = at_once([write(1), write(2), vec![Read('x', Some(1)), Read('y', Some(2))]]);
+    assert_found(&history, &["G-single"], &[Model::ConsistentView, Model::RepeatableRead]);
 }
