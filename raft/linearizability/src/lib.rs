@@ -57,11 +57,11 @@
 //!
 //! Independent objects, such as the keys of a store, can be checked one by one: a history is linearizable if and only
 //! if the history of each object is. This is much faster, and the model only needs to describe a single object.
-//! [`by_key`] splits a history:
+//! [`check_by_key`] searches the histories of all objects in turn, and stops at the first violation:
 //!
 //! ```
 //! # use std::time::Duration;
-//! # use linearizability::{Model, Operation, by_key, check};
+//! # use linearizability::{Limits, Model, Operation, Verdict, check_by_key};
 //! # struct Counter;
 //! # impl Model for Counter {
 //! #     type State = u32;
@@ -80,12 +80,13 @@
 //! #     Operation::answered(1, ms(0), ms(10), Increment { counter: "a", result: 1 }),
 //! #     Operation::answered(2, ms(20), ms(30), Increment { counter: "b", result: 1 }),
 //! # ];
-//! for (counter, history) in by_key(history, |action| action.counter) {
-//!     if let Err(error) = check::<Counter>(&history, &0) {
-//!         panic!("counter {counter}: {error}");
-//!     }
+//! let verdict = check_by_key::<Counter, _>(&history, &0, |action| action.counter, Limits::default());
+//! if let Verdict::NotLinearizable(error) = verdict {
+//!     panic!("counter {}: {error}", error.unexplained.action.counter);
 //! }
 //! ```
+//!
+//! If the objects begin in different states, or you need a verdict for each of them, split the history with [`by_key`].
 //!
 //! # How long it takes
 //!
@@ -109,7 +110,12 @@ mod remaining;
 mod search;
 mod verdict;
 
-use std::{collections::BTreeMap, fmt::Debug, hash::Hash, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    hash::Hash,
+    time::{Duration, Instant},
+};
 
 use search::{End, Search};
 
@@ -165,7 +171,7 @@ impl<A> Operation<A> {
     }
 }
 
-/// The limits at which [`check_within`] stops.
+/// The limits at which [`check_within`] and [`check_by_key`] stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// The maximum time of the search. By default there is no limit.
@@ -206,15 +212,69 @@ pub fn check_within<M: Model>(
     initial: &M::State,
     limits: Limits,
 ) -> Verdict<M> {
-    match Search::<M>::new(history, initial.clone()).run(limits) {
-        End::Ordered => Verdict::Linearizable,
-        End::Stuck(stuck) => Verdict::NotLinearizable(NotLinearizable {
-            operations: prefix::<M>(history, stuck.answered),
-            unexplained: history[stuck.operation].clone(),
-            state: stuck.state,
-        }),
-        End::Undecided => Verdict::Unknown,
+    interleave([history], initial, limits)
+}
+
+/// Checks the history of many independent objects, which all begin in the state `initial`. `key` returns the object of an
+/// action.
+///
+/// The searches of the objects take turns, and the first violation ends all of them. So an object that is hard to check
+/// does not hide the violation of another one. The violation only lists operations on its own object.
+///
+/// The limits apply to all searches together. If they have too many configurations, the largest search is given up and the
+/// others continue. The verdict is then [`Verdict::Unknown`], unless one of them finds a violation.
+#[must_use]
+pub fn check_by_key<M: Model, K: Ord>(
+    history: &[Operation<M::Action>],
+    initial: &M::State,
+    key: impl Fn(&M::Action) -> K,
+    limits: Limits,
+) -> Verdict<M> {
+    let histories = by_key(history.iter().cloned(), key);
+    interleave(histories.values().map(Vec::as_slice), initial, limits)
+}
+
+/// The number of steps of a search before the next one has its turn. The clock is read once for each turn.
+const STEPS_PER_TURN: usize = 64;
+
+/// Runs a search for each history, in turns, until one finds a violation or all have ended.
+fn interleave<'a, M: Model<Action: 'a>>(
+    histories: impl IntoIterator<Item = &'a [Operation<M::Action>]>,
+    initial: &M::State,
+    limits: Limits,
+) -> Verdict<M> {
+    let start = Instant::now();
+    let search = |history| (history, Search::<M>::new(history, initial.clone()));
+    let mut searches: Vec<_> = histories.into_iter().map(search).collect();
+    let mut verdict = Verdict::Linearizable;
+    while !searches.is_empty() {
+        let mut unfinished = Vec::with_capacity(searches.len());
+        for (history, mut search) in searches {
+            match search.advance(STEPS_PER_TURN, limits.configurations) {
+                Some(End::Ordered) => {}
+                Some(End::Undecided) => verdict = Verdict::Unknown,
+                Some(End::Stuck(stuck)) => {
+                    return Verdict::NotLinearizable(NotLinearizable {
+                        operations: prefix::<M>(history, stuck.answered),
+                        unexplained: history[stuck.operation].clone(),
+                        state: stuck.state,
+                    });
+                }
+                None if start.elapsed() >= limits.time => return Verdict::Unknown,
+                None => unfinished.push((history, search)),
+            }
+        }
+        searches = unfinished;
+        let mut total: usize = searches.iter().map(|(_, search)| search.configurations()).sum();
+        if total > limits.configurations {
+            searches.sort_by_key(|(_, search)| search.configurations());
+            verdict = Verdict::Unknown;
+        }
+        while let Some((_, largest)) = searches.pop_if(|_| total > limits.configurations) {
+            total -= largest.configurations();
+        }
     }
+    verdict
 }
 
 /// Returns whether the history is linearizable for an object that begins in one of the states `initial`.

@@ -17,10 +17,10 @@
 use std::{
     collections::{HashMap, HashSet},
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use super::{Limits, Model, Operation, remaining::Remaining};
+use super::{Model, Operation, remaining::Remaining};
 
 /// The result of a search.
 pub(super) enum End<S> {
@@ -28,7 +28,7 @@ pub(super) enum End<S> {
     Ordered,
     /// There is no valid order.
     Stuck(Stuck<S>),
-    /// A limit was reached before the result was known.
+    /// The limit of configurations was reached before the result was known.
     Undecided,
 }
 
@@ -93,6 +93,8 @@ pub(super) struct Search<'a, M: Model> {
     reads: Vec<usize>,
     /// The fingerprints of the visited configurations.
     visited: HashSet<u128>,
+    /// The operation that the previous step has removed from the order. The next step tries the candidates after it.
+    tried: Option<Choice>,
     stuck: Option<Stuck<M::State>>,
 }
 
@@ -109,7 +111,7 @@ impl<'a, M: Model> Search<'a, M> {
             })
             .collect();
         let pending = pending::<M>(sorted.into_iter().map(|(_, operation)| operation));
-        Self {
+        let mut search = Self {
             answered_left: Remaining::new(answered.len()),
             pending_left: Remaining::new(pending.len()),
             pending_placed: vec![0; pending.len().div_ceil(32)],
@@ -117,36 +119,40 @@ impl<'a, M: Model> Search<'a, M> {
             path: Vec::new(),
             reads: Vec::new(),
             visited: HashSet::new(),
+            tried: None,
             stuck: None,
             answered,
             pending,
-        }
+        };
+        search.place_reads();
+        search
     }
 
-    pub(super) fn run(mut self, limits: Limits) -> End<M::State> {
-        let start = Instant::now();
-        let mut tried = None;
-        self.place_reads();
-        for round in 1_u64.. {
+    /// Returns the number of configurations that were visited.
+    pub(super) fn configurations(&self) -> usize {
+        self.visited.len()
+    }
+
+    /// Continues the search for so many steps. Returns `None` if it has not ended by then.
+    pub(super) fn advance(&mut self, steps: usize, configurations_max: usize) -> Option<End<M::State>> {
+        for _ in 0..steps {
             if self.answered_left.first().is_none() {
-                return End::Ordered;
+                return Some(End::Ordered);
             }
-            // Reading the clock costs about as much as a step, so this is not done in every round.
-            let is_late = round.is_multiple_of(64) && start.elapsed() >= limits.time;
-            if is_late || self.visited.len() > limits.configurations {
-                return End::Undecided;
+            if self.configurations() > configurations_max {
+                return Some(End::Undecided);
             }
+            let tried = self.tried.take();
             if self.place_next(tried) {
-                tried = None;
                 continue;
             }
             self.note_stuck();
-            match self.undo() {
-                Some(choice) => tried = Some(choice),
-                None => break,
+            self.tried = self.undo();
+            if self.tried.is_none() {
+                return Some(self.stuck.take().map_or(End::Undecided, End::Stuck));
             }
         }
-        self.stuck.map_or(End::Undecided, End::Stuck)
+        None
     }
 
     /// Adds the first candidate after `tried` to the order that leads to a new configuration.

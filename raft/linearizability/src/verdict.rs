@@ -7,7 +7,7 @@ use std::{
 
 use super::{Model, Operation};
 
-/// The result of [`check_within`](super::check_within).
+/// The result of [`check_within`](super::check_within) and [`check_by_key`](super::check_by_key).
 #[derive(Debug)]
 pub enum Verdict<M: Model> {
     /// The history is linearizable.

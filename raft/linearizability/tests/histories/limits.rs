@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use linearizability::{Limits, Model, Operation, Verdict, check_within};
+use linearizability::{Limits, Model, Operation, Verdict, check_by_key, check_within};
 
 use crate::ms;
 
@@ -46,4 +46,56 @@ fn overlapping_changes_take_a_configuration_for_each_subset() {
 fn a_search_that_takes_too_long_ends_without_a_verdict() {
     let limits = Limits { time: Duration::from_millis(10), ..Limits::default() };
     assert!(matches!(check_within::<Set>(&hard_history(60), &0, limits), Verdict::Unknown));
+}
+
+/// Several sets. Each action begins with the name of its set.
+#[derive(Debug)]
+struct Sets;
+
+impl Model for Sets {
+    type State = u64;
+    type Action = (char, Action);
+
+    fn step(state: &u64, (_, action): &(char, Action)) -> Option<u64> {
+        Set::step(state, action)
+    }
+}
+
+/// Checks several sets, and returns the verdict, or the name of the set with the violation.
+fn check_sets(sets: &[(char, Vec<Operation<Action>>)], configurations: usize) -> String {
+    let mut history = Vec::new();
+    for (name, operations) in sets {
+        for &Operation { client, call, answer, action } in operations {
+            history.push(Operation { client, call, answer, action: (*name, action) });
+        }
+    }
+    match check_by_key::<Sets, _>(
+        &history,
+        &0,
+        |(name, _)| *name,
+        Limits { configurations, ..Limits::default() },
+    ) {
+        Verdict::NotLinearizable(error) => {
+            let name = error.unexplained.action.0;
+            assert!(error.operations.iter().all(|operation| operation.action.0 == name), "{error}");
+            name.to_string()
+        }
+        verdict @ (Verdict::Linearizable | Verdict::Unknown) => format!("{verdict:?}"),
+    }
+}
+
+#[test]
+fn a_hard_key_does_not_hide_the_violation_of_another() {
+    let sets = [('a', hard_history(60)), ('b', hard_history(8)), ('c', hard_history(60))];
+    assert_eq!(check_sets(&sets, usize::MAX), "b");
+}
+
+#[test]
+fn keys_share_the_limit_and_are_only_linearizable_if_all_are() {
+    let valid = || hard_history(5)[..5].to_vec();
+    assert_eq!(check_sets(&[], 0), "Linearizable");
+    assert_eq!(check_sets(&[('a', valid()), ('b', valid())], 300), "Linearizable");
+    assert_eq!(check_sets(&[('a', hard_history(60)), ('b', valid())], 300), "Unknown");
+    // Together they have too many configurations. One of them is given up, and the other one still finds its violation.
+    assert!(["a", "b"].contains(&&*check_sets(&[('a', hard_history(8)), ('b', hard_history(8))], 300)));
 }
