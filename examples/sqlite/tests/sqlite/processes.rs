@@ -89,6 +89,22 @@ fn write(addresses: &[String], writer: i64, written: &AtomicU64, is_over: &Atomi
     numbers.filter(insert).collect()
 }
 
+/// Checks that the databases of the stopped servers are intact and equal, and have exactly these rows.
+fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
+    let expected = acknowledged.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
+    let digests = [0, 1, 2].map(|at| {
+        let mut states = std::fs::read_dir(data.join(format!("{at}/states")))
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        let view = Database::open(&states.find(|path| path.is_dir()).unwrap()).unwrap().view().unwrap();
+        let query = |sql| text(Database::query(&view, &execute(sql)).unwrap().unwrap());
+        assert_eq!(query("PRAGMA integrity_check"), "ok");
+        assert!(query("SELECT number FROM rows ORDER BY number") == expected, "server {at} has other rows");
+        Database::digest(&view).unwrap()
+    });
+    assert!(digests.iter().all(|digest| *digest == digests[0]));
+}
+
 /// `QUORATE_ROUNDS` sets the number of kills, and `QUORATE_SEED` which servers they hit.
 #[test]
 fn no_acknowledged_row_is_lost_or_doubled_when_servers_are_killed() {
@@ -152,17 +168,6 @@ fn no_acknowledged_row_is_lost_or_doubled_when_servers_are_killed() {
     );
 
     drop(servers);
-    let expected = acknowledged.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
-    let digests = [0, 1, 2].map(|at| {
-        let mut states = std::fs::read_dir(data.path().join(format!("{at}/states")))
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
-        let view = Database::open(&states.find(|path| path.is_dir()).unwrap()).unwrap().view().unwrap();
-        let query = |sql| text(Database::query(&view, &execute(sql)).unwrap().unwrap());
-        assert_eq!(query("PRAGMA integrity_check"), "ok");
-        assert!(query("SELECT number FROM rows ORDER BY number") == expected, "server {at} has other rows");
-        Database::digest(&view).unwrap()
-    });
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    check_databases(data.path(), &acknowledged);
     println!("{} rows after {rounds} rounds", acknowledged.len());
 }

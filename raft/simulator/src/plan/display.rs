@@ -55,12 +55,7 @@ impl fmt::Display for Action {
             }
             Self::ClockJump { target, by } => write!(f, "clock of {target} jumps by {by:?}"),
             Self::ClockStop { target, lasts } => write!(f, "clock of {target} stopped, for {lasts:?}"),
-            Self::Transfer { to, inbound_cut: Duration::ZERO } => {
-                write!(f, "leadership is transferred to {to}")
-            }
-            Self::Transfer { to, inbound_cut: cut } => {
-                write!(f, "leadership is transferred to {to}, the old leader receives nothing for {cut:?}")
-            }
+            Self::Transfer { to, inbound_cut } => write_transfer(f, *to, *inbound_cut),
             Self::Campaign { target } => write!(f, "{target} told to campaign"),
             Self::AddVoter { node } => write!(f, "{node} becomes a voter"),
             Self::AddLearner { node } => write!(f, "{node} becomes a learner"),
@@ -78,6 +73,15 @@ impl fmt::Display for Action {
             Self::RemoveGroup => f.write_str("the group is removed"),
             Self::Server(action) => action.fmt(f),
         }
+    }
+}
+
+fn write_transfer(f: &mut fmt::Formatter<'_>, to: impl fmt::Display, inbound_cut: Duration) -> fmt::Result {
+    write!(f, "leadership is transferred to {to}")?;
+    if inbound_cut.is_zero() {
+        Ok(())
+    } else {
+        write!(f, ", the old leader receives nothing for {inbound_cut:?}")
     }
 }
 

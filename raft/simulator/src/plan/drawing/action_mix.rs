@@ -91,6 +91,23 @@ const MEMBERS: &[(Kind, u64)] = &[
     (Kind::FailAfterChange, 4),
 ];
 
+const LEASES: &[Family] = &[
+    (LEASE_CLOCKS, 3),
+    (NETWORK, 2),
+    (PROCESSES, 1),
+    (&[(Kind::Pause, 4), (Kind::Isolate, 6)], 2),
+    (LEADERSHIP, 2),
+];
+const SNAPSHOTS: &[Family] = &[
+    (&[(Kind::Isolate, 3), (Kind::Partition, 2), (Kind::Crash, 2), (Kind::Kill, 1)], 4),
+    (DISKS, 1),
+    (MEMBERS, 1),
+];
+const SESSIONS: &[Family] = &[
+    (&[(Kind::Kill, 4), (Kind::Isolate, 3), (Kind::Crash, 2), (Kind::Pause, 2)], 3),
+    (NETWORK, 1),
+    (LEADERSHIP, 1),
+];
 const EVERYTHING: &[Family] = &[
     (NETWORK, 4),
     (NON_MEMBERS, 2),
@@ -120,40 +137,14 @@ impl ActionMix {
             Profile::Clocks => {
                 (seconds(20, 60), (10, 40), &[(CLOCKS, 4), (NETWORK, 1), (PROCESSES, 1), (LEADERSHIP, 1)])
             }
-            Profile::Leases => (
-                seconds(20, 60),
-                (15, 60),
-                &[
-                    (LEASE_CLOCKS, 3),
-                    (NETWORK, 2),
-                    (PROCESSES, 1),
-                    (&[(Kind::Pause, 4), (Kind::Isolate, 6)], 2),
-                    (LEADERSHIP, 2),
-                ],
-            ),
+            Profile::Leases => (seconds(20, 60), (15, 60), LEASES),
             Profile::Membership => (
                 seconds(30, 60),
                 (10, 40),
                 &[(MEMBERS, 4), (NON_MEMBERS, 1), (NETWORK, 1), (PROCESSES, 1), (LEADERSHIP, 1)],
             ),
-            Profile::Snapshots => (
-                seconds(20, 60),
-                (10, 40),
-                &[
-                    (&[(Kind::Isolate, 3), (Kind::Partition, 2), (Kind::Crash, 2), (Kind::Kill, 1)], 4),
-                    (DISKS, 1),
-                    (MEMBERS, 1),
-                ],
-            ),
-            Profile::Sessions => (
-                seconds(20, 60),
-                (15, 60),
-                &[
-                    (&[(Kind::Kill, 4), (Kind::Isolate, 3), (Kind::Crash, 2), (Kind::Pause, 2)], 3),
-                    (NETWORK, 1),
-                    (LEADERSHIP, 1),
-                ],
-            ),
+            Profile::Snapshots => (seconds(20, 60), (10, 40), SNAPSHOTS),
+            Profile::Sessions => (seconds(20, 60), (15, 60), SESSIONS),
             Profile::Upgrades => (
                 seconds(20, 60),
                 (5, 25),
