@@ -122,8 +122,8 @@ impl Backup {
     ///
     /// Start a [`Server`](crate::Server) with this directory, and let other servers with empty directories
     /// [join](crate::ServerBuilder::join) it. The servers of the old cluster cannot join the new one. If the restore
-    /// fails or is interrupted, no server can be started with the directory. Groups that are [missing](Summary::missing)
-    /// begin with the initial state of the program.
+    /// fails or is interrupted, no server can be started with the directory, and you can repeat the restore. Groups that
+    /// are [missing](Summary::missing) begin with the initial state of the program.
     ///
     /// # Errors
     /// Returns a [`BackupError`] if the file has changed since it was opened, or if the directory cannot be written.

@@ -7,6 +7,7 @@
 //! skips           which calls to the states are skipped, and which such decisions the server awaits
 //! applying        how far the replicas had applied their logs, and in which call the process has ended
 //! rejoining       exists while the server replaces its damaged data
+//! restoring       exists until a restore or a recovery has finished this directory
 //! incarnations    the stores that the other servers are known by
 //! arriving/       snapshots that are being received
 //! states/         states that are durable by themselves
@@ -92,6 +93,8 @@ impl DataDir {
                 identity
             }
         };
+        // A restore that has not finished may have left this behind. Another one would take it for a permission to delete the log.
+        let _absent = files.remove(&path.join(restored::MARKER));
         if identity.stage == Stage::New {
             // Sync the parent directories before the server makes any promise to the others. Otherwise the whole
             // directory could disappear after a power failure.
@@ -109,7 +112,6 @@ impl DataDir {
         &*self.files
     }
 
-    /// Returns the path of a file or folder in the directory.
     pub(crate) fn shared_files(&self) -> Arc<dyn FileSystem> {
         Arc::clone(&self.files)
     }
@@ -123,6 +125,7 @@ impl DataDir {
         self.files.remove(&path).map(|()| file)
     }
 
+    /// Returns the path of a file or folder in the directory.
     pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }

@@ -14,7 +14,7 @@
 //! them. So the ids of new groups begin after a large gap, and so do the epochs of fencing tokens.
 //!
 //! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the file
-//! `identity`, and that file is written last.
+//! `identity`, and that file is written last. The file `restoring` marks such a directory, so that the next attempt may clear it.
 
 use std::{
     collections::BTreeMap,
@@ -35,6 +35,9 @@ use crate::{
     storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenError, OpenMode, sync_directories_above},
     util::atomic_file,
 };
+
+/// The empty file that marks a directory as incomplete.
+pub(super) const MARKER: &str = "restoring";
 
 /// The reasons why a restored cluster cannot be created.
 #[derive(thiserror::Error)]
@@ -79,7 +82,8 @@ struct NewReplica {
 }
 
 impl RestoredCluster {
-    /// Begins to create a restored cluster in the directory `path`, which must be empty or must not exist.
+    /// Begins to create a restored cluster in the directory `path`, which must not exist, be empty, or be left from an
+    /// attempt that has not finished.
     pub(crate) fn begin(
         files: Arc<dyn FileSystem>,
         path: &Path,
@@ -88,10 +92,8 @@ impl RestoredCluster {
         // Most of the data are in snapshots, so small files suffice. When the server is started, it creates further
         // files with the configured size.
         let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
-        if !super::create(&*files, path).map_err(|source| failed(path, source))? {
-            return Err(RestoredClusterError::NotEmpty(path.to_owned()));
-        }
-        let lock = files.lock(&path.join("lock")).map_err(|source| failed(path, source))?;
+        let lock = claim(&*files, path).map_err(|source| failed(path, source))?;
+        let lock = lock.ok_or_else(|| RestoredClusterError::NotEmpty(path.to_owned()))?;
         let log = DiskLog::open_in(Arc::clone(&files), path.join("log"), options, logging::discard())?;
         let (path, groups) = (path.to_owned(), BTreeMap::new());
         Ok(Self { files, path, identity: IdentityFile::new(), predecessor, log, groups, _lock: lock })
@@ -181,6 +183,7 @@ impl RestoredCluster {
         let stage = Stage::Member { admission: admission.clone(), log: Some(self.log.incarnation()) };
         let identity = IdentityFile { stage, ..self.identity };
         identity.write(&*self.files, &self.path).map_err(|source| failed(&self.path, source))?;
+        self.files.remove(&self.path.join(MARKER)).map_err(|source| failed(&self.path, source))?;
         // Also sync the directory of the states outside the log, because no other step has made it durable.
         let states = self.path.join("states");
         if self.files.list(&states).is_ok() {
@@ -204,6 +207,35 @@ impl NewReplica {
         self.last = last;
         Ok(())
     }
+}
+
+/// Locks and marks the directory, and deletes what an earlier attempt has written. Returns `None` if it has other data, or is in use.
+fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send + Sync>>> {
+    if super::create(files, path)? {
+        files.open(&path.join(MARKER), OpenMode::CreateNew)?;
+        files.sync_directory(path)?;
+    }
+    let has = |name: &str| io::Result::Ok(files.list(path)?.contains(&PathBuf::from(name)));
+    if !has(MARKER)? {
+        return Ok(None);
+    }
+    let lock = match files.lock(&path.join("lock")) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+        lock => lock?,
+    };
+    // Only with the lock is it certain that no other process finishes the directory now.
+    if has("identity")? {
+        return Ok(None);
+    }
+    for name in ["log", "states"] {
+        if has(name)? {
+            files.remove_directory(&path.join(name))?;
+        }
+    }
+    if has("versions")? {
+        files.remove(&path.join("versions"))?;
+    }
+    Ok(Some(lock))
 }
 
 /// Copies a file, or a directory with its content. The data are durable when this returns, but not the name of the

@@ -31,7 +31,7 @@ impl Plan {
     /// [`join`](crate::ServerBuilder::join).
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`]. Empty the directory before you try again.
+    /// Returns a [`RecoveryError`]. You can try again with the same directory.
     pub fn execute(
         &self,
         into: impl AsRef<Path>,

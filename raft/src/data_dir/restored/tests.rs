@@ -51,3 +51,24 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
         assert_eq!((end.id, end.id.term > Term::ZERO), (last, true));
     }
 }
+
+#[test]
+fn only_the_data_of_an_unfinished_restore_are_cleared() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, predecessor) = (directory.path(), Predecessor { cluster: 7, free_node: 4 });
+    let begin = || RestoredCluster::begin(Arc::new(LocalFileSystem), path, predecessor).map(drop);
+    begin().unwrap();
+    for name in ["log/old", "backup"] {
+        std::fs::write(path.join(name), "").unwrap();
+    }
+    begin().unwrap();
+    assert!(!path.join("log/old").exists() && path.join("backup").exists());
+
+    // The process has ended just before it could remove the marker.
+    IdentityFile::new().write(&LocalFileSystem, path).unwrap();
+    assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
+    // A server has used the directory, and lost its identity.
+    drop(crate::data_dir::DataDir::open(Arc::new(LocalFileSystem), path).unwrap());
+    std::fs::remove_file(path.join("identity")).unwrap();
+    assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
+}

@@ -44,6 +44,11 @@ fn a_new_cluster_goes_on_with_a_backup() {
     assert_eq!(names(&backup), ["", "orders", "payments"]);
     assert_eq!(backup.summary().cluster.servers.values().cloned().collect::<Vec<_>>(), old[..]);
 
+    // A restore that fails in the middle can be repeated.
+    let into = directory(data.path(), &addresses[3]);
+    let fail = |at: backup::Progress| assert!(at.groups < 2, "the restore is interrupted");
+    assert!(thread::scope(|scope| scope.spawn(|| backup.restore(&into, fail)).join()).is_err());
+
     let (progress, seen) = std::sync::mpsc::channel();
     backup.restore(directory(data.path(), &addresses[3]), move |at| progress.send(at).unwrap()).unwrap();
     let last = seen.iter().last().unwrap();
