@@ -94,7 +94,9 @@ impl Handshake<'_> {
         }
         // Check the identity before the answer, because a wrong identity explains more than the reason for a refusal.
         self.check_cluster(&answer)?;
-        self.check_node(answer.own.node, expected)?;
+        if answer.own.node != expected {
+            return Err(HandshakeError::OtherNode { found: answer.own.node, expected });
+        }
         channel.check_identity(&answer.own)?;
         self.check_incarnation(&answer, true)?;
         match answer.code {
@@ -168,7 +170,9 @@ impl Handshake<'_> {
             return Err(HandshakeError::Predecessor(node));
         }
         self.check_cluster(call)?;
-        self.check_node(call.other, self.own.node)?;
+        if call.other != self.own.node {
+            return Err(HandshakeError::Misdirected(call.other));
+        }
         if node == self.own.node || node == NodeId(0) {
             return Err(HandshakeError::OtherNode { found: node, expected: call.other });
         }
@@ -201,10 +205,6 @@ impl Handshake<'_> {
             return Err(HandshakeError::Cluster { theirs: theirs.own.cluster, ours });
         }
         Ok(())
-    }
-
-    fn check_node(&self, found: NodeId, expected: NodeId) -> Result<(), HandshakeError> {
-        if found == expected { Ok(()) } else { Err(HandshakeError::OtherNode { found, expected }) }
     }
 
     fn check_incarnation(&self, theirs: &Hello, is_ours: bool) -> Result<(), HandshakeError> {
@@ -305,6 +305,12 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn a_refusal_prints_the_ids_of_clusters_like_the_status() {
+        let message = HandshakeError::Cluster { theirs: 0xc0_ffee, ours: u64::MAX }.to_string();
+        assert!(message.contains("0000000000c0ffee") && message.contains("ffffffffffffffff"), "{message}");
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(crate) enum HandshakeError {
     )]
     Version(u16),
     #[error(
-        "it belongs to cluster {theirs}, and this node to cluster {ours}: correct the address or the cluster's id"
+        "it belongs to cluster {theirs:016x}, and this node to cluster {ours:016x}: correct the address or the cluster's id"
     )]
     Cluster { theirs: u64, ours: u64 },
     #[error("it belongs to cluster {found:016x}, and this program to cluster {expected:016x}")]
@@ -41,6 +41,8 @@ pub(crate) enum HandshakeError {
     PredecessorsUnknown { expected: u64, found: u64 },
     #[error("{found} is there where {expected} was expected: correct the address or the node's id")]
     OtherNode { found: NodeId, expected: NodeId },
+    #[error("it has called {0}, which is not at this address")]
+    Misdirected(NodeId),
     #[error(
         "{node} has lost its data: its incarnation is {theirs:016x}, but was {known:016x} before. Remove it from \
          the cluster, and add it under a new id"
@@ -102,7 +104,7 @@ impl HandshakeError {
             Self::Damaged => ConnectionRefusal::Damaged,
             Self::Version(_) => ConnectionRefusal::Version,
             Self::Cluster { .. } | Self::OtherCluster { .. } => ConnectionRefusal::Cluster,
-            Self::OtherNode { .. } => ConnectionRefusal::OtherNode,
+            Self::OtherNode { .. } | Self::Misdirected(_) => ConnectionRefusal::OtherNode,
             Self::Incarnation { .. } => ConnectionRefusal::Incarnation,
             Self::DuplicateNode(_) => ConnectionRefusal::DuplicateNode,
             Self::IncarnationNotSaved { .. } => ConnectionRefusal::IncarnationNotSaved,

@@ -23,6 +23,6 @@ pub struct Identity {
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of cluster {} (incarnation {:016x})", self.node, self.cluster, self.incarnation)
+        write!(f, "{} of cluster {:016x} (incarnation {:016x})", self.node, self.cluster, self.incarnation)
     }
 }

@@ -77,6 +77,11 @@ fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
         // Callers will try again, so this needs no warning.
         return shared.record_claim(*cluster);
     }
+    if let HandshakeError::Misdirected(_) = error {
+        // This is normal while servers change their addresses. The caller reports it until it has found the right one, which
+        // this node would not notice.
+        return debug!(shared.logger, "refused a connection: {error}");
+    }
     if !shared.threads.are_stopping() {
         let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
         let (reason, kind) = (error.refusal(), health::Kind::CallerRefused);

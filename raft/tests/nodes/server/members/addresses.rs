@@ -56,6 +56,11 @@ fn e22_servers_that_rotate_their_addresses_keep_their_ids_and_the_last_one_may_c
     // This address names n2 now, and n3 is down.
     let refusal = one.remove(&old[2]).wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("without n2") && refusal.contains("start n3"), "{refusal}");
+    let conditions = [&one, &two].map(|server| server.report().conditions).concat();
+    assert!(
+        conditions.iter().all(|it| it.name != "caller_refused"),
+        "n2 has called n1 at its own address: {conditions:?}"
+    );
     let reports = Admin::builder([&new[0]]).secret(secret()).timeout(PATIENCE).connect().reports().unwrap();
     assert!(reports.len() == 3 && reports[2].node == Some(3) && reports[2].report.is_err(), "{reports:?}");
 
