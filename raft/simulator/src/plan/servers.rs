@@ -97,13 +97,13 @@ pub enum ServerAction {
         target: Target,
     },
     /// All faults end, and the status must find nothing wrong. Then it must find the impairment. If it still says that the
-    /// cluster can take a failure, a server is killed, and all groups must continue.
+    /// cluster can take failures, that many voters are killed, and all groups must continue.
     CheckHealth {
         /// What is wrong with the cluster, if anything is.
         impairment: Option<Impairment>,
         /// The server that is impaired.
         target: Target,
-        /// The server that is killed.
+        /// The server that is killed first.
         victim: Target,
     },
     /// All faults end, and then a large command makes the state large. The command and a backup must pass slow links, and

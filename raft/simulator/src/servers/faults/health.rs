@@ -1,5 +1,5 @@
 //! Checks what [`Health`] says: that it finds nothing in a healthy cluster, that it finds each impairment, and that the cluster
-//! survives the failure that it promises to survive.
+//! survives the failures that it promises to survive.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,7 +31,7 @@ const DETECTION: Duration = Duration::from_secs(10);
 const UNTIL_ENDED: Duration = Duration::from_secs(3600);
 
 impl ServerCluster {
-    /// Impairs a server, and kills `victim` if the status says that the cluster can take that.
+    /// Impairs a server, and kills as many others as the status says that the cluster can take, beginning with `victim`.
     pub(super) fn check_health(
         &mut self,
         group: usize,
@@ -42,8 +42,9 @@ impl ServerCluster {
         require(!workload::exists(), "a user's state may be slow enough for a warning")?;
         self.heal()?;
         self.await_health()?;
+        let impaired = self.resolve(group, target)?;
         let programs = match impairment {
-            Some(impairment) => self.impair(group, impairment, target)?,
+            Some(impairment) => self.impair(group, impairment, impaired)?,
             None => self.expect_lasting_health().map(|()| Vec::new())?,
         };
         let mut promised = usize::MAX;
@@ -57,8 +58,10 @@ impl ServerCluster {
         }
         self.context.count(Count::HealthChecks);
         if promised > 0 {
-            let victim = self.resolve(group, victim)?;
-            self.keep_down(victim, PowerLoss::None);
+            // Killing a read replica or the server that is impaired anyway would show nothing.
+            let (first, mut victims) = (self.resolve(group, victim)?, self.voters());
+            victims.sort_by_key(|at| (impairment.is_some() && *at == impaired, *at != first));
+            victims.into_iter().take(promised).for_each(|at| self.keep_down(at, PowerLoss::None));
             for group in self.wanted_groups() {
                 let what = "a command after a failure that the status has allowed";
                 self.run_one_shot(group, what, |caller| {
@@ -76,8 +79,8 @@ impl ServerCluster {
     }
 
     /// Impairs the cluster until the status must know it. Returns the programs whose requests may be stuck.
-    fn impair(&mut self, group: usize, impairment: Impairment, target: Target) -> Step<Vec<OneShot>> {
-        let (at, mut programs) = (self.resolve(group, target)?, Vec::new());
+    fn impair(&mut self, group: usize, impairment: Impairment, at: usize) -> Step<Vec<OneShot>> {
+        let mut programs = Vec::new();
         match impairment {
             Impairment::Down => {
                 require(self.wanted().len() > 1, "no server would answer")?;
