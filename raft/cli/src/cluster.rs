@@ -67,16 +67,6 @@ impl Cluster {
         tolerance(self.voters().filter(stays).count())
     }
 
-    /// Returns whether the remaining members could not elect a leader without `leaving`, because too many of them are
-    /// down.
-    pub(crate) fn would_stop_without(&self, leaving: &MemberReport) -> bool {
-        let remaining = || self.voters().filter(|member| member.node != leaving.node);
-        let is_up = |member: &&MemberReport| member.state != "silent";
-        // If the cluster has a single server, no others remain. The server refuses this itself.
-        let is_last = remaining().next().is_none();
-        self.leader().is_some() && !is_last && remaining().filter(is_up).count() <= remaining().count() / 2
-    }
-
     /// Returns one line with the most important facts.
     pub(crate) fn headline(&self) -> String {
         let id = self.reports().next().map_or(0, |report| report.cluster);

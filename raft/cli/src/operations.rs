@@ -63,11 +63,6 @@ pub(crate) fn remove(
 ) -> Result<(), Failure> {
     let cluster = Cluster(admin.reports()?);
     let leaving = cluster.find(server);
-    if leaving.is_some_and(|leaving| cluster.would_stop_without(leaving)) {
-        return Err(Failure::Failed(format!(
-            "without {server}, the cluster would stop, because too few of the others are running: start them, or first remove those that are lost"
-        )));
-    }
     let consequences = format!(
         "{server} will leave the cluster for good: it cannot come back with its data. {}",
         cluster.tolerance_without(leaving)
@@ -86,7 +81,7 @@ pub(crate) fn replace(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let consequences = format!(
-        "{new} will join the cluster. When it has all data, {old} will leave for good: it cannot come back with its data."
+        "{new} will take the place of {old}. When it has all data, {old} will leave for good: it cannot come back with its data."
     );
     choice.confirm(&consequences, &format!("Replace {old}?"))?;
     let what = format!("replacing {old} by {new}");
@@ -141,9 +136,9 @@ pub(crate) fn set_session_budget(
 }
 
 /// Describes what the leader is doing with a new server.
-fn describe_progress(admin: &Admin, address: &str) -> Option<String> {
+fn describe_progress(admin: &Admin, server: &str) -> Option<String> {
     let cluster = Cluster(admin.reports().ok()?);
-    let member = cluster.leader()?.members.iter().find(|member| member.address == address)?;
+    let member = cluster.leader().and(cluster.find(server))?;
     let behind = member.behind.map(|behind| format!(", {behind} entries behind")).unwrap_or_default();
     Some(format!("{}{behind}", member.state))
 }

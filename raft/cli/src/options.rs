@@ -123,7 +123,7 @@ pub(crate) enum Command {
     Replace {
         /// The address of the server to remove, or its id, such as n3
         old: String,
-        /// The address of the new server, which waits to be added
+        /// The address of the new server, which waits to be added, or the address or id of a read replica
         new: String,
         /// Move only the replica of this group, from one server of the cluster to another
         #[arg(long, value_name = "NAME")]

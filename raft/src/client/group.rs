@@ -383,7 +383,7 @@ impl<S: State> Group<S> {
     }
 
     /// Transfers the group's leadership to the replica on another server. `server` is the address of that server or its
-    /// id (`n3`).
+    /// id (`n3`). The operation is refused if that replica is not [healthy](crate::guide::health#operations).
     pub fn transfer(&self, server: impl Into<String>) -> Operation {
         self.operations.transfer(Arc::clone(&self.route.target), server.into())
     }

@@ -17,7 +17,7 @@ mod write;
 
 use std::{fmt, ops::Deref, sync::Arc};
 
-pub(crate) use self::admin::report_in;
+pub(crate) use self::admin::{Impairment, Reports, report_in};
 use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute};
 pub use self::{
     admin::{Admin, Health, ServerStatus},

@@ -70,11 +70,15 @@ impl Cluster {
 
     /// Returns the reports of all servers. Waits for half a second at most.
     pub(super) fn reports(&self) -> Vec<ServerStatus> {
+        self.reports_within(REPORT_TIMEOUT)
+    }
+
+    pub(super) fn reports_within(&self, limit: Duration) -> Vec<ServerStatus> {
         let ask = |(node, address): (u64, String)| async move {
             let report = if node == self.context.server.0 {
                 Ok(self.report())
             } else {
-                let response = self.pool.to(&address).call(&Request::Report, REPORT_TIMEOUT).await;
+                let response = self.pool.to_node(NodeId(node), &address).call(&Request::Report, limit).await;
                 response.map_err(|error| error.to_string()).and_then(report_in)
             };
             ServerStatus { node: Some(node), address, report }
@@ -94,14 +98,7 @@ impl Cluster {
 
     /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the other servers.
     pub(super) fn explain(&self, group: GroupId, refusal: Refusal, servers: &[ServerStatus]) -> String {
-        let name = self
-            .context
-            .metadata
-            .read()
-            .groups
-            .group(group)
-            .map(|placement| placement.name.clone())
-            .unwrap_or_default();
+        let name = self.name_of(group);
         let mut reports = servers.iter().filter_map(|server| server.report.as_ref().ok());
         let cause = reports.find_map(|report| {
             let mut conditions = report.conditions.iter();

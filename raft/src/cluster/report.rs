@@ -27,6 +27,17 @@ impl Cluster {
         self.started.elapsed()
     }
 
+    /// Returns the name by which reports know a group. It is empty for the main group.
+    pub(super) fn name_of(&self, group: GroupId) -> String {
+        self.context
+            .metadata
+            .read()
+            .groups
+            .group(group)
+            .map(|placement| placement.name.clone())
+            .unwrap_or_default()
+    }
+
     /// Names a group for an operator.
     pub(super) fn describe(&self, group: GroupId) -> String {
         match self.context.metadata.read().groups.group(group) {

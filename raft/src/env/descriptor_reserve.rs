@@ -69,6 +69,10 @@ impl FileSystem for ReservingFileSystem {
         LocalFileSystem.make_private(directory)
     }
 
+    fn check_writable(&self, directory: &Path) -> io::Result<()> {
+        LocalFileSystem.check_writable(directory)
+    }
+
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         self.with_reserve(|| LocalFileSystem.list(directory))
     }

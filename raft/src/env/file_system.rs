@@ -40,6 +40,15 @@ pub trait FileSystem: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Checks that this process may create files in a directory, without changing it. The default implementation always succeeds.
+    ///
+    /// # Errors
+    /// Returns [`io::ErrorKind::PermissionDenied`] or [`io::ErrorKind::ReadOnlyFilesystem`] if it may not, or another error of the
+    /// operating system.
+    fn check_writable(&self, _directory: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the paths of the files in a directory, in any order.
     ///
     /// # Errors
@@ -248,6 +257,13 @@ impl FileSystem for LocalFileSystem {
 
     fn make_private(&self, directory: &Path) -> io::Result<()> {
         fs::set_permissions(directory, fs::Permissions::from_mode(DIRECTORY_MODE))
+    }
+
+    fn check_writable(&self, directory: &Path) -> io::Result<()> {
+        use rustix::fs::{Access, AtFlags, CWD, accessat};
+        let check = |flags| accessat(CWD, directory, Access::WRITE_OK | Access::EXEC_OK, flags);
+        // The first call ignores the effective user and the capabilities, and some containers forbid the second one.
+        Ok(check(AtFlags::empty()).or_else(|error| check(AtFlags::EACCESS).map_err(|_| error))?)
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {

@@ -7,7 +7,7 @@
 //!
 //! A server has one registry. A node, a transport or a log that is used without a server has its own.
 
-mod entry;
+mod alert;
 mod kind;
 mod registry;
 

@@ -14,8 +14,8 @@ use slog::Logger;
 
 use super::{
     Condition, Severity,
-    entry::Entry,
-    kind::{Kind, Nature},
+    alert::Alert,
+    kind::{Kind, Trigger},
 };
 use crate::env::{Instant, sync::Mutex};
 
@@ -58,7 +58,7 @@ struct Table {
 }
 
 struct Record {
-    entry: Entry,
+    alert: Alert,
     message: String,
     logger: Logger,
 }
@@ -86,13 +86,13 @@ impl Registry {
         {
             return false;
         }
-        let new = || Record { entry: Entry::default(), message: String::new(), logger: logger.clone() };
+        let new = || Record { alert: Alert::default(), message: String::new(), logger: logger.clone() };
         let record = table.records.entry(key).or_insert_with(new);
-        if record.entry.since().is_none() {
+        if record.alert.since().is_none() {
             count.fetch_add(1, Ordering::Relaxed);
         }
         message.clone_into(&mut record.message);
-        record.entry.raise(self.now(), delay)
+        record.alert.raise(self.now(), delay)
     }
 
     /// Ends the conditions with the group and the kind of `like`, except for those whose subject `stays`.
@@ -104,7 +104,7 @@ impl Registry {
         let ends = ended.filter_map(|(key, record)| self.end(key, record, now)).collect();
         // Each node without a server has a registry, and does not call `expire` while it is quiesced. Even an empty map
         // would keep two kilobytes.
-        if table.records.values().all(|record| record.entry.is_obsolete(now)) {
+        if table.records.values().all(|record| record.alert.is_obsolete(now)) {
             table.records = BTreeMap::new();
         }
         ends
@@ -128,20 +128,20 @@ impl Registry {
         if now >= table.next_expiry {
             table.next_expiry = now + EXPIRY_INTERVAL;
             table.records.retain(|key, record| {
-                if key.kind.definition().nature == Nature::Event && record.entry.is_quiet(now) {
+                if key.kind.definition().trigger == Trigger::Edge && record.alert.has_expired(now) {
                     ends.extend(self.end(key, record, now));
                 }
-                !record.entry.is_obsolete(now)
+                !record.alert.is_obsolete(now)
             });
         }
         ends
     }
 
     fn end(&self, key: &Key, record: &mut Record, now: Duration) -> Option<Resolved> {
-        record.entry.since()?;
+        record.alert.since()?;
         self.counts[key.kind as usize].fetch_sub(1, Ordering::Relaxed);
         record.message = String::new();
-        let lasted = record.entry.clear(now)?;
+        let lasted = record.alert.clear(now)?;
         let text = key.kind.definition().resolved.replace("{}", key.subject.as_deref().unwrap_or_default());
         Some(Resolved { text, lasted, logger: record.logger.clone() })
     }
@@ -149,15 +149,15 @@ impl Registry {
     /// Returns the conditions of the server and of this group, or of all groups. The most severe ones come first.
     pub(super) fn list(&self, group: Option<&Arc<str>>) -> Vec<Condition> {
         let (table, now) = (self.table.lock(), self.now());
-        let is_meant = |key: &Key| group.is_none() || key.group.is_none() || key.group.as_ref() == group;
-        let mut shown: Vec<_> = table.shown().filter(|(key, _)| is_meant(key)).collect();
+        let is_in_scope = |key: &Key| group.is_none() || key.group.is_none() || key.group.as_ref() == group;
+        let mut shown: Vec<_> = table.shown().filter(|(key, _)| is_in_scope(key)).collect();
         // The sort is stable, so the server and its main group stay ahead of the named groups, and are never left out.
         shown.sort_by_key(|(key, _)| (Reverse(key.kind.definition().severity), key.kind));
         let listed = shown
             .chunk_by(|one, other| one.0.kind == other.0.kind)
             .flat_map(|alike| alike.iter().take(LISTED_MAX));
         let condition = |(key, record): &(&Key, &Record)| {
-            let lasted = now.saturating_sub(record.entry.since().unwrap_or(now));
+            let lasted = now.saturating_sub(record.alert.since().unwrap_or(now));
             Condition {
                 name: key.kind.name().to_owned(),
                 severity: key.kind.definition().severity,
@@ -181,9 +181,9 @@ impl Registry {
 impl Table {
     /// Returns the conditions that reports and metrics show.
     fn shown(&self) -> impl Iterator<Item = (&Key, &Record)> {
-        self.records.iter().filter(|(key, Record { entry, .. })| {
+        self.records.iter().filter(|(key, Record { alert, .. })| {
             let is_critical = key.kind.definition().severity == Severity::Critical;
-            entry.has_outlasted_delay() || (is_critical && entry.since().is_some())
+            alert.is_firing() || (is_critical && alert.since().is_some())
         })
     }
 }

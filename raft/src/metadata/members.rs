@@ -37,7 +37,7 @@ pub(crate) struct Member {
     /// Whether its data are lost, and a new server has taken its place.
     pub(crate) is_lost: bool,
     /// The server that leaves when this one has joined.
-    replaces: Option<u64>,
+    pub(crate) replaces: Option<u64>,
 }
 
 /// The relation of a server to the cluster.

@@ -12,7 +12,7 @@ pub(crate) enum AdminRequest {
     /// Adds the server at this address, which must be waiting to be added.
     AddServer(String),
     RemoveServer(u64),
-    /// Adds the server at the address `new`, and then removes `old`.
+    /// Adds the server at the address `new`, and then removes `old`. A member may also be given by its id, such as `n4`.
     ReplaceServer {
         old: u64,
         new: String,

@@ -215,7 +215,8 @@ impl<R: State> Server<R> {
     /// Makes a [read replica](crate::guide::read_replicas) a voter. `server` is its address or its id (`n3`).
     ///
     /// The server gets its vote when it has caught up, and the groups change as they do for a server that is
-    /// [added](Self::add). The operation is refused if the server does not answer. [`demote`](Self::demote) cancels it.
+    /// [added](Self::add). The operation is refused if the server is not [healthy](crate::guide::health#operations).
+    /// [`demote`](Self::demote) cancels it.
     pub fn promote(&self, server: impl Into<String>) -> Operation {
         self.operations().promote(server.into())
     }
@@ -231,15 +232,16 @@ impl<R: State> Server<R> {
     /// Removes a server from the cluster. `server` is its address or its id (`n3`). When the operation has finished,
     /// you can switch the server off.
     ///
-    /// The operation is refused if the cluster or one of its groups would not have a running majority without this server,
-    /// or if one of its replicas could move only to a server that is down.
+    /// The operation is refused if the cluster or one of its groups would not have a
+    /// [healthy](crate::guide::health#operations) majority without this server, or if one of its replicas could move only to a
+    /// server that is not healthy.
     pub fn remove(&self, server: impl Into<String>) -> Operation {
         self.operations().remove(server.into())
     }
 
     /// Adds the server at the address `new`, which must be [waiting to be added](ServerBuilder::wait_to_be_added), and
     /// then removes the server `old`, which is given by its address or its id (`n3`). Both may have the same address, if
-    /// the directory of the old one was emptied.
+    /// the directory of the old one was emptied. `new` may also be the address or the id of a healthy read replica, which is promoted.
     ///
     /// The old server stays until the new one has received all its replicas. If the join is cancelled before that, the
     /// operation fails, and the old server remains a member. The new server gets the role of the old one: voter or learner.

@@ -46,7 +46,7 @@ fn status_shows_all_servers_and_what_is_wrong() {
 
     let unsafe_removal = cluster.run(&["remove", "n2", "--yes"]);
     assert!(
-        unsafe_removal.code == 1 && unsafe_removal.errors.contains("first remove those that are lost"),
+        unsafe_removal.code == 1 && unsafe_removal.errors.contains("first start n3, or remove it"),
         "{unsafe_removal:?}"
     );
 

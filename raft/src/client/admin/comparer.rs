@@ -4,7 +4,7 @@
 //! replica computes its digest when it applies the command. A replica ignores commands that it does not expect, so a log
 //! that is applied again after a restart costs no digests.
 //!
-//! A group without an active leader is at rest, and a command would wake it. Its replicas compute the digests of their
+//! A group without an active leader is quiesced, and a command would wake it. Its replicas compute the digests of their
 //! current states instead. In both cases, only digests at the same index are compared.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
@@ -66,7 +66,7 @@ impl Comparer<'_> {
     /// Compares the replicas, and tells their servers the result.
     pub(crate) async fn run(self) -> Comparison {
         let comparison = self.attempt(false).await;
-        // A group at rest may have got a command at this very moment, or one of its replicas may have just started.
+        // A quiesced group may have got a command at this very moment, or one of its replicas may have just started.
         if comparison.unchecked.values().any(|reason| reason == OTHER_INDEX) {
             return self.attempt(true).await;
         }

@@ -11,6 +11,7 @@ use std::{fmt, path::Path, sync::Arc, time::Duration};
 
 pub(crate) use self::backup::Download;
 pub(crate) use self::comparer::{Comparer, Contact};
+pub(crate) use self::health::{Impairment, Reports};
 pub(super) use self::remote::RemoteAdmin;
 pub(crate) use self::reports::report_in;
 pub use self::{health::Health, reports::ServerStatus};
@@ -144,7 +145,7 @@ impl Admin {
         self.operations.remove(server.into())
     }
 
-    /// Adds the server at the address `new`, and then removes `old`: see [`Server::replace`](crate::Server::replace).
+    /// Lets the server `new` take the place of `old`: see [`Server::replace`](crate::Server::replace).
     pub fn replace(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
         self.operations.replace(old.into(), new.into())
     }
@@ -235,8 +236,7 @@ impl Admin {
         server: impl Into<String>,
         from: impl Into<String>,
     ) -> Operation {
-        let group = group.map_or_else(Target::main, |name| Target::new(name, None));
-        self.operations.rebuild(group, server.into(), from.into())
+        self.operations.rebuild(target(group), server.into(), from.into())
     }
 
     /// Writes the state of the whole cluster into a file on this machine, like [`Server::backup`](crate::Server::backup)

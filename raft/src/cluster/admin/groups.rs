@@ -1,19 +1,16 @@
 //! Operations on groups: transfers their leadership, moves their replicas, and removes them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
     OPERATION_TIMEOUT,
     balance::{LedGroup, balance},
+    preflight::{GRACE_PERIOD, check_healthy},
     why_unsettled,
 };
 use crate::{
-    client::{Obstacle, OperationError, refused},
-    cluster::{Cluster, RESPONSE_TIMEOUT},
+    client::{Impairment, Obstacle, OperationError, Reports, refused},
+    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     consensus::{NodeId, TransferError},
     env::Instant,
     group::{GroupId, server_of},
@@ -24,10 +21,7 @@ use crate::{
     task::block_on,
 };
 
-/// A transfer of leadership fails if its target has not been running for this time. It may have been starting.
-const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long the balancing of leaders waits for groups that have none.
+/// How long the balancing of leaders waits for groups that have none, and for replicas that are starting.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 impl Cluster {
@@ -65,8 +59,22 @@ impl Cluster {
         })
     }
 
-    /// Transfers the group's leadership to its replica on `server`.
-    pub(super) fn transfer_leader(&self, group: GroupId, server: NodeId) -> Result<(), OperationError> {
+    /// Transfers the group's leadership to its replica on `server`, if that is healthy.
+    pub(super) fn transfer(
+        &self,
+        group: GroupId,
+        server: NodeId,
+        obstacle: &Obstacle,
+    ) -> Result<(), OperationError> {
+        self.desired_replica(group, server)?;
+        let (name, consequence) =
+            (self.name_of(group), format!("{server} cannot lead, because it is not healthy"));
+        self.preflight(obstacle, |reports| check_healthy(reports, server, &name, &consequence))?;
+        self.transfer_leader(group, server)
+    }
+
+    /// Transfers the group's leadership to its replica on `server`, which was healthy a moment ago.
+    fn transfer_leader(&self, group: GroupId, server: NodeId) -> Result<(), OperationError> {
         let (mut seen_running, mut redirect) = (Instant::now(), None);
         self.retry(OPERATION_TIMEOUT, |_| {
             let to = match self.desired_replica(group, server) {
@@ -77,7 +85,7 @@ impl Cluster {
             if !block_on(self.is_running(group, to)) {
                 let error =
                     format!("{server} does not answer, or does not run the group: choose another server");
-                return (seen_running.elapsed() >= TARGET_TIMEOUT).then(|| refused(error));
+                return (seen_running.elapsed() >= GRACE_PERIOD).then(|| refused(error));
             }
             seen_running = Instant::now();
             // A replica that does not lead names the leader.
@@ -127,34 +135,15 @@ impl Cluster {
         }
     }
 
-    /// Transfers leadership until all servers that respond lead about the same number of named groups.
+    /// Transfers leadership until all healthy servers lead about the same number of named groups.
     pub(super) fn balance_leaders(&self) -> Result<(), OperationError> {
-        let mut leaders = BTreeMap::new();
-        // A group that is electing its leader at this moment must not be left out.
-        let _all_have_leaders = self.retry(ELECTION_WAIT, |_| {
-            leaders = block_on(self.ask_who_leads());
-            let led: BTreeSet<_> = leaders.values().flatten().flatten().map(|(group, _)| *group).collect();
-            self.context
-                .metadata
-                .read()
-                .groups
-                .groups()
-                .all(|(group, _)| led.contains(&group))
-                .then_some(Ok(()))
+        let mut groups = Vec::new();
+        // Neither a group that is electing its leader nor a server that has just started must be left out.
+        let _is_complete = self.retry(ELECTION_WAIT, |_| {
+            let is_complete;
+            (groups, is_complete) = self.groups_to_balance();
+            is_complete.then_some(Ok(()))
         });
-        let is_up = |server: &NodeId| leaders.get(server).is_some_and(Option::is_some);
-        let groups: Vec<_> = {
-            let groups = &self.context.metadata.read().groups;
-            let led = |(leader, group): (NodeId, GroupId)| {
-                let servers = groups.group(group)?.members.iter().copied().map(server_of).filter(is_up);
-                Some(LedGroup { group, leader: leader.0, servers: servers.map(|server| server.0).collect() })
-            };
-            let pairs =
-                leaders.iter().flat_map(|(server, led)| led.iter().flatten().map(|led| (*server, led.0)));
-            // Two servers may both have claimed a group, if its leader has changed between their responses.
-            let unique: BTreeMap<_, _> = pairs.filter_map(led).map(|led| (led.group, led)).collect();
-            unique.into_values().collect()
-        };
         let transfer = |(group, server): &(GroupId, u64)| self.transfer_leader(*group, NodeId(*server));
         match balance(&groups).into_iter().filter(|step| transfer(step).is_err()).count() {
             0 => Ok(()),
@@ -162,5 +151,33 @@ impl Cluster {
                 "the leadership of {failed} groups could not be transferred: check that all servers are running, then try again"
             )),
         }
+    }
+
+    /// Returns the named groups that have a leader, with their healthy voters. Also returns false if more may be ready soon.
+    fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
+        // Two servers may both claim a group, if its leader changes between their responses. Either one will do.
+        let mut leaders = BTreeMap::new();
+        for (server, led) in block_on(self.ask_who_leads()) {
+            leaders.extend(led.into_iter().flatten().map(|(group, _)| (group, server.0)));
+        }
+        let statuses = self.reports_within(PROBE_TIMEOUT);
+        let reports = Reports::new(statuses.iter().flat_map(|server| &server.report));
+        let (mut groups, mut is_complete) = (Vec::new(), true);
+        for (group, placement) in self.context.metadata.read().groups.groups() {
+            let mut servers = Vec::new();
+            for server in placement.members.iter().map(|member| server_of(*member).0) {
+                match reports.impairment(server, &placement.name) {
+                    None => servers.push(server),
+                    Some(impairment) => {
+                        is_complete &= impairment == Impairment::NoAnswer || impairment.is_fault()
+                    }
+                }
+            }
+            match leaders.get(&group) {
+                Some(&leader) => groups.push(LedGroup { group, leader, servers }),
+                None => is_complete = false,
+            }
+        }
+        (groups, is_complete)
     }
 }

@@ -5,8 +5,8 @@
 //! it on another server. The functions here block, and run on the operation's own thread.
 
 mod balance;
-mod defects;
 mod groups;
+mod preflight;
 mod rebuild;
 mod roles;
 mod servers;
@@ -56,7 +56,7 @@ impl AdminBackend for Cluster {
             AdminRequest::Demote(node) => self.demote(NodeId(node), obstacle),
             AdminRequest::RemoveServer(node) => self.remove_server(NodeId(node), obstacle),
             AdminRequest::ReplaceServer { old, new } => self.replace_server(NodeId(old), &new, obstacle),
-            AdminRequest::TransferLeader { group, to } => self.transfer_leader(group, NodeId(to)),
+            AdminRequest::TransferLeader { group, to } => self.transfer(group, NodeId(to), obstacle),
             AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new, obstacle),
             AdminRequest::RemoveGroup(group) => self.remove_group(group),
             AdminRequest::Skip { group, index, without } => self.skip(group, index, &without, obstacle),
@@ -76,8 +76,8 @@ impl Cluster {
         // The table may still list another server at the address, which has moved.
         let (by_address, addresses) = (self.member_at(server), self.context.metadata.addresses());
         let members = &self.context.metadata.read().members;
-        let by_id = server.strip_prefix('n').and_then(|id| id.parse().ok()).map(NodeId);
-        let by_id = by_id.filter(|node| members.get(*node).is_some() || members.was_removed(*node));
+        let by_id =
+            parse_id(server).filter(|node| members.get(*node).is_some() || members.was_removed(*node));
         if let Some(node) = by_address.or(by_id) {
             return Ok(node.0);
         }
@@ -117,6 +117,11 @@ impl Cluster {
     fn commit_one(&self, command: SystemCommand) -> Result<SystemReply, OperationError> {
         self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(OperationError::Aborted)
     }
+}
+
+/// Parses the id of a server, such as `n3`. No address looks like that, because it has no port.
+fn parse_id(server: &str) -> Option<NodeId> {
+    server.strip_prefix('n')?.parse().ok().map(NodeId)
 }
 
 /// Describes what a group waits for, unless it has its desired members.

@@ -1,13 +1,11 @@
 //! Promotes learners to voters, and demotes voters to learners.
 
-use super::{servers::Withdrawal, why_unsettled};
+use super::{preflight::check_healthy, servers::Withdrawal, why_unsettled};
 use crate::{
     client::{Obstacle, OperationError, refused},
     cluster::Cluster,
     consensus::NodeId,
-    group::GroupId,
     metadata::{Member, MemberChange, MemberReply, MemberState, SystemCommand, SystemReply},
-    task::block_on,
 };
 
 impl Cluster {
@@ -15,25 +13,16 @@ impl Cluster {
     pub(super) fn promote(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, obstacle)?;
         if is_learner {
-            if !block_on(self.is_running(GroupId::MAIN, node)) {
-                return refused(format!(
-                    "{node} does not answer, and the cluster could stop if it had a vote: start it first"
-                ));
-            }
-            // A defect of one named group may be the same on all servers, and must not keep a lost voter from being replaced.
-            if let Some(defect) = self.defects([node]).remove(&node).filter(|defect| defect.group.is_empty())
-            {
-                return refused(format!(
-                    "{node} must be repaired before it gets a vote, because it says: {defect}"
-                ));
-            }
+            // Only the main group counts. A named group may have failed on all servers, and that must not keep a lost voter
+            // from being replaced.
+            let consequence = format!("{node} cannot get a vote, because it is not healthy");
+            self.preflight(obstacle, |reports| check_healthy(reports, node, "", &consequence))?;
             self.commit_one(SystemCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
         }
         self.wait_for(obstacle, || match self.member(node)? {
             member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
             member if member.is_voter() => Ok(None),
-            _ => Ok(block_on(self.join_obstacle_of(node))
-                .or_else(|| Some(format!("{node} has caught up, and needs a majority to become a voter")))),
+            _ => Ok(Some(self.why_waiting(node))),
         })?;
         self.wait_for_replicas_on(node, obstacle)
     }
@@ -41,7 +30,7 @@ impl Cluster {
     /// Makes a voter a learner, and waits until it has no vote in any group.
     pub(super) fn demote(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
         let generation = self.wait_for_join(node, obstacle)?.generation;
-        if self.withdraw_vote(node, Withdrawal::Demotion { generation })?
+        if self.withdraw_vote(node, Withdrawal::Demotion { generation }, obstacle)?
             == SystemReply::Members(MemberReply::LastVoter)
         {
             return refused(format!(
@@ -68,10 +57,7 @@ impl Cluster {
     fn wait_for_join(&self, node: NodeId, obstacle: &Obstacle) -> Result<Member, OperationError> {
         self.wait_for(obstacle, || {
             let is_joining = self.member(node)?.state == MemberState::Joining;
-            let why = || {
-                block_on(self.join_obstacle_of(node)).unwrap_or_else(|| format!("{node} is still joining"))
-            };
-            Ok(is_joining.then(why))
+            Ok(is_joining.then(|| self.why_waiting(node)))
         })?;
         self.member(node)
     }

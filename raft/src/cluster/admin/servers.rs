@@ -1,17 +1,20 @@
 //! Adds, removes and replaces servers.
 
-use std::collections::BTreeSet;
-
-use super::{OPERATION_TIMEOUT, why_unsettled};
+use super::{
+    OPERATION_TIMEOUT, parse_id,
+    preflight::{check_removal, check_replacement},
+    why_unsettled,
+};
 use crate::{
-    client::{Obstacle, OperationError, RpcError, refused},
+    client::{Impairment, Obstacle, OperationError, Reports, RpcError, refused},
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::NodeId,
     env,
-    error::{ProgramTooOld, list},
-    group::{GroupId, server_of},
+    error::ProgramTooOld,
+    group::GroupId,
     metadata::{
-        ClusterMetadata, MemberChange, MemberReply, MemberState, NewMember, SystemCommand, SystemReply,
+        ClusterMetadata, MemberChange, MemberReply, MemberState, MemberTable, NewMember, SystemCommand,
+        SystemReply,
     },
     protocol::{BootstrapState, Request, Response, VersionSupport},
     runtime::StopReason,
@@ -62,8 +65,7 @@ impl Cluster {
                     // The server may not have received the invitation. Or its directory was emptied after that, and it must
                     // be listed again with a new id.
                     node = self.invite(address, true, addition).unwrap_or(node);
-                    let of_joiner = block_on(self.join_obstacle_of(node));
-                    Ok(of_joiner.or_else(|| Some(format!("{node} has caught up, and needs a majority to complete its join"))))
+                    Ok(Some(self.why_waiting(node)))
                 }
                 Some(MemberState::Leaving) | None => refused(format!(
                     "the server at {address} was removed before it had joined, by an operator or because it did not \
@@ -72,6 +74,13 @@ impl Cluster {
             }
         })?;
         Ok(node)
+    }
+
+    /// Describes what a server that is joining or being promoted waits for.
+    pub(super) fn why_waiting(&self, node: NodeId) -> String {
+        block_on(self.join_obstacle_of(node)).unwrap_or_else(|| {
+            format!("{node} must receive the end of the log, and a majority must commit its new role")
+        })
     }
 
     fn announce_replacement(&self, old: Option<NodeId>, new: NodeId) -> Result<(), OperationError> {
@@ -191,19 +200,24 @@ impl Cluster {
         })
     }
 
-    /// Adds the server at the address `new`, and then removes `old`.
+    /// Adds the server `new` unless it is a member, gives it the vote of `old`, and then removes `old`.
     pub(super) fn replace_server(
         &self,
         old: NodeId,
         new: &str,
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
-        let new = self.add_server(new, Addition { is_learner: false, replaces: Some(old) }, obstacle)?;
+        let address = self.address_named(new)?;
+        let new = self.add_server(&address, Addition { is_learner: false, replaces: Some(old) }, obstacle)?;
         let (voters, is_learner) = {
             let members = &self.context.metadata.read().members;
             (members.voters(), members.get(new).is_some_and(|member| !member.is_voter()))
         };
         if is_learner && voters.contains(&old.0) {
+            // Check this first, because a promotion deletes the server's copies of the groups that do not need it yet.
+            self.preflight(obstacle, |reports| {
+                check_replacement(reports, old, new, &self.context.metadata.read())
+            })?;
             self.promote(new, obstacle)?;
         }
         // The removal has begun already, unless the new server was a member before. Do not wait for the groups yet. They may
@@ -216,9 +230,22 @@ impl Cluster {
         self.wait_for_replicas_on(new, obstacle)
     }
 
+    /// Returns the address of a server that is given by its address, or by its id if it is a member.
+    fn address_named(&self, server: &str) -> Result<String, OperationError> {
+        if parse_id(server).is_none() {
+            return Ok(server.to_owned());
+        }
+        let address = self.context.metadata.address_of(NodeId(self.server_named(server)?));
+        let address = address.filter(|address| !address.is_empty());
+        address.map_or_else(
+            || refused(format!("{server} was removed, or has no address: choose another server")),
+            Ok,
+        )
+    }
+
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
     pub(super) fn remove_server(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
-        match self.withdraw_vote(node, Withdrawal::Removal)? {
+        match self.withdraw_vote(node, Withdrawal::Removal, obstacle)? {
             SystemReply::Members(MemberReply::LastVoter) => {
                 return refused(format!(
                     "{node} is the last member of its cluster that votes: to end the cluster, stop it"
@@ -245,93 +272,42 @@ impl Cluster {
 
     /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time, the second is
     /// checked again.
-    pub(super) fn withdraw_vote(&self, node: NodeId, how: Withdrawal) -> Result<SystemReply, OperationError> {
-        let attempt = || {
+    pub(super) fn withdraw_vote(
+        &self,
+        node: NodeId,
+        how: Withdrawal,
+        obstacle: &Obstacle,
+    ) -> Result<SystemReply, OperationError> {
+        let is_leaving = |members: &MemberTable| {
+            members.was_removed(node)
+                || members.get(node).is_some_and(|member| member.state == MemberState::Leaving)
+        };
+        let plan = |reports: &Reports<'_>| {
             let metadata = self.context.metadata.read().clone();
-            let state = metadata.members.get(node).map(|member| member.state);
-            if state == Some(MemberState::Leaving) || metadata.members.was_removed(node) {
-                return Ok(SystemReply::Members(MemberReply::Done));
-            }
             let voters = metadata.members.voters();
-            let running = block_on(self.running_servers(voters.iter().copied().map(NodeId)));
-            let down: BTreeSet<_> =
-                voters.iter().copied().filter(|voter| !running.contains(&NodeId(*voter))).collect();
+            // Removing a server that is down never reduces the number of replicas that work.
+            let is_needed =
+                voters.contains(&node.0) && reports.impairment(node.0, "") != Some(Impairment::NoAnswer);
+            let down =
+                voters.iter().copied().filter(|voter| reports.impairment(*voter, "").is_some()).collect();
             let command = SystemCommand::Members(match how {
-                Withdrawal::Removal => MemberChange::Dismiss { node: node.0, voters, down: down.clone() },
+                Withdrawal::Removal => MemberChange::Dismiss { node: node.0, voters, down },
                 Withdrawal::Demotion { generation } => {
-                    MemberChange::Demote { node: node.0, generation, voters, down: down.clone() }
+                    MemberChange::Demote { node: node.0, generation, voters, down }
                 }
             });
-            // Removing a server that is down never reduces the number of running replicas.
-            if running.contains(&node) {
-                check_removal(node, &metadata, command.clone(), &down)?;
-                self.check_defects(node, &metadata, &command, &down)?;
+            if is_needed {
+                check_removal(reports, node, &metadata, command.clone())?;
             }
-            self.commit_one(command)
+            Ok(command)
+        };
+        let attempt = || {
+            if is_leaving(&self.context.metadata.read().members) {
+                return Ok(SystemReply::Members(MemberReply::Done));
+            }
+            self.commit_one(self.preflight(obstacle, plan)?)
         };
         let is_outdated = Ok(SystemReply::Members(MemberReply::VotersChanged));
         self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
     }
-
-    /// Refuses to take the vote of a healthy server if a majority would then need one with a defect.
-    fn check_defects(
-        &self,
-        node: NodeId,
-        metadata: &ClusterMetadata,
-        command: &SystemCommand,
-        down: &BTreeSet<u64>,
-    ) -> Result<(), OperationError> {
-        let defects = self.defects(metadata.members.voters().difference(down).copied().map(NodeId));
-        let unfit = defects.keys().map(|server| server.0).chain(down.iter().copied()).collect();
-        match defects.first_key_value().filter(|_| !defects.contains_key(&node)) {
-            Some((server, defect)) if check_removal(node, metadata, command.clone(), &unfit).is_err() => {
-                refused(format!(
-                    "without {node}, too few healthy servers would be left: first repair or remove {server}, which says: {defect}"
-                ))
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Refuses a command that takes the vote of `node` if a group would then lack a running majority, or need a new replica on a server that is
-/// `down`.
-fn check_removal(
-    node: NodeId,
-    before: &ClusterMetadata,
-    command: SystemCommand,
-    down: &BTreeSet<u64>,
-) -> Result<(), OperationError> {
-    let mut after = before.clone();
-    let (_, changed) = after.apply(command);
-    let advice = |servers: &BTreeSet<u64>| {
-        let names = list(&servers.intersection(down).map(|server| NodeId(*server).to_string()).collect());
-        format!("start {names}, or first remove those that are lost")
-    };
-    let check_majority = |what: &str, servers: &BTreeSet<u64>| {
-        if 2 * servers.intersection(down).count() < servers.len() {
-            return Ok(());
-        }
-        refused(format!(
-            "without {node}, {what} would stop, because too few of the others are running: {}",
-            advice(servers)
-        ))
-    };
-    check_majority("the cluster", &after.members.voters())?;
-    for group in changed {
-        let (Some(old), Some(new)) = (before.groups.group(group), after.groups.group(group)) else {
-            continue;
-        };
-        let mut servers: BTreeSet<_> = new.members.iter().map(|member| server_of(*member).0).collect();
-        check_majority(&format!("the group {}", new.name), &servers)?;
-        servers.retain(|server| !old.has_voter_on(*server));
-        if !servers.is_disjoint(down) {
-            return refused(format!(
-                "the replica of the group {} on {node} could move only to a server that is down: {}",
-                new.name,
-                advice(&servers)
-            ));
-        }
-    }
-    Ok(())
 }

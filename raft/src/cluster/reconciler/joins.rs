@@ -1,7 +1,7 @@
 //! Decides when the join of a server ends. Only the leader of the main group does this.
 //!
-//! A new server is a learner in all its groups, until it has caught up in each of them (thesis §4.2.1). So nothing depends on
-//! it during that time, however long it is. If it stops answering meanwhile, its join is cancelled.
+//! A new server is a learner in all its groups, until it has caught up in each of them (thesis §4.2.1) and is healthy. So
+//! nothing depends on it during that time, however long it is. If it stops answering meanwhile, its join is cancelled.
 //!
 //! The join of a voter ends when it gets its vote. That of a read replica ends here, when it says that it has caught up.
 
@@ -16,11 +16,12 @@ use slog::{Logger, warn};
 
 use super::periodic::Periodic;
 use crate::{
+    client::Reports,
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
     group::GroupId,
-    metadata::{MemberChange, MemberState, SystemCommand},
+    metadata::{ClusterMetadata, Member, MemberChange, MemberState, SystemCommand},
     protocol::{Request, Response},
     task::any,
 };
@@ -35,14 +36,25 @@ impl Cluster {
         if !metadata.is_current() {
             return Some(format!("{server} is receiving the state of the main group"));
         }
-        let learners: Vec<_> = {
-            let groups = &metadata.read().groups;
+        let report = self.report();
+        let reports = Reports::new([&report]);
+        let why_unhealthy =
+            |group: &str| reports.impairment(server.0, group).map(|it| format!("{server} {it}"));
+        if let Some(reason) = why_unhealthy("") {
+            return Some(reason);
+        }
+        let (learners, replaces_voter): (Vec<_>, _) = {
+            let ClusterMetadata { members, groups, .. } = &*metadata.read();
             let learners = groups.groups().filter(|(_, placement)| placement.has_learner_on(server.0));
-            learners.map(|(group, _)| group).collect()
+            let old = members.get(server).and_then(|member| members.get(NodeId(member.replaces?)));
+            (learners.map(|(group, _)| group).collect(), old.is_some_and(Member::is_voter))
         };
         learners.into_iter().find_map(|group| match self.running_replica(group) {
-            // It has the log up to the entry that has added it.
-            Some(replica) if replica.node.status().core.membership.contains(replica.id()) => None,
+            // It has the log up to the entry that has added it. The end of a replacement removes the old server, so a failed
+            // replica would take the place of one that may be healthy.
+            Some(replica) if replica.node.status().core.membership.contains(replica.id()) => {
+                replaces_voter.then(|| why_unhealthy(&self.name_of(group)))?
+            }
             Some(_) => Some(format!("{server} is receiving the state of {}, which must have a leader", self.describe(group))),
             None => Some(format!(
                 "{server} does not run {}: its program must start that group. If no program uses the group any more, remove it",

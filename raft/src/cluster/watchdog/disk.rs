@@ -1,5 +1,5 @@
 //! Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
-//! would show only at the next command.
+//! would show only at the next command, and a directory that is no longer writable only when the log needs its next file.
 
 use std::{
     io,
@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Check, progress::Standstill};
+use super::{Check, progress::StallTimer};
 use crate::{
     cluster::Cluster,
     consensus::StorageError,
@@ -39,6 +39,8 @@ pub(super) struct DiskProbe {
     cluster: Weak<Cluster>,
     files: Arc<dyn FileSystem>,
     identity: PathBuf,
+    /// The directories in which the server creates files.
+    directories: [PathBuf; 4],
     /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room for it.
     scratch: Option<Box<dyn File>>,
     count: u64,
@@ -52,6 +54,7 @@ impl DiskProbe {
             cluster: Arc::downgrade(cluster),
             files,
             identity,
+            directories: ["", "log", "arriving", "states"].map(|name| directory.join(name)),
             scratch: directory.scratch_file().ok(),
             count: 0,
         }
@@ -62,7 +65,7 @@ impl DiskProbe {
         self.count += 1;
         cluster.disk.lock().running = Some(self.count);
         let error = match self.check_log(&cluster) {
-            Ok(()) => self.write().err().map(|error| error.to_string()),
+            Ok(()) => self.write().err().map(|error| error.to_string()).or_else(|| self.find_unwritable()),
             Err(error) => {
                 let text = error.to_string();
                 // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
@@ -90,6 +93,15 @@ impl DiskProbe {
         }
     }
 
+    /// Describes a directory in which no file can be created. Files that are open can still be written after a `chmod`.
+    fn find_unwritable(&self) -> Option<String> {
+        self.directories.iter().find_map(|directory| {
+            let error = self.files.check_writable(directory).err()?;
+            matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
+                .then(|| format!("it cannot create files in {}: {error}", directory.display()))
+        })
+    }
+
     fn write(&self) -> io::Result<()> {
         let Some(file) = &self.scratch else { return Ok(()) };
         match file.write_all_at(&[0], 0).and_then(|()| file.sync_data()) {
@@ -109,10 +121,10 @@ fn measure(cluster: &Cluster) {
 }
 
 impl Check<'_> {
-    pub(super) fn disk(&mut self, probes: &mut Standstill) {
+    pub(super) fn disk(&mut self, probes: &mut StallTimer) {
         let DiskStatus { running, error, .. } = self.cluster.disk.lock().clone();
         let conditions = &self.cluster.context.conditions;
-        let stall = probes.observe(running, self.moment);
+        let stall = probes.observe(running, self.time);
         self.impaired.is_server_impaired |= stall.is_some() || error.is_some();
         if let Some(lasted) = stall {
             raise!(

@@ -24,8 +24,8 @@ use std::{
 pub(super) use self::disk::DiskStatus;
 use self::{
     disk::DiskProbe,
-    progress::{Moment, Standstill},
-    replica::ReplicaWatch,
+    progress::{CheckTime, StallTimer},
+    replica::ReplicaMonitor,
 };
 use super::{Cluster, verification};
 use crate::{
@@ -50,10 +50,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the watchdog remembers between its checks.
 pub(super) struct Watchdog {
-    moment: Moment,
+    time: CheckTime,
     last_check: Instant,
-    disk: Standstill,
-    replicas: BTreeMap<GroupId, ReplicaWatch>,
+    disk: StallTimer,
+    leader_link: StallTimer,
+    replicas: BTreeMap<GroupId, ReplicaMonitor>,
     /// The conditions of groups that the last check has raised.
     raised: BTreeSet<(String, Kind)>,
 }
@@ -69,11 +70,11 @@ pub(super) struct Impaired {
 /// One check.
 struct Check<'a> {
     cluster: &'a Cluster,
-    moment: Moment,
+    time: CheckTime,
     raised: BTreeSet<(String, Kind)>,
     impaired: Impaired,
-    /// For each server, the groups that this one leads and in which the other is behind, with the number of entries.
-    behind: BTreeMap<NodeId, Vec<(GroupId, u64)>>,
+    /// For each server, the groups that this one leads and in which the other is behind.
+    behind: BTreeMap<NodeId, Vec<GroupId>>,
 }
 
 /// The threads of a watchdog. They end when this is dropped.
@@ -129,9 +130,10 @@ impl Watchdog {
         let election_timeout = config.node.tick.saturating_mul(config.raft.election_ticks);
         let stall_time = election_timeout.saturating_mul(STALL_TIMEOUTS).max(STALL_TIME_MIN);
         Self {
-            moment: Moment { now: Duration::ZERO, stall_time },
+            time: CheckTime { now: Duration::ZERO, stall_time },
             last_check: Instant::now(),
-            disk: Standstill::default(),
+            disk: StallTimer::default(),
+            leader_link: StallTimer::default(),
             replicas: BTreeMap::new(),
             raised: BTreeSet::new(),
         }
@@ -139,10 +141,10 @@ impl Watchdog {
 
     /// Advances the time. If the whole process was paused, the other threads could not make progress either, so most of
     /// that time does not count.
-    fn advance(&mut self) -> Moment {
+    fn advance(&mut self) -> CheckTime {
         let before = std::mem::replace(&mut self.last_check, Instant::now());
-        self.moment.now += self.last_check.saturating_duration_since(before).min(2 * INTERVAL);
-        self.moment
+        self.time.now += self.last_check.saturating_duration_since(before).min(2 * INTERVAL);
+        self.time
     }
 }
 
@@ -150,13 +152,17 @@ impl Cluster {
     /// Brings the conditions up to date that no other thread can raise, and returns who cannot do their part.
     pub(super) fn check_progress(&self) -> Impaired {
         let watchdog = &mut *self.watchdog.lock();
-        let (moment, raised, behind) = (watchdog.advance(), BTreeSet::new(), BTreeMap::new());
-        let mut check = Check { cluster: self, moment, raised, impaired: Impaired::default(), behind };
+        let (time, raised, behind) = (watchdog.advance(), BTreeSet::new(), BTreeMap::new());
+        let mut check = Check { cluster: self, time, raised, impaired: Impaired::default(), behind };
         check.disk(&mut watchdog.disk);
         check.replicas(&mut watchdog.replicas);
+        check.leader_link(&mut watchdog.leader_link);
         check.followers();
         check.states();
         check.logger();
+        if let Some(transport) = &self.context.transport {
+            transport.check_credentials();
+        }
         for (group, kind) in watchdog.raised.difference(&check.raised) {
             self.context.conditions.of_group(group).clear(*kind);
         }
@@ -167,7 +173,7 @@ impl Cluster {
 
 impl Check<'_> {
     /// Returns the handle with which to raise a condition of a group. The first check that does not ask for it clears it.
-    fn found(&mut self, group: &str, kind: Kind) -> Conditions {
+    fn detect(&mut self, group: &str, kind: Kind) -> Conditions {
         self.raised.insert((group.to_owned(), kind));
         self.cluster.context.conditions.of_group(group)
     }
@@ -176,7 +182,7 @@ impl Check<'_> {
         self.impaired.in_groups.entry(group).or_default().insert(server.0);
     }
 
-    fn replicas(&mut self, watches: &mut BTreeMap<GroupId, ReplicaWatch>) {
+    fn replicas(&mut self, monitors: &mut BTreeMap<GroupId, ReplicaMonitor>) {
         let (cluster, own) = (self.cluster, self.cluster.context.server);
         let slots: Vec<_> = cluster.slots.read().values().cloned().collect();
         let mut running = Vec::with_capacity(slots.len());
@@ -184,11 +190,11 @@ impl Check<'_> {
             let main = || (slot.group == GroupId::MAIN).then(|| Arc::clone(&cluster.main));
             let Some(replica) = slot.replica().or_else(main) else { continue };
             running.push(slot.group);
-            if !self.replica(&slot.name, &replica, watches.entry(slot.group).or_default()) {
+            if !self.replica(&slot.name, &replica, monitors.entry(slot.group).or_default()) {
                 self.impair(slot.group, own);
             }
         }
-        watches.retain(|group, _| running.binary_search(group).is_ok());
+        monitors.retain(|group, _| running.binary_search(group).is_ok());
         let missing: Vec<_> = {
             let groups = &cluster.context.metadata.read().groups;
             let here = groups.groups().filter(|(_, placement)| placement.replica_on(own).is_some());
@@ -199,18 +205,39 @@ impl Check<'_> {
             self.impair(group, own);
             if cluster.slot(group).is_some() {
                 raise!(
-                    self.found(&name, Kind::CatchingUp),
+                    self.detect(&name, Kind::CatchingUp),
                     Kind::CatchingUp,
                     "this replica has not been started yet"
                 );
             } else {
                 raise!(
-                    self.found(&name, Kind::GroupNotStarted),
+                    self.detect(&name, Kind::GroupNotStarted),
                     Kind::GroupNotStarted,
                     "the group {name} must have a replica on this server, but this program does not start it: call \
                     `server.group({name:?}).start(…)` on every server"
                 );
             }
+        }
+    }
+
+    /// Checks that this server can send to the leader of the main group. Each direction has its own connection, so a follower may
+    /// still hear the heartbeats of a leader that gets none of its answers.
+    fn leader_link(&mut self, timer: &mut StallTimer) {
+        let Cluster { context, main, .. } = self.cluster;
+        let is_connected = |leader: &NodeId| {
+            *leader == context.server
+                || context.transport.as_ref().is_none_or(|transport| transport.is_connected(*leader))
+        };
+        let leader = main.node.status().core.leader.filter(|leader| !is_connected(leader));
+        if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {
+            self.impair(GroupId::MAIN, context.server);
+            let conditions = self.detect("", Kind::LeaderUnreachable);
+            raise!(
+                conditions,
+                Kind::LeaderUnreachable,
+                "this server hears its leader {leader}, but cannot send to it, so it falls behind and cannot pass on requests: check \
+                 the network and the firewall between them"
+            );
         }
     }
 
@@ -221,16 +248,13 @@ impl Check<'_> {
             |subject: Option<&str>| self.behind.keys().any(|server| subject == Some(&server.to_string()));
         conditions.clear_unless(Kind::FollowerBehind, is_behind);
         for (server, groups) in &self.behind {
-            let Some((group, entries)) = groups.iter().max_by_key(|(_, entries)| *entries) else { continue };
-            let others = if groups.len() > 1 {
-                format!(" and behind in {} more", groups.len() - 1)
-            } else {
-                String::new()
-            };
+            let Some((group, others)) = groups.split_first() else { continue };
+            let others =
+                if others.is_empty() { String::new() } else { format!(" and in {} more", others.len()) };
             raise!(
                 conditions.about(server),
                 Kind::FollowerBehind,
-                "{server} does not keep up, and is {entries} entries behind in {}{others}: check its disk and its network",
+                "{server} does not keep up with the log in {}{others}: check its disk and its network",
                 self.cluster.describe(*group)
             );
         }
@@ -252,7 +276,7 @@ impl Check<'_> {
         let cluster = self.cluster;
         for difference in cluster.differences() {
             let (conditions, advice) =
-                (self.found(&difference.group, Kind::ReplicasDiffer), verification::ADVICE);
+                (self.detect(&difference.group, Kind::ReplicasDiffer), verification::ADVICE);
             raise!(conditions, Kind::ReplicasDiffer, "a comparison has found that {difference}: {advice}");
         }
         for group in cluster.context.failures.suspended() {
@@ -266,7 +290,7 @@ impl Check<'_> {
             let Some(slot) = cluster.slot(group) else { continue };
             let option = if slot.name.is_empty() { String::new() } else { format!(" --group {}", slot.name) };
             raise!(
-                self.found(&slot.name, Kind::Suspended),
+                self.detect(&slot.name, Kind::Suspended),
                 Kind::Suspended,
                 "{effect} in {}, because such a call has failed and was skipped: correct the cause, then run `quorate resume{option}`",
                 cluster.describe(group)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The time of a check.
 #[derive(Clone, Copy)]
-pub(super) struct Moment {
+pub(super) struct CheckTime {
     /// The time for which the watchdog has been running.
     pub(super) now: Duration,
     /// The time without progress after which work counts as stalled.
@@ -13,17 +13,15 @@ pub(super) struct Moment {
 
 /// Watches a counter that must change while there is work to do.
 #[derive(Default)]
-pub(super) struct Standstill(Option<(u64, Duration)>);
+pub(super) struct StallTimer(Option<(u64, Duration)>);
 
-impl Standstill {
+impl StallTimer {
     /// Takes the counter, or `None` if there is nothing to do. Returns for how long it has not changed, if that is too long.
-    pub(super) fn observe(&mut self, counter: Option<u64>, moment: Moment) -> Option<Duration> {
+    pub(super) fn observe(&mut self, counter: Option<u64>, time: CheckTime) -> Option<Duration> {
         if self.0.map(|(known, _)| known) != counter {
-            self.0 = counter.map(|counter| (counter, moment.now));
+            self.0 = counter.map(|counter| (counter, time.now));
         }
-        self.0
-            .map(|(_, since)| moment.now.saturating_sub(since))
-            .filter(|lasted| *lasted >= moment.stall_time)
+        self.0.map(|(_, since)| time.now.saturating_sub(since)).filter(|lasted| *lasted >= time.stall_time)
     }
 }
 
@@ -32,23 +30,23 @@ impl Standstill {
 /// The lag is measured in time, because a number of entries says nothing: a thousand may be the work of a millisecond, and
 /// one may never arrive.
 #[derive(Default)]
-pub(super) struct Lag {
+pub(super) struct LagTimer {
     /// An index to reach, and when it was the latest one.
     target: u64,
     since: Duration,
     is_late: bool,
 }
 
-impl Lag {
+impl LagTimer {
     /// Returns whether `index` is late. It stays late until it has reached a target in time.
-    pub(super) fn observe(&mut self, index: u64, latest: u64, moment: Moment) -> bool {
-        let is_overdue = moment.now.saturating_sub(self.since) >= moment.stall_time;
+    pub(super) fn observe(&mut self, index: u64, latest: u64, time: CheckTime) -> bool {
+        let is_overdue = time.now.saturating_sub(self.since) >= time.stall_time;
         if index < self.target.min(latest) {
             self.is_late |= is_overdue;
         } else {
             *self = Self {
                 target: latest,
-                since: moment.now,
+                since: time.now,
                 is_late: self.is_late && is_overdue && index < latest,
             };
         }
@@ -60,13 +58,13 @@ impl Lag {
 mod tests {
     use super::*;
 
-    fn at(second: u64) -> Moment {
-        Moment { now: Duration::from_secs(second), stall_time: Duration::from_secs(5) }
+    fn at(second: u64) -> CheckTime {
+        CheckTime { now: Duration::from_secs(second), stall_time: Duration::from_secs(5) }
     }
 
     /// Returns the seconds of a minute in which the index is late, while the latest one grows by 1,000 in each.
     fn late(index: impl Fn(u64) -> u64) -> Vec<u64> {
-        let mut lag = Lag::default();
+        let mut lag = LagTimer::default();
         (1..60).filter(|second| lag.observe(index(*second), second * 1_000, at(*second))).collect()
     }
 
@@ -85,10 +83,10 @@ mod tests {
 
     #[test]
     fn a_counter_stands_still_only_while_there_is_work() {
-        let mut standstill = Standstill::default();
+        let mut timer = StallTimer::default();
         let seen = [(0, None), (10, Some(1)), (14, Some(1)), (16, Some(1)), (17, Some(2)), (30, None)];
         let lasted =
-            seen.map(|(second, counter)| standstill.observe(counter, at(second)).map(|time| time.as_secs()));
+            seen.map(|(second, counter)| timer.observe(counter, at(second)).map(|lasted| lasted.as_secs()));
         assert_eq!(lasted, [None, None, None, Some(6), None, None]);
     }
 }

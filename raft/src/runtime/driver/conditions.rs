@@ -46,12 +46,12 @@ impl Driver {
 
     fn check_session_usage(&self) {
         let Some(usage) = self.session_usage.filter(|usage| usage.is_high()) else {
-            self.conditions.clear(Kind::KeysScarce);
+            self.conditions.clear(Kind::KeyBudgetLow);
             return;
         };
         raise!(
             self.conditions,
-            Kind::KeysScarce,
+            Kind::KeyBudgetLow,
             "`call_once` uses {} % of the budget for keys, and will soon refuse new keys or discard replies: raise the budget with \
              `quorate session-budget` or `set_session_budget`",
             usage.keys_used_percent()

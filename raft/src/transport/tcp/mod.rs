@@ -396,6 +396,16 @@ impl TcpTransport {
         Some(self.running.0.claimed_by.load(Ordering::Relaxed)).filter(|cluster| *cluster != 0)
     }
 
+    /// Returns whether this node has a working connection to `node`.
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+        self.running.0.peer(node).is_some_and(|peer| peer.is_connected())
+    }
+
+    /// Brings the conditions of the secret or the certificates up to date, without reading their files.
+    pub(crate) fn check_credentials(&self) {
+        inbound::credentials::check(&self.running.0);
+    }
+
     /// Returns the statistics of the transport.
     #[must_use]
     pub fn statistics(&self) -> TcpStatistics {

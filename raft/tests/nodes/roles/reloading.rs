@@ -84,6 +84,9 @@ fn a_bad_file_changes_no_secret_and_is_reported() {
     wait_until("it warns", || log.count("keeps using the earlier ones: cannot read the secret") > 0);
     assert!(has_metric(&server, "quorate_credentials_reload_failed", 1));
     assert!(is_open(&mut connect(&address, derived(&secret(), Role::Client)).unwrap()));
+    // Opening a pipe that has no writer would block.
+    assert!(std::process::Command::new("mkfifo").arg(&file).status().unwrap().success());
+    assert!(reloaded.reload().unwrap_err().to_string().contains("no regular file"));
     replace(&file, &format!("# since May\n\n{good}"));
     wait_until("the problem has ended", || has_metric(&server, "quorate_credentials_reload_failed", 0));
 }

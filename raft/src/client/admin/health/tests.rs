@@ -1,7 +1,10 @@
 //! Judges clusters whose reports are made up.
 
 use super::*;
-use crate::runtime::MemberReport;
+use crate::{
+    protocol::{QuorumReport, ServerReport},
+    runtime::MemberReport,
+};
 
 fn quorum(group: &str, voters: &[u64], impaired: &[u64]) -> QuorumReport {
     QuorumReport {
@@ -75,11 +78,32 @@ fn both_halves_of_a_joint_membership_need_a_majority() {
 
 #[test]
 fn a_server_is_behind_by_what_the_same_table_shows() {
-    let mut reports = cluster(2, 2);
-    (reports[0].role, reports[0].members[1].behind) = ("leader".to_owned(), Some(0));
+    let mut reports = cluster(4, 4);
+    reports.truncate(2);
+    reports[0].role = "leader".to_owned();
+    for (member, matched) in reports[0].members.iter_mut().zip([563, 563, 500, 0]) {
+        member.matched = Some(matched);
+    }
     (reports[0].committed, reports[0].applied, reports[1].committed, reports[1].applied) =
         (563, 563, 515, 515);
-    assert_eq!(health(&reports).behind, [(1, 0), (2, 48)].into());
+    assert_eq!(
+        health(&reports).behind,
+        [(1, 0), (2, 48), (3, 63)].into(),
+        "the leader knows nothing about n4"
+    );
+}
+
+#[test]
+fn voters_are_checked_by_the_rules_of_the_fault_tolerance() {
+    let mut reports = cluster(4, 4);
+    reports[0].quorums.push(quorum("a", &[1, 2, 3], &[3]));
+    cut(&mut reports, 2, 4);
+    let reports = Reports::new(&reports);
+    assert_eq!(reports.check_voters("", &[1, 3]), Ok(()));
+    assert_eq!(reports.check_voters("a", &[1, 2, 3]), Ok(()));
+    assert_eq!(reports.check_voters("a", &[1, 3]), Err((3, Impairment::NotFollowing)));
+    assert_eq!(reports.check_voters("", &[1, 5]), Err((5, Impairment::NoAnswer)));
+    assert_eq!(reports.check_voters("", &[2, 4]), Err((2, Impairment::NoConnection(4))));
 }
 
 /// Tries every set of missing links among five servers, and every set of failures that the result allows.

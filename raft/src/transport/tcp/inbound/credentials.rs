@@ -30,27 +30,34 @@ fn run(shared: &Shared) {
         if std::mem::replace(&mut reloads, status.reloads) != status.reloads {
             info!(shared.logger, "reloaded the credentials: {}", status.summary);
         }
-        match &status.error {
-            Some(error) => {
-                // A certificate and its key are not replaced at the same moment, so this kind has a delay.
-                raise!(
-                    shared.conditions,
-                    Kind::CredentialsUnusable,
-                    "cannot reload the credentials, and keeps using the earlier ones: {error}"
-                );
-            }
-            None => drop(shared.conditions.clear(Kind::CredentialsUnusable)),
-        }
-        match status.expiry.filter(|expiry| expiry.is_near()) {
-            Some(expiry) => {
-                raise!(
-                    shared.conditions,
-                    Kind::CertificateExpiring,
-                    "the certificate of this server {expiry}: replace its files, which needs no restart"
-                );
-            }
-            None => drop(shared.conditions.clear(Kind::CertificateExpiring)),
-        }
+        check(shared);
         shared.threads.sleep(INTERVAL);
+    }
+}
+
+/// Raises and clears the conditions of the credentials. A server's watchdog calls this too, because the thread that reads the
+/// files cannot while it hangs.
+pub(crate) fn check(shared: &Shared) {
+    let Some(status) = shared.options.credential_status() else { return };
+    match &status.error {
+        Some(error) => {
+            // A certificate and its key are not replaced at the same moment, so this kind has a delay.
+            raise!(
+                shared.conditions,
+                Kind::CredentialsUnusable,
+                "cannot reload the credentials, and keeps using the earlier ones: {error}"
+            );
+        }
+        None => drop(shared.conditions.clear(Kind::CredentialsUnusable)),
+    }
+    match status.expiry.filter(|expiry| expiry.is_near()) {
+        Some(expiry) => {
+            raise!(
+                shared.conditions,
+                Kind::CertificateExpiring,
+                "the certificate of this server {expiry}: replace its files, which needs no restart"
+            );
+        }
+        None => drop(shared.conditions.clear(Kind::CertificateExpiring)),
     }
 }

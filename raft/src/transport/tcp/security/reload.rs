@@ -12,9 +12,12 @@ use std::{
 };
 
 use crate::{
-    env::{fs, sync::Mutex, unix_millis},
+    env::{Instant, fs, sync::Mutex, unix_millis},
     transport::tcp::sockets::{Socket, WeakSocket},
 };
+
+/// A reload counts as failed if it has not ended after this time. A read from a network file system can block for ever.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keys of a secret, or the certificates of TLS.
 pub(super) trait Credentials: Sized {
@@ -51,6 +54,8 @@ struct State<C: Credentials> {
     connections: Vec<(WeakSocket, C::Proof)>,
     reloads: u64,
     error: Option<String>,
+    /// When the reload that is in progress began.
+    reloading_since: Option<Instant>,
 }
 
 /// What an operator must know about the credentials of a server.
@@ -76,8 +81,13 @@ pub(crate) struct Expiry {
 
 impl<C: Credentials> Reloadable<C> {
     pub(super) fn new(credentials: C) -> Self {
-        let state =
-            State { current: Arc::new(credentials), connections: Vec::new(), reloads: 0, error: None };
+        let state = State {
+            current: Arc::new(credentials),
+            connections: Vec::new(),
+            reloads: 0,
+            error: None,
+            reloading_since: None,
+        };
         Self { paths: Vec::new(), contents: Mutex::default(), state: Mutex::new(state) }
     }
 
@@ -101,6 +111,7 @@ impl<C: Credentials> Reloadable<C> {
             return Ok(());
         }
         let mut contents = self.contents.lock();
+        self.state.lock().reloading_since = Some(Instant::now());
         // Reading a pipe could block for ever, and then no later change would be noticed.
         let new = match self.paths.iter().find(|path| !fs::is_regular_file(path)) {
             Some(path) => Err(C::unreadable(path, io::Error::other("there is no regular file"))),
@@ -113,7 +124,8 @@ impl<C: Credentials> Reloadable<C> {
             }
             Ok(())
         });
-        self.state.lock().error = reloaded.as_ref().err().map(ToString::to_string);
+        let mut state = self.state.lock();
+        (state.error, state.reloading_since) = (reloaded.as_ref().err().map(ToString::to_string), None);
         reloaded
     }
 
@@ -159,11 +171,20 @@ impl<C: Credentials> Reloadable<C> {
 
     pub(super) fn status(&self) -> CredentialStatus {
         let state = self.state.lock();
+        let stall =
+            state.reloading_since.map(|since| since.elapsed()).filter(|lasted| *lasted >= RELOAD_TIMEOUT);
+        let describe_stall = |lasted: Duration| {
+            let paths: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
+            format!(
+                "reading {} has not finished in {lasted:.0?}: check whether the file system hangs",
+                paths.join(", ")
+            )
+        };
         CredentialStatus {
             summary: state.current.summary(),
             has_files: !self.paths.is_empty(),
             reloads: state.reloads,
-            error: state.error.clone(),
+            error: stall.map(describe_stall).or_else(|| state.error.clone()),
             expiry: None,
         }
     }
@@ -188,5 +209,58 @@ impl fmt::Display for Expiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = if self.has_passed() { "has expired" } else { "expires" };
         write!(f, "{verb} at {}", humantime::format_rfc3339_seconds(UNIX_EPOCH + self.at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Barrier, thread};
+
+    use super::*;
+
+    /// Credentials whose replacement blocks until the test has reached the barrier.
+    struct Blocking(Arc<Barrier>);
+
+    impl Credentials for Blocking {
+        type Error = io::Error;
+        type Proof = ();
+
+        fn unreadable(_: &Path, source: io::Error) -> io::Error {
+            source
+        }
+
+        fn parse(_: &[PathBuf], _: &[Vec<u8>]) -> io::Result<Self> {
+            Ok(Self(Arc::new(Barrier::new(2))))
+        }
+
+        fn check_successor(&self, _: &Self) -> io::Result<()> {
+            self.0.wait();
+            Ok(())
+        }
+
+        fn accepts(&self, (): &()) -> bool {
+            true
+        }
+
+        fn summary(&self) -> String {
+            String::new()
+        }
+    }
+
+    #[test]
+    fn l8_reload_that_hangs_is_an_error_until_it_ends() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let credentials = Arc::new(Reloadable::<Blocking>::from_files(vec![file.path().to_owned()]).unwrap());
+        std::fs::write(&file, "new").unwrap();
+        let reloading = Arc::clone(&credentials);
+        let reload = thread::spawn(move || reloading.reload());
+        let poll = |_| {
+            thread::sleep(Duration::from_millis(100));
+            credentials.status().error
+        };
+        assert!((0..1_800).find_map(poll).unwrap().contains("has not finished"));
+        credentials.current().0.wait();
+        reload.join().unwrap().unwrap();
+        assert_eq!(credentials.status().error, None);
     }
 }

@@ -26,6 +26,13 @@ impl FileSystem for Disk {
         LocalFileSystem.create_directories(path)
     }
 
+    fn check_writable(&self, directory: &Path) -> io::Result<()> {
+        if directory.ends_with("log") && self.is_protected.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        LocalFileSystem.check_writable(directory)
+    }
+
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         LocalFileSystem.list(directory)
     }

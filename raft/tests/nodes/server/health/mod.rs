@@ -1,14 +1,15 @@
 //! The status must not say that all is well while a server makes no progress.
 
 mod disk;
+mod operations;
 
 use std::{fs, sync::Arc};
 
-use quorate::client::{Admin, Health};
+use quorate::client::{Admin, Health, Operation, OperationError};
 
 use self::disk::Disk;
 use super::{client::liveness::release, *};
-use crate::{log::Log, wait::eventually};
+use crate::{log::Log, tcp::support::proxy::Proxy, wait::eventually};
 
 fn admin(addresses: &[String]) -> Admin {
     Admin::builder(addresses).secret(secret()).timeout(PATIENCE).connect()
@@ -23,6 +24,12 @@ fn await_health(admin: &Admin, fault_tolerance: Option<usize>, words: &[&str]) -
         let is_right = words.iter().all(is_told) && words.is_empty() == health.problems.is_empty();
         (is_right && health.fault_tolerance == fault_tolerance).then_some(health)
     })
+}
+
+#[track_caller]
+fn assert_refused(mut operation: Operation, reason: &str) {
+    let end = operation.wait(PATIENCE);
+    assert!(matches!(&end, Err(OperationError::Refused(text)) if text.contains(reason)), "{end:?}");
 }
 
 #[test]
@@ -50,9 +57,8 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
     servers[leader].call(add("a")).unwrap();
     await_health(&admin, Some(0), &[&format!("{name} does not keep up")]);
     let healthy = format!("n{}", (leader + 2) % 3 + 1);
-    for mut operation in [servers[leader].demote(&healthy), admin.remove(&healthy)] {
-        let error = operation.wait(PATIENCE).unwrap_err().to_string();
-        assert!(error.contains(&format!("first repair or remove {name}, which says: the disk")), "{error}");
+    for operation in [servers[leader].demote(&healthy), admin.remove(&healthy), admin.transfer(&name)] {
+        assert_refused(operation, &format!("first repair {name}, or remove it. {name} says: the disk"));
     }
 
     disks[follower].hangs.store(false, Ordering::Relaxed);
@@ -139,6 +145,8 @@ fn l3_directory_without_permissions_is_no_full_disk() {
     let builder = server(data.path(), &address).file_system(Arc::new(disk.clone()));
     let server = builder.start(Words::default()).unwrap().with_timeout(PATIENCE);
     disk.is_protected.store(true, Ordering::Relaxed);
+    // No command is sent yet, so only the probe can find it.
+    await_health(&admin(&[address]), None, &["it cannot create files in"]);
     for _ in 0..6 {
         server.call(add(&"a".repeat(100_000))).unwrap();
     }
@@ -176,4 +184,26 @@ fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
         assert!(is_unhealthy());
         has_failed(&server)
     });
+}
+
+#[test]
+fn l7_follower_that_cannot_send_to_its_leader_is_not_ready() {
+    let (data, [first, second]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let proxy = Proxy::new(first.parse().unwrap());
+    let leader = server(data.path(), &first).advertise(proxy.address.to_string());
+    let _leader = leader.start(Words::default()).unwrap();
+    let follower = server(data.path(), &second).join(proxy.address.to_string()).learner();
+    let follower = follower.start(Words::default()).unwrap();
+    let wait_for = |names: &[&str]| {
+        wait_until(&format!("the probe fails because of {names:?}"), || {
+            thread::sleep(Duration::from_millis(200));
+            follower.report().readiness_failures().map(|it| it.name.as_str()).eq(names.iter().copied())
+        });
+    };
+    wait_for(&[]);
+    proxy.cut();
+    wait_for(&["leader_unreachable"]);
+    assert_eq!(follower.report().liveness_failures().count(), 0, "a restart would not help");
+    proxy.heal();
+    wait_for(&[]);
 }

@@ -1,0 +1,119 @@
+//! Checks before an operation that it relies only on servers that the status calls healthy.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::OPERATION_TIMEOUT;
+use crate::{
+    client::{Impairment, Obstacle, OperationError, Reports, refused},
+    cluster::{Cluster, PROBE_TIMEOUT},
+    consensus::NodeId,
+    env::Instant,
+    group::server_of,
+    metadata::{ClusterMetadata, SystemCommand},
+};
+
+/// How long an operation waits for a server that is not healthy, but may only be starting.
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// Why an operation is not safe now.
+pub(super) struct Objection {
+    reason: String,
+    /// Whether waiting does not help.
+    is_final: bool,
+}
+
+impl Objection {
+    /// Returns an objection that names what would go wrong, and the server that is the cause.
+    pub(super) fn new(consequence: &str, server: u64, impairment: Impairment<'_>) -> Self {
+        let remedy = if impairment == Impairment::NoAnswer { "start" } else { "repair" };
+        Self {
+            reason: format!("{consequence}: first {remedy} n{server}, or remove it. n{server} {impairment}"),
+            is_final: impairment.is_fault(),
+        }
+    }
+}
+
+impl Cluster {
+    /// Runs `check` on the reports of all servers. Refuses the operation if it objects for the whole grace period, or because of
+    /// a fault.
+    pub(super) fn preflight<T>(
+        &self,
+        obstacle: &Obstacle,
+        check: impl Fn(&Reports<'_>) -> Result<T, Objection>,
+    ) -> Result<T, OperationError> {
+        let begin = Instant::now();
+        self.retry(OPERATION_TIMEOUT, |_| {
+            let (is_last, servers) = (begin.elapsed() >= GRACE_PERIOD, self.reports_within(PROBE_TIMEOUT));
+            match check(&Reports::new(servers.iter().flat_map(|server| &server.report))) {
+                Ok(value) => Some(Ok(value)),
+                Err(Objection { reason, is_final }) if is_final || is_last => Some(refused(reason)),
+                Err(Objection { reason, .. }) => {
+                    obstacle.set(reason);
+                    None
+                }
+            }
+        })
+    }
+}
+
+/// Objects with `consequence` unless `server` is healthy in the group with this name.
+pub(super) fn check_healthy(
+    reports: &Reports<'_>,
+    server: NodeId,
+    group: &str,
+    consequence: &str,
+) -> Result<(), Objection> {
+    let impairment = reports.impairment(server.0, group);
+    impairment.map_or(Ok(()), |impairment| Err(Objection::new(consequence, server.0, impairment)))
+}
+
+/// Objects to a command that takes the vote of `node` if a group would then lack a healthy majority, or get a new voter on a
+/// server that is not healthy.
+pub(super) fn check_removal(
+    reports: &Reports<'_>,
+    node: NodeId,
+    before: &ClusterMetadata,
+    command: SystemCommand,
+) -> Result<(), Objection> {
+    let mut after = before.clone();
+    let (_, changed) = after.apply(command);
+    let check_majority = |what: &str, group: &str, voters: BTreeSet<u64>| {
+        reports.check_voters(group, &Vec::from_iter(voters)).map_err(|(server, impairment)| {
+            let consequence =
+                format!("without {node}, {what} would stop, because too few of the others are healthy");
+            Objection::new(&consequence, server, impairment)
+        })
+    };
+    check_majority("the cluster", "", after.members.voters())?;
+    let placements =
+        changed.into_iter().filter_map(|group| before.groups.group(group).zip(after.groups.group(group)));
+    for (old, new) in placements.filter(|(old, new)| old.members != new.members) {
+        let (name, servers) = (&new.name, new.members.iter().copied().map(server_of));
+        check_majority(&format!("the group {name}"), name, servers.clone().map(|server| server.0).collect())?;
+        for server in servers.filter(|server| !old.has_voter_on(server.0)) {
+            let consequence = format!(
+                "the replica of the group {name} on {node} would move to {server}, which is not healthy"
+            );
+            // A server learns from the main group which replicas it must start.
+            check_healthy(reports, server, "", &consequence)?;
+            check_healthy(reports, server, name, &consequence)?;
+        }
+    }
+    Ok(())
+}
+
+/// Objects if `old` has a healthy voter of a named group in which `new` is not healthy. A group that has failed on both servers
+/// must not keep one from being replaced.
+pub(super) fn check_replacement(
+    reports: &Reports<'_>,
+    old: NodeId,
+    new: NodeId,
+    metadata: &ClusterMetadata,
+) -> Result<(), Objection> {
+    let names = metadata.groups.groups().filter(|(_, placement)| placement.has_voter_on(old.0));
+    let names = names.map(|(_, placement)| &placement.name);
+    for name in names.filter(|name| reports.impairment(old.0, name).is_none()) {
+        check_healthy(reports, new, name, &format!("{new} cannot replace {old}, because it is not healthy"))?;
+    }
+    Ok(())
+}
