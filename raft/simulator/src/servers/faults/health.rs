@@ -3,11 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate::{Consistency, NodeId, client::Health};
+use quorate::{
+    Consistency, NodeId,
+    client::{Health, ServerStatus},
+};
 
 use crate::{
     counts::Count,
-    plan::{Impairment, PowerLoss, Target},
+    plan::{AdminOp, Impairment, PowerLoss, Target, Via},
     servers::{
         ServerCluster, Step, api::Request, clients::OneShot, ledger::Command, load, program::Status, require,
         workload,
@@ -27,6 +30,9 @@ const QUESTIONS: usize = 4;
 /// The guide says that the status shows every impairment after this time.
 const DETECTION: Duration = Duration::from_secs(10);
 
+/// A group with fewer voters can never take a failure.
+const VOTERS_MIN: usize = 3;
+
 /// Longer than any action takes.
 const UNTIL_ENDED: Duration = Duration::from_secs(3600);
 
@@ -41,6 +47,9 @@ impl ServerCluster {
     ) -> Step {
         require(!workload::exists(), "a user's state may be slow enough for a warning")?;
         self.heal()?;
+        let additions = vec![AdminOp::Add; VOTERS_MIN.saturating_sub(self.voters().len())];
+        self.complete_operations(0, &additions, Via::Admin)?;
+        self.heal()?;
         self.await_health()?;
         let impaired = self.resolve(group, target)?;
         let programs = match impairment {
@@ -49,11 +58,15 @@ impl ServerCluster {
         };
         let mut promised = usize::MAX;
         for _ in 0..2 {
-            let health = self.health()?;
-            if impairment.is_some() && health.problems.is_empty() {
+            let mut servers = self.reports()?;
+            if impairment.is_some() && Health::of(&servers).problems.is_empty() {
                 return Err(self.violate(group, TRUTH, format!("it finds no problem after {impairment:?}")));
             }
-            promised = promised.min(health.fault_tolerance.unwrap_or(0));
+            // Most plans have a small group, which would hide what the status says about the others.
+            for report in servers.iter_mut().flat_map(|server| &mut server.report) {
+                report.quorums.retain(|quorum| quorum.group.is_empty() || quorum.voters.len() >= VOTERS_MIN);
+            }
+            promised = promised.min(Health::of(&servers).fault_tolerance.unwrap_or(0));
             self.run_for(INTERVAL)?;
         }
         self.context.count(Count::HealthChecks);
@@ -61,8 +74,13 @@ impl ServerCluster {
             // Killing a read replica or the server that is impaired anyway would show nothing.
             let (first, mut victims) = (self.resolve(group, victim)?, self.voters());
             victims.sort_by_key(|at| (impairment.is_some() && *at == impaired, *at != first));
+            let mut groups = self.wanted_groups();
+            groups.retain(|group| {
+                self.statuses()
+                    .all(|status| status.group(*group).is_none_or(|it| it.servers.len() >= VOTERS_MIN))
+            });
             victims.into_iter().take(promised).for_each(|at| self.keep_down(at, PowerLoss::None));
-            for group in self.wanted_groups() {
+            for group in groups {
                 let what = "a command after a failure that the status has allowed";
                 self.run_one_shot(group, what, |caller| {
                     caller.send(Request::Call(Command::Append(caller.next_number())))
@@ -160,10 +178,15 @@ impl ServerCluster {
     }
 
     fn health(&mut self) -> Step<Health> {
-        let task = self.start_admin(|admin| admin.health());
-        let health = self.await_admin(task, "the status")?;
-        let health = health.map_err(|error| self.violate(0, TRUTH, format!("there is none: {error}")))?;
+        Ok(Health::of(&self.reports()?))
+    }
+
+    fn reports(&mut self) -> Step<Vec<ServerStatus>> {
+        let task = self.start_admin(|admin| admin.reports());
+        let servers = self.await_admin(task, "the status")?;
+        let servers = servers.map_err(|error| self.violate(0, TRUTH, format!("there is none: {error}")))?;
+        let health = Health::of(&servers);
         self.context.note(format!("{health}: {:?}", health.problems));
-        Ok(health)
+        Ok(servers)
     }
 }

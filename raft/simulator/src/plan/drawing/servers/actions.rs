@@ -268,6 +268,8 @@ impl Drawing<'_> {
             self.pick(&[None, Some(Down), Some(StalledDisk), Some(LinkBetweenFollowers), Some(StuckQuery)]);
         let any = self.machine();
         let victim = self.pick(&[Target::Leader, any]);
+        // A link between followers matters only in an election.
+        let victim = if impairment == Some(LinkBetweenFollowers) { Target::Leader } else { victim };
         self.add(self.at, ServerAction::CheckHealth { impairment, target, victim });
     }
 
