@@ -243,7 +243,7 @@ fn f6_reads_of_a_leader_that_nobody_answers() {
     cluster.elect(1);
     cluster.isolate(1);
     cluster.read(1);
-    cluster.tick(1, 15);
+    cluster.tick(1, 25);
     assert!(cluster.leads(1));
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::Lost]);
 
@@ -252,7 +252,7 @@ fn f6_reads_of_a_leader_that_nobody_answers() {
     new.lose("append_request");
     new.elect(1);
     new.read(1);
-    new.tick(1, 15);
+    new.tick(1, 25);
     assert!(new.leads(1));
     assert_eq!(outcomes(&mut new, 1), [ReadOutcome::Lost]);
     assert_eq!(new.status(1).pending_reads, 0);
@@ -307,11 +307,11 @@ impl SlowNetwork {
         Self { cluster, in_flight: vec![Vec::new(); latency - 1].into() }
     }
 
-    /// Lets the last node read in each of so many ticks. Returns the terms of its requests to the leader.
-    fn read_for(&mut self, ticks: u32) -> Vec<Term> {
+    /// Lets a node read in each of so many ticks. Returns the terms of its requests to the leader.
+    fn read_for(&mut self, reader: u64, ticks: u32) -> Vec<Term> {
         let (cluster, mut terms) = (&mut self.cluster, Vec::new());
         for _ in 0..ticks {
-            cluster.read(*cluster.ids().end());
+            cluster.read(reader);
             let sent = cluster.network.take(|_| true);
             terms.extend(sent.iter().filter(|m| kind(m) == "read_index").map(|m| m.term));
             self.in_flight.push_back(sent);
@@ -329,12 +329,21 @@ fn f11_reads_succeed_on_every_network_that_keeps_its_leader() {
     for (voters, thrifty) in [3, 5, 7].into_iter().flat_map(|voters| [(voters, false), (voters, true)]) {
         for latency in 1..=4 {
             let mut network = SlowNetwork::new(voters, thrifty, latency);
-            network.read_for(60);
+            network.read_for(voters, 60);
             let ended = outcomes(&mut network.cluster, voters);
             let is_served = ended.len() >= 40 && !ended.contains(&ReadOutcome::Lost);
             assert!(is_served, "{voters} voters, thrifty={thrifty}, {latency} ticks: {ended:?}");
         }
     }
+}
+
+/// A leader stays in office while answers keep arriving, even if round trips have become longer than an election timeout.
+#[test]
+fn f11_reads_of_a_leader_succeed_when_the_network_slows_down() {
+    let mut network = SlowNetwork::new(3, false, 7);
+    network.read_for(1, 60);
+    let ended = outcomes(&mut network.cluster, 1);
+    assert!(ended.len() >= 40 && !ended.contains(&ReadOutcome::Lost), "{ended:?}");
 }
 
 /// An earlier version of this library had this bug: if the answer to a read was slow, the follower of a thrifty leader
@@ -346,8 +355,8 @@ fn f12_slow_answers_cause_no_lasting_fallback_and_no_retries() {
         // that. On the slowest network, the leader has not asked a third voter for them, so the fallback has to expire.
         for (latency, ticks) in [(1, 40), (2, 40), (3, 40), (4, 140)] {
             let mut network = SlowNetwork::new(voters, true, latency);
-            network.read_for(ticks);
-            assert_eq!(network.read_for(20), [Term(1); 20], "{voters} voters, {latency} ticks");
+            network.read_for(voters, ticks);
+            assert_eq!(network.read_for(voters, 20), [Term(1); 20], "{voters} voters, {latency} ticks");
         }
     }
 }

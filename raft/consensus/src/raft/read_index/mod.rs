@@ -23,9 +23,9 @@ use crate::{
 };
 use pending::{Reader, SentRead, WaitingRead};
 
-/// A follower gives up a read after so many election timeouts. The read may need two round trips, and a leader stays in
-/// office as long as each takes less than an election timeout. So reads succeed on every network on which writes do.
-const FOLLOWER_TIMEOUT: u32 = 2;
+/// A read is lost after so many election timeouts, like a forwarded proposal. A leader is only elected if a round trip takes
+/// less than an election timeout, and a read on a follower may need two round trips.
+const READ_TIMEOUT: u32 = 2;
 
 /// For so many election timeouts after an answer was overdue, a follower asks a thrifty leader to answer itself.
 const FALLBACK_TIME: u32 = 10;
@@ -182,8 +182,8 @@ impl Raft {
     /// A leader needs this limit too. Without CheckQuorum, it does not step down when it is cut off, and its reads
     /// would wait for ever.
     pub(crate) fn tick_reads(&mut self) {
-        let (now, timeout) = (self.now, self.config.election_ticks);
-        self.reads.tick(now, timeout.saturating_mul(FOLLOWER_TIMEOUT));
+        let (now, timeout) = (self.now, self.config.election_ticks.saturating_mul(READ_TIMEOUT));
+        self.reads.tick(now, timeout);
         self.ask_again();
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
