@@ -19,6 +19,8 @@ pub(crate) enum Bug {
     LosesWrites,
     /// A compare-and-swap does not compare.
     OnlySets,
+    /// Reads and compare-and-swaps are refused.
+    OnlyWrites,
 }
 
 #[derive(Deserialize)]
@@ -47,6 +49,9 @@ impl State {
             self.copy.clone_from(&self.store);
         }
         match request {
+            Request::Read { .. } | Request::Cas { .. } if bug == Some(Bug::OnlyWrites) => {
+                Err(Error::new(ErrorCode::TemporarilyUnavailable, "not now"))
+            }
             Request::Read { key } => {
                 let is_stale = bug == Some(Bug::StaleReads) && self.requests.is_multiple_of(2);
                 let store = if is_stale { &self.copy } else { &self.store };

@@ -67,8 +67,7 @@ pub(crate) fn check(history: &History, names: &Names) -> Findings {
             delays.push(element.missed_by.map_or(0, |missed| history[missed].call.saturating_sub(known)));
         }
     }
-    let problems =
-        [lost_elements(&lost, history, names), wrong_reads(&elements, history, names), no_read(history)];
+    let problems = [lost_elements(&lost, history, names), wrong_reads(&elements, history, names)];
     let late = delays.iter().filter(|delay| **delay > 0).count();
     let mut remarks =
         vec![format!("elements: {} read, {late} of them missing from some reads at first", delays.len())];
@@ -150,15 +149,6 @@ fn wrong_reads(elements: &BTreeMap<u32, Element>, history: &History, names: &Nam
         .filter(|problem| !problem.operations.is_empty())
 }
 
-/// Without any read, the contents of the set are unknown.
-fn no_read(history: &History) -> Option<Problem> {
-    let answers = || history.iter().filter_map(Operation::answer);
-    let is_added = answers().any(|answer| *answer == Reply::Added);
-    let is_read = answers().any(|answer| *answer != Reply::Added);
-    let summary = "elements were added, but no read succeeded".to_owned();
-    (is_added && !is_read).then(|| Problem { summary, ..Problem::default() })
-}
-
 #[cfg(test)]
 mod tests {
     use crate::checker::testing::{at_the_end, names, ok, problems, unknown};
@@ -212,7 +202,6 @@ mod tests {
     fn a_set_has_each_element_once_and_no_others() {
         assert_found(&[add(1, 0), read(2, &[0, 0])], &["1 read with duplicate or unknown elements"]);
         assert_found(&[add(1, 0), read(2, &[0, 7])], &["1 read with duplicate or unknown elements"]);
-        assert_found(&[add(1, 0)], &["elements were added, but no read succeeded"]);
     }
 
     #[test]

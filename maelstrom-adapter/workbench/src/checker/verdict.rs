@@ -24,7 +24,7 @@ pub(crate) fn judge(
     }
     let mut findings = adapter.judge(names);
     let demands = [
-        check_responsiveness(finished),
+        check_responsiveness(finished).or_else(|| check_kinds(finished)),
         availability.and_then(|expected| check_availability(finished, expected)),
     ];
     let problems = demands.into_iter().flatten();
@@ -45,11 +45,20 @@ fn check_responsiveness(finished: &Finished) -> Option<String> {
     }
 }
 
+/// Checks that each kind of request has succeeded at least once, as Jepsen's `stats` checker does. Otherwise, a node could
+/// pass by refusing every request whose answer might show a mistake.
+fn check_kinds(finished: &Finished) -> Option<String> {
+    let never = finished.statistics.kinds.iter().filter(|(_, counts)| counts.ok == 0);
+    let never: Vec<_> =
+        never.map(|(kind, counts)| format!("none of {} {kind} requests", counts.all())).collect();
+    (!never.is_empty()).then(|| format!("{} succeeded", never.join(" and ")))
+}
+
 fn check_availability(finished: &Finished, expected: Availability) -> Option<String> {
     let total = finished.statistics.total;
     let is_enough = match expected {
         Availability::Total => total.ok == total.all(),
-        Availability::AtLeast(part) => ratio(total.ok, total.all()) >= part,
+        Availability::AtLeast(part) => total.all() == 0 || ratio(total.ok, total.all()) >= part,
     };
     let missed = || {
         let (ok, all) = (total.ok, total.all());
@@ -93,6 +102,18 @@ mod tests {
     }
 
     #[test]
+    fn each_kind_of_request_must_succeed_once() {
+        let mut finished = run(&[(1, FAILED)], None);
+        for (kind, outcome) in [("write", OK), ("cas", FAILED), ("cas", Outcome::Failed(22))] {
+            finished.statistics.count(kind, 0, 2, &outcome);
+        }
+        let expected = "none of 2 cas requests and none of 1 read requests succeeded";
+        assert_eq!(problem(&finished, None).as_deref(), Some(expected));
+        ["read", "cas"].into_iter().for_each(|kind| finished.statistics.count(kind, 0, 3, &OK));
+        assert_eq!(problem(&finished, None), None);
+    }
+
+    #[test]
     fn a_cluster_that_does_not_recover_is_not_valid_if_it_had_the_time() {
         let late = run(&[(2, OK)], Some(9));
         assert!(problem(&late, None).is_some_and(|problem| problem.contains("after the last fault")));
@@ -110,6 +131,7 @@ mod tests {
     fn availability_is_what_was_asked_for() {
         let half = run(&[(1, OK), (2, FAILED)], None);
         assert_eq!(problem(&half, Some(Availability::AtLeast(0.5))), None);
+        assert_eq!(problem(&Finished::default(), Some(Availability::AtLeast(0.5))), None, "with --rate 0");
         for expected in [Availability::Total, Availability::AtLeast(0.51)] {
             let problem = problem(&half, Some(expected));
             assert!(problem.is_some_and(|problem| problem.starts_with("1 of 2 operations succeeded")));

@@ -160,10 +160,11 @@ impl TestOptions {
         if overlap { StopMode::Overlapping } else { StopMode::InTurn }
     }
 
-    /// Returns how long a client waits for an answer. After that, the outcome is unknown.
+    /// Returns how long a client waits for an answer. After that, the outcome is unknown. These are the times of Maelstrom.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
-        Duration::from_secs_f64((10.0 * self.latency / 1000.0).max(1.0))
+        let is_lin_kv = self.workload == Workload::LinKv;
+        Duration::from_secs_f64(if is_lin_kv { (10.0 * self.latency / 1000.0).max(1.0) } else { 5.0 })
     }
 
     /// Returns how long clients continue after the last fault, to show that the cluster recovers. This is only used if
@@ -211,6 +212,7 @@ mod tests {
         )
         .unwrap();
         assert_eq!(options.client_count(), 12);
+        assert_eq!(parse("--topology tree").unwrap().topology, Topology::Tree2);
         assert_eq!(options.names().all(), ["n0", "n1", "n2"]);
         assert_eq!(options.nemesis, [FaultKind::Partition, FaultKind::Pause]);
         assert_eq!(options.node_arguments, ["--flag", "value"]);
@@ -227,9 +229,10 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_network_lengthens_the_request_timeout() {
-        assert_eq!(parse("--latency 20").unwrap().request_timeout(), Duration::from_secs(1));
-        assert_eq!(parse("--latency 500").unwrap().request_timeout(), Duration::from_secs(5));
+    fn clients_wait_for_five_seconds_except_in_lin_kv() {
+        let timeout = |arguments| parse(arguments).unwrap().request_timeout().as_millis();
+        assert_eq!(["-w echo", "-w kafka --latency 900", "-w txn-list-append"].map(timeout), [5000; 3]);
+        assert_eq!(["--latency 20", "--latency 250"].map(timeout), [1000, 2500]);
     }
 
     #[test]

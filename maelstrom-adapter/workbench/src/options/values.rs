@@ -119,6 +119,7 @@ pub enum Topology {
     /// All nodes are neighbours.
     Total,
     /// A tree in which each node has two children.
+    #[value(alias = "tree")]
     Tree2,
     /// A tree in which each node has three children.
     Tree3,

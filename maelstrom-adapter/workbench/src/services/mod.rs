@@ -180,6 +180,15 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_polls_the_sequential_store_reaches_the_latest_state() {
+        for seed in 0..20 {
+            let mut services = services(seed);
+            (0..100).for_each(|value| write(&mut services, Service::SeqKv, 0, value));
+            assert!((0..50).any(|_| read(&mut services, Service::SeqKv, 1) == Some(99)), "seed {seed}");
+        }
+    }
+
+    #[test]
     fn the_last_write_wins_store_loses_writes_and_agrees_when_they_end() {
         let mut services = services(1);
         let mut lost = 0;

@@ -48,8 +48,8 @@ impl Sequential {
         random: &mut Pcg64Mcg,
     ) -> Body {
         let oldest = self.seen.get(&node).copied().unwrap_or(0).max((self.last + 1).saturating_sub(STATES));
-        // As in Maelstrom, the latest state is only chosen if the node has already seen it.
-        let state = if oldest < self.last { random.random_range(oldest..self.last) } else { self.last };
+        // A node that keeps reading reaches the latest state, because it never goes back.
+        let state = random.random_range(oldest..=self.last);
         let held = self.value(&key, state);
         let (answer, written) = request.apply(held);
         if written.is_none() || written.as_ref() == held {

@@ -34,6 +34,7 @@ pub enum Reply {
     /// The messages that the node has.
     ReadOk {
         /// The messages, in any order.
+        #[serde(deserialize_with = "super::list_or_null")]
         messages: Vec<u32>,
     },
 }

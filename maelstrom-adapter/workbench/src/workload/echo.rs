@@ -36,11 +36,13 @@ pub enum Reply {
 /// The requests of the clients.
 pub(crate) struct Echo {
     random: Pcg64Mcg,
+    /// Whether the nemesis pauses nodes.
+    are_paused: bool,
 }
 
 impl Echo {
-    pub(crate) fn new(random: Pcg64Mcg) -> Self {
-        Self { random }
+    pub(crate) fn new(are_paused: bool, random: Pcg64Mcg) -> Self {
+        Self { random, are_paused }
     }
 }
 
@@ -53,6 +55,6 @@ impl super::Workload for Echo {
     }
 
     fn check(&self, history: &[Operation<Request, Reply>], names: &Names) -> Findings {
-        checker::echo::check(history, names)
+        checker::echo::check(history, names, self.are_paused)
     }
 }

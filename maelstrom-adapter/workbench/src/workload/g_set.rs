@@ -32,6 +32,7 @@ pub enum Reply {
     /// The set.
     ReadOk {
         /// Its elements, in any order.
+        #[serde(deserialize_with = "super::list_or_null")]
         value: Vec<u32>,
     },
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{KeyOptions, keys::Keys};
 use crate::{
@@ -57,7 +57,7 @@ pub enum Reply {
     /// Some messages.
     PollOk {
         /// For each log, offsets with their messages. A log without messages may be left out.
-        #[serde(rename = "msgs")]
+        #[serde(rename = "msgs", deserialize_with = "lists_or_nulls")]
         messages: BTreeMap<String, Vec<(Offset, u32)>>,
     },
     /// The offsets were stored.
@@ -67,6 +67,14 @@ pub enum Reply {
         /// For each log, the last offset that was committed. A log without one is left out.
         offsets: BTreeMap<String, Offset>,
     },
+}
+
+/// Reads a list for each log. As in [`list_or_null`](super::list_or_null), `null` is an empty list.
+fn lists_or_nulls<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, Vec<T>>, D::Error> {
+    let lists = BTreeMap::<String, Option<Vec<T>>>::deserialize(deserializer)?;
+    Ok(lists.into_iter().map(|(key, list)| (key, list.unwrap_or_default())).collect())
 }
 
 /// The probability that a client begins to read other logs.

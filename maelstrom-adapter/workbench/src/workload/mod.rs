@@ -16,14 +16,14 @@ pub mod transaction;
 pub mod unique_ids;
 
 use rand_pcg::Pcg64Mcg;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
     cluster::node_names::Names,
     history::{Findings, Operation},
     network::wire::Body,
-    options::{self, TestOptions},
+    options::{self, FaultKind, TestOptions},
     workload::adapter::{Typed, WorkloadAdapter},
 };
 pub(crate) use keys::KeyOptions;
@@ -75,7 +75,10 @@ pub(crate) trait Workload {
 pub(crate) fn adapter(options: &TestOptions, names: &Names, random: Pcg64Mcg) -> Box<dyn WorkloadAdapter> {
     let clients = options.client_count();
     match options.workload {
-        options::Workload::Echo => Box::new(Typed::new(echo::Echo::new(random), clients)),
+        options::Workload::Echo => {
+            let are_paused = options.nemesis.contains(&FaultKind::Pause);
+            Box::new(Typed::new(echo::Echo::new(are_paused, random), clients))
+        }
         options::Workload::UniqueIds => Box::new(Typed::new(unique_ids::UniqueIds, clients)),
         options::Workload::Broadcast => {
             let topology = options.topology.neighbours(names);
@@ -98,5 +101,30 @@ pub(crate) fn adapter(options: &TestOptions, names: &Names, random: Pcg64Mcg) ->
             let workload = transaction::Transactions::<u32>::new(options, random);
             Box::new(Typed::new(workload, clients))
         }
+    }
+}
+
+/// Reads a list. Maelstrom's schemas accept `null` for an empty one, which is what Go writes for a slice that is `nil`.
+fn list_or_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::wire::{Answer, parse_answer};
+
+    #[test]
+    fn null_is_an_empty_list_but_a_missing_list_is_malformed() {
+        let read = parse_answer(r#"{"type":"read_ok","messages":null}"#, "read");
+        assert_eq!(read, Ok(Answer::Ok(broadcast::Reply::ReadOk { messages: Vec::new() })));
+        let read = parse_answer(r#"{"type":"read_ok","value":null}"#, "read");
+        assert_eq!(read, Ok(Answer::Ok(g_set::Reply::ReadOk { value: Vec::new() })));
+        let poll = parse_answer(r#"{"type":"poll_ok","msgs":{"7":null}}"#, "poll");
+        assert_eq!(
+            poll,
+            Ok(Answer::Ok(kafka::Reply::PollOk { messages: [("7".to_owned(), Vec::new())].into() }))
+        );
+        assert!(parse_answer::<broadcast::Reply>(r#"{"type":"read_ok"}"#, "read").is_err());
     }
 }

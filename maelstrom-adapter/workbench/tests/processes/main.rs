@@ -109,6 +109,17 @@ fn a_silent_cluster_is_not_valid() {
 }
 
 #[test]
+fn an_echo_that_takes_more_than_a_second_is_valid() {
+    let directory = directory("slow-echo");
+    let answer = r#"echo "$line" | sed 's/"src"/"from"/; s/"dest"/"src"/; s/"from"/"dest"/
+s/"type":"echo"/"type":"echo_ok"/; s/msg_id/in_reply_to/'"#;
+    let node = script(&directory, &format!("{INIT_OK}\nwhile read -r line; do sleep 1.2; {answer}; done"));
+    let output =
+        workbench(&directory, &format!("-w echo --bin {} --node-count 1 --time-limit 1", node.display()));
+    assert!(verdict(&output).starts_with("verdict: valid"), "{output:?}");
+}
+
+#[test]
 fn a_broken_reply_is_not_valid() {
     let replies = [
         ("no json", "hello", "no message"),
@@ -187,7 +198,7 @@ fn what_cannot_be_run_says_what_to_do() {
 fn a_directory_of_an_earlier_run_is_refused() {
     let directory = directory("used");
     let data = directory.join("data");
-    let flags = format!("--bin {TEST_NODE} --node-count 1 --concurrency 2n --rate 50 --time-limit 1");
+    let flags = format!("--bin {TEST_NODE} --node-count 1 --concurrency 2n --rate 500 --time-limit 1");
     let run = |flag: &str| workbench(&directory, &format!("{flags} -- hand-over {flag}{}", data.display()));
     std::fs::create_dir(&data).unwrap();
     assert!(verdict(&run("--data-dir ")).starts_with("verdict: valid"));

@@ -50,6 +50,7 @@ const WORKLOADS: [(&str, &[(&str, &str)]); 10] = [
             ("stale-reads", "not linearizable"),
             ("loses-writes", "not linearizable"),
             ("only-sets", "not linearizable"),
+            ("only-writes", "read requests succeeded"),
         ],
     ),
 ];

@@ -8,10 +8,9 @@ mod explain;
 mod model;
 mod values;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use linearizability::is_linearizable;
+use linearizability::{Limits, Verdict, check_by_key};
 
 use super::describe::line;
 use crate::{
@@ -20,48 +19,40 @@ use crate::{
     workload::lin_kv::{Reply, Request},
 };
 
-use explain::Conflict;
-use model::{Action, Register};
+use model::{Action, Register, Store};
 use values::Values;
 
-/// For each key, the positions of its operations in the history.
-type Places = BTreeMap<u32, Vec<usize>>;
+/// An operation of the model, with its key.
+type StoreOperation = linearizability::Operation<(u32, Action)>;
 
-/// Checks each key alone.
+/// Checks each key alone, and reports the first one that turns out not to be linearizable.
 pub(crate) fn check(history: &[Operation<Request, Reply>], names: &Names) -> Findings {
     let mut values = Values::default();
-    let mut keys: BTreeMap<u32, Vec<model::Operation>> = BTreeMap::new();
-    let mut places = Places::new();
-    for (place, operation) in history.iter().enumerate() {
-        let key = operation.request.key();
-        places.entry(key).or_default().push(place);
-        keys.entry(key).or_default().extend(register_operation(operation, &mut values));
-    }
-    let is_broken =
-        |operations: &Vec<model::Operation>| !is_linearizable::<Register>(operations, &[Register::MISSING]);
-    let broken: Vec<u32> = keys.iter().filter(|(_, key)| is_broken(key)).map(|(key, _)| *key).collect();
-    let mut findings = Findings::default();
-    for (rank, key) in broken.into_iter().enumerate() {
-        // Only the first one is explained, because this takes time.
-        let conflict = if rank == 0 { conflict(&keys[&key]) } else { None };
-        let operations = places.remove(&key).unwrap_or_default();
-        let tell = |told: &model::Operation| {
-            let is_it = |operation: &&Operation<_, _>| {
-                usize::try_from(operation.client) == Ok(told.client)
-                    && Duration::from_nanos(operation.call) == told.call
-            };
-            let operation = operations.iter().map(|place| &history[*place]).find(is_it);
-            operation
-                .map(|operation| line(operation, names, &describe(told.action, &values)))
-                .unwrap_or_default()
+    let all: Vec<_> =
+        history.iter().filter_map(|operation| store_operation(operation, &mut values)).collect();
+    let verdict = check_by_key::<Store, _>(&all, &Register::MISSING, |(key, _)| *key, Limits::default());
+    // Without limits, the verdict is never unknown.
+    let Verdict::NotLinearizable(error) = verdict else { return Findings::default() };
+    let key = error.unexplained.action.0;
+    let of_key = |operations: &[StoreOperation]| -> Vec<model::Operation> {
+        let own = operations.iter().filter(|operation| operation.action.0 == key);
+        own.map(|o| model::Operation { client: o.client, call: o.call, answer: o.answer, action: o.action.1 })
+            .collect()
+    };
+    let conflict = explain::conflict(&of_key(&all), &of_key(&error.operations));
+    let operations: Vec<_> =
+        (0..history.len()).filter(|place| history[*place].request.key() == key).collect();
+    let tell = |told: &model::Operation| {
+        let is_it = |operation: &&Operation<_, _>| {
+            usize::try_from(operation.client) == Ok(told.client)
+                && Duration::from_nanos(operation.call) == told.call
         };
-        findings.problems.push(Problem {
-            summary: format!("key {key} is not linearizable"),
-            explanation: conflict.map(|conflict| conflict.describe(tell)).unwrap_or_default(),
-            operations,
-        });
-    }
-    findings
+        let operation = operations.iter().map(|place| &history[*place]).find(is_it);
+        operation.map(|operation| line(operation, names, &describe(told.action, &values))).unwrap_or_default()
+    };
+    let explanation = conflict.describe(tell);
+    let problem = Problem { summary: format!("key {key} is not linearizable"), explanation, operations };
+    Findings { problems: vec![problem], remarks: Vec::new() }
 }
 
 fn describe(action: Action, values: &Values) -> String {
@@ -73,18 +64,8 @@ fn describe(action: Action, values: &Values) -> String {
     }
 }
 
-/// Returns the smallest window of the operations of one key that cannot be ordered. The key does not exist at the
-/// beginning.
-fn conflict(operations: &[model::Operation]) -> Option<Conflict> {
-    let error = linearizability::check::<Register>(operations, &Register::MISSING).err()?;
-    Some(explain::conflict(operations, &error.operations))
-}
-
-/// Converts an operation to one on a register. Returns `None` if it has definitely failed.
-fn register_operation(
-    operation: &Operation<Request, Reply>,
-    values: &mut Values,
-) -> Option<model::Operation> {
+/// Converts an operation to one of the model. Returns `None` if it has definitely failed.
+fn store_operation(operation: &Operation<Request, Reply>, values: &mut Values) -> Option<StoreOperation> {
     let mut id = |number: u8| values.intern(&number.into());
     let action = match (operation.request, &operation.outcome) {
         (Request::Read { .. }, Outcome::Ok(Reply::ReadOk { value })) => {
@@ -103,7 +84,8 @@ fn register_operation(
         Outcome::Unknown(_) => None,
     };
     let client = usize::try_from(operation.client).unwrap_or(usize::MAX);
-    Some(model::Operation { client, call: Duration::from_nanos(operation.call), answer, action })
+    let action = (operation.request.key(), action);
+    Some(StoreOperation { client, call: Duration::from_nanos(operation.call), answer, action })
 }
 
 #[cfg(test)]

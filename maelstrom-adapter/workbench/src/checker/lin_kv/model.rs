@@ -60,3 +60,23 @@ impl Model for Register {
         matches!(action, Action::Write(_))
     }
 }
+
+/// Many registers. Each action begins with the key of its register.
+pub(super) struct Store;
+
+impl Model for Store {
+    type State = Register;
+    type Action = (u32, Action);
+
+    fn step(state: &Register, (_, action): &(u32, Action)) -> Option<Register> {
+        Register::step(state, action)
+    }
+
+    fn is_read((_, action): &(u32, Action)) -> bool {
+        Register::is_read(action)
+    }
+
+    fn overwrites((_, action): &(u32, Action)) -> bool {
+        Register::overwrites(action)
+    }
+}
