@@ -6,10 +6,10 @@
 //! topology that Maelstrom suggests is a grid. Along its links, a message would take up to eight hops, and most nodes
 //! would get it twice.
 //!
-//! **Reliable.** Messages can be lost, and an acknowledgement for each would double their number. Instead, every second
-//! each node asks one of the others, in turn, for the messages that it lacks. For this, messages are numbered by the
-//! node that received them from a client. So a node only needs one number for each other node to describe what it has.
-//! After a partition, most nodes soon ask one that has the missing messages already.
+//! **Reliable.** Messages can be lost, and an acknowledgement for each would double their number. Instead, twice a second
+//! each node asks another one for the messages that it lacks. For this, messages are numbered by the node that received
+//! them from a client. So a node only needs one number for each other node to describe what it has. It asks the nodes 1,
+//! 2, 4, 8, … places after itself, in turn. So after a partition, each round doubles the nodes that have a message.
 //!
 //! `cargo workbench test -w broadcast --node-count 25 --rate 100 --latency 100 --time-limit 20`
 
@@ -46,7 +46,7 @@ struct Known {
     complete: BTreeMap<String, usize>,
     /// The name of this node in message numbers. It is new after each start, because the node counts from 0 again.
     source: String,
-    comparisons: usize,
+    rounds: u32,
 }
 
 impl Known {
@@ -68,7 +68,7 @@ fn main() -> maelstrom::Result {
         match request {
             Request::Init => {
                 known.source = format!("{} {:?}", node.name(), UNIX_EPOCH.elapsed().unwrap_or_default());
-                node.every(Duration::from_secs(1), Request::Compare);
+                node.every(Duration::from_millis(500), Request::Compare);
             }
             Request::Broadcast { message } => {
                 let number = known.complete.get(&known.source).copied().unwrap_or(0);
@@ -88,11 +88,11 @@ fn main() -> maelstrom::Result {
                 node.send(node.sender(), Request::News { news: news.collect() });
             }
             Request::Compare => {
-                known.comparisons += 1;
-                let other = node.others().iter().cycle().nth(known.comparisons);
-                other
-                    .iter()
-                    .for_each(|other| node.send(other, Request::Lack { complete: known.complete.clone() }));
+                known.rounds += 1;
+                let distance = 1 << (known.rounds % (node.others().len().max(1).ilog2() + 1));
+                let mut ring = node.names().iter().cycle().skip_while(|name| *name != node.name());
+                let lack = Request::Lack { complete: known.complete.clone() };
+                ring.nth(distance).iter().for_each(|other| node.send(other, &lack));
             }
         }
         Ok(json!({}))
