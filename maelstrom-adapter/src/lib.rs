@@ -41,7 +41,7 @@
 //! # Read-only requests
 //! By default, every request is written to the log of all nodes. If a request changes nothing, this is not necessary:
 //! let [`Replicated::query`] answer it. Then it is not passed to `apply`, and a majority only confirms that the state of
-//! this node is current. Whether `look` returns an answer must depend on the request, and not on the state.
+//! this node is current. Whether `query` returns an answer must depend on the request, and not on the state.
 //!
 //! ```
 //! # use maelstrom_adapter::Replicated;
@@ -76,8 +76,9 @@
 //! | `apply` has panicked; the request has no effect on any node | error 13 |
 //! | after `init`: the node's directory is in use, is damaged, or belongs to another cluster | error 13 |
 //!
-//! If the outcome of a request is not known after 0.9 seconds, it is not answered at all, because Maelstrom's clients
-//! do not wait longer.
+//! Maelstrom's clients wait for one second, or for ten times the latency of the network if that is longer. A node measures
+//! the latency. If it does not know the outcome of a request shortly before the client gives up, it answers with error 11
+//! or 13.
 //!
 //! # Supported types
 //! Requests and states are [encoded](quorate::typed#which-types) with the names of their fields and variants. So you
@@ -90,8 +91,10 @@
 
 mod cluster;
 mod data_dir;
+mod latency;
 mod log_names;
 mod lossy_file_system;
+mod open_requests;
 mod options;
 mod relay;
 mod service;

@@ -30,8 +30,9 @@ pub struct NodeOptions {
     /// The number of ticks between a leader's heartbeats. A heartbeat costs two messages for each follower.
     #[arg(long, value_name = "TICKS", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     pub heartbeat_ticks: u32,
-    /// The minimum number of ticks without a leader before a node campaigns. The maximum is twice as high.
-    #[arg(long, value_name = "TICKS", default_value_t = 8, value_parser = clap::value_parser!(u32).range(2..))]
+    /// The minimum number of ticks without a leader before a node campaigns. The maximum is twice as high. The
+    /// minimum must be longer than a round trip between two nodes.
+    #[arg(long, value_name = "TICKS", default_value_t = 12, value_parser = clap::value_parser!(u32).range(2..))]
     pub election_ticks: u32,
     /// Take a snapshot and compact the log after this number of bytes of commands.
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20)]
@@ -49,9 +50,9 @@ pub struct NodeOptions {
     /// The minimum duration of a sync in milliseconds, to simulate a slow disk. For tests.
     #[arg(long, value_name = "MS", default_value_t = 0, requires = "lose_unsynced")]
     pub sync_ms: u64,
-    /// After this number of milliseconds, a request is not answered any more. Maelstrom's clients give up after one
-    /// second, and it reports later answers as errors of the node.
-    #[arg(long, value_name = "MS", default_value_t = 900)]
+    /// How long clients wait for an answer, in milliseconds. Like Maelstrom's clients, the node uses ten times the latency of
+    /// the network if that is longer. It answers with an error shortly before this time is over.
+    #[arg(long, value_name = "MS", default_value_t = 1000)]
     pub client_timeout_ms: u64,
     /// The seed of the election timeouts [default: a random one, which is logged]. It may be the same on all nodes.
     #[arg(long)]
@@ -86,9 +87,13 @@ impl LogLevel {
 /// message.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(3);
 
-/// How long a request waits for a leader, and for its outcome. The node sends the error with the next tick, so it
-/// arrives before the client gives up.
-const TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a command waits for a leader. The node refuses it with the next tick, before the client's time is up. So the
+/// client learns that the command certainly has no effect.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The runtime gives up a request after so many election timeouts. The client has usually got an error by then: it waits
+/// for five round trips, and each of them is shorter than an election timeout.
+const REQUEST_TIMEOUT: u32 = 5;
 
 /// The maximum size of a command. A line between nodes contains it in base64, and must be shorter than
 /// [`LINE_BYTES_MAX`](maelstrom::raw::LINE_BYTES_MAX).
@@ -126,13 +131,23 @@ impl NodeOptions {
     pub(crate) fn runtime(&self) -> Options {
         Options {
             tick: Duration::from_millis(self.tick_ms),
-            leader_timeout_ticks: self.ticks(TIMEOUT),
-            read_timeout_ticks: self.ticks(TIMEOUT),
-            unknown_after_ticks: self.ticks(TIMEOUT),
+            leader_timeout_ticks: self.ticks(LEADER_TIMEOUT),
+            read_timeout_ticks: self.election_ticks.saturating_mul(REQUEST_TIMEOUT),
+            unknown_after_ticks: self.election_ticks.saturating_mul(REQUEST_TIMEOUT),
             compact_after_bytes: self.compact_after_bytes,
             keep_entries: self.keep_entries,
             ..Options::default()
         }
+    }
+
+    /// Returns how long a client waits for its answer, if a round trip between two nodes takes this time.
+    pub(crate) fn client_timeout(&self, round_trip: Duration) -> Duration {
+        Duration::from_millis(self.client_timeout_ms).max(round_trip / 2 * 10)
+    }
+
+    /// Returns the minimum election timeout.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.tick_ms).saturating_mul(self.election_ticks)
     }
 
     /// Returns how long the answer of another node may take. This should be longer than a heartbeat and its answer take
@@ -200,9 +215,22 @@ mod tests {
     fn times_stay_the_same_when_ticks_get_longer() {
         let slow = parse(&["--tick-ms", "500"]).unwrap();
         assert_eq!(slow.config(NodeId(1), 5, 1).snapshot_ticks, 6);
-        assert_eq!(slow.runtime().read_timeout_ticks, 1);
+        assert_eq!(slow.runtime().leader_timeout_ticks, 1);
         let glacial = parse(&["--tick-ms", "100000"]).unwrap();
         assert!(glacial.runtime().validate().is_ok());
+    }
+
+    #[test]
+    fn defaults_leave_time_for_every_request_up_to_a_latency_of_250_ms() {
+        let options = parse(&[]).unwrap();
+        let Options { tick, read_timeout_ticks, unknown_after_ticks, .. } = options.runtime();
+        for (latency, of_maelstrom) in [(0, 1000), (100, 1000), (120, 1200), (250, 2500)] {
+            let round_trip = Duration::from_millis(2 * latency);
+            let timeout = options.client_timeout(round_trip);
+            assert_eq!(timeout, Duration::from_millis(of_maelstrom));
+            assert!(tick * read_timeout_ticks.min(unknown_after_ticks) >= timeout);
+            assert!(options.election_timeout() > round_trip + tick);
+        }
     }
 
     #[test]
@@ -217,7 +245,7 @@ mod tests {
         }
         assert!(parse(&["--lose-unsynced"]).is_err(), "in memory, everything is lost");
         assert!(parse(&["--data-dir", "d", "--sync-ms", "5"]).is_err(), "only a held back file can be slow");
-        let hasty = parse(&["--heartbeat-ticks", "9"]).unwrap();
+        let hasty = parse(&["--heartbeat-ticks", "12"]).unwrap();
         assert!(hasty.validate().is_err());
     }
 }

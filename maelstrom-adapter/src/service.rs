@@ -1,11 +1,9 @@
 //! A replicated node, from its first message to its last.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender};
 use maelstrom::raw::{Handler, Message, Outbox, ReturnAddress};
 use maelstrom::{Error, ErrorCode, Result};
 use quorate::runtime::{Handle, Node, Outcome, RefusalReason};
@@ -17,6 +15,7 @@ use crate::{
     cluster::Cluster,
     data_dir::{self, DataDir},
     log_names::with_names,
+    open_requests::OpenRequests,
     options::NodeOptions,
     state_machine::{Guarded, unless_it_panics},
     transport::{Arrival, Links, PeerError, PeerTransport},
@@ -31,9 +30,11 @@ pub(crate) struct Service<S: Replicated> {
     state: S,
     options: NodeOptions,
     logger: Logger,
-    /// Each unanswered request holds a clone. When all of them are dropped, all requests were answered.
-    in_flight: Sender<Infallible>,
-    all_answered: Receiver<Infallible>,
+    requests: Arc<OpenRequests>,
+    /// The number of requests so far, which is the id of the latest one.
+    request_count: u64,
+    /// Whether the node has warned that the network is too slow for its election timeout.
+    has_warned: bool,
     member: Option<Member<S>>,
 }
 
@@ -49,8 +50,15 @@ struct Member<S: Replicated> {
 
 impl<S: Replicated> Service<S> {
     pub(crate) fn new(state: S, options: NodeOptions, logger: Logger) -> Self {
-        let (in_flight, all_answered) = crossbeam_channel::bounded(0);
-        Self { state, options, logger, in_flight, all_answered, member: None }
+        Self {
+            state,
+            options,
+            logger,
+            requests: Arc::default(),
+            request_count: 0,
+            has_warned: false,
+            member: None,
+        }
     }
 
     /// Starts the node, with its log in the place that the options define.
@@ -87,6 +95,7 @@ impl<S: Replicated> Service<S> {
             logger,
         );
         let node = node.map_err(|error| crash(&error))?;
+        self.requests.start_timer().map_err(|error| crash(&error))?;
         self.logger = self.logger.new(o!("node" => links.cluster().own_name().to_owned()));
         let handle = node.handle();
         if life == 1 && is_first {
@@ -99,31 +108,40 @@ impl<S: Replicated> Service<S> {
     }
 
     /// Sends a request to the cluster, and its answer to the client.
-    fn ask<A>(&self, request: &S::Command, client: ReturnAddress)
+    fn ask<A>(&mut self, request: &S::Command, client: ReturnAddress)
     where
         S: Replicated<Reply = Result<A>>,
         A: Serialize,
     {
-        let Some(Member { handle, .. }) = &self.member else { return };
-        let in_flight = self.in_flight.clone();
-        let end = Instant::now() + Duration::from_millis(self.options.client_timeout_ms);
-        let answer = move |answer: Result<S::Reply>| {
-            if Instant::now() < end {
-                client.answer(&answer.flatten());
-            }
-            drop(in_flight);
-        };
+        let Some(Member { handle, links, .. }) = &self.member else { return };
         let command = match quorate::typed::encode(request) {
             Ok(command) => command,
-            Err(error) => return answer(Err(crash(&error))),
+            Err(error) => return client.answer::<()>(&Err(crash(&error))),
         };
+        let round_trip = links.round_trip();
+        self.request_count += 1;
+        let (requests, id) = (self.requests.clone(), self.request_count);
+        requests.insert(id, client, self.options.client_timeout(round_trip));
         // The initial state is good enough for this, because it only matters whether there is an answer, and not which
         // one.
-        let only_looks = unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false);
-        if only_looks {
-            look(handle, command, answer);
+        let is_query = unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false);
+        if is_query {
+            query(handle, command, requests, id);
         } else {
-            propose(handle, command, answer);
+            propose(handle, command, requests, id);
+        }
+        self.warn_if_too_slow(round_trip);
+    }
+
+    /// A new leader steps down if its followers cannot answer within an election timeout.
+    fn warn_if_too_slow(&mut self, round_trip: Duration) {
+        let timeout = self.options.election_timeout();
+        if round_trip >= timeout && !std::mem::replace(&mut self.has_warned, true) {
+            warn!(
+                self.logger,
+                "a round trip between nodes takes {round_trip:?}, and the election timeout is {timeout:?}; \
+                if this lasts, no leader can stay in office -> start all nodes with a higher --tick-ms"
+            );
         }
     }
 }
@@ -183,11 +201,8 @@ where
 
     /// Waits a moment for open answers, and stops the node, which answers the remaining requests with errors.
     fn end(&mut self) {
-        // After this, only the open requests hold clones.
-        self.in_flight = crossbeam_channel::bounded(0).0;
-        // It does not matter how this ends. If a request is still open, it is answered with an error when the node
-        // stops.
-        let _ = self.all_answered.recv_timeout(LAST_ANSWERS);
+        // If a request is still open after this, it is answered with an error when the node stops.
+        self.requests.wait_until_empty(LAST_ANSWERS);
         if let Some(member) = self.member.take() {
             info!(self.logger, "stdin has ended -> stop");
             if let Err(reason) = member.node.stop() {
@@ -202,27 +217,28 @@ where
 }
 
 /// Answers a request from the node's state, after a majority has confirmed that it is current.
-fn look<S: Replicated>(
-    handle: &Handle<Guarded<S>>,
-    command: Bytes,
-    answer: impl FnOnce(Result<S::Reply>) + Send + 'static,
-) {
+fn query<S, A>(handle: &Handle<Guarded<S>>, command: Bytes, requests: Arc<OpenRequests>, id: u64)
+where
+    S: Replicated<Reply = Result<A>>,
+    A: Serialize,
+{
     let then = handle.clone();
-    handle.query_with(command.clone(), move |outcome| match result(outcome) {
-        Ok(Some(reply)) => answer(Ok(reply)),
+    handle.query_with(command.clone(), move |outcome| match result(outcome).transpose() {
+        Some(reply) => requests.answer(id, &reply.flatten()),
         // With the current state, the request is not read-only.
-        Ok(None) => propose(&then, command, answer),
-        Err(error) => answer(Err(error)),
+        None => propose(&then, command, requests, id),
     });
 }
 
 /// Lets all nodes execute a request.
-fn propose<S: Replicated>(
-    handle: &Handle<Guarded<S>>,
-    command: Bytes,
-    answer: impl FnOnce(Result<S::Reply>) + Send + 'static,
-) {
-    handle.propose_with(command, |outcome| answer(result(outcome)));
+fn propose<S, A>(handle: &Handle<Guarded<S>>, command: Bytes, requests: Arc<OpenRequests>, id: u64)
+where
+    S: Replicated<Reply = Result<A>>,
+    A: Serialize,
+{
+    if requests.begin_proposal(id) {
+        handle.propose_with(command, move |outcome| requests.answer(id, &result(outcome).flatten()));
+    }
 }
 
 /// Returns the result of a request.

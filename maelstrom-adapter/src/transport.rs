@@ -6,7 +6,7 @@
 //!
 //! The field `raft` contains the whole message, in the library's wire format and base64. The fields before it are for
 //! the readers of Maelstrom's diagrams, and no node reads them. There is no `msg_id` and no reply, because Raft repeats
-//! its messages if necessary.
+//! its messages if necessary. The field `times`, which is left out above, measures the [`latency`](crate::latency).
 //!
 //! If a message is sent around a cut link, it has further fields, which are explained in [`relay`](crate::relay).
 //! `for` is the node to which the receiver has to forward it, `from` is the original sender, and `heard_through` lists
@@ -29,6 +29,7 @@ use slog::{Logger, warn};
 
 use crate::{
     cluster::Cluster,
+    latency::{Latency, Timestamps},
     relay::{Relay, Route},
 };
 
@@ -42,6 +43,7 @@ const KEPT_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Links {
     cluster: Cluster,
     relay: Mutex<Relay>,
+    latency: Mutex<Latency>,
     begin: Instant,
 }
 
@@ -49,12 +51,18 @@ impl Links {
     /// Creates the links of this node of `cluster`. The others answer a question within `timeout`.
     pub(crate) fn new(cluster: Cluster, timeout: Duration) -> Arc<Self> {
         let relay = Relay::new(cluster.own_position(), cluster.names().len(), timeout);
-        Arc::new(Self { cluster, relay: Mutex::new(relay), begin: Instant::now() })
+        let latency = Mutex::new(Latency::new(cluster.names().len()));
+        Arc::new(Self { cluster, relay: Mutex::new(relay), latency, begin: Instant::now() })
     }
 
     /// Returns the members of the cluster.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
+    }
+
+    /// Returns how long a message to another node and its answer usually take.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.latency.lock().round_trip()
     }
 
     /// Handles a message with this body from the node `sender`.
@@ -69,8 +77,10 @@ impl Links {
             from: Option<String>,
             r#for: Option<String>,
             heard_through: Option<Vec<Cow<'a, str>>>,
+            times: Option<Timestamps>,
         }
-        let Body { raft: text, from: origin, r#for: target, heard_through } = serde_json::from_str(body)?;
+        let Body { raft: text, from: origin, r#for: target, heard_through, times } =
+            serde_json::from_str(body)?;
         let envelope = wire::decode(Bytes::from(STANDARD.decode(&*text)?))?;
         if origin.is_some() && target.is_some() {
             return Err(PeerError::PassedOnTwice);
@@ -95,6 +105,9 @@ impl Links {
         if let Some(from) = position(from) {
             let relayed_by = origin.as_ref().and_then(|_| position(sender));
             self.relay.lock().on_receive(from, relayed_by, heard_through, self.begin.elapsed());
+            if let Some(times) = times {
+                self.latency.lock().on_receive(from, times, self.begin.elapsed());
+            }
         }
         Ok(Arrival::ForThisNode(envelope))
     }
@@ -112,8 +125,9 @@ impl Links {
         let name = |node: usize| names.get(node).map(|name| Cow::Borrowed(name.as_str()));
         let heard_through: Option<Vec<_>> =
             heard_through.map(|nodes| nodes.into_iter().filter_map(name).collect());
+        let times = Some(self.latency.lock().on_send(to, self.begin.elapsed()));
         let Some(to) = names.get(to) else { return };
-        let straight = Hop { heard_through: heard_through.clone(), ..Hop::default() };
+        let straight = Hop { heard_through: heard_through.clone(), times, ..Hop::default() };
         append_line(out, (own_name, to), envelope, text, straight);
         for node in through.into_iter().filter_map(name) {
             let detour = Hop { target: Some(to), heard_through: heard_through.clone(), ..Hop::default() };
@@ -180,12 +194,14 @@ impl Transport for PeerTransport {
     }
 }
 
-/// What a line says about relay paths. It is empty if the message and its answers are sent directly.
+/// What a line says about its way through the network.
 #[derive(Default)]
 struct Hop<'a> {
     target: Option<&'a str>,
     from: Option<&'a str>,
     heard_through: Option<Vec<Cow<'a, str>>>,
+    /// Only for a message that is sent directly.
+    times: Option<Timestamps>,
 }
 
 fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope, text: &str, leg: Hop<'_>) {
@@ -259,6 +275,9 @@ impl Serialize for Body<'_> {
             body.serialize_entry("heard_through", nodes)?;
         }
         body.serialize_entry(RAFT, self.text)?;
+        if let Some(times) = &self.leg.times {
+            body.serialize_entry("times", times)?;
+        }
         body.end()
     }
 }
