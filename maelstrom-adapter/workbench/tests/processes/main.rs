@@ -198,7 +198,7 @@ fn what_cannot_be_run_says_what_to_do() {
 fn a_directory_of_an_earlier_run_is_refused() {
     let directory = directory("used");
     let data = directory.join("data");
-    let flags = format!("--bin {TEST_NODE} --node-count 1 --concurrency 2n --rate 500 --time-limit 1");
+    let flags = format!("--bin {TEST_NODE} --node-count 1 --concurrency 2n --rate 0 --time-limit 0.1");
     let run = |flag: &str| workbench(&directory, &format!("{flags} -- hand-over {flag}{}", data.display()));
     std::fs::create_dir(&data).unwrap();
     assert!(verdict(&run("--data-dir ")).starts_with("verdict: valid"));

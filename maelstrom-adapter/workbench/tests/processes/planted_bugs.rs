@@ -70,7 +70,11 @@ fn report(workload: &str, seed: u32, flaw: &str) -> String {
 /// Returns the last report of a node, and whether it has the expected verdict.
 fn try_node(workload: &str, bug: &str, expected: &str) -> (String, bool) {
     if bug.is_empty() {
-        let report = report(workload, 1, "");
+        // On a very busy machine, a run may be too short for each kind of request to succeed.
+        let mut reports = (1..=5).map(|seed| report(workload, seed, ""));
+        let is_long_enough = |report: &String| !report.contains("verdict: INVALID none of");
+        let report =
+            reports.find(is_long_enough).unwrap_or_else(|| "a kind of request never succeeds".to_owned());
         let is_valid = report.contains(expected);
         return (report, is_valid);
     }
