@@ -32,7 +32,7 @@ pub struct NodeOptions {
     pub heartbeat_ticks: u32,
     /// The minimum number of ticks without a leader before a node campaigns. The maximum is twice as high. The
     /// minimum must be longer than a round trip between two nodes.
-    #[arg(long, value_name = "TICKS", default_value_t = 12, value_parser = clap::value_parser!(u32).range(2..))]
+    #[arg(long, value_name = "TICKS", default_value_t = 14, value_parser = clap::value_parser!(u32).range(2..))]
     pub election_ticks: u32,
     /// Take a snapshot and compact the log after this number of bytes of commands.
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20)]
@@ -150,8 +150,8 @@ impl NodeOptions {
         Duration::from_millis(self.tick_ms).saturating_mul(self.election_ticks)
     }
 
-    /// Returns how long the answer of another node may take. This should be longer than a heartbeat and its answer take
-    /// on a slow link. It should also leave time for a relay path before the receiver campaigns.
+    /// Returns how long the answer of another node may take, unless the network is slow. This should be longer than the
+    /// time between two heartbeats. It should also leave time for a relay path before the receiver campaigns.
     pub(crate) fn answer_timeout(&self) -> Duration {
         Duration::from_millis(self.tick_ms) * (2 * self.heartbeat_ticks + 1)
     }
@@ -229,7 +229,7 @@ mod tests {
             let timeout = options.client_timeout(round_trip);
             assert_eq!(timeout, Duration::from_millis(of_maelstrom));
             assert!(tick * read_timeout_ticks.min(unknown_after_ticks) >= timeout);
-            assert!(options.election_timeout() > round_trip + tick);
+            assert!(options.election_timeout() > round_trip + 3 * tick, "a busy machine adds to the latency");
         }
     }
 
@@ -245,7 +245,7 @@ mod tests {
         }
         assert!(parse(&["--lose-unsynced"]).is_err(), "in memory, everything is lost");
         assert!(parse(&["--data-dir", "d", "--sync-ms", "5"]).is_err(), "only a held back file can be slow");
-        let hasty = parse(&["--heartbeat-ticks", "12"]).unwrap();
+        let hasty = parse(&["--heartbeat-ticks", "99"]).unwrap();
         assert!(hasty.validate().is_err());
     }
 }

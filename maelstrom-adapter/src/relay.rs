@@ -30,8 +30,10 @@ const QUESTIONS_APART: u32 = 10;
 pub(crate) struct Relay {
     own: usize,
     peers: Vec<Peer>,
-    /// How long an answer may take.
+    /// How long an answer may take on a fast network.
     timeout: Duration,
+    /// How long an answer usually takes.
+    pub(crate) round_trip: Duration,
 }
 
 /// What is known about the links to and from another node.
@@ -62,15 +64,16 @@ pub(crate) struct Route {
 }
 
 impl Relay {
-    /// Creates the state of the node `own` in a cluster of `count` nodes. An answer takes less than `timeout`, if it
-    /// arrives at all.
+    /// Creates the state of the node `own` in a cluster of `count` nodes. On a fast network, an answer takes less
+    /// than `timeout`, if it arrives at all.
     pub(crate) fn new(own: usize, count: usize, timeout: Duration) -> Self {
-        Self { own, peers: vec![Peer::default(); count], timeout }
+        Self { own, peers: vec![Peer::default(); count], timeout, round_trip: Duration::ZERO }
     }
 
     /// Is called before a message is sent to the node `to`. If `is_question` is true, that node answers at once.
     pub(crate) fn on_send(&mut self, to: usize, is_question: bool, now: Duration) -> Route {
-        let (count, timeout) = (self.peers.len(), self.timeout);
+        // A slow link is not cut. Relayed copies would only add to the load that may have made it slow.
+        let (count, timeout) = (self.peers.len(), self.timeout.max(2 * self.round_trip));
         let others = |node: &usize| *node != to && *node != self.own;
         let Some(peer) = self.peers.get_mut(to) else { return Route::default() };
         if is_question {

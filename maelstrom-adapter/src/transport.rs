@@ -62,7 +62,7 @@ impl Links {
 
     /// Returns how long a message to another node and its answer usually take.
     pub(crate) fn round_trip(&self) -> Duration {
-        self.latency.lock().round_trip()
+        self.relay.lock().round_trip
     }
 
     /// Handles a message with this body from the node `sender`.
@@ -106,7 +106,9 @@ impl Links {
             let relayed_by = origin.as_ref().and_then(|_| position(sender));
             self.relay.lock().on_receive(from, relayed_by, heard_through, self.begin.elapsed());
             if let Some(times) = times {
-                self.latency.lock().on_receive(from, times, self.begin.elapsed());
+                let mut latency = self.latency.lock();
+                latency.on_receive(from, times, self.begin.elapsed());
+                self.relay.lock().round_trip = latency.round_trip();
             }
         }
         Ok(Arrival::ForThisNode(envelope))

@@ -109,6 +109,16 @@ fn while_all_links_work_messages_go_straight_and_nothing_is_added() {
 }
 
 #[test]
+fn a_slow_link_is_not_taken_for_a_cut_one() {
+    let mut relay = Relay::new(0, 5, TIMEOUT);
+    relay.round_trip = 2 * TIMEOUT;
+    for quarters in 0..4 {
+        assert_eq!(relay.on_send(1, true, quarters * TIMEOUT), Route::default());
+    }
+    assert_eq!(relay.on_send(1, true, 4 * TIMEOUT).through, [2, 3, 4]);
+}
+
+#[test]
 fn one_node_is_enough_to_pass_messages_on() {
     let mut cluster = Cluster::new(5, &[(0, 1), (1, 0)]);
     cluster.lead(0, 10);

@@ -107,7 +107,7 @@ fn any_state_is_served_and_a_request_that_panics_changes_nothing() {
 
 #[test]
 fn flags_that_contradict_each_other_are_refused_at_once() {
-    let options = CommandLine::parse_from(["counter", "--heartbeat-ticks", "12"]).options;
+    let options = CommandLine::parse_from(["counter", "--heartbeat-ticks", "99"]).options;
     let error = maelstrom_adapter::run_on(Counter::default(), options, std::io::empty(), std::io::sink());
     assert_eq!(error.unwrap_err().code(), ErrorCode::MalformedRequest);
 }

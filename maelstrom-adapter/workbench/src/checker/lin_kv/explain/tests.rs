@@ -6,9 +6,14 @@ use linearizability::{Model as _, is_linearizable};
 use proptest::prelude::*;
 use serde_json::json;
 
-use crate::checker::lin_kv::conflict;
 use crate::checker::lin_kv::model::{Action, Operation, Register};
 use crate::checker::lin_kv::values::{ValueId, Values};
+
+/// Returns the smallest window of the operations that cannot be ordered. The key does not exist at the beginning.
+fn conflict(operations: &[Operation]) -> Option<super::Conflict> {
+    let error = linearizability::check::<Register>(operations, &Register::MISSING).err()?;
+    Some(super::conflict(operations, &error.operations))
+}
 
 /// Returns the ids of values 0 to 4, which come after null.
 fn value(number: u32) -> ValueId {
