@@ -218,7 +218,7 @@ impl<S: State> Group<S> {
             Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
             _ => Err(CallError::TypeMismatch),
         };
-        match typed::encode_to_vec(command) {
+        match typed::encode_to_vec::<S::Command>(command) {
             Ok(command) => write::pending(&self.route, send(command.into()), decode),
             Err(error) => Pending::failed(error),
         }

@@ -54,7 +54,7 @@ fn query<S: State>(state: &dyn Any, command: &[u8], max_bytes: usize) -> ReadRes
         return ReadResult::UnknownCommand;
     };
     match S::query(state, &command)
-        .map(|reply| reply.as_ref().map(|reply| typed::encode_within(reply, max_bytes)))
+        .map(|reply| reply.map(|reply| typed::encode_within::<S::Reply>(reply, max_bytes)))
     {
         Ok(Some(Ok(reply))) => ReadResult::Value(reply),
         Ok(Some(Err(error))) => ReadResult::Failed(format!("the reply cannot be sent: {error}")),

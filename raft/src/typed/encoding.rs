@@ -20,7 +20,10 @@ mod tests;
 mod tracer;
 mod unknown_fields;
 
-use std::io::{self, BufReader, Read, Write};
+use std::{
+    borrow::Borrow,
+    io::{self, BufReader, Read, Write},
+};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -59,25 +62,27 @@ const OTHER_VALUE: &str = "it is decoded as another value";
 /// # Errors
 /// [`EncodingError`] if the value [would not be preserved](super#which-types).
 pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, EncodingError> {
-    encode_within(value, usize::MAX)
+    encode_within::<T>(value, usize::MAX)
 }
 
 /// Like [`encode`], but gives up before the bytes are twice as many as `max_bytes`. A state may be so large that encoding all
 /// of it would stall its replica.
 pub(crate) fn encode_within<T: Serialize + DeserializeOwned>(
-    value: &T,
+    value: impl Borrow<T>,
     max_bytes: usize,
 ) -> Result<Bytes, EncodingError> {
     let mut bytes = Vec::new();
-    append_within(value, &mut bytes, max_bytes)?;
+    append_within::<T>(value, &mut bytes, max_bytes)?;
     // Commands and replies stay in memory for a while, so give the spare capacity back.
     Ok(bytes.into_boxed_slice().into())
 }
 
 /// Like [`encode`], for bytes that are copied elsewhere soon. Most values need only one allocation.
-pub(crate) fn encode_to_vec<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, EncodingError> {
+pub(crate) fn encode_to_vec<T: Serialize + DeserializeOwned>(
+    value: impl Borrow<T>,
+) -> Result<Vec<u8>, EncodingError> {
     let mut bytes = Vec::with_capacity(128);
-    append(value, &mut bytes)?;
+    append_within::<T>(value, &mut bytes, usize::MAX)?;
     Ok(bytes)
 }
 
@@ -86,18 +91,21 @@ pub(crate) fn append<T: Serialize + DeserializeOwned>(
     value: &T,
     out: &mut Vec<u8>,
 ) -> Result<(), EncodingError> {
-    append_within(value, out, usize::MAX)
+    append_within::<T>(value, out, usize::MAX)
 }
 
 fn append_within<T: Serialize + DeserializeOwned>(
-    value: &T,
+    value: impl Borrow<T>,
     out: &mut Vec<u8>,
     max_bytes: usize,
 ) -> Result<(), EncodingError> {
     let start = out.len();
-    serialize(value, out, Overflow::Grow { max_bytes })?;
+    serialize::<T>(value.borrow(), out, Overflow::Grow { max_bytes })?;
+    let original = fingerprint::<T>(value.borrow())?;
+    // If the value is owned, its decoded copy can take its memory. A large reply then exists twice, and not three times.
+    drop(value);
     let decoded = decode::<T>(&out[start..]).map_err(not_preserved)?;
-    if fingerprint(&decoded)? != fingerprint(value)? {
+    if fingerprint(&decoded)? != original {
         return Err(EncodingError::NotPreserved(OTHER_VALUE.into()));
     }
     Ok(())

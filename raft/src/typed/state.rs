@@ -132,7 +132,7 @@ impl<R: Replicated> MachineOf<R> for Typed<R> {
     }
 
     fn encode_view(view: &R, max_bytes: usize) -> Result<Bytes, EncodingError> {
-        encode_within(view, max_bytes)
+        encode_within::<R>(view, max_bytes)
     }
 
     fn decode_view(bytes: &[u8]) -> Result<R, EncodingError> {

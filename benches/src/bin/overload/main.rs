@@ -118,7 +118,7 @@ impl Arguments {
             (
                 failures == 0 && slowest <= MODEST_LIMIT,
                 format!(
-                    "modest client: {requests} requests, {failures} failed, median {median:.0?}, slowest {slowest:.0?}"
+                    "modest client: {requests} requests, {failures} failed, median {median:.0?}, slowest {slowest:.1?}"
                 ),
             ),
             (statuses.1 == 0, format!("status: {} requests, {} failed", statuses.0, statuses.1)),
