@@ -175,8 +175,10 @@ fn measure(
         Case::Bursts => (Load::Command, Command::Sleep(20)),
     };
     let (is_bursts, cheap) = (matches!(case, Case::Bursts), quorate::typed::encode(&Command::Sleep(0))?);
-    // This returns when the requests of the previous measurement are done.
-    cluster.client().call(Command::Get(0))?;
+    // The call returns when the requests of the previous measurement are done. The client stays connected, so that the first
+    // burst does not find the group unused, whichever thread starts first.
+    let client = cluster.client();
+    client.call(Command::Get(0))?;
     let (command, before, begin) = (&quorate::typed::encode(&command)?, cluster.leader()?, Instant::now());
     let clients = Clients {
         address: &before.address,
