@@ -30,6 +30,15 @@ pub enum ServerError {
          others; see the page `membership` of the guide", .0.display()
     )]
     Damaged(PathBuf),
+    /// Entries or the snapshot of the main group are damaged, and no other server has helped within the
+    /// [timeout](crate::ServerBuilder::timeout), or there is none.
+    #[error("the log in {} is damaged: {reason}", path.display())]
+    NotRepaired {
+        /// The directory of the log.
+        path: PathBuf,
+        /// What is missing, and what to do.
+        reason: String,
+    },
     /// The directory was written by a later version.
     #[error("a later version of this program has written to {}: run that version", .0.display())]
     Newer(PathBuf),

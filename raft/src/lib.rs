@@ -105,6 +105,7 @@ mod group;
 mod health;
 mod metadata;
 mod protocol;
+mod repair;
 mod replica;
 mod rpc;
 mod task;

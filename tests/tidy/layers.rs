@@ -13,7 +13,7 @@ const LAYERS: [(&str, &str); 6] = [
     (
         "",
         "consensus env util group logging metrics health state_machine wire storage transport runtime \
-         task sessions typed metadata protocol error data_dir backup recovery replica client cluster rpc dashboard server \
+         task sessions typed metadata protocol error data_dir backup recovery repair replica client cluster rpc dashboard server \
          internals guide",
     ),
     (
@@ -23,8 +23,8 @@ const LAYERS: [(&str, &str); 6] = [
     ),
     (
         "storage",
-        "error options format storable shared segment log_state groups snapshot disk_reader recovery writer disk_storage \
-         disk_log open offline inspect tests",
+        "error options format storable shared segment log_state summary groups snapshot disk_reader recovery writer disk_storage \
+         disk_log repair open offline inspect tests",
     ),
     ("transport", "heartbeat memory role tcp"),
     (

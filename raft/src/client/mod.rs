@@ -29,7 +29,7 @@ pub use self::{
 };
 pub(crate) use self::{
     admin::{Comparer, Contact, Download},
-    connection::{ClusterPin, ConnectionPool, Forwarder, RpcError},
+    connection::{ClusterPin, Connection, ConnectionPool, Forwarder, RpcError},
     operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
 };
 use crate::{sessions::CloseBarrier, typed::State};

@@ -9,6 +9,7 @@
 //! | [`reconciler`] | makes the replicas and their Raft memberships match the metadata |
 //! | [`upgrade`] | switches groups to new versions of their states |
 //! | [`verification`] | compares the states of replicas |
+//! | [`repair`] | replaces damaged entries and snapshots, and finds them in time |
 //! | [`watchdog`] | notices what has stopped making progress |
 //! | [`backup`], [`report`], [`health`], [`metrics`], [`event_log`] | what operators can read |
 
@@ -22,8 +23,10 @@ mod health;
 mod metrics;
 mod reconciler;
 mod registration;
+mod repair;
 mod report;
 pub(crate) mod startup;
+mod state_copy;
 mod upgrade;
 mod verification;
 mod watchdog;
@@ -35,7 +38,11 @@ use std::{
 };
 
 pub(crate) use self::{
-    event_log::EventLog, metrics::ClusterMetrics, reconciler::ReconcilerThread, watchdog::WatchdogThreads,
+    event_log::EventLog,
+    metrics::ClusterMetrics,
+    reconciler::ReconcilerThread,
+    repair::{RemotePeers, RepairSource, RepairThread},
+    watchdog::WatchdogThreads,
 };
 use crate::{
     client::{ConnectionPool, OperationError},

@@ -1,13 +1,22 @@
 //! The small files of a data directory.
 //!
-//! Each contains a CRC-32 of the rest of the file (4 bytes, little-endian), and then an [encoded](codec) value. It is
+//! Each consists of two equal halves of whole pages, so that one damaged page loses nothing. A half contains a CRC-32 of
+//! its rest and the length of the value (4 bytes each, little-endian), an [encoded](codec) value, and zeros. The file is
 //! always replaced as a whole, so that after a crash it is either the old or the new one.
 
 use std::{io, path::Path};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{error::ServerError, metadata::codec, storage::FileSystem, util::atomic_file};
+use crate::{
+    env::OpenMode,
+    error::ServerError,
+    metadata::codec,
+    storage::FileSystem,
+    util::{atomic_file, resource_errors::is_shortage},
+};
+
+const PAGE: usize = 4096;
 
 /// Reads the value in the file at `path`. Returns `None` if there is no such file.
 pub(crate) fn read<T: DeserializeOwned>(
@@ -15,25 +24,58 @@ pub(crate) fn read<T: DeserializeOwned>(
     path: &Path,
 ) -> Result<Option<T>, ServerError> {
     let directory = || path.parent().unwrap_or(path).to_owned();
-    let bytes = match atomic_file::read(files, path) {
-        Ok(bytes) => bytes,
+    let value = match copies(files, path) {
+        Ok([first, second]) => first.or(second).ok_or_else(|| ServerError::Damaged(path.to_owned()))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(ServerError::Directory { path: directory(), source }),
     };
-    let value = atomic_file::check(&bytes).ok_or_else(|| ServerError::Damaged(path.to_owned()))?;
     // The checksum is right, so another release has written these bytes.
-    codec::decode(value).map(Some).map_err(|_| ServerError::Newer(directory()))
+    codec::decode(&value).map(Some).map_err(|_| ServerError::Newer(directory()))
 }
 
 /// Replaces the file at `path`. The new value is durable when this returns.
 pub(crate) fn write(files: &dyn FileSystem, path: &Path, value: &impl Serialize) -> io::Result<()> {
-    atomic_file::write(files, path, &atomic_file::with_checksum(&codec::encode(value)))
+    atomic_file::write(files, path, &contents(&codec::encode(value)))
 }
 
-/// Returns whether the file at `path` has the right checksum, or does not exist.
+/// Writes the file at `path` again if one of its halves is damaged. Returns whether it was.
+pub(crate) fn repair(files: &dyn FileSystem, path: &Path) -> bool {
+    let Ok([Some(value), None] | [None, Some(value)]) = copies(files, path) else { return false };
+    // If this fails, the intact half is still there.
+    let _written = atomic_file::write(files, path, &contents(&value));
+    true
+}
+
+/// Returns whether the file at `path` has an intact half, or does not exist.
 pub(crate) fn is_intact(files: &dyn FileSystem, path: &Path) -> bool {
-    match atomic_file::read(files, path) {
-        Ok(bytes) => atomic_file::check(&bytes).is_some(),
+    match copies(files, path) {
+        Ok(copies) => copies.iter().any(Option::is_some),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Returns the bytes of a file with this encoded value.
+pub(super) fn contents(value: &[u8]) -> Vec<u8> {
+    let mut rest = [&u32::try_from(value.len()).unwrap_or(u32::MAX).to_le_bytes(), value].concat();
+    rest.resize((rest.len() + 4).next_multiple_of(PAGE) - 4, 0);
+    atomic_file::with_checksum(&rest).repeat(2)
+}
+
+/// Returns the encoded value in each half that is intact. Fails if neither can be read.
+fn copies(files: &dyn FileSystem, path: &Path) -> io::Result<[Option<Vec<u8>>; 2]> {
+    let file = files.open(path, OpenMode::Read)?;
+    let half = file.size()? / 2;
+    let read = |offset| {
+        let mut bytes = vec![0; usize::try_from(half).map_err(io::Error::other)?];
+        file.read_exact_at(&mut bytes, offset)?;
+        let fields = atomic_file::check(&bytes).and_then(<[u8]>::split_first_chunk);
+        Ok(fields
+            .and_then(|(length, rest)| rest.get(..u32::from_le_bytes(*length) as usize))
+            .map(<[u8]>::to_vec))
+    };
+    match [read(0), read(half)] {
+        [Err(error), _] | [_, Err(error)] if is_shortage(&error) => Err(error),
+        [Err(error), Err(_)] => Err(error),
+        copies => Ok(copies.map(|copy| copy.ok().flatten())),
     }
 }

@@ -28,6 +28,8 @@ use std::{
     sync::Arc,
 };
 
+use slog::{Logger, warn};
+
 #[cfg(test)]
 pub(crate) use self::predecessor::example;
 pub use self::restored::RestoredClusterError;
@@ -102,6 +104,19 @@ impl DataDir {
                 .map_err(|(path, source)| ServerError::Directory { path, source })?;
         }
         Ok(Self { files, path, identity, _lock: lock })
+    }
+
+    /// Writes those small files again in which one of the two copies is damaged.
+    pub(crate) fn repair_files(&self, logger: &Logger) {
+        for path in ["identity", "versions", "skips"].map(|name| self.join(name)) {
+            if meta_file::repair(&*self.files, &path) {
+                warn!(
+                    logger,
+                    "a half of {} was damaged, and is restored from the other; if this happens again, replace the disk",
+                    path.display()
+                );
+            }
+        }
     }
 
     pub(crate) fn identity(&self) -> &IdentityFile {
@@ -199,13 +214,23 @@ mod tests {
         open().unwrap();
         let identity = directory.path().join("identity");
         let bytes = fs::read(&identity).unwrap();
-        for at in 0..bytes.len() {
+        let half = bytes.len() / 2;
+        for at in (0..64).chain([half - 1]) {
             let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
+            for one in [at, half + at] {
+                damaged[one] ^= 1;
+                fs::write(&identity, &damaged).unwrap();
+                DataDir::open(crate::env::file_system(), directory.path())
+                    .unwrap()
+                    .repair_files(&crate::logging::discard());
+                assert_eq!(fs::read(&identity).unwrap(), bytes, "byte {one}");
+                damaged[one] ^= 1;
+            }
+            (damaged[at], damaged[half + at]) = (!bytes[at], !bytes[at]);
             fs::write(&identity, damaged).unwrap();
             assert!(matches!(open(), Err(ServerError::Damaged(_))), "byte {at}");
         }
-        fs::write(&identity, crate::util::atomic_file::with_checksum(&[2, 1, 2, 3])).unwrap();
+        fs::write(&identity, meta_file::contents(&[2, 1, 2, 3])).unwrap();
         assert!(matches!(open(), Err(ServerError::Newer(_))));
         fs::remove_file(&identity).unwrap();
         fs::create_dir(directory.path().join("log")).unwrap();

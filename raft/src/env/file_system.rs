@@ -209,6 +209,10 @@ pub trait File: Send + Sync {
     /// Returns the error of the operating system.
     fn set_size(&self, size: u64) -> io::Result<()>;
 
+    /// Asks that the next read of `length` bytes at `offset` goes to the disk, and not to a cache. By default, this does
+    /// nothing.
+    fn evict(&self, _offset: u64, _length: u64) {}
+
     /// Returns whether `path` certainly no longer names this file, because the file or a directory above it was deleted,
     /// moved or replaced. Writes to such a file succeed, but a restart does not find them. The default implementation
     /// returns `false`.
@@ -343,6 +347,14 @@ impl File for fs::File {
 
     fn set_size(&self, size: u64) -> io::Result<()> {
         self.set_len(size)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn evict(&self, offset: u64, length: u64) {
+        if let Some(length) = std::num::NonZeroU64::new(length) {
+            // This is only advice.
+            let _taken = rustix::fs::fadvise(self, offset, Some(length), rustix::fs::Advice::DontNeed);
+        }
     }
 
     fn is_gone_from(&self, path: &Path) -> bool {

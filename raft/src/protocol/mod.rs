@@ -7,6 +7,7 @@ mod command_types;
 mod digest;
 mod group;
 mod permissions;
+mod repair;
 mod report;
 mod startup;
 
@@ -25,6 +26,7 @@ pub(crate) use self::{
     command_types::CommandTypes,
     digest::{DigestRequest, DigestResponse, ReplicaDigest},
     group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
+    repair::{RepairRequest, ReplicaSummary},
     report::{hexadecimal, to_json},
     startup::{BootstrapState, SpareVote, VersionSupport},
 };
@@ -108,6 +110,8 @@ pub(crate) enum Request {
     Digest { group: GroupId, server: u64, id: u64, request: DigestRequest },
     /// Tells the address of `server`, the sender, and asks which server has received it. Answered by [`Response::Located`].
     Locate { server: u64, address: String },
+    /// Asks for a part of the server's log, for a server whose own copy is damaged.
+    Repair(RepairRequest),
 }
 
 /// The response of a server.
@@ -185,6 +189,13 @@ pub(crate) enum Response {
         server: u64,
         addresses: BTreeMap<u64, String>,
     },
+    /// The node id of the responder, and what it has of each group in the request. `None` if its replica was removed.
+    Summaries {
+        server: u64,
+        replicas: Vec<Option<ReplicaSummary>>,
+    },
+    /// Consecutive entries, each in the format of [`Storable`](crate::storage::Storable).
+    Entries(Vec<Bytes>),
 }
 
 /// The id of a response that belongs to no request.

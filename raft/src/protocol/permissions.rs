@@ -48,6 +48,7 @@ impl Request {
             | Self::VoteOnSkip { .. }
             | Self::CanSpare { .. }
             | Self::Locate { .. }
+            | Self::Repair(_)
             | Self::JoinProgress
             | Self::CopyReplica { .. }
             | Self::CommandTypes { .. }

@@ -120,6 +120,11 @@ impl MetadataCache {
         self.update_peers(&before.members);
     }
 
+    /// Has the reconciler look at a group again.
+    pub(crate) fn mark_changed(&self, group: GroupId) {
+        self.changed.lock().insert(group);
+    }
+
     /// Returns the groups whose placement has changed since the last call.
     pub(crate) fn take_changed(&self) -> BTreeSet<GroupId> {
         mem::take(&mut *self.changed.lock())

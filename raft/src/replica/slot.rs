@@ -120,11 +120,17 @@ impl ReplicaSlot {
         // The node has logged the reason if it had stopped by itself.
         let _reason = self.stop(&mut runner, context);
         let (Some(spec), Some(resources)) = (spec, context.resources()) else { return Ok(()) };
+        if resources.log.is_damaged(self.group) {
+            // This is called again after the repair.
+            return Ok(());
+        }
         context.versions.begin_replica(self.group, self.known_version())?;
         let (node, stop) = match (runner.start)(context, &resources, &spec) {
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
             Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
+            // The start has found new damage.
+            Err(_) if resources.log.is_damaged(self.group) => return Ok(()),
             Err(error) => return Err(error),
         };
         let core = node.status().core;

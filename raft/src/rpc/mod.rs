@@ -26,6 +26,7 @@ mod group_service;
 mod io_thread;
 mod lanes;
 mod operations;
+mod repair;
 mod requests;
 mod service;
 mod wakeups;
@@ -39,7 +40,9 @@ use std::{
 };
 
 use self::io_thread::{IoThread, Queue};
-pub(crate) use self::{admission::AdmissionControl, requests::Service, service::RpcService};
+pub(crate) use self::{
+    admission::AdmissionControl, repair::DamagedService, requests::Service, service::RpcService,
+};
 use crate::{
     env::thread,
     health::Conditions,

@@ -7,11 +7,12 @@ use super::{
     group_service::{self, HEAD_BYTES},
     lanes::RequestKind,
     operations::RemoteOperations,
+    repair::RepairService,
     requests::{Service, Serving},
 };
 use crate::{
     client::Forwarder,
-    cluster::Cluster,
+    cluster::{Cluster, RepairSource},
     consensus::LogIndex,
     env,
     group::GroupId,
@@ -30,6 +31,7 @@ pub(crate) struct RpcService {
     cluster: Arc<Cluster>,
     forwarder: Arc<Forwarder>,
     operations: RemoteOperations,
+    repairs: RepairService,
     downloads: Arc<Downloads>,
     /// The size of the largest response that a client accepts.
     max_bytes: usize,
@@ -71,6 +73,7 @@ impl Service for RpcService {
                 let write = move |output: &mut dyn Write| cluster.write_copy(group, LogIndex(after), output);
                 self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), write)
             }
+            Request::Repair(request) => return self.repairs.serve(self.repair_source(), request),
             Request::Backup => self.begin_backup(),
             Request::CanExport(groups) => {
                 let cluster = shared();
@@ -125,6 +128,7 @@ impl RpcService {
             cluster: Arc::clone(cluster),
             forwarder: Arc::new(Forwarder::new(&cluster.pool.for_groups())),
             operations,
+            repairs: RepairService::new(Arc::clone(&downloads), max_bytes),
             downloads,
             max_bytes,
         }
@@ -133,6 +137,11 @@ impl RpcService {
     /// Cancels all downloads, because the server is stopping.
     pub(crate) fn stop(&self) {
         self.downloads.end_all();
+    }
+
+    fn repair_source(&self) -> Option<RepairSource> {
+        let (context, cluster) = (&self.cluster.context, Some(Arc::clone(&self.cluster)));
+        Some(RepairSource { server: context.server, log: context.resources()?.log, cluster })
     }
 
     /// Starts the download of a backup of the whole cluster.

@@ -7,7 +7,7 @@ use slog::warn;
 use super::{Server, builder::Settings, log_addresses::LogAddresses};
 use crate::{
     client::{ClusterPin, ConnectionPool, Group, Operations},
-    cluster::{Cluster, ClusterMetrics, EventLog, ReconcilerThread, WatchdogThreads},
+    cluster::{Cluster, ClusterMetrics, EventLog, ReconcilerThread, RepairThread, WatchdogThreads},
     data_dir::DataDir,
     env::{
         self,
@@ -18,13 +18,14 @@ use crate::{
     health::Conditions,
     logging,
     metadata::Admission,
+    repair::{Repairer, Scrubber},
     replica::{
-        Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, ReplicaSlot, ServerContext,
-        StartReplicaError, read_threads,
+        Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, Replica, ReplicaSlot,
+        ServerContext, StartReplicaError, read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
     runtime::{Host, StopReason, Workers, free_descriptors},
-    storage::DiskLog,
+    storage::{DiskLog, OnDamage},
     transport::{
         TcpTransport,
         tcp::{Identity, TcpError},
@@ -53,6 +54,7 @@ pub(super) struct Threads {
     cluster: Arc<Cluster>,
     service: Arc<RpcService>,
     reconciler: Option<ReconcilerThread>,
+    repairs: Option<RepairThread>,
     watchdog: Option<WatchdogThreads>,
 }
 
@@ -69,6 +71,7 @@ impl Threads {
         // The transport and the service refer to each other, so dropping them is not enough.
         self.cluster.context.transport.iter().for_each(TcpTransport::stop);
         self.cluster.pool.close();
+        self.repairs.iter_mut().for_each(RepairThread::stop);
         logging::flush();
         stopped
     }
@@ -102,7 +105,8 @@ impl Admitted {
         let logger = addresses.logger(self.settings.logger.clone());
         let conditions = Conditions::new(logger.clone());
         let (files, path) = (Arc::clone(&self.settings.file_system), self.directory.join("log"));
-        let log = DiskLog::open_with(files, path, self.settings.config.disk, conditions.clone())?;
+        let log =
+            DiskLog::open_with(files, path, self.settings.config.disk, OnDamage::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
         let transport =
@@ -170,14 +174,32 @@ impl Admitted {
         Host::new(&Workers::shared()?).with_quiescence(transport, heartbeat, election)
     }
 
+    /// Starts the main group in `slot`, after it has repaired it if necessary.
+    fn start_main(
+        &self,
+        context: &ServerContext,
+        slot: &ReplicaSlot,
+        repairer: &mut Repairer,
+    ) -> Result<Arc<Replica>, ServerError> {
+        loop {
+            self.repair_main(context, repairer)?;
+            slot.reconcile(context).map_err(|error| match error {
+                StartReplicaError::ProgramTooOld(error) => ServerError::from(error),
+                StartReplicaError::Log(error) => error.into(),
+                StartReplicaError::Node(error) => error.into(),
+            })?;
+            let is_damaged =
+                || context.resources().is_some_and(|resources| resources.log.is_damaged(GroupId::MAIN));
+            if slot.replica().is_some() || !is_damaged() {
+                return slot.replica().ok_or(ServerError::Removed);
+            }
+        }
+    }
+
     /// Starts the main group in `slot`, and the threads beside it.
     fn run(self, context: ServerContext, slot: &Arc<ReplicaSlot>) -> Result<Threads, ServerError> {
-        slot.reconcile(&context).map_err(|error| match error {
-            StartReplicaError::ProgramTooOld(error) => ServerError::from(error),
-            StartReplicaError::Log(error) => error.into(),
-            StartReplicaError::Node(error) => error.into(),
-        })?;
-        let main = slot.replica().ok_or(ServerError::Removed)?;
+        let mut repairer = Repairer::new(context.conditions.clone());
+        let main = self.start_main(&context, slot, &mut repairer)?;
         let metadata = Arc::downgrade(&context.metadata);
         main.node.set_addresses(move || {
             metadata.upgrade().map(|metadata| metadata.addresses()).unwrap_or_default()
@@ -192,6 +214,7 @@ impl Admitted {
             cluster: Arc::clone(&cluster),
             service: Arc::new(RpcService::new(&cluster, config.tcp.max_message_bytes)),
             reconciler: None,
+            repairs: None,
             watchdog: None,
         };
         threads.watchdog =
@@ -214,6 +237,11 @@ impl Admitted {
             );
             transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         }
+        metrics.add(Arc::clone(&repairer.metrics));
+        let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
+        threads.repairs = Some(
+            RepairThread::start(&cluster, repairer, scrubber, seeds.clone()).map_err(ServerError::Thread)?,
+        );
         let reconciler =
             ReconcilerThread::start(&cluster, self.directory, self.address, seeds, config.join_timeout);
         threads.reconciler = Some(reconciler.map_err(ServerError::Thread)?);
@@ -221,7 +249,7 @@ impl Admitted {
     }
 
     /// Returns the connections of this server to the others, whose addresses it always takes from the latest metadata.
-    fn pool(&self, context: &ServerContext) -> Arc<ConnectionPool> {
+    pub(super) fn pool(&self, context: &ServerContext) -> Arc<ConnectionPool> {
         let (metadata, own) = (Arc::clone(&context.metadata), context.server.0);
         let others = move || {
             let addresses = metadata.latest_addresses().into_iter();

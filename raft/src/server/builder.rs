@@ -100,6 +100,15 @@ pub struct ServerConfig {
     /// The server waits longer if digests take long, so that they need only a small part of its processor time. If this is
     /// too large, a difference is found late, and more commands may have caused it.
     pub verify_interval: Option<Duration>,
+    /// The pause between two passes of the [scrubber](crate::guide::damage#the-scrubber), which reads all entries and
+    /// snapshots from the disk. With `None`, there is no scrubber. Default: 1 minute.
+    ///
+    /// If this is too large, the other copies of an entry may be damaged too before the first one is repaired.
+    pub scrub_interval: Option<Duration>,
+    /// How fast the scrubber reads, in bytes per second. Default: 4 MiB.
+    ///
+    /// If this is too small, a pass takes long. If it is too large, commits wait for the disk.
+    pub scrub_bytes_per_second: u64,
 }
 
 /// How a new server becomes a member of a cluster.
@@ -145,6 +154,8 @@ impl Settings {
             max_client_commands: 256,
             join_timeout: Duration::from_secs(180),
             verify_interval: Some(Duration::from_secs(10)),
+            scrub_interval: Some(Duration::from_secs(60)),
+            scrub_bytes_per_second: 4 << 20,
         };
         Self {
             directory: directory.to_owned(),

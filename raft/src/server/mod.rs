@@ -77,6 +77,7 @@ mod dashboard;
 mod format_tests;
 mod group_builder;
 mod log_addresses;
+mod repair;
 mod startup;
 
 use std::{fmt, ops::Deref, path::Path, sync::Arc, time::Duration};

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The maximum number of connections to a server that is starting.
-const CONNECTIONS_MAX: usize = 64;
+pub(super) const CONNECTIONS_MAX: usize = 64;
 
 /// Before they create a cluster, servers listen for the nodes of an existing one for a little longer than their pause
 /// between two attempts to connect. They assume that it is at most this, because they would never begin if it had no limit.
@@ -48,6 +48,7 @@ impl Settings {
             (self.mode, self.takes_over, self.former) = (BootstrapMode::Join(members), true, former);
         }
         let mut directory = DataDir::open(Arc::clone(&self.file_system), &self.directory)?;
+        directory.repair_files(&self.logger);
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
         self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
         self.log_start(&directory, &address);

@@ -4,7 +4,7 @@ use std::{io, path::Path, sync::Arc};
 
 use super::{
     disk_storage::DiskStorage,
-    error::OpenError,
+    error::{Damage, OpenError},
     format::{
         frame::{self, FramePurpose},
         frame_metadata::{FrameMetadata, GroupDescription},
@@ -149,6 +149,14 @@ impl DiskLog {
             remove(&mut writer, group, earlier).map_err(failed)?;
         }
         let log = match held.filter(|_| earlier.is_none()) {
+            Some(log) if log.state.read().is_damaged() => {
+                return Err(Damage::new(
+                    &self.open.shared.directory,
+                    0,
+                    format!("{group} is not repaired yet"),
+                )
+                .into());
+            }
             Some(log) => {
                 if writer.staged.has(group) {
                     // An earlier `DiskStorage` of this group has staged data that is not written yet. The new one must
@@ -227,7 +235,7 @@ fn begin(
 fn remove(writer: &mut LogWriter, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
     let log = writer.groups.get(group).map(Arc::clone);
     let metadata = FrameMetadata::Removed(vec![(group, replica)]);
-    writer.write_single_frame(group, HardState::default(), metadata, |_| FramePurpose::Remove)?;
+    writer.write_single_frame(group, HardState::default(), Some(metadata), &[], |_| FramePurpose::Remove)?;
     if let Some(log) = log {
         writer.background.remove_snapshots(group, log.take_snapshots());
     }

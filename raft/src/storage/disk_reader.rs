@@ -1,20 +1,27 @@
 //! Reads entries from the segments, and verifies the checksum of each.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 
 use super::{
     error::Damage,
-    format::frame::EntryHead,
+    format::frame::{EntryHead, entry_seed},
     groups::GroupLog,
     log_state::{LogState, Position},
+    options::OnDamage,
     segment::Segment,
     shared::Shared,
     snapshot,
+    summary::LogSummary,
 };
-use crate::consensus::{
-    Entries, Entry, HardState, InitialState, LogIndex, Snapshot, Storage, StorageError, Term,
+use crate::{
+    consensus::{Entries, Entry, HardState, InitialState, LogIndex, Snapshot, Storage, StorageError, Term},
+    group::GroupId,
+    util::resource_errors::is_shortage,
 };
 
 /// Reads the durable data of one group in a [`DiskLog`](super::DiskLog). Clones read the same group.
@@ -42,6 +49,88 @@ impl DiskReader {
     pub(crate) fn current_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         snapshot::current(&self.shared, &self.group)
     }
+
+    pub(crate) fn summary(&self) -> LogSummary {
+        LogSummary::of(&self.group.state.read())
+    }
+
+    /// Returns whether the group is open, so that a node may be running with it.
+    pub(crate) fn is_open(&self) -> bool {
+        self.group.is_open()
+    }
+
+    /// Like [`entries`](Storage::entries), but reads from the disk, and not from the cache of the operating system.
+    pub(crate) fn uncached_entries(
+        &self,
+        first: LogIndex,
+        max_bytes: usize,
+    ) -> Result<Entries, StorageError> {
+        let ranges = read_ranges(&self.group.state.read(), first, LogIndex(u64::MAX), max_bytes)?;
+        for range in &ranges {
+            range.extent().iter().for_each(|(start, end)| range.segment.file.evict(*start, end - start));
+        }
+        self.read(first, &ranges)
+    }
+
+    /// Like [`snapshot`](Storage::snapshot), but from the disk.
+    pub(crate) fn uncached_snapshot(&self) -> Result<Snapshot, StorageError> {
+        snapshot::evict(&self.shared, &self.group);
+        self.snapshot()
+    }
+
+    /// Reads the damaged entries again, in case the error was temporary.
+    pub(crate) fn read_damaged_again(&self) {
+        let damaged: Vec<_> = self.group.state.read().damaged_entries().collect();
+        for (index, _) in damaged {
+            let place = self
+                .group
+                .state
+                .read()
+                .place(index)
+                .map(|(segment, position)| (Arc::clone(segment), position));
+            if let Some((segment, position)) = place {
+                self.read_single(index, &segment, position);
+            }
+        }
+    }
+
+    /// Reads the ranges, of which the first begins with the entry `first`. If the log is repaired, stops before a damaged entry.
+    fn read(&self, first: LogIndex, ranges: &[ReadRange]) -> Result<Entries, StorageError> {
+        let mut entries = Vec::new();
+        for range in ranges {
+            let before = entries.len();
+            let Err(error) = range.read(self.group.id, &mut entries) else { continue };
+            if self.shared.on_damage == OnDamage::Refuse || is_shortage(&error) {
+                return Err(error.into());
+            }
+            let rest = (range.first.0..).map(LogIndex).zip(&range.positions).skip(entries.len() - before);
+            let mut rest = rest.map(|(index, position)| self.read_single(index, &range.segment, *position));
+            entries.extend(rest.by_ref().map_while(|entry| entry));
+            if entries.len() < before + range.positions.len() {
+                // A bad page damages several entries. Find all of them, so that they are repaired together.
+                rest.find(Option::is_some);
+                break;
+            }
+        }
+        if entries.is_empty() && self.shared.on_damage == OnDamage::Repair {
+            return Err(StorageError::Damaged(first));
+        }
+        Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
+    }
+
+    /// Reads one entry, and records whether it is damaged.
+    fn read_single(&self, index: LogIndex, segment: &Arc<Segment>, position: Position) -> Option<Entry> {
+        let (range, mut entries) =
+            (ReadRange { segment: Arc::clone(segment), first: index, positions: vec![position] }, Vec::new());
+        let is_readable = range.read(self.group.id, &mut entries).is_ok();
+        let mut state = self.group.state.write();
+        // The entry may have been replaced or repaired meanwhile.
+        if state.place(index).is_some_and(|(current, at)| Arc::ptr_eq(current, segment) && at == position) {
+            state.set_readable(index, is_readable);
+            self.shared.may_be_damaged.fetch_or(!is_readable, Ordering::AcqRel);
+        }
+        entries.pop()
+    }
 }
 
 impl Storage for DiskReader {
@@ -54,11 +143,7 @@ impl Storage for DiskReader {
         let read_ranges = read_ranges(&self.group.state.read(), first, last, max_bytes)?;
         // The files are read without holding the lock. This is safe, because a segment that a `ReadRange` refers to may
         // be deleted, but is not reused for new data.
-        let mut entries = Vec::new();
-        for stretch in &read_ranges {
-            stretch.read(&mut entries)?;
-        }
-        Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
+        self.read(first, &read_ranges)
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
@@ -77,6 +162,9 @@ impl Storage for DiskReader {
         match self.current_snapshot() {
             // The process has no file descriptor left to open the snapshot with. The core will ask again later.
             Err(StorageError::Full(_)) | Ok(None) => Err(StorageError::SnapshotTemporarilyUnavailable),
+            _ if self.group.state.read().is_snapshot_damaged() => {
+                Err(StorageError::SnapshotTemporarilyUnavailable)
+            }
             Ok(Some(snapshot)) => Ok(snapshot),
             Err(error) => Err(error),
         }
@@ -138,12 +226,14 @@ impl ReadRange {
         self.positions.last().is_none_or(|last| position.offset() <= last.end() + Self::GAP_BYTES_MAX)
     }
 
-    fn read(&self, entries: &mut Vec<Entry>) -> Result<(), StorageError> {
-        let (Some(first), Some(last)) = (self.positions.first(), self.positions.last()) else {
-            return Ok(());
-        };
-        let start = first.offset();
-        let mut buffer = vec![0; usize::try_from(last.end() - start).unwrap_or(usize::MAX)];
+    /// Returns the offsets of the beginning and the end.
+    fn extent(&self) -> Option<(u64, u64)> {
+        Some((self.positions.first()?.offset(), self.positions.last()?.end()))
+    }
+
+    fn read(&self, group: GroupId, entries: &mut Vec<Entry>) -> io::Result<()> {
+        let Some((start, end)) = self.extent() else { return Ok(()) };
+        let mut buffer = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
         self.segment.file.read_exact_at(&mut buffer, start).map_err(|error| {
             let at = format!("cannot read {} at offset {start}: {error}", self.segment.path.display());
             io::Error::new(error.kind(), at)
@@ -152,17 +242,23 @@ impl ReadRange {
         for (index, position) in (self.first.0..).map(LogIndex).zip(&self.positions) {
             let from = usize::try_from(position.offset() - start).unwrap_or(usize::MAX);
             let bytes = buffer.slice(from..from + position.size() as usize);
-            entries.push(self.entry(index, *position, &bytes)?);
+            entries.push(self.entry(group, index, *position, &bytes)?);
         }
         Ok(())
     }
 
     /// Decodes an entry and verifies its checksum.
-    fn entry(&self, index: LogIndex, position: Position, bytes: &Bytes) -> Result<Entry, Damage> {
+    fn entry(
+        &self,
+        group: GroupId,
+        index: LogIndex,
+        position: Position,
+        bytes: &Bytes,
+    ) -> Result<Entry, Damage> {
         let head = EntryHead::decode(bytes).filter(|head| {
             head.bytes() == u64::from(position.size())
                 && head.id.index == index
-                && head.is_sound(bytes, self.segment.seed)
+                && head.is_sound(bytes, entry_seed(self.segment.seed, group))
         });
         let damaged = || {
             let what = format!("entry {index} does not match its checksum");

@@ -220,17 +220,7 @@ impl StorageWriter for DiskStorage {
         self.save_copy(&snapshot)?;
         let mut writer = self.log.writer()?;
         let metadata = self.describe(&snapshot.membership);
-        writer.write_single_frame(self.group.id, self.hard_state, metadata, |writer| {
-            let (base, need) = {
-                let state = self.group.state.read();
-                // The garbage collection of segments may have rewritten the group in the meantime, and moved the
-                // beginning of its log further than this.
-                let base = if state.base().index > mark.base.index { state.base() } else { mark.base };
-                (base, state.first_needed(base.index, writer.staged.segment().sequence))
-            };
-            let first_segment = writer.groups.first_needed_with(&self.group, need);
-            FramePurpose::Compact(Mark { base, first_segment, ..mark })
-        })
+        writer.write_compaction(&self.group, self.hard_state, metadata, mark)
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {

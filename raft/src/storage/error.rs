@@ -97,6 +97,7 @@ impl OpenError {
             StorageError::Full(source) | StorageError::Io(source) => source,
             StorageError::Compacted(_)
             | StorageError::Unavailable(_)
+            | StorageError::Damaged(_)
             | StorageError::SnapshotTemporarilyUnavailable
             | _ => io::Error::other(error),
         };
@@ -107,6 +108,16 @@ impl OpenError {
     /// succeed.
     pub(super) fn is_shortage(&self) -> bool {
         matches!(self, Self::Io { source, .. } if is_shortage(source))
+    }
+
+    /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would help. The
+    /// segments have the version of this program, so a snapshot with another one is damaged too.
+    pub(super) fn is_damage(&self) -> bool {
+        if let Self::Io { source, .. } = self {
+            !is_shortage(source) && source.kind() != io::ErrorKind::PermissionDenied
+        } else {
+            matches!(self, Self::Damaged(_) | Self::Version { .. })
+        }
     }
 
     /// Converts the error of a call that has changed nothing in the log. After a shortage, the result is

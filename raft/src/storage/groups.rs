@@ -70,6 +70,10 @@ impl GroupLog {
         }
     }
 
+    pub(super) fn remove_snapshot(&self, last: EntryId) {
+        self.snapshots.lock().retain(|other| *other != last);
+    }
+
     pub(super) fn has_snapshot(&self, last: EntryId) -> bool {
         self.snapshots.lock().contains(&last)
     }
@@ -198,8 +202,8 @@ impl Groups {
     pub(super) fn apply(&mut self, frame: DurableFrame<'_>, segment: &Arc<Segment>) -> Result<(), String> {
         let DurableFrame { group, hard_state, purpose, metadata, entries } = frame;
         match (purpose, metadata) {
-            // These frames only repeat the main group's hard state.
-            (FramePurpose::Close | FramePurpose::Seal, _) => {}
+            // These frames belong to no group.
+            (FramePurpose::Close | FramePurpose::Seal | FramePurpose::Index | FramePurpose::Trailer, _) => {}
             (FramePurpose::Remove, Some(FrameMetadata::Removed(replicas))) => {
                 self.forget(group);
                 self.removed.extend(replicas);
@@ -212,7 +216,7 @@ impl Groups {
                 }
                 self.first_segment = self.first_segment.max(mark.first_segment);
             }
-            (_, Some(FrameMetadata::Removed(_))) | (FramePurpose::Remove, _) => {
+            (_, Some(FrameMetadata::Removed(_) | FrameMetadata::Index(_))) | (FramePurpose::Remove, _) => {
                 return Err("a frame has the wrong kind of metadata record".to_owned());
             }
             (_, Some(FrameMetadata::GroupDescription(description))) => {

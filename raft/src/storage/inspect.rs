@@ -8,7 +8,8 @@ use std::{
 use super::{
     error::{Damage, IoContext, OpenError},
     format::{file_names::FileName, frame::FramePurpose},
-    recovery::{self, Listing, Recovered, scan::Scan},
+    options::OnDamage,
+    recovery::{self, Listing, Recovered, open_segment, scan::Scan},
     segment::Segment,
     snapshot::file::{Owner, SnapshotFile},
 };
@@ -144,10 +145,12 @@ const GROUPS_APART: usize = 100;
 
 fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
     let listing = Listing::read(files, directory)?;
-    let recovered = recovery::recover(files, directory, &listing, OpenMode::Read);
+    let recovered = recovery::recover(files, directory, &listing, OpenMode::Read, OnDamage::Repair);
     let log = recovered.map(|found| LogReport::of(&found));
     let id = listing.segments.iter().find_map(|&sequence| {
-        Segment::open(files, directory, sequence, OpenMode::Read).ok().map(|(_, header)| header.log)
+        open_segment(files, directory, sequence, OpenMode::Read, &mut Vec::new())
+            .ok()
+            .map(|segment| segment.header.log)
     });
     let segments =
         listing.segments.iter().map(|&sequence| inspect_segment(files, directory, sequence)).collect();
@@ -174,8 +177,8 @@ fn inspect_segment(files: &dyn FileSystem, directory: &Path, sequence: u64) -> S
         runs: Vec::new(),
         condition: SegmentCondition::Open,
     };
-    let scanned = Segment::open(files, directory, sequence, OpenMode::Read)
-        .and_then(|(segment, _)| report.scan(&segment));
+    let scanned = open_segment(files, directory, sequence, OpenMode::Read, &mut Vec::new())
+        .and_then(|segment| report.scan(&segment));
     report.condition = scanned.unwrap_or_else(SegmentCondition::Damaged);
     report
 }
@@ -200,14 +203,14 @@ impl LogReport {
 
 impl SegmentReport {
     fn scan(&mut self, segment: &Segment) -> Result<SegmentCondition, OpenError> {
-        let mut scan = Scan::new(segment);
+        let mut scan = Scan::new(segment, OnDamage::Repair);
         let mut last = None;
         while let Some(head) = scan.next(segment.size).context("read", &self.path)? {
             self.frames += 1;
             for entry in scan.entries() {
                 self.metadata(head.group, entry.id);
             }
-            last = Some(head.purpose);
+            last = Some(head.purpose).filter(|purpose| *purpose != FramePurpose::Index).or(last);
         }
         self.end = scan.offset();
         let remains = scan.remains().context("read", &self.path)?;
@@ -217,7 +220,7 @@ impl SegmentReport {
         }
         Ok(match last {
             Some(FramePurpose::Seal) => SegmentCondition::Sealed,
-            _ if remains.end > 0 => SegmentCondition::Torn,
+            _ if remains.frames_end > 0 || remains.described > self.end => SegmentCondition::Torn,
             Some(FramePurpose::Close) => SegmentCondition::Closed,
             _ => SegmentCondition::Open,
         })

@@ -108,10 +108,12 @@ mod offline;
 mod open;
 mod options;
 mod recovery;
+mod repair;
 mod segment;
 mod shared;
 mod snapshot;
 mod storable;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -128,4 +130,7 @@ pub use inspect::{
 };
 pub(crate) use offline::{OfflineGroup, OfflineLog};
 pub use options::DiskOptions;
+pub(crate) use options::OnDamage;
 pub use storable::Storable;
+pub use summary::DamagedEntries;
+pub(crate) use summary::LogSummary;

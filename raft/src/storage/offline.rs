@@ -1,4 +1,4 @@
-//! Reads the log of a stopped server without changing it. A damaged log is read up to the damage.
+//! Reads the log of a stopped server without changing it. It is read past all damage that an index describes.
 
 use std::{path::Path, sync::Arc};
 
@@ -6,7 +6,8 @@ use super::{
     disk_reader::DiskReader,
     error::OpenError,
     groups::{GroupLog, Groups},
-    recovery::{FIRST_SEQUENCE, Listing, Opened, check_group},
+    options::OnDamage,
+    recovery::{FIRST_SEQUENCE, Listing, Opened, check_group, check_snapshot},
     shared::Shared,
 };
 use crate::{
@@ -29,7 +30,8 @@ pub(crate) struct OfflineLog {
 pub(crate) struct OfflineGroup {
     pub(crate) group: GroupId,
     pub(crate) reader: DiskReader,
-    /// An error that affects only this group.
+    /// An error that affects only this group, and that no repair can help. Damaged entries and snapshots are in the
+    /// [summary](DiskReader::summary) instead.
     pub(crate) damage: Option<OpenError>,
 }
 
@@ -40,11 +42,16 @@ impl OfflineLog {
     /// Returns an [`OpenError`] if nothing can be read.
     pub(crate) fn open(files: Arc<dyn FileSystem>, directory: &Path) -> Result<Self, OpenError> {
         let listing = Listing::read(&*files, directory)?;
-        let opened = Opened::open(&*files, directory, &listing, OpenMode::Read)?;
+        let mut opened = Opened::open(&*files, directory, &listing, OpenMode::Read, OnDamage::Repair)?;
         let mut groups = Groups::new(FIRST_SEQUENCE);
         let damage = opened.replay(directory, &mut groups).err();
-        let shared =
-            Shared::new(files, directory.to_owned(), opened.log, Conditions::new(logging::discard()));
+        let shared = Shared::new(
+            files,
+            directory.to_owned(),
+            opened.log,
+            OnDamage::Repair,
+            Conditions::new(logging::discard()),
+        );
         Ok(Self { shared, groups, damage })
     }
 
@@ -70,7 +77,11 @@ impl OfflineLog {
     }
 
     fn read(&self, log: &Arc<GroupLog>) -> OfflineGroup {
-        let damage = check_group(&*self.shared.files, &self.shared.directory, log, self.shared.log).err();
+        let Shared { files, directory, .. } = &*self.shared;
+        let unreadable = check_snapshot(&**files, directory, log, self.shared.log)
+            .err()
+            .filter(|error| !error.is_damage());
+        let damage = check_group(directory, log).err().or(unreadable);
         let reader = DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) };
         OfflineGroup { group: log.id, reader, damage }
     }

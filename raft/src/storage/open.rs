@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
-use slog::{Logger, debug, info};
+use slog::{Logger, debug, info, warn};
 
 use super::{
     DiskStorage,
@@ -15,15 +15,20 @@ use super::{
     error::{Damage, IoContext, OpenError},
     format::{
         file_names::{FileName, LOCK, unfinished},
+        frame::{FramePurpose, Head},
         segment_header::Header,
     },
     groups::Groups,
-    options::DiskOptions,
-    recovery::{self, FIRST_SEQUENCE, Listing, Recovered, Tail},
+    options::{DiskOptions, OnDamage},
+    recovery::{
+        self, FIRST_SEQUENCE, Listing, Recovered,
+        replay::{Rest, Tail},
+    },
     segment::{Segment, SpareFile, remove_if_there},
     shared::Shared,
+    summary::LogSummary,
     writer::{
-        LogWriter,
+        LogWriter, SEAL_BYTES,
         background::{BackgroundWorker, spares_max},
         open_log::OpenLog,
         segment_gc::SegmentGc,
@@ -31,7 +36,7 @@ use super::{
     },
 };
 use crate::{
-    consensus::{Membership, StorageWriter as _},
+    consensus::{LogIndex, Membership, StorageError, StorageWriter as _},
     env::{FileSystem, OpenMode, file_system, random_u64, sync_directories_above},
     group::GroupId,
     health::Conditions,
@@ -64,17 +69,23 @@ impl DiskLog {
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
-        let opened =
-            Self::open_with(files, directory.into(), options, Conditions::new(logging::non_blocking(logger)));
+        let opened = Self::open_with(
+            files,
+            directory.into(),
+            options,
+            OnDamage::Refuse,
+            Conditions::new(logging::non_blocking(logger)),
+        );
         logging::flush();
         opened
     }
 
-    /// Like [`open_in`](Self::open_in), for a log that shares a registry of conditions.
+    /// Like [`open_in`](Self::open_in), for the log of a server.
     pub(crate) fn open_with(
         files: Arc<dyn FileSystem>,
         directory: PathBuf,
         options: DiskOptions,
+        on_damage: OnDamage,
         conditions: Conditions,
     ) -> Result<Self, OpenError> {
         let (bytes, min) = (options.segment_bytes, DiskOptions::SEGMENT_BYTES_MIN);
@@ -98,8 +109,12 @@ impl DiskLog {
             create(&*files, &directory, options)?;
             listing = Listing::read(&*files, &directory)?;
         }
-        let writer = recover(files, directory, &listing, options, conditions)?;
-        Ok(Self { open: Arc::new(OpenLog::new(writer, lock)) })
+        let writer = recover(files, directory, &listing, options, on_damage, conditions)?;
+        let mut open = OpenLog::new(writer, lock);
+        if options.background || on_damage == OnDamage::Repair {
+            open.start_confirmer().context("start a thread for", &open.shared.directory)?;
+        }
+        Ok(Self { open: Arc::new(open) })
     }
 }
 
@@ -147,13 +162,16 @@ fn recover(
     directory: PathBuf,
     listing: &Listing,
     options: DiskOptions,
+    on_damage: OnDamage,
     conditions: Conditions,
 ) -> Result<LogWriter, OpenError> {
-    let Recovered { log, groups, segments, tail, unneeded } =
-        recovery::recover(&*files, &directory, listing, OpenMode::ReadWrite)?;
+    let Recovered { log, groups, segments, tail, unneeded, damage } =
+        recovery::recover(&*files, &directory, listing, OpenMode::ReadWrite, on_damage)?;
     let Some(segment) = segments.back().map(Arc::clone) else {
         return Err(Damage::new(&directory, 0, "the segments of the log are missing").into());
     };
+    log_damage(conditions.logger(), &segment, &tail, &damage);
+    repair_headers(&segments, &damage)?;
     repair_tail(&segment, &tail)?;
     remove_leftovers(&*files, &directory, listing, &unneeded, &groups)?;
     files.sync_directory(&directory).context("flush directory", &directory)?;
@@ -165,21 +183,74 @@ fn recover(
     }
     log_recovery(conditions.logger(), &directory, &groups);
     let (spares, next_number) = reusable_spares(&*files, &directory, listing, options.segment_bytes);
-    let staged = StagedFrames::new(segment, tail.end);
-    let shared = Shared::new(files, directory, log, conditions);
+    let is_closed = tail.is_closed;
+    let staged = StagedFrames::new(segment, tail);
+    let shared = Shared::new(files, directory, log, on_damage, conditions);
     let (bytes, background) = (options.segment_bytes, options.background);
     let background = BackgroundWorker::new(Arc::clone(&shared), bytes, background, spares, next_number)?;
     if staged.is_half_full() {
         background.request_spare();
     }
-    Ok(LogWriter {
+    let mut writer = LogWriter {
         shared,
         background,
         staged,
         groups,
         segments,
         segment_gc: SegmentGc::default(),
-        is_closed: tail.is_closed,
+        is_closed,
+    };
+    match record_unconfirmed(&mut writer) {
+        // The next recovery may then take these entries for confirmed, which only makes a repair more careful.
+        Ok(()) | Err(StorageError::Full(_)) => Ok(writer),
+        Err(error) => Err(OpenError::from_storage(&writer.shared.directory, error)),
+    }
+}
+
+/// Records which damaged entries are unconfirmed, because the next write would confirm them.
+fn record_unconfirmed(writer: &mut LogWriter) -> Result<(), StorageError> {
+    let damaged: Vec<_> = writer.groups.iter().filter(|log| log.state.read().is_damaged()).cloned().collect();
+    for log in damaged {
+        let (hard_state, summary) = {
+            let state = log.state.read();
+            (state.hard_state, LogSummary::of(&state))
+        };
+        for entries in summary.damaged.iter().filter(|entries| entries.is_unconfirmed) {
+            writer.reserve_space(Head::BYTES_MAX as u64, SEAL_BYTES)?;
+            let purpose = FramePurpose::Unconfirmed(LogIndex(entries.first), LogIndex(entries.last));
+            writer.staged.put_without_entries(log.id, hard_state, purpose, None);
+        }
+    }
+    writer.flush()?;
+    writer.staged.confirm_all();
+    Ok(())
+}
+
+fn log_damage(logger: &Logger, last: &Segment, tail: &Tail, damage: &[Damage]) {
+    if let Some(Damage { path, offset, what }) = damage.last() {
+        let (count, path) = (damage.len(), path.display());
+        info!(
+            logger,
+            "recovery has got past {count} invalid places in the log; the last one is at offset {offset} of {path}: {what}"
+        );
+    }
+    if let Rest::Torn(_) = tail.rest {
+        warn!(
+            logger,
+            "discarding the incomplete write at offset {} of {}, which is normal after a power failure; otherwise check the disk",
+            tail.end,
+            last.path.display()
+        );
+    }
+}
+
+/// Writes the damaged headers again.
+fn repair_headers(segments: &VecDeque<Arc<Segment>>, damage: &[Damage]) -> Result<(), OpenError> {
+    let is_damaged =
+        |segment: &&Arc<Segment>| damage.iter().any(|place| place.offset == 0 && place.path == segment.path);
+    segments.iter().filter(is_damaged).try_for_each(|segment| {
+        let written = segment.file.write_all_at(&segment.header.encode(), 0);
+        written.and_then(|()| segment.file.sync_data()).context("write to", &segment.path)
     })
 }
 
@@ -228,10 +299,11 @@ fn rename_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
 /// Makes the recovered data durable, and overwrites the remains of a write that was cut off.
 fn repair_tail(segment: &Segment, tail: &Tail) -> Result<(), OpenError> {
     let (file, path) = (&*segment.file, &*segment.path);
-    let start = tail.end.saturating_sub(tail.unsynced.len() as u64);
-    file.write_all_at(&tail.unsynced, start).context("write to", path)?;
-    if tail.torn_end > tail.end {
-        let zeros = vec![0; usize::try_from(tail.torn_end - tail.end).unwrap_or_default()];
+    for (offset, bytes) in &tail.unsynced {
+        file.write_all_at(bytes, *offset).context("write to", path)?;
+    }
+    if let Rest::Torn(end) = tail.rest {
+        let zeros = vec![0; usize::try_from(end.saturating_sub(tail.end)).unwrap_or_default()];
         file.write_all_at(&zeros, tail.end).context("write zeros to", path)?;
     }
     file.sync_all().context("flush", path)

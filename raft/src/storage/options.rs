@@ -12,10 +12,11 @@ pub struct DiskOptions {
     /// log uses more disk space than it needs, and preparing a segment takes long.
     pub segment_bytes: u64,
 
-    /// Whether a background thread prepares the next segment and removes old ones. Default: true.
+    /// Whether background threads prepare the next segment, remove old ones, and confirm the last write of an idle log.
+    /// Default: true.
     ///
-    /// If this is false, the calls that need this work do it themselves. Simulations use this, to get the same calls in
-    /// the same order each time.
+    /// If this is false, the calls that need a segment prepare it themselves, and only a [`Server`](crate::Server) confirms
+    /// writes. Simulations use this, to get the same calls in the same order each time.
     pub background: bool,
 
     /// The id of a new log, for simulations that must be reproducible. By default the id is random. It has to be random
@@ -33,4 +34,13 @@ impl Default for DiskOptions {
     fn default() -> Self {
         Self { segment_bytes: 64 << 20, background: true, seed: None }
     }
+}
+
+/// What a log does about damaged entries and snapshots.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OnDamage {
+    /// Opening or reading it fails, because its owner cannot repair it.
+    Refuse,
+    /// It remembers them until they are [repaired](crate::repair). Until then, their groups cannot be opened.
+    Repair,
 }

@@ -12,7 +12,7 @@ use std::{
 use super::{
     error::{Damage, IoContext, OpenError},
     format::{
-        codec::seed,
+        codec::{PAGE, seed},
         file_names::{FileName, unfinished},
         segment_header::{Header, HeaderError, VERSION, frames_start},
     },
@@ -29,6 +29,7 @@ pub(super) struct Segment {
     /// The offset of the first frame.
     pub(super) start: u64,
     pub(super) size: u64,
+    pub(super) header: Header,
 }
 
 /// A spare file, which can become a segment.
@@ -39,26 +40,10 @@ pub(super) struct SpareFile {
 }
 
 impl Segment {
-    /// Opens segment `sequence`, and reads its header.
-    pub(super) fn open(
-        files: &dyn FileSystem,
-        directory: &Path,
-        sequence: u64,
-        mode: OpenMode,
-    ) -> Result<(Self, Header), OpenError> {
-        let path = FileName::Segment(sequence).path(directory);
-        let file = files.open(&path, mode).context("open", &path)?;
-        let file_size = file.size().context("read the size of", &path)?;
-        let (header, start) = read_header(&*file, &path, file_size)?;
-        let damage = |offset, what: &str| Err(Damage::new(&path, offset, what).into());
-        if header.sequence != sequence {
-            return damage(0, "the segment's number does not match the file's name");
-        }
-        if file_size < header.size {
-            return damage(file_size, "the file is cut short");
-        }
-        let (size, seed) = (header.size, seed(header.log, sequence));
-        Ok((Self { sequence, path, file, seed, start, size }, header))
+    /// Returns the segment in `file`, which has this header.
+    pub(super) fn new(path: PathBuf, file: Box<dyn File>, header: Header) -> Self {
+        let (Header { sequence, size, .. }, start) = (header, PAGE as u64);
+        Self { sequence, path, file, seed: seed(header.log, sequence), start, size, header }
     }
 
     /// Checks that a restart would find this file.
@@ -67,8 +52,8 @@ impl Segment {
     }
 }
 
-/// Reads the header of a segment. Also returns the offset of the first frame.
-fn read_header(file: &dyn File, path: &Path, size: u64) -> Result<(Header, u64), OpenError> {
+/// Reads the header of a segment, whose file has this size.
+pub(super) fn read_header(file: &dyn File, path: &Path, size: u64) -> Result<Header, OpenError> {
     let explain = |error| match error {
         HeaderError::Version(found) => OpenError::Version { path: path.to_owned(), found, known: VERSION },
         HeaderError::Damaged => Damage::new(path, 0, "the header does not match its checksum").into(),
@@ -85,7 +70,7 @@ fn read_header(file: &dyn File, path: &Path, size: u64) -> Result<(Header, u64),
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or_default()];
     file.read_exact_at(&mut bytes, 0).context("read", path)?;
-    Ok((Header::decode(&bytes).map_err(explain)?, frames_start(length)))
+    Header::decode(&bytes).map_err(explain)
 }
 
 /// The size of one write, and the number of bytes between two flushes. The flushes are frequent, so that a commit never
@@ -143,13 +128,6 @@ impl SpareFile {
         let path = FileName::Segment(sequence).path(directory);
         files.rename(&self.path, &path).context("rename", &self.path)?;
         Ok(path)
-    }
-
-    /// Returns the segment that `header` describes. `path` is its new path.
-    pub(super) fn into_segment(self, header: &Header, path: PathBuf) -> Segment {
-        let start = frames_start(header.encode().len() as u64);
-        let (sequence, seed) = (header.sequence, seed(header.log, header.sequence));
-        Segment { sequence, path, file: self.file, seed, start, size: self.size }
     }
 }
 

@@ -3,12 +3,18 @@
 use std::{
     io,
     path::PathBuf,
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use slog::{Logger, error};
 
-use super::error::{IoContext, OpenError};
+use super::{
+    error::{IoContext, OpenError},
+    options::OnDamage,
+};
 use crate::{consensus::StorageError, env::FileSystem, health::Conditions};
 
 /// The shared data of an open log.
@@ -17,6 +23,9 @@ pub(super) struct Shared {
     pub(super) directory: PathBuf,
     /// The id of the log.
     pub(super) log: u64,
+    pub(super) on_damage: OnDamage,
+    /// Set after damage was recorded in a group.
+    pub(super) may_be_damaged: AtomicBool,
     pub(super) logger: Logger,
     pub(super) conditions: Conditions,
     /// The number of snapshots that were started. It gives each temporary file its own name.
@@ -31,6 +40,7 @@ impl Shared {
         files: Arc<dyn FileSystem>,
         directory: PathBuf,
         log: u64,
+        on_damage: OnDamage,
         conditions: Conditions,
     ) -> Arc<Self> {
         let (snapshots_begun, failure) = (AtomicU64::new(0), OnceLock::new());
@@ -38,6 +48,8 @@ impl Shared {
             files,
             directory,
             log,
+            on_damage,
+            may_be_damaged: AtomicBool::new(true),
             logger: conditions.logger().clone(),
             conditions,
             snapshots_begun,

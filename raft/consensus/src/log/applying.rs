@@ -11,7 +11,12 @@ impl Log {
 
     pub(crate) fn has_applicable(&self) -> bool {
         let is_behind = self.applying_bytes >= self.max_applying_bytes;
-        self.restoring.is_none() && !is_behind && self.applying < self.applicable()
+        self.applying < self.applicable() && !is_behind && self.restoring.is_none() && !self.awaits_repair
+    }
+
+    /// Has the next `Ready` try again to read an entry that was damaged.
+    pub(crate) fn tick(&mut self) {
+        self.awaits_repair = false;
     }
 
     /// Whether the next committed entries wait until the state machine has applied earlier ones.
@@ -63,8 +68,13 @@ impl Log {
                 self.runs.run_at(first).slice(first, applicable)
             } else {
                 let last = applicable.min(self.runs.base().index);
-                stored_entries(&*self.storage, first, last, bytes_left)
-                    .inspect_err(|_| self.applying = before)?
+                match stored_entries(&*self.storage, first, last, bytes_left) {
+                    Err(StorageError::Damaged(_)) => {
+                        self.awaits_repair = true;
+                        break;
+                    }
+                    run => run.inspect_err(|_| self.applying = before)?,
+                }
             };
             let mut weight = run.bytes();
             // A run that is too large is cut, but the first one keeps at least one entry.
@@ -83,10 +93,12 @@ impl Log {
             entries.push(run);
         }
         debug_assert!(
-            self.applying > before,
+            self.applying > before || self.awaits_repair,
             "there are entries to apply after {before}, and none was handed out"
         );
-        self.record_applying(self.applying, bytes);
+        if self.applying > before {
+            self.record_applying(self.applying, bytes);
+        }
         Ok(())
     }
 

@@ -57,6 +57,8 @@ pub(super) struct Log {
     /// The same entry, until the state machine is restored from the snapshot. Entries that were handed out before may
     /// still be applied meanwhile. Those after the snapshot have to wait.
     restoring: Option<LogIndex>,
+    /// Whether the next entry to apply was [damaged](StorageError::Damaged) in this tick.
+    awaits_repair: bool,
     storage: Box<dyn Storage>,
 }
 
@@ -86,6 +88,7 @@ impl Log {
             snapshot: None,
             installing: None,
             restoring: None,
+            awaits_repair: false,
             latest_change,
             committed,
             applying: applied,
@@ -135,7 +138,10 @@ impl Log {
         // may not have applied it yet.
         let mut next = self.applied.next();
         while next <= self.committed {
-            let entries = self.entries(next, CHUNK_BYTES)?.slice(next, self.committed);
+            let entries = match self.entries(next, CHUNK_BYTES) {
+                Err(StorageError::Damaged(_)) => return Ok(true),
+                entries => entries?.slice(next, self.committed),
+            };
             if entries.iter().any(Entry::is_change) {
                 return Ok(true);
             }

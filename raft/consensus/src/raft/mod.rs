@@ -221,6 +221,7 @@ impl Raft {
     /// Advances the clock by one tick.
     pub(super) fn tick(&mut self) {
         self.now = self.now + 1;
+        self.log.tick();
         self.forwards.tick(self.now);
         self.tick_reads();
         self.tick_awaited_transfer();

@@ -460,7 +460,15 @@ fn next_append(
 ) -> Result<Option<Message>, StorageError> {
     let index = progress.next.previous();
     if latest.as_ref().is_none_or(|piece| piece.previous.index != index) {
-        *latest = batch_after(index, log, config.max_message_bytes)?;
+        *latest = match batch_after(index, log, config.max_message_bytes) {
+            Err(StorageError::Damaged(_)) => {
+                // Try again when the follower has answered the next heartbeat.
+                progress.probe_from(progress.next);
+                progress.wait();
+                return Ok(None);
+            }
+            batch => batch?,
+        };
     }
     let Some(piece) = latest else { return snapshot_for(progress, log, now) };
     debug_assert!(piece.previous.index == index, "entry {} is sent, and not the next one", piece.previous);

@@ -118,6 +118,10 @@ pub enum StorageError {
     /// The log ends before the entry.
     #[error("the log ends before entry {0}")]
     Unavailable(LogIndex),
+    /// The entry is in the log, but cannot be read until the storage has repaired it. The core goes on without it, and asks
+    /// again later. A storage that cannot repair entries returns [`Io`](Self::Io) instead.
+    #[error("entry {0} is damaged: ask again when it is repaired")]
+    Damaged(LogIndex),
     /// The snapshot is still being created.
     #[error("the snapshot is not ready yet: ask again later")]
     SnapshotTemporarilyUnavailable,

@@ -186,6 +186,7 @@ pub(crate) fn report_in<T: DeserializeOwned>(response: Response) -> Result<T, St
         Response::Refused { reason: Reason::Forbidden { needs }, .. } => {
             Err(RefusalReason::Forbidden { needs }.to_string())
         }
+        Response::InProgress(obstacle) if !obstacle.is_empty() => Err(obstacle),
         Response::NoMember => Err("it does not belong to a cluster yet".to_owned()),
         _ => Err("it is still starting, or runs another release".to_owned()),
     }

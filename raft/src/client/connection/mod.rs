@@ -10,13 +10,10 @@ mod router_state;
 mod stream;
 mod target;
 
+pub(super) use self::router::{Preference, Router};
 pub(crate) use self::{
     cluster_pin::ClusterPin,
     forwarder::Forwarder,
-    pool::{ConnectionPool, RpcError},
+    pool::{Connection, ConnectionPool, RpcError},
     target::Target,
-};
-pub(super) use self::{
-    pool::Connection,
-    router::{Preference, Router},
 };

@@ -2,38 +2,27 @@
 //!
 //! The server with the wrong replica does the work. It needs no current metadata for that, because the wrong replica may be
 //! that of the main group. The runtime [explains](crate::runtime::driver::snapshot::rebuild) how the state is replaced.
-//!
-//! The copy is a download. It consists of the length of a header (8 bytes, little-endian), the header, and the state.
 
-use std::{
-    io::{self, Read, Write},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
-use bytes::Bytes;
 use slog::info;
 
 use super::OPERATION_TIMEOUT;
 use crate::{
     client::{Download, Obstacle, OperationError, refused},
-    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
-    consensus::{EntryId, LogIndex, NodeId},
-    env::{self, Instant, sync::Mutex},
+    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
+    consensus::{LogIndex, NodeId},
+    env::{self, Instant},
     group::{GroupId, server_of},
-    metadata::codec,
     protocol::{AdminRequest, GroupRequest, Request, Response},
     replica::Replica,
-    runtime::{Export, Outcome, RefusalReason},
+    runtime::{Outcome, RefusalReason},
     sessions::SessionCommand,
     task::{block_on, timeout},
-    wire,
 };
 
 /// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The term and the index of the last entry in a copy, and the membership as of that entry.
-type Header = (u64, u64, Bytes);
 
 impl Cluster {
     /// Has `server` rebuild its replica of `group` from the replica on the server `from`.
@@ -100,7 +89,7 @@ impl Cluster {
         })?;
         obstacle.set(format!("{server} receives the state of {from}"));
         let request = Request::CopyReplica { group, after: pause.after.0 };
-        let copy = Download::of(self.pool.to_node(from, &address), &request).and_then(read_copy);
+        let copy = Download::of(self.pool.to_node(from, &address), &request).and_then(state_copy::read);
         let copy = copy.map_err(|error| failed(format!("{from} gives no copy ({error})")))?;
         match block_on(timeout(OPERATION_TIMEOUT, replica.node.rebuild(pause, copy))) {
             Some(Outcome::Applied(end)) => end.map_err(failed)?,
@@ -129,11 +118,8 @@ impl Cluster {
             }
             block_on(timeout(rest, replica.node.export()))?.applied().map(Ok)
         });
-        let Export { last, membership, write } =
-            export.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
-        let header = codec::encode(&(last.term.0, last.index.0, wire::encode_membership(&membership)));
-        let written = output.write_all(&[&(header.len() as u64).to_le_bytes(), &header[..]].concat());
-        written.and_then(|()| write(output)).map_err(|error| error.to_string())
+        let export = export.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
+        state_copy::write(export, output).map_err(|error| error.to_string())
     }
 
     /// Has a replica that was chosen as the right one store its state. Otherwise it would apply its log again after a
@@ -155,7 +141,7 @@ impl Cluster {
     }
 
     /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.
-    fn extend_log(&self, replica: &Replica) {
+    pub(in crate::cluster) fn extend_log(&self, replica: &Replica) {
         let command = SessionCommand::PassTime.encode();
         match replica.node.status().core.leader {
             Some(leader) if leader != replica.id() => {
@@ -165,20 +151,4 @@ impl Cluster {
             _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.node.propose(command)))),
         }
     }
-}
-
-/// Reads the header of a copy. The state is read when the returned value writes it.
-fn read_copy(mut download: Download) -> io::Result<Export> {
-    let (mut length, mut header) = ([0; 8], Vec::new());
-    download.read_exact(&mut length)?;
-    download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;
-    let (term, index, membership): Header = codec::decode(&header).map_err(io::Error::other)?;
-    let membership = wire::decode_membership(membership).map_err(io::Error::other)?;
-    let download = Mutex::new(Some(download));
-    let write = move |output: &mut dyn Write| {
-        let download = download.lock().take();
-        let mut download = download.ok_or_else(|| io::Error::other("a download is read only once"))?;
-        io::copy(&mut download, output).map(drop)
-    };
-    Ok(Export { last: EntryId::new(term, index), membership, write: Box::new(write) })
 }

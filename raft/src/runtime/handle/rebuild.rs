@@ -23,6 +23,13 @@ impl<S: StateMachine> Handle<S> {
         ticket
     }
 
+    /// Copies the state that the node has now. Unlike [`export`](Self::export), this needs no leader.
+    pub(crate) fn export_applied(&self) -> Ticket<Export> {
+        let (completion, ticket) = Completion::ticket();
+        self.tell(Control::Rebuild(RebuildRequest::export(completion)));
+        ticket
+    }
+
     /// Keeps the node from applying entries, until the result is passed to [`rebuild`](Self::rebuild) or dropped.
     pub(crate) fn pause_for_rebuild(&self) -> Ticket<Pause> {
         let (completion, ticket) = Completion::ticket();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! head: checksum magic length sequence durable hard-state count entries-checksum purpose group
-//! [mark]
+//! [arguments of the purpose]
 //! [metadata: as an entry]
 //! entry: checksum data-length index term context-length kind  context data  padding
 //! entry: …
@@ -19,7 +19,7 @@ use super::{
     segment_header::Mark,
 };
 use crate::{
-    consensus::{Context, Entry, EntryId, EntryKind, HardState, Proposal},
+    consensus::{Context, Entry, EntryId, EntryKind, HardState, LogIndex, Proposal},
     group::GroupId,
 };
 
@@ -64,10 +64,21 @@ pub(crate) enum FramePurpose {
     /// Records the oldest segment that the log needs, and the removed replicas. The other fields of the mark are not
     /// used.
     Gc(Mark),
+    /// Contains the [index](super::index) of earlier frames.
+    Index,
+    /// Contains the index of the last frames. It is after the end of the log.
+    Trailer,
+    /// Contains intact copies of damaged entries. It changes nothing else.
+    Repair,
+    /// Removes the entries from this one on.
+    Truncate(LogIndex),
+    /// Records that the entries from the first to the second were damaged when the log was opened, and that they
+    /// belong to a write which nothing had confirmed.
+    Unconfirmed(LogIndex, LogIndex),
 }
 
 impl FramePurpose {
-    const fn code(self) -> u32 {
+    pub(super) const fn code(self) -> u32 {
         match self {
             Self::Write => 0,
             Self::Compact(_) => 1,
@@ -76,17 +87,52 @@ impl FramePurpose {
             Self::Seal => 4,
             Self::Remove => 5,
             Self::Gc(_) => 6,
+            Self::Index => 7,
+            Self::Trailer => 8,
+            Self::Repair => 9,
+            Self::Truncate(_) => 10,
+            Self::Unconfirmed(..) => 11,
         }
     }
 
     pub(crate) const fn mark(self) -> Option<Mark> {
+        if let Self::Compact(mark) | Self::Install(mark) | Self::Gc(mark) = self { Some(mark) } else { None }
+    }
+
+    pub(super) fn put_arguments(self, buffer: &mut Vec<u8>) {
         match self {
-            Self::Compact(mark) | Self::Install(mark) | Self::Gc(mark) => Some(mark),
-            Self::Write | Self::Close | Self::Seal | Self::Remove => None,
+            Self::Compact(mark) | Self::Install(mark) | Self::Gc(mark) => mark.put(buffer),
+            Self::Truncate(first) => buffer.put_u64(first.0),
+            Self::Unconfirmed(first, last) => {
+                buffer.put_u64(first.0);
+                buffer.put_u64(last.0);
+            }
+            Self::Write
+            | Self::Close
+            | Self::Seal
+            | Self::Remove
+            | Self::Index
+            | Self::Trailer
+            | Self::Repair => {}
         }
     }
 
-    fn take(code: u32, fields: &mut Fields<'_>) -> Option<Self> {
+    const fn arguments_bytes(self) -> usize {
+        match self {
+            Self::Compact(_) | Self::Install(_) | Self::Gc(_) => Mark::BYTES,
+            Self::Truncate(_) => 8,
+            Self::Unconfirmed(..) => 16,
+            Self::Write
+            | Self::Close
+            | Self::Seal
+            | Self::Remove
+            | Self::Index
+            | Self::Trailer
+            | Self::Repair => 0,
+        }
+    }
+
+    pub(super) fn take(code: u32, fields: &mut Fields<'_>) -> Option<Self> {
         match code {
             0 => Some(Self::Write),
             1 => Some(Self::Compact(Mark::take(fields)?)),
@@ -95,18 +141,23 @@ impl FramePurpose {
             4 => Some(Self::Seal),
             5 => Some(Self::Remove),
             6 => Some(Self::Gc(Mark::take(fields)?)),
+            7 => Some(Self::Index),
+            8 => Some(Self::Trailer),
+            9 => Some(Self::Repair),
+            10 => Some(Self::Truncate(fields.index()?)),
+            11 => Some(Self::Unconfirmed(fields.index()?, fields.index()?)),
             _ => None,
         }
     }
 }
 
 impl Head {
-    /// The size of a head without a mark.
+    /// The size of a head without arguments.
     pub(crate) const BYTES: usize = 72;
     /// The size of a head with a mark.
     pub(crate) const BYTES_MAX: usize = Self::BYTES + Mark::BYTES;
 
-    /// Returns the size of the head, including the mark.
+    /// Returns the size of the head, including the arguments.
     pub(crate) fn bytes(&self) -> usize {
         head_bytes(self.purpose)
     }
@@ -123,9 +174,7 @@ impl Head {
         head.put_u32(self.entries_checksum);
         head.put_u32(self.purpose.code());
         head.put_u32(self.group.0);
-        if let Some(mark) = self.purpose.mark() {
-            mark.put(&mut head);
-        }
+        self.purpose.put_arguments(&mut head);
         let sum = checksum(seed, &head[4..]);
         head[..4].copy_from_slice(&sum.to_le_bytes());
         buffer[..head.len()].copy_from_slice(&head);
@@ -169,7 +218,13 @@ pub(crate) fn may_be_head(bytes: &[u8], sequence: u64) -> bool {
 }
 
 const fn head_bytes(purpose: FramePurpose) -> usize {
-    if purpose.mark().is_some() { Head::BYTES_MAX } else { Head::BYTES }
+    Head::BYTES + purpose.arguments_bytes()
+}
+
+/// Returns the seed of the checksums of a group's entries. It keeps the entries of two groups apart if their frames are
+/// damaged.
+pub(crate) const fn entry_seed(segment_seed: u32, group: GroupId) -> u32 {
+    segment_seed ^ group.0
 }
 
 /// The header of an entry, which precedes its payload.
@@ -262,6 +317,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> Option<u32> {
 }
 
 /// The contents of a frame except for its entries.
+#[derive(Clone, Copy)]
 pub(crate) struct FrameContents<'a> {
     pub(crate) group: GroupId,
     pub(crate) hard_state: HardState,
@@ -304,6 +360,7 @@ impl FrameWriter<'_> {
         let start = self.buffer.len();
         self.buffer.resize(start + head_bytes(purpose), 0);
         self.sums.clear();
+        let seed = entry_seed(self.seed, group);
         let mut previous = metadata.map_or(0..0, |metadata| self.put_metadata(metadata));
         for entry in entries {
             on_entry(entry, self.buffer.len());
@@ -311,10 +368,10 @@ impl FrameWriter<'_> {
             // Compute the checksum of the previous entry now, not of this one. The bytes of this entry's header were
             // just written in small pieces. Reading them in large pieces at once would stall the processor until all of
             // them have reached the cache.
-            self.put_checksum(previous);
+            self.put_checksum(previous, seed);
             previous = current;
         }
-        self.put_checksum(previous);
+        self.put_checksum(previous, seed);
         let head = Head {
             length: (self.buffer.len() - start) as u64,
             sequence: self.sequence,
@@ -349,10 +406,10 @@ impl FrameWriter<'_> {
     }
 
     /// Writes the checksum of the entry at `place`. Does nothing if `place` is empty.
-    fn put_checksum(&mut self, place: Range<usize>) {
+    fn put_checksum(&mut self, place: Range<usize>, seed: u32) {
         let Some(entry) = self.buffer.get_mut(place).filter(|entry| !entry.is_empty()) else { return };
         let (own, rest) = entry.split_at_mut(4);
-        let sum = checksum(self.seed, rest);
+        let sum = checksum(seed, rest);
         own.copy_from_slice(&sum.to_le_bytes());
         self.sums.put_u32(sum);
     }

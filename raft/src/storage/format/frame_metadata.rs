@@ -3,6 +3,7 @@
 use super::{
     codec::{Fields, Put},
     frame::FramePurpose,
+    index::Index,
 };
 use crate::{
     consensus::{Membership, NodeId},
@@ -23,8 +24,9 @@ pub(crate) struct GroupDescription {
 pub(crate) enum FrameMetadata {
     /// The description of the group, in frames that set the beginning of its log.
     GroupDescription(GroupDescription),
-    /// The removed replicas, which must never be created again. All other frames with a metadata record use this one.
+    /// The removed replicas, which must never be created again.
     Removed(Vec<(GroupId, NodeId)>),
+    Index(Index),
 }
 
 impl FrameMetadata {
@@ -37,6 +39,7 @@ impl FrameMetadata {
                 8 * (6 + nodes + learners.len() + learners_next.len())
             }
             Self::Removed(replicas) => 12 * replicas.len(),
+            Self::Index(index) => index.bytes(),
         }
     }
 
@@ -47,6 +50,7 @@ impl FrameMetadata {
                 buffer.put_u64(replica.map_or(0, |replica| replica.0));
                 buffer.put_membership(membership);
             }
+            Self::Index(index) => index.put(buffer),
             Self::Removed(replicas) => {
                 for (group, replica) in replicas {
                     buffer.put_u32(group.0);
@@ -63,7 +67,13 @@ impl FrameMetadata {
                 Self::description(bytes).map(Self::GroupDescription)
             }
             FramePurpose::Remove | FramePurpose::Gc(_) => Self::removed(bytes).map(Self::Removed),
-            FramePurpose::Write | FramePurpose::Close | FramePurpose::Seal => None,
+            FramePurpose::Index | FramePurpose::Trailer => Index::take(bytes).map(Self::Index),
+            FramePurpose::Write
+            | FramePurpose::Close
+            | FramePurpose::Seal
+            | FramePurpose::Repair
+            | FramePurpose::Truncate(_)
+            | FramePurpose::Unconfirmed(..) => None,
         }
     }
 

@@ -4,4 +4,5 @@ pub(crate) mod codec;
 pub(crate) mod file_names;
 pub(crate) mod frame;
 pub(crate) mod frame_metadata;
+pub(crate) mod index;
 pub(crate) mod segment_header;

@@ -1,12 +1,13 @@
 //! The header of a segment, which identifies the log and the segment's place in it.
 //!
 //! The header is written and flushed before the file gets its name as a segment, so every segment has a valid header.
+//! Each [index](super::index) repeats it.
 
 use super::codec::{Fields, PAGE, Put, ZEROS, checksum, round_up};
 use crate::consensus::{EntryId, LogIndex};
 
 /// The version of the format.
-pub(crate) const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 3;
 /// The first bytes of every segment.
 const MAGIC: [u8; 8] = *b"QUORATE\0";
 /// The maximum length of a header. It is enough for more members than any cluster has.
@@ -24,7 +25,7 @@ pub(crate) struct Mark {
 }
 
 /// The header of a segment.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     /// The id of the log.
     pub(crate) log: u64,
@@ -69,10 +70,7 @@ impl Header {
     /// Encodes the header, padded to a page, so that writing a frame never rewrites a part of the header.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut fields = Vec::new();
-        fields.put_u64(self.log);
-        fields.put_u64(self.sequence);
-        fields.put_u64(self.size);
-        fields.put_u64(self.previous_end);
+        self.put_fields(&mut fields);
         let length = (Self::PREFIX_BYTES + fields.len()) as u64;
 
         let mut header = MAGIC.to_vec();
@@ -110,10 +108,16 @@ impl Header {
         if !is_whole || sum != Some(Self::checksum(bytes)) {
             return Err(HeaderError::Damaged);
         }
-        Self::fields(&mut Fields(&bytes[Self::PREFIX_BYTES..])).ok_or(HeaderError::Damaged)
+        Self::take_fields(&mut Fields(&bytes[Self::PREFIX_BYTES..])).ok_or(HeaderError::Damaged)
     }
 
-    fn fields(fields: &mut Fields<'_>) -> Option<Self> {
+    pub(super) fn put_fields(&self, buffer: &mut Vec<u8>) {
+        [self.log, self.sequence, self.size, self.previous_end]
+            .into_iter()
+            .for_each(|field| buffer.put_u64(field));
+    }
+
+    pub(super) fn take_fields(fields: &mut Fields<'_>) -> Option<Self> {
         Some(Self {
             log: fields.u64()?,
             sequence: fields.u64()?,
@@ -174,7 +178,7 @@ mod tests {
     #[test]
     fn another_version_is_named() {
         let mut page = header().encode();
-        for version in [0, 1, 3] {
+        for version in [0, 2, 4] {
             page[8] = version;
             assert_eq!(decode(&page), Err(HeaderError::Version(u32::from(version))));
         }

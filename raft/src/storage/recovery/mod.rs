@@ -1,11 +1,16 @@
-//! Reads a log's directory after a restart, and decides whether the log is complete.
+//! Reads a log's directory after a restart, and finds out what is damaged.
 //!
-//! Recovery replays the newest segments that have consecutive numbers, oldest first. In all segments but the last,
-//! every frame must be valid up to the end that the next segment's header records. In the last segment, the first
-//! invalid frame is either a **torn tail**, which was never acknowledged, or **damage**. It is damage if anything after
-//! it shows that it was durable. If the log is damaged, opening it fails. A torn tail is overwritten.
+//! Recovery replays the newest segments that have consecutive numbers, oldest first. An invalid frame is one of these:
+//!
+//! | what follows it | what it is | what recovery does |
+//! |---|---|---|
+//! | a frame or a segment which shows that it was durable | **damage** | replays its record in an index, and fails if there is none |
+//! | only a trailer that describes it | **unconfirmed**: damaged or torn | the same, and marks its damaged entries. With [`OnDamage::Refuse`], takes it for torn |
+//! | neither | a **torn tail**, which was never acknowledged | ends the log before it |
 
+pub(crate) mod replay;
 pub(crate) mod scan;
+mod window;
 
 use std::{
     collections::VecDeque,
@@ -15,13 +20,10 @@ use std::{
 
 use super::{
     error::{Damage, IoContext, OpenError},
-    format::{
-        file_names::FileName,
-        frame::{FramePurpose, Head},
-        segment_header::Header,
-    },
-    groups::{DurableFrame, GroupLog, Groups},
-    segment::Segment,
+    format::{file_names::FileName, frame::FramePurpose},
+    groups::{GroupLog, Groups},
+    options::OnDamage,
+    segment::{Segment, read_header},
     snapshot::file::{Owner, SnapshotFile},
 };
 use crate::{
@@ -29,7 +31,8 @@ use crate::{
     env::{FileSystem, OpenMode},
     group::GroupId,
 };
-use scan::{Remains, Scan};
+use replay::{Replay, Tail};
+use scan::Scan;
 
 /// The number of the first segment of a log.
 pub(super) const FIRST_SEQUENCE: u64 = 1;
@@ -83,27 +86,19 @@ pub(super) struct Recovered {
     pub(super) tail: Tail,
     /// Segments to remove: those that the log no longer needed, and one that was created but never written.
     pub(super) unneeded: Vec<u64>,
-}
-
-/// The end of the log, where the writer continues.
-pub(super) struct Tail {
-    /// The end of the last valid frame.
-    pub(super) end: u64,
-    /// The valid bytes before `end` that may not be durable. They have to be written again. If a flush failed before
-    /// the crash, the kernel may consider them written although they never reached the disk.
-    pub(super) unsynced: Vec<u8>,
-    /// The writer must overwrite the bytes from `end` to here, because they could later be mistaken for valid frames.
-    pub(super) torn_end: u64,
-    /// Whether the last frame records that the log was closed.
-    pub(super) is_closed: bool,
+    /// The damaged places that the replay could get past. A damaged header has the offset 0.
+    pub(super) damage: Vec<Damage>,
 }
 
 /// The open segments of a log, before their frames are replayed.
 pub(super) struct Opened {
     /// The id of the log.
     pub(super) log: u64,
-    /// The segments with their headers, oldest first.
-    segments: Vec<(Arc<Segment>, Header)>,
+    /// Oldest first.
+    segments: Vec<Arc<Segment>>,
+    on_damage: OnDamage,
+    /// The damaged places that were found so far.
+    pub(super) damage: Vec<Damage>,
     /// The number of the last file, if the log had not started to use it.
     not_begun: Option<u64>,
 }
@@ -114,20 +109,24 @@ pub(super) fn recover(
     directory: &Path,
     listing: &Listing,
     mode: OpenMode,
+    on_damage: OnDamage,
 ) -> Result<Recovered, OpenError> {
-    let opened = Opened::open(files, directory, listing, mode)?;
+    let mut opened = Opened::open(files, directory, listing, mode, on_damage)?;
     let mut groups = Groups::new(FIRST_SEQUENCE);
     let tail = opened.replay(directory, &mut groups)?;
     for group in groups.iter() {
-        check_group(files, directory, group, opened.log)?;
+        check_group(directory, group)?;
+        match check_snapshot(files, directory, group, opened.log) {
+            Err(error) if on_damage == OnDamage::Refuse || !error.is_damage() => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
     }
     let first = groups.first_segment();
     let mut unneeded = listing.segments.clone();
     unneeded.retain(|sequence| *sequence < first);
     unneeded.extend(opened.not_begun);
-    let segments = opened.segments.into_iter().map(|(segment, _)| segment);
-    let segments = segments.filter(|segment| segment.sequence >= first).collect();
-    Ok(Recovered { log: opened.log, groups, segments, tail, unneeded })
+    let segments = opened.segments.into_iter().filter(|segment| segment.sequence >= first).collect();
+    Ok(Recovered { log: opened.log, groups, segments, tail, unneeded, damage: opened.damage })
 }
 
 impl Opened {
@@ -136,36 +135,59 @@ impl Opened {
         directory: &Path,
         listing: &Listing,
         mode: OpenMode,
+        on_damage: OnDamage,
     ) -> Result<Self, OpenError> {
-        let opened: Result<Vec<_>, _> =
-            listing.run().iter().map(|&sequence| Segment::open(files, directory, sequence, mode)).collect();
-        let mut opened = opened?;
-        let not_begun = if was_rotating(&opened)? { opened.pop() } else { None };
-        let Some((_, oldest)) = opened.first() else { return Err(no_segments(directory)) };
-        let log = oldest.log;
-        if let Some((foreign, _)) = opened.iter().find(|(_, header)| header.log != log) {
+        let mut damage = Vec::new();
+        let open = |&sequence| open_segment(files, directory, sequence, mode, &mut damage).map(Arc::new);
+        let mut segments = listing.run().iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        let not_begun = if was_rotating(&segments, on_damage)? { segments.pop() } else { None };
+        let log = segments.first().ok_or_else(|| no_segments(directory))?.header.log;
+        if let Some(foreign) = segments.iter().find(|segment| segment.header.log != log) {
             return Err(Damage::new(&foreign.path, 0, "this is a segment of another log").into());
         }
-        let segments = opened.into_iter().map(|(segment, header)| (Arc::new(segment), header)).collect();
-        Ok(Self { log, segments, not_begun: not_begun.map(|(segment, _)| segment.sequence) })
+        Ok(Self { log, segments, on_damage, damage, not_begun: not_begun.map(|segment| segment.sequence) })
     }
 
-    /// Replays all frames. After an error, `groups` contains the state before the damage.
-    pub(super) fn replay(&self, directory: &Path, groups: &mut Groups) -> Result<Tail, OpenError> {
-        let Some(((last, _), sealed)) = self.segments.split_last() else {
-            return Err(no_segments(directory));
-        };
-        for ((segment, _), (_, next)) in sealed.iter().zip(&self.segments[1..]) {
-            replay_sealed(groups, segment, next)?;
+    /// Replays all frames. After an error, `groups` contains the state before the damage that has caused it.
+    pub(super) fn replay(&mut self, directory: &Path, groups: &mut Groups) -> Result<Tail, OpenError> {
+        let last = self.segments.last().ok_or_else(|| no_segments(directory))?;
+        for (segment, next) in self.segments.iter().zip(&self.segments[1..]) {
+            Replay::new(groups, &mut self.damage, segment, self.on_damage)
+                .sealed(next.header.previous_end)?;
         }
-        let tail = replay_last(groups, last, directory)?;
+        let tail = Replay::new(groups, &mut self.damage, last, self.on_damage).last(directory)?;
         let first = groups.first_segment();
-        if self.segments.first().is_some_and(|(oldest, _)| oldest.sequence > first) {
+        if self.segments.first().is_some_and(|oldest| oldest.sequence > first) {
             let path = FileName::Segment(first).path(directory);
             return Err(Damage::new(&path, 0, "this segment, or one after it, is missing").into());
         }
         Ok(tail)
     }
+}
+
+/// Opens segment `sequence`. If its header is damaged, uses a copy, and adds that place to `damage`.
+pub(super) fn open_segment(
+    files: &dyn FileSystem,
+    directory: &Path,
+    sequence: u64,
+    mode: OpenMode,
+    damage: &mut Vec<Damage>,
+) -> Result<Segment, OpenError> {
+    let path = FileName::Segment(sequence).path(directory);
+    let file = files.open(&path, mode).context("open", &path)?;
+    let size = file.size().context("read the size of", &path)?;
+    let header = read_header(&*file, &path, size).or_else(|error| {
+        let copy = Scan::find_header(&*file, size, sequence).ok().flatten().ok_or(error)?;
+        damage.push(Damage::new(&path, 0, "the header cannot be read, but its copy can"));
+        Ok::<_, OpenError>(copy)
+    })?;
+    if header.sequence != sequence {
+        return Err(Damage::new(&path, 0, "the segment's number does not match the file's name").into());
+    }
+    if size < header.size {
+        return Err(Damage::new(&path, size, "the file is cut short").into());
+    }
+    Ok(Segment::new(path, file, header))
 }
 
 fn no_segments(directory: &Path) -> OpenError {
@@ -177,82 +199,23 @@ fn no_segments(directory: &Path) -> OpenError {
 ///
 /// The name of the new segment may then not be durable, and further flushes of the directory cannot guarantee it,
 /// because an earlier flush may have failed. The log therefore continues in the old segment.
-fn was_rotating(opened: &[(Segment, Header)]) -> Result<bool, OpenError> {
-    let [.., (old, _), (new, header)] = opened else { return Ok(false) };
-    let mut scan = Scan::new(new);
-    let has_frames = scan.next(new.size).context("read", &new.path)?.is_some()
-        || scan.remains().context("read", &new.path)?.durable > new.start;
-    Ok(!has_frames && !is_sealed(old, header.previous_end)?)
-}
-
-fn is_sealed(segment: &Segment, end: u64) -> Result<bool, OpenError> {
-    let head = Scan::from(segment, end).next(segment.size).context("read", &segment.path)?;
-    Ok(head.is_some_and(|head| head.purpose == FramePurpose::Seal))
-}
-
-/// Replays a segment that has a successor.
-fn replay_sealed(groups: &mut Groups, segment: &Arc<Segment>, next: &Header) -> Result<(), OpenError> {
-    let mut scan = Scan::new(segment);
-    // The writer starts the next segment only when this one is durable, so all frames up to `end` must be valid.
-    let end = next.previous_end;
-    while replay_frame(groups, segment, &mut scan, end)?.is_some() {}
-    if scan.offset() != end {
-        let what = format!("acknowledged data up to offset {end} is missing");
-        return Err(Damage::new(&segment.path, scan.offset(), what).into());
-    }
-    // The seal may be missing. If its flush failed, a later process may still have found it in the kernel's cache, and
-    // continued the log.
-    Ok(())
-}
-
-/// Replays the last segment.
-fn replay_last(groups: &mut Groups, segment: &Arc<Segment>, directory: &Path) -> Result<Tail, OpenError> {
-    let mut scan = Scan::new(segment);
-    let (mut durable, mut is_closed) = (segment.start, false);
-    while let Some((purpose, known)) = replay_frame(groups, segment, &mut scan, segment.size)? {
-        if purpose == FramePurpose::Seal {
-            let next = FileName::Segment(segment.sequence.saturating_add(1)).path(directory);
-            return Err(Damage::new(&next, 0, "the last segment is missing").into());
-        }
-        (durable, is_closed) = (known, purpose == FramePurpose::Close);
-    }
-    let end = scan.offset();
-    let Remains { durable: shown, end: torn_end } = scan.remains().context("read", &segment.path)?;
-    if shown > end {
-        let what = format!("acknowledged data up to offset {shown} is missing");
-        return Err(Damage::new(&segment.path, end, what).into());
-    }
-    let unsynced = scan.read(durable.clamp(segment.start, end)).context("read", &segment.path)?;
-    Ok(Tail { end, unsynced, torn_end, is_closed })
-}
-
-/// Replays the next frame, if it is valid. Returns its purpose, and the end of the data that was durable when it was
-/// written.
-fn replay_frame(
-    groups: &mut Groups,
-    segment: &Arc<Segment>,
-    scan: &mut Scan<'_>,
-    limit: u64,
-) -> Result<Option<(FramePurpose, u64)>, OpenError> {
-    let start = scan.offset();
-    let Some(Head { group, hard_state, purpose, durable, .. }) =
-        scan.next(limit).context("read", &segment.path)?
-    else {
-        return Ok(None);
+fn was_rotating(segments: &[Arc<Segment>], on_damage: OnDamage) -> Result<bool, OpenError> {
+    let [.., old, new] = segments else { return Ok(false) };
+    let mut scan = Scan::new(new, on_damage);
+    let has_frames = scan.next(new.size).context("read", &new.path)?.is_some() || {
+        let remains = scan.remains().context("read", &new.path)?;
+        remains.durable.max(remains.described) > new.start
     };
-    let metadata = scan.take_metadata();
-    let frame = DurableFrame { group, hard_state, purpose, metadata, entries: scan.entries() };
-    groups.apply(frame, segment).map_err(|what| Damage::new(&segment.path, start, what))?;
-    Ok(Some((purpose, durable)))
+    if has_frames {
+        return Ok(false);
+    }
+    let seal =
+        Scan::new(old, on_damage).at(new.header.previous_end).next(old.size).context("read", &old.path)?;
+    Ok(seal.is_none_or(|head| head.purpose != FramePurpose::Seal))
 }
 
 /// Checks that no part of a group's log is missing. A single frame cannot show this.
-pub(super) fn check_group(
-    files: &dyn FileSystem,
-    directory: &Path,
-    group: &GroupLog,
-    log: u64,
-) -> Result<(), OpenError> {
+pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), OpenError> {
     let mut state = group.state.write();
     let damage = |what| Err(Damage::new(directory, 0, format!("{}: {what}", group.id)).into());
     if !state.is_whole() {
@@ -263,11 +226,22 @@ pub(super) fn check_group(
     if commit > last {
         return damage(format!("entry {commit} is committed, but the log ends at {last}"));
     }
-    if let Some(last) = state.mark.snapshot() {
-        let path = FileName::Snapshot(group.id, last).path(directory);
-        let file = SnapshotFile::open(files, &path, Owner { log, group: group.id }, last)?;
-        file.check()?;
-        state.description.membership = file.membership;
-    }
     Ok(())
+}
+
+/// Reads the whole current snapshot of a group. If it is damaged, also records that in the group's state.
+pub(super) fn check_snapshot(
+    files: &dyn FileSystem,
+    directory: &Path,
+    group: &GroupLog,
+    log: u64,
+) -> Result<(), OpenError> {
+    let Some(last) = group.state.read().mark.snapshot() else { return Ok(()) };
+    let path = FileName::Snapshot(group.id, last).path(directory);
+    let checked =
+        SnapshotFile::open(files, &path, Owner { log, group: group.id }, last).and_then(|file| file.check());
+    if checked.as_ref().is_err_and(OpenError::is_damage) {
+        group.state.write().set_damaged_snapshot(Some(last));
+    }
+    checked.map(drop)
 }

@@ -8,13 +8,13 @@
 //! ```
 
 use std::{
-    io::{self, Read, Write},
+    io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use crate::{
-    consensus::{EntryId, Membership, SnapshotSource},
+    consensus::{EntryId, Membership},
     env::{File, FileSystem, OpenMode},
     group::GroupId,
     storage::{
@@ -205,15 +205,10 @@ impl SnapshotFile {
         while chunks.advance()? {}
         Ok(self.total)
     }
-}
 
-impl SnapshotSource for SnapshotFile {
-    fn size(&self) -> u64 {
+    /// Returns the size of the data, in bytes.
+    pub(crate) const fn size(&self) -> u64 {
         self.total
-    }
-
-    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(self.chunks()))
     }
 }
 
@@ -316,12 +311,11 @@ impl Chunks {
     fn damage(&self, what: &str) -> OpenError {
         self.raw.damage(self.offset, what)
     }
-}
 
-impl Read for Chunks {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    /// Like [`io::Read::read`].
+    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> Result<usize, OpenError> {
         while self.position == self.bytes.len() {
-            if !self.advance().map_err(io::Error::other)? {
+            if !self.advance()? {
                 return Ok(0);
             }
         }

@@ -6,7 +6,7 @@
 pub(crate) mod file;
 
 use std::{
-    io::{self, BufReader, Write},
+    io::{self, BufReader, Read, Write},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -14,15 +14,19 @@ use super::{
     error::{IoContext, OpenError},
     format::file_names::{FileName, unfinished_copy},
     groups::GroupLog,
+    options::OnDamage,
     segment::remove_if_there,
     shared::Shared,
 };
 use crate::{
-    consensus::{EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotWriter, StorageError},
+    consensus::{
+        EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter,
+        StorageError,
+    },
     env::OpenMode,
     group::GroupId,
 };
-use file::{Owner, SnapshotFile, SnapshotFileWriter};
+use file::{Chunks, Owner, SnapshotFile, SnapshotFileWriter};
 
 /// The size of the pieces in which a snapshot is copied.
 const COPY_BYTES: usize = 256 << 10;
@@ -35,7 +39,7 @@ pub(super) fn save_copy(shared: &Shared, group: &GroupLog, snapshot: &Snapshot) 
 }
 
 /// Creates the file of a snapshot, whose contents `write` writes, and makes it durable.
-fn save(
+pub(super) fn save(
     shared: &Shared,
     group: &GroupLog,
     last: EntryId,
@@ -62,11 +66,11 @@ fn save(
 }
 
 /// Returns the current snapshot. Its contents stay readable after a newer one has replaced it.
-pub(super) fn current(shared: &Shared, group: &GroupLog) -> Result<Option<Snapshot>, StorageError> {
+pub(super) fn current(shared: &Arc<Shared>, group: &Arc<GroupLog>) -> Result<Option<Snapshot>, StorageError> {
     loop {
         let mark = group.state.read().mark;
         let Some(last) = mark.snapshot() else { return Ok(None) };
-        match open(shared, group.id, last) {
+        match open(shared, group, last) {
             Ok(snapshot) => return Ok(Some(snapshot)),
             // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
             // current one.
@@ -76,10 +80,62 @@ pub(super) fn current(shared: &Shared, group: &GroupLog) -> Result<Option<Snapsh
     }
 }
 
-fn open(shared: &Shared, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
-    let path = FileName::Snapshot(group, last).path(&shared.directory);
-    let file = SnapshotFile::open(&*shared.files, &path, Owner { log: shared.log, group }, last)?;
-    Ok(Snapshot { last, membership: file.membership.clone(), data: SnapshotData::from_source(file) })
+fn open(shared: &Arc<Shared>, group: &Arc<GroupLog>, last: EntryId) -> Result<Snapshot, OpenError> {
+    let path = FileName::Snapshot(group.id, last).path(&shared.directory);
+    let monitor = Monitor { shared: Arc::clone(shared), group: Arc::clone(group), last };
+    let file = SnapshotFile::open(&*shared.files, &path, Owner { log: shared.log, group: group.id }, last);
+    let file = file.inspect_err(|error| monitor.record(error))?;
+    Ok(Snapshot {
+        last,
+        membership: file.membership.clone(),
+        data: SnapshotData::from_source(Monitored(file, monitor)),
+    })
+}
+
+/// Removes the current snapshot from the cache of the operating system.
+pub(super) fn evict(shared: &Shared, group: &GroupLog) {
+    let path = FileName::Snapshot(group.id, group.state.read().mark.snapshot).path(&shared.directory);
+    if let Ok(file) = shared.files.open(&path, OpenMode::Read) {
+        file.evict(0, file.size().unwrap_or_default());
+    }
+}
+
+/// Records in a group that its snapshot is damaged, whoever has found that out.
+#[derive(Clone)]
+struct Monitor {
+    shared: Arc<Shared>,
+    group: Arc<GroupLog>,
+    last: EntryId,
+}
+
+impl Monitor {
+    fn record(&self, error: &OpenError) {
+        let mut state = self.group.state.write();
+        if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.mark.snapshot == self.last
+        {
+            state.set_damaged_snapshot(Some(self.last));
+            self.shared.may_be_damaged.store(true, Ordering::Release);
+        }
+    }
+}
+
+/// The file of a snapshot, or a reader of it, with its monitor.
+struct Monitored<T>(T, Monitor);
+
+impl SnapshotSource for Monitored<SnapshotFile> {
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(Monitored(self.0.chunks(), self.1.clone())))
+    }
+}
+
+impl Read for Monitored<Chunks> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).inspect_err(|error| self.1.record(error)).map_err(io::Error::other)
+    }
 }
 
 /// Removes snapshots of a group.
@@ -103,6 +159,6 @@ impl SnapshotSaver for DiskSaver {
         let Self(shared, group) = self;
         shared.check()?;
         save(shared, group, last, &membership, write).map_err(OpenError::into_retryable)?;
-        open(shared, group.id, last).map_err(OpenError::into_retryable)
+        open(shared, group, last).map_err(OpenError::into_retryable)
     }
 }

@@ -3,17 +3,25 @@
 use std::{fs, os::unix::fs::FileExt as _};
 
 use super::*;
-use crate::storage::{Damage, LocalFileSystem, OpenMode, recovery::scan::Scan, segment::Segment};
+use crate::storage::{
+    Damage, LocalFileSystem, OnDamage, OpenMode,
+    format::frame::FramePurpose,
+    recovery::{open_segment, scan::Scan},
+};
 
-/// Returns the offsets of the frames in a segment, followed by the end of the last valid one. Omits the frame that
-/// creates the group.
+/// Returns the offsets of the frames in a segment, followed by the end of the last valid one. Omits index frames, and
+/// the frame that creates the group.
 pub(super) fn frame_offsets(path: &Path) -> Vec<u64> {
     let directory = path.parent().unwrap();
     let Some(FileName::Segment(sequence)) = FileName::of(path) else { return Vec::new() };
-    let (segment, _) = Segment::open(&LocalFileSystem, directory, sequence, OpenMode::Read).unwrap();
-    let mut scan = Scan::new(&segment);
+    let segment =
+        open_segment(&LocalFileSystem, directory, sequence, OpenMode::Read, &mut Vec::new()).unwrap();
+    let mut scan = Scan::new(&segment, OnDamage::Refuse);
     let mut offsets = vec![scan.offset()];
-    while scan.next(segment.size).unwrap().is_some() {
+    while let Some(head) = scan.next(segment.size).unwrap() {
+        if head.purpose == FramePurpose::Index {
+            offsets.pop();
+        }
         offsets.push(scan.offset());
     }
     if sequence == 1 {

@@ -11,7 +11,7 @@ use crate::storage::{
         codec::checksum,
         frame::{FrameContents, FramePurpose, FrameWriter, Head},
     },
-    segment::Segment,
+    recovery::open_segment,
 };
 
 #[test]
@@ -174,7 +174,9 @@ fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
         let directory = directory();
         killed_log(directory.path(), 1);
         let path = segment(directory.path(), 1);
-        let (opened, _) = Segment::open(&LocalFileSystem, directory.path(), 1, OpenMode::ReadWrite).unwrap();
+        let opened =
+            open_segment(&LocalFileSystem, directory.path(), 1, OpenMode::ReadWrite, &mut Vec::new())
+                .unwrap();
         let sum = checksum(opened.seed, &frame[4..Head::BYTES]);
         frame[..4].copy_from_slice(&sum.to_le_bytes());
         overwrite(&path, frame_offsets(&path)[1], &frame);

@@ -1,6 +1,7 @@
 //! Writes the log for all groups, with one buffer, one write and one flush.
 
 pub(crate) mod background;
+mod confirmer;
 pub(crate) mod free_space;
 pub(crate) mod open_log;
 pub(crate) mod segment_gc;
@@ -16,21 +17,22 @@ use super::{
         codec::{PAGE, round_up},
         frame::{self, FramePurpose},
         frame_metadata::FrameMetadata,
+        index::{Index, Record},
         segment_header::{Header, Mark},
     },
-    groups::Groups,
+    groups::{GroupLog, Groups},
     segment::{Segment, SpareFile},
     shared::Shared,
 };
 use crate::{
-    consensus::{HardState, StorageError},
+    consensus::{Entry, HardState, StorageError},
     group::GroupId,
 };
 use background::BackgroundWorker;
 use segment_gc::SegmentGc;
 use staged_frames::StagedFrames;
 
-/// Space at the end of a segment that entries do not use. When the disk is full, votes can still be written there.
+/// The last page of a segment. It is for the trailer, but when the disk is full, votes can still be written there.
 pub(super) const RESERVE_BYTES: u64 = 4096;
 /// The part of the reserve that is kept for the frame that closes or seals the segment.
 pub(super) const SEAL_BYTES: u64 = 2 * frame::Head::BYTES as u64;
@@ -49,14 +51,23 @@ pub(crate) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Makes sure that a frame of `bytes` fits into the current segment and leaves `reserve` bytes free. If it does not
-    /// fit, changes to the next segment.
+    /// Makes sure that a frame of `bytes` fits into the current segment. If it does not fit, changes to the next segment.
+    /// If the disk has no room for that, it is enough that the frame leaves `reserve` bytes free.
     ///
     /// # Errors
     /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, the log has not
     /// changed.
     pub(super) fn reserve_space(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
-        if self.staged.has_room(bytes, reserve) { Ok(()) } else { self.next_segment(bytes) }
+        let fits_reserve = |writer: &Self| reserve < RESERVE_BYTES && writer.staged.has_room(bytes, reserve);
+        if self.staged.has_room_with_index(bytes)
+            || (fits_reserve(self) && self.background.failure().is_some())
+        {
+            return Ok(());
+        }
+        match self.next_segment(bytes) {
+            Err(StorageError::Full(_)) if fits_reserve(self) => Ok(()),
+            changed => changed,
+        }
     }
 
     /// Changes to another segment that has room for a frame of `bytes`.
@@ -64,7 +75,7 @@ impl LogWriter {
         // Otherwise the next segment could be created in a directory that has taken the place of this log's.
         self.staged.segment().check_name().map_err(|error| self.shared.fail(error))?;
         let header = self.staged.segment().start;
-        let size = header.saturating_add(bytes).saturating_add(RESERVE_BYTES);
+        let size = bytes.saturating_add(header + Index::FRAME_BYTES + Record::USUAL_BYTES + RESERVE_BYTES);
         let prepared =
             self.background.take_spare(round_up(size, PAGE as u64)).map_err(OpenError::into_retryable)?;
         if let Err(error) = self.flush() {
@@ -94,8 +105,8 @@ impl LogWriter {
                 return Err(error);
             }
         };
-        let segment = Arc::new(prepared.into_segment(&header, path));
-        self.seal(StagedFrames::new(old, previous_end))?;
+        let segment = Arc::new(Segment::new(path, prepared.file, header));
+        self.seal()?;
         self.segments.push_back(Arc::clone(&segment));
         self.staged.switch_to(segment);
         self.plan_gc();
@@ -116,18 +127,22 @@ impl LogWriter {
 
     /// Records in the old segment that another one follows. From now on, recovery treats it as damage if the next
     /// segment is missing.
-    fn seal(&self, mut old: StagedFrames) -> Result<(), StorageError> {
-        if !old.has_room(frame::Head::BYTES as u64, 0) {
+    fn seal(&mut self) -> Result<(), StorageError> {
+        if !self.staged.has_room(frame::Head::BYTES as u64, 0) {
             return Ok(());
         }
-        old.put_without_entries(GroupId::MAIN, self.main_hard_state(), FramePurpose::Seal, None);
-        match old.write() {
+        self.staged.put_without_entries(GroupId::MAIN, self.main_hard_state(), FramePurpose::Seal, None);
+        let written = self.staged.write();
+        self.staged.forget();
+        match written {
             // The log is complete without the seal. Only a loss of the next segment could go unnoticed.
             Err(error) if error.is_shortage() => {
                 debug!(self.shared.logger, "cannot seal the old segment: {error}");
                 Ok(())
             }
-            written => Ok(written.and_then(|()| old.sync()).map_err(|error| self.shared.fail(error))?),
+            written => {
+                Ok(written.and_then(|()| self.staged.sync()).map_err(|error| self.shared.fail(error))?)
+            }
         }
     }
 
@@ -161,6 +176,16 @@ impl LogWriter {
         Ok(())
     }
 
+    /// Records that the last write is durable, unless that is known already.
+    pub(super) fn confirm(&mut self) -> Result<(), StorageError> {
+        if !self.staged.is_empty() || !self.staged.needs_confirmation() {
+            return self.flush();
+        }
+        self.staged.confirm_all();
+        self.staged.write().map_err(|error| self.shared.postpone_or_fail(error))?;
+        Ok(self.staged.sync().map_err(|error| self.shared.fail(error))?)
+    }
+
     /// Hands the segments that the log no longer needs to the background worker.
     fn retire_segments(&mut self) {
         let first = self.groups.first_segment();
@@ -181,19 +206,22 @@ impl LogWriter {
         &mut self,
         group: GroupId,
         hard_state: HardState,
-        metadata: FrameMetadata,
+        metadata: Option<FrameMetadata>,
+        entries: &[Entry],
         purpose: impl FnOnce(&Self) -> FramePurpose,
     ) -> Result<(), StorageError> {
         self.flush()?;
-        let bytes =
-            frame::frame_bytes(FramePurpose::Gc(Mark::default()), Some(&metadata), std::iter::empty());
-        self.reserve_space(bytes.unwrap_or(u64::MAX), SEAL_BYTES)?;
+        let bytes = frame::frame_bytes(FramePurpose::Gc(Mark::default()), metadata.as_ref(), entries.iter());
+        self.reserve_space(
+            bytes.unwrap_or(u64::MAX),
+            if entries.is_empty() { SEAL_BYTES } else { RESERVE_BYTES },
+        )?;
         debug_assert!(
             self.staged.is_empty(),
             "a single frame shares its write with no other, because it may be discarded"
         );
         let purpose = purpose(self);
-        self.staged.put_without_entries(group, hard_state, purpose, Some(metadata));
+        self.staged.put(group, hard_state, purpose, metadata, entries.iter());
         let flushed = self.flush();
         if let Err(StorageError::Full(_)) = flushed {
             // This is the only frame of which a part may be in the file. The next frame overwrites its head, so the
@@ -201,6 +229,30 @@ impl LogWriter {
             self.staged.forget();
         }
         flushed
+    }
+
+    /// Makes the snapshot in `mark` the current one, and removes the entries up to its base.
+    pub(super) fn write_compaction(
+        &mut self,
+        log: &GroupLog,
+        hard_state: HardState,
+        metadata: FrameMetadata,
+        mark: Mark,
+    ) -> Result<(), StorageError> {
+        self.write_single_frame(log.id, hard_state, Some(metadata), &[], |writer| {
+            let (base, need) = {
+                let state = log.state.read();
+                // The garbage collection of segments, or a repair, may have moved the beginning of the log further than
+                // this in the meantime.
+                let base = if state.base().index > mark.base.index { state.base() } else { mark.base };
+                (base, state.first_needed(base.index, writer.staged.segment().sequence))
+            };
+            FramePurpose::Compact(Mark {
+                base,
+                first_segment: writer.groups.first_needed_with(log, need),
+                ..mark
+            })
+        })
     }
 }
 

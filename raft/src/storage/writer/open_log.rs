@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use super::LogWriter;
+use super::{LogWriter, confirmer::Confirmer};
 use crate::{
     consensus::StorageError,
     env::{
@@ -19,7 +19,8 @@ use crate::{
 /// The state of an open log.
 pub(crate) struct OpenLog {
     pub(crate) shared: Arc<Shared>,
-    writer: Mutex<LogWriter>,
+    confirmer: Option<Confirmer>,
+    writer: Arc<Mutex<LogWriter>>,
     // This must be the last field, because fields are dropped in order. Another process may open the log as soon as the
     // lock is released.
     _lock: Box<dyn Send + Sync>,
@@ -27,7 +28,18 @@ pub(crate) struct OpenLog {
 
 impl OpenLog {
     pub(crate) fn new(writer: LogWriter, lock: Box<dyn Send + Sync>) -> Self {
-        Self { shared: Arc::clone(&writer.shared), writer: Mutex::new(writer), _lock: lock }
+        Self {
+            shared: Arc::clone(&writer.shared),
+            confirmer: None,
+            writer: Arc::new(Mutex::new(writer)),
+            _lock: lock,
+        }
+    }
+
+    /// Starts the thread that confirms the last write when the log is idle.
+    pub(crate) fn start_confirmer(&mut self) -> io::Result<()> {
+        self.confirmer = Some(Confirmer::start(Arc::clone(&self.writer))?);
+        Ok(())
     }
 
     /// Locks the writer of the log for the current thread.

@@ -19,6 +19,7 @@ use crate::{
         format::{
             frame::{self, FramePurpose},
             frame_metadata::FrameMetadata,
+            index::Record,
             segment_header::Mark,
         },
         groups::GroupLog,
@@ -62,7 +63,7 @@ impl LogWriter {
         self.reserve_space(bytes, reserve)?;
         // A group's data is copied from its durable state, so no earlier frame of the group may be staged.
         if self.staged.is_empty() {
-            let reserve = reserve.saturating_add(bytes);
+            let reserve = bytes.saturating_add(Record::USUAL_BYTES);
             self.put_gc_frame(reserve);
             let usual = BYTES_PER_FLUSH.min(self.staged.segment().size / FLUSHES_PER_SEGMENT);
             self.rewrite_groups(usual + bytes / 4, reserve);
@@ -80,7 +81,7 @@ impl LogWriter {
             self.segment_gc.has_removals.then(|| FrameMetadata::Removed(self.groups.all_removed()));
         let purpose = FramePurpose::Gc(Mark { first_segment, ..Mark::default() });
         let bytes = frame::frame_bytes(purpose, metadata.as_ref(), std::iter::empty());
-        if bytes.is_some_and(|bytes| self.staged.has_room(bytes, reserve)) {
+        if bytes.is_some_and(|bytes| self.staged.has_room_with_index(bytes.saturating_add(reserve))) {
             self.staged.put_without_entries(GroupId::MAIN, HardState::default(), purpose, metadata);
             self.segment_gc.has_removals = false;
         }
@@ -98,6 +99,8 @@ impl LogWriter {
                     self.segment_gc.groups.push(log);
                     return;
                 }
+                // The next change of segments tries again, when the entry may have been repaired.
+                Err(StorageError::Damaged(_)) => {}
                 // The node of this group will get the same error when it reads its log.
                 Err(error) => {
                     warn!(
@@ -128,16 +131,15 @@ impl LogWriter {
             let reader = DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) };
             reader.entries(base.index.next(), last, usize::MAX)?
         };
-        debug_assert_eq!(
-            entries.last_id().unwrap_or(base).index,
-            last,
-            "a group is copied up to its last entry"
-        );
+        let read = entries.last_id().unwrap_or(base).index;
+        if read != last {
+            return Err(StorageError::Damaged(read.next()));
+        }
         let mark = Mark { snapshot, base, first_segment: self.groups.first_segment() };
         let purpose = FramePurpose::Install(mark);
         let metadata = FrameMetadata::GroupDescription(description);
         let bytes = frame::frame_bytes(purpose, Some(&metadata), entries.iter()).unwrap_or(u64::MAX);
-        if !self.staged.has_room(bytes, reserve) {
+        if !self.staged.has_room_with_index(bytes.saturating_add(reserve)) {
             return Ok(None);
         }
         self.staged.put(log.id, hard_state, purpose, Some(metadata), entries.iter());

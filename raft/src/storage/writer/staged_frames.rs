@@ -2,6 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
+use super::{RESERVE_BYTES, SEAL_BYTES};
 use crate::{
     consensus::{Entry, HardState, LogIndex, Term},
     group::GroupId,
@@ -11,9 +12,11 @@ use crate::{
             codec::{PAGE, ZEROS, round_up},
             frame::{FrameContents, FramePurpose, FrameWriter, entry_bytes},
             frame_metadata::FrameMetadata,
+            index::{Record, Unindexed},
         },
         groups::{DurableFrame, Groups},
         log_state::{EntryLocation, Position},
+        recovery::replay::{Rest, Tail},
         segment::Segment,
     },
 };
@@ -23,6 +26,16 @@ pub(crate) struct StagedFrames {
     segment: Arc<Segment>,
     /// The end of the segment's durable frames, where the staged ones will be written.
     end: u64,
+    /// The next write records that the frames up to here are durable. This is `end`, except right after recovery.
+    confirmed: u64,
+    /// Whether the trailer on the disk confirms all frames.
+    is_confirmed: bool,
+    /// The end of the part of the segment that may be written.
+    limit: u64,
+    /// The records of the durable frames that are in no durable index frame, and those of the staged frames.
+    unindexed: Unindexed,
+    /// The end of the frames that are in an index frame, which may be staged.
+    indexed: u64,
     buffer: Vec<u8>,
     /// A buffer for the checksums of a frame, kept to avoid allocations.
     sums: Vec<u8>,
@@ -43,10 +56,34 @@ struct StagedFrame {
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
 impl StagedFrames {
-    /// Creates an empty buffer. The next frame will be written at `end`.
-    pub(crate) fn new(segment: Arc<Segment>, end: u64) -> Self {
+    /// Creates an empty buffer for the last segment of a log that was recovered.
+    pub(crate) fn new(segment: Arc<Segment>, tail: Tail) -> Self {
+        let Tail { mut end, confirmed, is_confirmed, mut unindexed, rest, .. } = tail;
+        let mut limit = segment.size;
+        match rest {
+            Rest::Kept(kept) if kept + 2 * RESERVE_BYTES <= segment.size => {
+                unindexed.push(kept, &without_group(FramePurpose::Trailer, None), std::iter::empty());
+                end = kept;
+            }
+            Rest::Kept(_) => limit = end,
+            Rest::Free | Rest::Torn(_) => {}
+        }
         let (buffer, sums, frames, entries) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        Self { segment, end, buffer, sums, frames, entries, is_half_written: false }
+        let indexed = unindexed.first();
+        Self {
+            segment,
+            end,
+            confirmed,
+            is_confirmed,
+            limit,
+            unindexed,
+            indexed,
+            buffer,
+            sums,
+            frames,
+            entries,
+            is_half_written: false,
+        }
     }
 
     pub(crate) const fn segment(&self) -> &Arc<Segment> {
@@ -70,9 +107,22 @@ impl StagedFrames {
     /// Returns whether a frame of `bytes` fits and leaves `reserve` bytes free.
     pub(crate) fn has_room(&self, bytes: u64, reserve: u64) -> bool {
         let end = self.end + self.buffer.len() as u64;
-        end.checked_add(bytes)
-            .and_then(|end| end.checked_add(reserve))
-            .is_some_and(|end| end <= self.segment.size)
+        end.checked_add(bytes).and_then(|end| end.checked_add(reserve)).is_some_and(|end| end <= self.limit)
+    }
+
+    /// Returns whether a frame of `bytes` fits with its record, and leaves the last page free for the trailer.
+    pub(crate) fn has_room_with_index(&self, bytes: u64) -> bool {
+        self.has_room(bytes, self.unindexed.frame_bytes() + Record::USUAL_BYTES + RESERVE_BYTES)
+    }
+
+    /// Returns whether a write without frames is needed, and possible, to confirm the last write.
+    pub(crate) fn needs_confirmation(&self) -> bool {
+        !self.is_confirmed && round_up(self.end, PAGE as u64) < self.limit
+    }
+
+    /// Has the next write confirm all durable frames.
+    pub(crate) const fn confirm_all(&mut self) {
+        self.confirmed = self.end;
     }
 
     /// Returns whether frames of this group are staged.
@@ -123,35 +173,79 @@ impl StagedFrames {
         entries: impl Iterator<Item = &'a Entry>,
     ) {
         let first = self.entries.len();
-        let (seed, sequence, durable) = (self.segment.seed, self.segment.sequence, self.end);
+        let (seed, sequence, durable, end) =
+            (self.segment.seed, self.segment.sequence, self.confirmed, self.end);
         let Self { buffer, sums, entries: placed, .. } = self;
         let mut writer = FrameWriter { buffer, sums, seed, sequence, durable };
         let contents = FrameContents { group, hard_state, purpose, metadata: metadata.as_ref() };
         writer.put(contents, entries, |entry, offset| {
-            let position = entry_bytes(entry).and_then(|size| Position::new(durable + offset as u64, size));
+            let position = entry_bytes(entry).and_then(|size| Position::new(end + offset as u64, size));
             // These conversions cannot fail, because the sizes were checked when room was made for the frame.
             placed.extend(position.map(|position| EntryLocation { id: entry.id, position }));
         });
         debug_assert!(self.has_room(0, 0), "a frame is staged only if it fits into the segment");
+        let ids = self.entries[first..].iter().map(|entry| entry.id);
+        self.unindexed.push(end + self.buffer.len() as u64, &contents, ids);
         let entries = first..self.entries.len();
         self.frames.push(StagedFrame { group, hard_state, purpose, metadata, entries });
     }
 
-    /// Writes the frames to the segment. If the disk is full, the same bytes must be written to the same place again
-    /// before anything else.
+    /// Writes the frames to the segment, followed by their [indexes](crate::storage::format::index). If the disk is full,
+    /// the same frames must be written to the same place again before anything else.
     ///
     /// The last page is filled up with zeros. If it were written only in part, the kernel would have to read the rest
     /// of it from disk first, because a file that was prepared long ago is no longer in its cache.
     pub(crate) fn write(&mut self) -> Result<(), OpenError> {
         debug_assert!(self.end >= self.segment.start, "frames never overwrite the header of their segment");
+        let has_frames = !self.is_empty();
+        if has_frames {
+            self.put_index();
+        }
         let frames = self.buffer.len();
-        let end = self.end + frames as u64;
+        self.pad();
+        // Without frames, the page with the last ones is left alone.
+        let skipped = if has_frames { 0 } else { self.buffer.len() };
+        self.put_trailer();
+        self.pad();
+        let written = self.segment.file.write_all_at(&self.buffer[skipped..], self.end + skipped as u64);
+        self.buffer.truncate(frames);
+        self.is_half_written = written.is_err() && has_frames;
+        self.is_confirmed = written.is_ok() && !has_frames;
+        written.context("write to", &self.segment.path)
+    }
+
+    /// Stages an index of the frames that end before the page in which it begins.
+    fn put_index(&mut self) {
+        let page = (self.end + self.buffer.len() as u64) / PAGE as u64 * PAGE as u64;
+        let index = self.unindexed.index(self.segment.header, self.indexed, page);
+        if index.end > self.indexed && self.has_room(index.frame_bytes(), SEAL_BYTES) {
+            self.indexed = index.end;
+            self.put_without_entries(
+                GroupId::MAIN,
+                HardState::default(),
+                FramePurpose::Index,
+                Some(FrameMetadata::Index(index)),
+            );
+        }
+    }
+
+    /// Adds the trailer to the buffer. There is no room for it if a full disk has made the log use its reserve.
+    fn put_trailer(&mut self) {
+        let index = self.unindexed.index(self.segment.header, self.indexed, u64::MAX);
+        if self.has_room(index.frame_bytes(), 0) {
+            let (seed, sequence, durable) = (self.segment.seed, self.segment.sequence, self.confirmed);
+            let mut writer =
+                FrameWriter { buffer: &mut self.buffer, sums: &mut self.sums, seed, sequence, durable };
+            let metadata = FrameMetadata::Index(index);
+            writer.put(without_group(FramePurpose::Trailer, Some(&metadata)), std::iter::empty(), |_, _| {});
+        }
+    }
+
+    /// Adds zeros to the buffer up to the end of a page.
+    fn pad(&mut self) {
+        let end = self.end + self.buffer.len() as u64;
         let padding = round_up(end, PAGE as u64).min(self.segment.size).saturating_sub(end);
         self.buffer.extend_from_slice(&ZEROS[..usize::try_from(padding).unwrap_or_default()]);
-        let written = self.segment.file.write_all_at(&self.buffer, self.end);
-        self.buffer.truncate(frames);
-        self.is_half_written = written.is_err();
-        written.context("write to", &self.segment.path)
     }
 
     /// Makes the written frames durable. They are not if the file has lost its name, although the flush succeeds.
@@ -181,6 +275,8 @@ impl StagedFrames {
             }
         }
         self.end += self.buffer.len() as u64;
+        self.confirmed = self.end;
+        self.unindexed.remove_before(self.indexed);
         self.forget();
         Ok(cut)
     }
@@ -188,6 +284,8 @@ impl StagedFrames {
     /// Discards the staged frames.
     pub(crate) fn forget(&mut self) {
         self.is_half_written = false;
+        self.unindexed.remove_after(self.end);
+        self.indexed = self.unindexed.first();
         self.frames.clear();
         self.entries.clear();
         self.buffer.clear();
@@ -202,7 +300,12 @@ impl StagedFrames {
             self.segment.sequence.saturating_add(1),
             "segments have consecutive numbers"
         );
-        self.end = segment.start;
+        (self.end, self.confirmed, self.indexed) = (segment.start, segment.start, segment.start);
+        (self.is_confirmed, self.limit, self.unindexed) = (true, segment.size, Unindexed::new(segment.start));
         self.segment = segment;
     }
+}
+
+fn without_group(purpose: FramePurpose, metadata: Option<&FrameMetadata>) -> FrameContents<'_> {
+    FrameContents { group: GroupId::MAIN, hard_state: HardState::default(), purpose, metadata }
 }

@@ -52,6 +52,10 @@ impl Driver {
 
     /// Has the state copied for a client, including every command that was acknowledged before this call.
     pub fn export(&mut self, completion: Completion<Export>) {
+        self.export_with(Consistency::Linearizable, completion);
+    }
+
+    pub(crate) fn export_with(&mut self, consistency: Consistency, completion: Completion<Export>) {
         if let Some(failure) = &self.failure {
             let reason = RefusalReason::StateMachineFailed { index: failure.index };
             return completion.complete(Outcome::refused(reason, self.raw.leader()));
@@ -62,7 +66,8 @@ impl Driver {
         }
         let deadline = self.counters.ticks + u64::from(self.options.read_timeout_ticks);
         let exports = self.exports.get_or_insert_with(|| Box::new(Queries::new()));
-        exports.add((), Consistency::Linearizable, completion.into(), deadline);
+        exports.add((), consistency, completion.into(), deadline);
+        self.schedule_exports();
     }
 
     /// Has the state machine begin the copies whose read index it has reached.

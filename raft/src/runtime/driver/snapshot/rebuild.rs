@@ -29,6 +29,7 @@ use crate::{
         },
         request::{
             completion::Completion,
+            consistency::Consistency,
             outcome::{Outcome, RefusalReason},
         },
     },
@@ -42,6 +43,7 @@ pub struct RebuildRequest(Box<Step>);
 
 enum Step {
     Discard { last: LogIndex, is_first: bool, completion: Completion<bool> },
+    Export(Completion<Export>),
     Pause(Completion<Pause>),
     Replace(Pause, Export, RebuildCompletion),
 }
@@ -74,6 +76,11 @@ impl RebuildRequest {
         Self(Box::new(Step::Discard { last, is_first, completion }))
     }
 
+    /// Copies the state that the node has now.
+    pub(crate) fn export(completion: Completion<Export>) -> Self {
+        Self(Box::new(Step::Export(completion)))
+    }
+
     /// Pauses the node. It refuses this as busy while it makes or receives a snapshot.
     pub(crate) fn pause(completion: Completion<Pause>) -> Self {
         Self(Box::new(Step::Pause(completion)))
@@ -95,6 +102,7 @@ impl Driver {
                 }
                 completion.complete(Outcome::Applied(is_stored));
             }
+            Step::Export(completion) => self.export_with(Consistency::Local, completion),
             Step::Pause(completion) => self.pause(completion),
             Step::Replace(pause, Export { last, membership, write }, completion) => {
                 if last.index <= pause.after {

@@ -4,10 +4,17 @@
 //! Recovery replays frames with the same function, [`LogState::apply`], with which the writer publishes a frame after
 //! its flush.
 
+mod damage;
+
 use std::{collections::VecDeque, sync::Arc};
 
+use self::damage::GroupDamage;
 use super::{
-    format::{frame::FramePurpose, frame_metadata::GroupDescription, segment_header::Mark},
+    format::{
+        frame::{EntryHead, FramePurpose},
+        frame_metadata::GroupDescription,
+        segment_header::Mark,
+    },
     segment::Segment,
 };
 use crate::{
@@ -26,6 +33,10 @@ pub(super) struct Position {
 }
 
 impl Position {
+    /// The position of an entry that was not found in its frame.
+    #[expect(clippy::cast_possible_truncation, reason = "the size of a header is small")]
+    pub(super) const DAMAGED: Self = Self { eighths: 0, size: EntryHead::BYTES as u32 };
+
     /// Returns `None` if the offset is too large.
     pub(super) fn new(offset: u64, size: u32) -> Option<Self> {
         Some(Self { eighths: u32::try_from(offset / 8).ok()?, size })
@@ -75,6 +86,7 @@ pub(super) struct LogState {
     terms: VecDeque<EntryId>,
     /// The entries by segment, oldest first.
     parts: VecDeque<Part>,
+    damage: Option<Box<GroupDamage>>,
 }
 
 /// The entries in one segment, of which there is at least one. Entries that were replaced later are not included.
@@ -113,6 +125,7 @@ impl LogState {
             first_segment: None,
             terms: VecDeque::new(),
             parts: VecDeque::new(),
+            damage: None,
         }
     }
 
@@ -121,8 +134,10 @@ impl LogState {
     /// # Errors
     /// Returns a description of the problem if the frame does not fit the current state.
     pub(super) fn apply(&mut self, contents: Contents<'_>, segment: &Arc<Segment>) -> Result<(), String> {
+        let mut copies = Vec::new();
         match contents.purpose {
             FramePurpose::Install(mark) => {
+                copies = self.copies_of(contents.entries);
                 self.reset(mark.base);
                 self.mark = mark;
             }
@@ -130,7 +145,16 @@ impl LogState {
                 self.compact(mark.base)?;
                 self.mark = mark;
             }
+            FramePurpose::Repair => {
+                self.use_copies(contents.entries, segment);
+                return Ok(());
+            }
+            FramePurpose::Truncate(first) if self.is_base_known => self.truncate(first),
+            FramePurpose::Unconfirmed(first, last) => self.mark_unconfirmed(first, last),
             FramePurpose::Write
+            | FramePurpose::Truncate(_)
+            | FramePurpose::Index
+            | FramePurpose::Trailer
             | FramePurpose::Close
             | FramePurpose::Seal
             | FramePurpose::Remove
@@ -140,6 +164,9 @@ impl LogState {
             self.description = description;
         }
         self.append(contents.entries, segment)?;
+        for (index, segment, position) in copies {
+            self.use_copy(index, segment, position);
+        }
         self.hard_state = contents.hard_state;
         if contents.purpose.mark().is_some() {
             self.first_segment = Some(self.first_needed(self.base.index, segment.sequence));
@@ -162,13 +189,16 @@ impl LogState {
         }
         self.truncate(index);
         let (mut last, mut term) = (self.last_id(), self.terms.back().map(|run| run.term));
-        for &EntryLocation { id, .. } in entries {
+        for &EntryLocation { id, position } in entries {
             if id.index != last.index.next() || id.term < last.term {
                 return Err(format!("entry {id} follows entry {last}"));
             }
             if term != Some(id.term) {
                 self.terms.push_exact(id);
                 term = Some(id.term);
+            }
+            if position == Position::DAMAGED {
+                self.set_readable(id.index, false);
             }
             last = id;
         }
@@ -210,6 +240,7 @@ impl LogState {
         while self.terms.back().is_some_and(|run| run.index >= first) {
             self.terms.pop_back();
         }
+        self.damage.iter_mut().for_each(|damage| damage.truncate(first));
     }
 
     fn compact(&mut self, base: EntryId) -> Result<(), String> {
@@ -228,6 +259,7 @@ impl LogState {
         while self.terms.get(1).is_some_and(|run| run.index <= base.index) {
             self.terms.pop_front();
         }
+        self.damage.iter_mut().for_each(|damage| damage.compact(base.index));
         Ok(())
     }
 
@@ -236,6 +268,7 @@ impl LogState {
         self.is_base_known = true;
         self.terms.clear();
         self.parts.clear();
+        self.damage.iter_mut().for_each(|damage| damage.truncate(LogIndex::ZERO));
     }
 
     /// Returns whether the log begins where the last mark says. Must be called after all frames were replayed.
@@ -281,8 +314,9 @@ impl LogState {
         run.map(|run| run.term).ok_or(StorageError::Unavailable(index))
     }
 
-    /// Returns the positions of the entry at `index` and of those after it in the same segment.
-    pub(super) fn positions(&self, index: LogIndex) -> Option<(&Arc<Segment>, &[Position])> {
+    /// Returns the positions of the entry at `index` and of those after it in the same segment, in the frames that have
+    /// added them to the log.
+    fn original_positions(&self, index: LogIndex) -> Option<(&Arc<Segment>, &[Position])> {
         let part = self.parts.iter().rev().find(|part| part.first <= index)?;
         let from = usize::try_from(index.0 - part.first.0).ok()?;
         let positions = part.positions.get(from..).filter(|positions| !positions.is_empty())?;
@@ -308,6 +342,7 @@ impl LogState {
     /// records this were in segment `marked`.
     pub(super) fn first_needed(&self, base: LogIndex, marked: u64) -> u64 {
         let needed = self.parts.iter().find(|part| part.holds_beyond(base));
-        needed.map_or(marked, |part| part.segment.sequence.min(marked))
+        let copies = self.damage.as_ref().and_then(|damage| damage.first_segment(base));
+        needed.map(|part| part.segment.sequence).into_iter().chain(copies).fold(marked, u64::min)
     }
 }

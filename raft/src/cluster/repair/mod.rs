@@ -1,0 +1,182 @@
+//! Runs the [repair](crate::repair) of a server's log.
+//!
+//! The main group is repaired by the thread that starts the server, because nothing runs without it. After that, a thread
+//! of its own scrubs the log, and repairs whatever is damaged.
+
+mod peers;
+mod source;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+pub(crate) use self::{peers::RemotePeers, source::RepairSource};
+use super::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT};
+use crate::{
+    consensus::{LogIndex, StorageError},
+    env::{Instant, thread},
+    group::GroupId,
+    health::{Kind, raise},
+    repair::{Progress, Repairer, Scrubber},
+    storage::DiskLog,
+    task::{block_on, timeout},
+    util::latch::{Ended, LatchGuard},
+};
+
+/// The time between two steps of the scrubber, after which the thread also looks for new damage.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The pause after a round that had to wait for other servers.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The number of groups that one request asks about.
+const GROUPS_PER_ROUND: usize = 256;
+
+/// A leader stops if it could not read an uncommitted entry for this time.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The thread that repairs the log of a running server.
+pub(crate) struct RepairThread {
+    /// The thread ends when this is dropped.
+    running: Option<LatchGuard>,
+    end: Ended,
+}
+
+struct Repairs {
+    cluster: Arc<Cluster>,
+    repairer: Repairer,
+    /// The addresses that the program has given.
+    seeds: Vec<String>,
+    /// The groups that are damaged, and since when.
+    damaged: BTreeMap<GroupId, Instant>,
+    /// The groups whose nodes were asked for a snapshot.
+    snapshotting: BTreeSet<GroupId>,
+    next_round: Instant,
+}
+
+impl RepairThread {
+    pub(crate) fn start(
+        cluster: &Arc<Cluster>,
+        repairer: Repairer,
+        mut scrubber: Scrubber,
+        seeds: Vec<String>,
+    ) -> io::Result<Self> {
+        let ((running, stopped), (alive, end)) = (LatchGuard::new(), LatchGuard::new());
+        let (cluster, damaged, snapshotting) = (Arc::clone(cluster), BTreeMap::new(), BTreeSet::new());
+        let mut repairs =
+            Repairs { cluster, repairer, seeds, damaged, snapshotting, next_round: Instant::now() };
+        thread::Builder::new().name("quorate-repair".to_owned()).spawn(move || {
+            let mut pause = Duration::ZERO;
+            while !stopped.wait(pause)
+                && let Some(log) = repairs.cluster.context.resources().map(|resources| resources.log)
+            {
+                repairs.repairer.metrics.scrubbed_bytes.add(scrubber.step(&log));
+                pause = if repairs.run(&log) { Duration::ZERO } else { INTERVAL };
+            }
+            drop((repairs, alive));
+        })?;
+        Ok(Self { running: Some(running), end })
+    }
+
+    /// Waits until the thread has ended, unless it hangs with the disk. The connections must be closed first.
+    pub(crate) fn stop(&mut self) {
+        self.running = None;
+        self.end.wait(RESPONSE_TIMEOUT);
+    }
+}
+
+impl Repairs {
+    /// Runs a round for all damaged groups, if one is due. Returns whether the next one should follow at once.
+    fn run(&mut self, log: &DiskLog) -> bool {
+        // A log that has failed says so itself.
+        let Ok(mut groups) = log.damaged_groups() else { return false };
+        let now = Instant::now();
+        if groups.iter().all(|group| self.damaged.contains_key(group)) && now < self.next_round {
+            return false;
+        }
+        for group in &groups {
+            self.damaged.entry(*group).or_insert(now);
+        }
+        // This includes the groups that are no longer damaged, because a snapshot has replaced their entries.
+        groups = self.damaged.keys().copied().collect();
+        let (mut waiting, mut is_underway) = (Vec::new(), false);
+        for groups in groups.chunks(GROUPS_PER_ROUND) {
+            let peers = RemotePeers::new(&self.cluster.pool, &self.cluster.context, &self.seeds);
+            for (group, progress) in self.repairer.round(log, groups, &peers) {
+                match progress {
+                    Progress::Repaired => self.finish(group),
+                    Progress::Underway => is_underway = true,
+                    Progress::Waiting(reason) => waiting.push((group, reason)),
+                    Progress::NeedsSnapshot(index) => {
+                        waiting.push((group, self.request_snapshot(group, index)))
+                    }
+                }
+            }
+        }
+        self.next_round =
+            Instant::now() + if is_underway || waiting.is_empty() { Duration::ZERO } else { PAUSE };
+        self.report(&waiting);
+        is_underway
+    }
+
+    fn finish(&mut self, group: GroupId) {
+        self.damaged.remove(&group);
+        if self.snapshotting.remove(&group) {
+            self.repairer.metrics.snapshots_repaired.add(1);
+            self.repairer.record(group, "a new snapshot has replaced them");
+        }
+        // The reconciler starts the replica.
+        self.cluster.context.metadata.mark_changed(group);
+    }
+
+    /// Has the running node replace the damaged data with a snapshot of the state in its memory. Returns what it waits for.
+    fn request_snapshot(&mut self, group: GroupId, index: LogIndex) -> String {
+        let Some(replica) = self.cluster.running_replica(group) else {
+            return "its replica is starting or stopping".to_owned();
+        };
+        if replica.node.reached() >= index {
+            self.snapshotting.insert(group);
+            block_on(timeout(PROBE_TIMEOUT, replica.node.discard_log(index, true)));
+            return "it is making a snapshot to replace them".to_owned();
+        }
+        let status = replica.node.status().core;
+        if index > status.last_index {
+            self.cluster.extend_log(&replica);
+        } else if replica.leads()
+            && index > status.hard_state.commit
+            && self.damaged[&group].elapsed() >= LEADER_TIMEOUT
+        {
+            // No follower can get the entry, so nothing is committed any more. A replica that is not running can discard it.
+            let reason = format!(
+                "entry {index} is damaged, and no other server has it; start this server again to repair it"
+            );
+            replica.node.fail(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
+        }
+        format!(
+            "no other server that answers has them, and a snapshot must wait until entry {index} is applied"
+        )
+    }
+
+    fn report(&self, waiting: &[(GroupId, String)]) {
+        let conditions = &self.cluster.context.conditions;
+        self.repairer.metrics.damaged_groups.store(self.damaged.len() as u64, Ordering::Relaxed);
+        if let Some(((group, reason), others)) = waiting.split_first() {
+            let more = if others.is_empty() {
+                String::new()
+            } else {
+                format!(" and of {} more groups", others.len())
+            };
+            let group = self.cluster.describe(*group);
+            raise!(
+                conditions,
+                Kind::DataDamaged,
+                "the data of {group}{more} on this server are damaged: {reason}"
+            );
+        } else {
+            conditions.clear(Kind::DataDamaged);
+        }
+    }
+}

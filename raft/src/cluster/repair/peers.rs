@@ -1,0 +1,93 @@
+//! Asks the other servers for what a repair needs.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use crate::{
+    client::{Connection, ConnectionPool, Download},
+    cluster::{PROBE_TIMEOUT, state_copy},
+    consensus::{Entry, NodeId},
+    group::GroupId,
+    protocol::{RepairRequest, Request, Response},
+    repair::{Peers, Summaries},
+    replica::ServerContext,
+    runtime::Export,
+    storage::Storable as _,
+    task::{any, block_on},
+};
+
+/// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who it is.
+pub(crate) struct RemotePeers<'a> {
+    pool: &'a ConnectionPool,
+    own: NodeId,
+    addresses: BTreeSet<String>,
+    /// Where the servers have answered.
+    found: RefCell<BTreeMap<NodeId, String>>,
+}
+
+impl<'a> RemotePeers<'a> {
+    /// `seeds` are the addresses that the program has given.
+    pub(crate) fn new(pool: &'a ConnectionPool, context: &ServerContext, seeds: &[String]) -> Self {
+        let mut known = context.metadata.latest_addresses();
+        let own = known.remove(&context.server.0);
+        let addresses = known.into_values().chain(seeds.iter().cloned());
+        let addresses =
+            addresses.filter(|address| !address.is_empty() && Some(address) != own.as_ref()).collect();
+        Self { pool, own: context.server, addresses, found: RefCell::default() }
+    }
+
+    /// Returns whether this server knows of no other one.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.addresses.is_empty()
+    }
+
+    fn connection(&self, server: NodeId) -> io::Result<Arc<Connection>> {
+        let address = self.found.borrow().get(&server).cloned().ok_or(io::ErrorKind::NotConnected)?;
+        Ok(self.pool.to_node(server, &address))
+    }
+}
+
+impl Peers for RemotePeers<'_> {
+    fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
+        let request = &Request::Repair(RepairRequest::Summaries(groups.to_vec()));
+        let ask = |address: String| async move {
+            (self.pool.to(&address).call(request, PROBE_TIMEOUT).await, address)
+        };
+        let mut all = BTreeMap::<_, Summaries>::new();
+        block_on(any(self.addresses.iter().cloned().map(ask), |(response, address)| {
+            if let Ok(Response::Summaries { server, replicas }) = response
+                && server != self.own.0
+            {
+                self.found.borrow_mut().insert(NodeId(server), address);
+                for (group, replica) in groups.iter().zip(replicas) {
+                    all.entry(*group).or_default().extend(replica.map(|replica| (NodeId(server), replica)));
+                }
+            }
+            false
+        }));
+        all
+    }
+
+    fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>> {
+        let request = Request::Repair(RepairRequest::Entries { group, first, last });
+        // A large entry may take long on a slow link. The connection itself notices if the server is dead.
+        match block_on(self.connection(server)?.call(&request, Duration::from_secs(60))) {
+            Ok(Response::Entries(entries)) => {
+                Ok(entries.iter().map_while(|entry| Entry::from_bytes(entry)).collect())
+            }
+            Ok(Response::Failed(reason)) => Err(io::Error::other(reason)),
+            Ok(_) => Err(io::Error::other("it is starting or stopping")),
+            Err(error) => Err(io::Error::other(error.to_string())),
+        }
+    }
+
+    fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export> {
+        let request = Request::Repair(RepairRequest::Snapshot { group, least });
+        Download::of(self.connection(server)?, &request).and_then(state_copy::read)
+    }
+}

@@ -1,0 +1,101 @@
+//! Gives another server what it needs for a repair. These functions read the disk, so they may block.
+
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
+
+use crate::{
+    cluster::{Cluster, RESPONSE_TIMEOUT, state_copy},
+    consensus::{LogIndex, NodeId, Snapshot, Storage as _, StorageError},
+    group::GroupId,
+    protocol::{ReplicaSummary, Response},
+    replica::Replica,
+    runtime::{Export, Outcome, open_checkpoint_marker},
+    storage::{DiskLog, Storable as _},
+    task::{block_on, timeout},
+};
+
+/// The size of the entries in one response, in bytes, unless the first one is larger.
+const RESPONSE_BYTES: usize = 256 << 10;
+
+/// The data of a server.
+#[derive(Clone)]
+pub(crate) struct RepairSource {
+    pub(crate) server: NodeId,
+    pub(crate) log: DiskLog,
+    /// `None` while the server is starting.
+    pub(crate) cluster: Option<Arc<Cluster>>,
+}
+
+impl RepairSource {
+    pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<Response, StorageError> {
+        let replicas = groups.iter().map(|group| self.summary(*group)).collect::<Result<_, _>>()?;
+        Ok(Response::Summaries { server: self.server.0, replicas })
+    }
+
+    fn summary(&self, group: GroupId) -> Result<Option<ReplicaSummary>, StorageError> {
+        let replica = self.replica(group);
+        let leader = replica.as_ref().filter(|replica| replica.leads());
+        let leads_in = leader.map(|leader| leader.node.status().core.hard_state.term.0);
+        let applied =
+            replica.filter(|replica| replica.failed_at().is_none()).map(|replica| replica.node.reached());
+        let state = applied
+            .max(self.stored_snapshot(group).map(|snapshot| snapshot.last.index))
+            .unwrap_or_default()
+            .0;
+        Ok(self.log.summary(group)?.map(|log| ReplicaSummary { log, state, leads_in }))
+    }
+
+    pub(crate) fn entries(
+        &self,
+        group: GroupId,
+        first: u64,
+        last: u64,
+        max_bytes: usize,
+    ) -> Result<Response, StorageError> {
+        let reader = self
+            .log
+            .reader(group)?
+            .filter(|_| first <= last)
+            .ok_or(StorageError::Unavailable(LogIndex(first)))?;
+        let entries = reader.entries(LogIndex(first), LogIndex(last), RESPONSE_BYTES.min(max_bytes / 2))?;
+        Ok(Response::Entries(entries.iter().map(|entry| entry.to_bytes().into()).collect()))
+    }
+
+    /// Writes a state that contains the entries up to `least`: the stored snapshot, or else that of the running replica.
+    pub(crate) fn write_state(
+        self,
+        group: GroupId,
+        least: u64,
+        output: &mut dyn Write,
+    ) -> Result<(), String> {
+        let (stored, replica) = (self.stored_snapshot(group), self.replica(group));
+        // The download must not keep the log open.
+        drop(self);
+        let export = if let Some(Snapshot { last, membership, data }) =
+            stored.filter(|stored| stored.last.index.0 >= least)
+        {
+            Export {
+                last,
+                membership,
+                write: Box::new(move |output| io::copy(&mut data.open()?, output).map(drop)),
+            }
+        } else {
+            let export = replica
+                .and_then(|replica| block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_applied())));
+            export.and_then(Outcome::applied).ok_or("it has no such state any more")?
+        };
+        state_copy::write(export, output).map_err(|error| error.to_string())
+    }
+
+    /// Returns the current snapshot, unless it is damaged or only a checkpoint marker.
+    fn stored_snapshot(&self, group: GroupId) -> Option<Snapshot> {
+        let snapshot = self.log.reader(group).ok()??.snapshot().ok()?;
+        matches!(open_checkpoint_marker(&snapshot.data), Ok(None)).then_some(snapshot)
+    }
+
+    fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.cluster.as_ref()?.running_replica(group)
+    }
+}

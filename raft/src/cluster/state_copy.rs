@@ -1,0 +1,34 @@
+//! The download with which one server sends a state to another.
+//!
+//! It consists of the length of a header (8 bytes, little-endian), the header, and the state.
+
+use std::io::{self, Read as _, Write};
+
+use bytes::Bytes;
+
+use crate::{client::Download, consensus::EntryId, env::sync::Mutex, metadata::codec, runtime::Export, wire};
+
+/// The term and the index of the last entry in a copy, and the membership as of that entry.
+type Header = (u64, u64, Bytes);
+
+pub(super) fn write(Export { last, membership, write }: Export, output: &mut dyn Write) -> io::Result<()> {
+    let header = codec::encode(&(last.term.0, last.index.0, wire::encode_membership(&membership)));
+    output.write_all(&[&(header.len() as u64).to_le_bytes(), &header[..]].concat())?;
+    write(output)
+}
+
+/// Reads the header of a copy. The state is read when the returned value writes it.
+pub(super) fn read(mut download: Download) -> io::Result<Export> {
+    let (mut length, mut header) = ([0; 8], Vec::new());
+    download.read_exact(&mut length)?;
+    download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;
+    let (term, index, membership): Header = codec::decode(&header).map_err(io::Error::other)?;
+    let membership = wire::decode_membership(membership).map_err(io::Error::other)?;
+    let download = Mutex::new(Some(download));
+    let write = move |output: &mut dyn Write| {
+        let download = download.lock().take();
+        let mut download = download.ok_or_else(|| io::Error::other("a download is read only once"))?;
+        io::copy(&mut download, output).map(drop)
+    };
+    Ok(Export { last: EntryId::new(term, index), membership, write: Box::new(write) })
+}

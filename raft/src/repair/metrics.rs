@@ -1,0 +1,45 @@
+//! The metrics of repairs.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use crate::metrics::{MetricSource, Page};
+
+#[derive(Default)]
+pub(crate) struct RepairMetrics {
+    pub(crate) damaged_groups: AtomicU64,
+    pub(super) entries_repaired: Count,
+    pub(super) entries_discarded: Count,
+    pub(crate) snapshots_repaired: Count,
+    pub(crate) scrubbed_bytes: Count,
+}
+
+#[derive(Default)]
+pub(crate) struct Count(AtomicU64);
+
+impl Count {
+    pub(crate) fn add(&self, count: u64) {
+        self.0.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl MetricSource for Arc<RepairMetrics> {
+    fn describe(&self, page: &mut Page<'_>) {
+        let help = "Replicas on this server with damaged entries or snapshots that are not repaired yet";
+        page.gauge("quorate_groups_damaged", help, self.damaged_groups.load(Ordering::Relaxed));
+        let help = "Damaged entries that were fetched from another server";
+        page.counter("quorate_entries_repaired", help, self.entries_repaired.get());
+        let help = "Entries that were removed from the end of a log, because one of them could not be read";
+        page.counter("quorate_entries_discarded", help, self.entries_discarded.get());
+        let help = "Snapshots that were fetched or made again to replace damaged data";
+        page.counter("quorate_snapshots_repaired", help, self.snapshots_repaired.get());
+        let help = "The size of the entries and snapshots that were read to find damage";
+        page.counter("quorate_scrubbed_bytes", help, self.scrubbed_bytes.get());
+    }
+}

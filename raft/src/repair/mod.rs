@@ -1,0 +1,260 @@
+//! Repairs damaged entries and snapshots with the copies on other servers. `docs/recovery.md` explains why this is safe.
+//!
+//! The idea is that of "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018), but no leader
+//! is needed. The [log](crate::storage) knows the index and the term of each damaged entry. Any server with an entry of
+//! that index and term has the same entry (§5.3).
+//!
+//! A replica whose log is damaged does not start, so it neither votes nor acknowledges anything. A replica that is
+//! already running goes on, because the indexes and terms of its log are in memory.
+//!
+//! | module | what |
+//! |---|---|
+//! | [`plan`] | decides on the next step, from the summaries of all logs. Without I/O |
+//! | [`voters`] | finds out which servers may have committed a damaged entry |
+//! | [`scrubber`] | reads the whole log regularly, so that damage is found while the other copies are good |
+//! | this one | executes the steps. It reaches the other servers only through [`Peers`] |
+
+mod metrics;
+mod plan;
+mod scrubber;
+#[cfg(test)]
+mod tests;
+mod voters;
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use slog::{debug, warn};
+
+pub(crate) use self::{metrics::RepairMetrics, scrubber::Scrubber};
+use self::{
+    plan::{Evidence, Step},
+    voters::Electorate,
+};
+use crate::{
+    consensus::{Entry, LogIndex, NodeId, StorageError},
+    group::GroupId,
+    health::{Conditions, Kind, raise},
+    protocol::ReplicaSummary,
+    runtime::Export,
+    storage::{DiskLog, DiskReader, LogSummary},
+};
+
+/// The other servers of the cluster.
+pub(crate) trait Peers {
+    /// Returns what each server that answers has of each of these groups.
+    fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries>;
+
+    /// Returns entries from `first` on, up to `last` at most.
+    fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>>;
+
+    /// Returns a copy of a state that contains at least the entries up to `least`.
+    fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export>;
+}
+
+/// The replicas of one group on the other servers, by server.
+pub(crate) type Summaries = BTreeMap<NodeId, ReplicaSummary>;
+
+/// The state of a group after a round.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Progress {
+    Repaired,
+    /// The next round will probably go on, and need not wait.
+    Underway,
+    /// Nothing can be done now. The text tells an operator what is missing.
+    Waiting(String),
+    /// The running node must make a snapshot that contains the entry with this index.
+    NeedsSnapshot(LogIndex),
+}
+
+/// Repairs the log of one server.
+pub(crate) struct Repairer {
+    /// The index and the term of each entry that the last round would have discarded.
+    discardable: BTreeMap<GroupId, (u64, u64)>,
+    /// The voters before the first damaged entry, which has this index. Finding them needs all earlier entries.
+    electorates: BTreeMap<GroupId, (u64, Electorate)>,
+    pub(crate) metrics: Arc<RepairMetrics>,
+    conditions: Conditions,
+}
+
+impl Repairer {
+    pub(crate) fn new(conditions: Conditions) -> Self {
+        Self {
+            discardable: BTreeMap::new(),
+            electorates: BTreeMap::new(),
+            metrics: Arc::default(),
+            conditions,
+        }
+    }
+
+    /// Asks the other servers about these groups, and repairs all that their answers allow.
+    pub(crate) fn round(
+        &mut self,
+        log: &DiskLog,
+        groups: &[GroupId],
+        peers: &dyn Peers,
+    ) -> Vec<(GroupId, Progress)> {
+        let mut summaries = peers.summaries(groups);
+        let mut repair = |group| {
+            let others = summaries.remove(&group).unwrap_or_default();
+            let progress = self.repair(log, group, others, peers);
+            let progress =
+                progress.unwrap_or_else(|error| Progress::Waiting(format!("its repair has failed: {error}")));
+            if progress == Progress::Repaired {
+                self.electorates.remove(&group);
+            }
+            progress
+        };
+        groups.iter().map(|group| (*group, repair(*group))).collect()
+    }
+
+    fn repair(
+        &mut self,
+        log: &DiskLog,
+        group: GroupId,
+        mut others: Summaries,
+        peers: &dyn Peers,
+    ) -> Result<Progress, StorageError> {
+        let discardable = self.discardable.remove(&group);
+        let Some(reader) = log.reader(group)? else { return Ok(Progress::Repaired) };
+        reader.read_damaged_again();
+        loop {
+            let own = reader.summary();
+            let step = match plan::copy_step(&own, &others, reader.is_open()) {
+                Some(step) => step,
+                None => plan::last_step(group, &own, &others, self.electorate(group, &reader, &own)?),
+            };
+            let (from, fetched) = match step {
+                Step::Done => return Ok(Progress::Repaired),
+                Step::Wait(reason) => return Ok(Progress::Waiting(reason)),
+                Step::MakeSnapshot(index) => return Ok(Progress::NeedsSnapshot(LogIndex(index))),
+                Step::Compact(last) => {
+                    log.compact_entries(&reader, LogIndex(last))?;
+                    self.record(
+                        group,
+                        "its damaged entries were removed, because its snapshot contains them",
+                    );
+                    continue;
+                }
+                // The first answers only prove that no leader can commit the entry any more. The second ones prove that
+                // none has done so.
+                Step::Discard(index, term, _) if discardable != Some((index, term)) => {
+                    self.discardable.insert(group, (index, term));
+                    return Ok(Progress::Underway);
+                }
+                Step::Discard(index, _, evidence) => {
+                    log.discard_entries(&reader, LogIndex(index))?;
+                    self.record_discard(group, index, own.last, evidence);
+                    continue;
+                }
+                Step::FetchEntries { from, first, last } => {
+                    let entries = peers.entries(from, group, first, last);
+                    (from, entries.and_then(|entries| self.store_entries(log, &reader, &own, first, entries)))
+                }
+                Step::FetchSnapshot { from, least } => (
+                    from,
+                    peers
+                        .snapshot(from, group, least)
+                        .and_then(|copy| self.store_snapshot(log, &reader, least, copy)),
+                ),
+            };
+            match fetched {
+                Ok(what) => self.record_fetch(group, &own, &format!("{what} fetched from {from}")),
+                Err(error) if others.len() == 1 => {
+                    return Ok(Progress::Waiting(format!(
+                        "it is damaged, and the copy of {from} cannot be fetched: {error}"
+                    )));
+                }
+                Err(error) => {
+                    debug!(self.conditions.logger(), "{group} cannot be repaired from {from}: {error}");
+                    others.remove(&from);
+                }
+            }
+        }
+    }
+
+    fn electorate(
+        &mut self,
+        group: GroupId,
+        reader: &DiskReader,
+        own: &LogSummary,
+    ) -> Result<&Electorate, StorageError> {
+        let index = own.damaged.first().map_or(0, |entries| entries.first);
+        if self.electorates.get(&group).is_none_or(|(before, _)| *before != index) {
+            self.electorates.insert(group, (index, Electorate::before(index, reader, own)?));
+        }
+        Ok(&self.electorates[&group].1)
+    }
+
+    /// Stores those of `entries` that have the index and the term of the ones in this log, from `first` on.
+    fn store_entries(
+        &self,
+        log: &DiskLog,
+        reader: &DiskReader,
+        own: &LogSummary,
+        first: u64,
+        mut entries: Vec<Entry>,
+    ) -> io::Result<String> {
+        let is_own = |(index, entry): &(u64, &Entry)| {
+            entry.id.index.0 == *index && own.contains(*index, entry.id.term.0)
+        };
+        entries.truncate((first..).zip(&entries).take_while(is_own).count());
+        let last = entries.last().ok_or_else(|| io::Error::other("it has another entry now"))?.id.index;
+        log.replace_entries(reader, &entries).map_err(io::Error::other)?;
+        self.metrics.entries_repaired.add(entries.len() as u64);
+        Ok(format!("{} {}", plan::describe(first, last.0), if first == last.0 { "was" } else { "were" }))
+    }
+
+    fn store_snapshot(
+        &self,
+        log: &DiskLog,
+        reader: &DiskReader,
+        least: u64,
+        copy: Export,
+    ) -> io::Result<String> {
+        let Export { last, membership, write } = copy;
+        if last.index.0 < least {
+            return Err(io::Error::other("its state is too old"));
+        }
+        log.replace_snapshot(reader, last, membership, write).map_err(io::Error::other)?;
+        self.metrics.snapshots_repaired.add(1);
+        Ok(format!("a snapshot up to entry {} was", last.index))
+    }
+
+    fn record_fetch(&self, group: GroupId, own: &LogSummary, what: &str) {
+        if own.is_snapshot_damaged || own.damaged.iter().any(|entries| !entries.is_unconfirmed) {
+            self.record(group, what);
+        } else {
+            slog::info!(
+                self.conditions.logger(),
+                "the last write of {group} before the crash was incomplete: {what}"
+            );
+        }
+    }
+
+    /// Tells the operator of a repair.
+    pub(crate) fn record(&self, group: GroupId, what: &str) {
+        raise!(
+            self.conditions,
+            Kind::DataRepaired,
+            "the data of {group} on this server were damaged, and {what}; if this happens again, replace the disk"
+        );
+    }
+
+    fn record_discard(&self, group: GroupId, first: u64, last: u64, evidence: Evidence) {
+        let reason = match evidence {
+            Evidence::Replaced(server) => format!("the log of {server} shows that it was never committed"),
+            Evidence::Minority => "a majority does not have it, so it was never committed".to_owned(),
+            Evidence::Unconfirmed => {
+                "no voter has it intact, and it was in the last write before a crash. After a power failure, \
+                this is normal. If the disk has damaged it instead, an acknowledged command may be lost"
+                    .to_owned()
+            }
+        };
+        self.metrics.entries_discarded.add(last - first + 1);
+        let entries = plan::describe(first, last);
+        warn!(
+            self.conditions.logger(),
+            "discarding {entries} at the end of the log of {group}, because entry {first} cannot be read: {reason}"
+        );
+    }
+}

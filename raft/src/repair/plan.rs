@@ -1,0 +1,160 @@
+//! Decides on the next step in the repair of one replica. These are pure functions of what all servers have.
+
+use std::collections::BTreeSet;
+
+use super::{Summaries, voters::Electorate};
+use crate::{consensus::NodeId, group::GroupId, protocol::ReplicaSummary, storage::LogSummary};
+
+/// What to do next. The numbers are indexes of entries.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    Done,
+    FetchEntries {
+        from: NodeId,
+        first: u64,
+        last: u64,
+    },
+    /// Removes the entries up to here, which the replica's own snapshot contains.
+    Compact(u64),
+    /// Has the running node make a snapshot that contains this entry.
+    MakeSnapshot(u64),
+    FetchSnapshot {
+        from: NodeId,
+        least: u64,
+    },
+    /// Removes the entry with this index and term, and all later ones.
+    Discard(u64, u64, Evidence),
+    /// The text says what is missing.
+    Wait(String),
+}
+
+/// Why an entry may be discarded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Evidence {
+    /// This server has the log of a later leader, without the entry.
+    Replaced(NodeId),
+    /// A majority of the voters does not have the entry.
+    Minority,
+    /// It is unconfirmed, and no voter has it intact. This is no proof: it may have been committed.
+    Unconfirmed,
+}
+
+/// Returns a step that needs only one other server, or none. Returns `None` if the replica is not running, and the
+/// answers of all voters must decide.
+pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) -> Option<Step> {
+    let with_state = |least: u64| {
+        let from = others.iter().find(|(_, other)| other.state >= least);
+        from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
+    };
+    if own.is_snapshot_damaged {
+        // The snapshot must reach the beginning of the log. A newer one is just as good.
+        let fetch =
+            if is_running { Some(Step::MakeSnapshot(own.snapshot + 1)) } else { with_state(own.base.max(1)) };
+        let wait = || Step::Wait(format!("its snapshot is damaged, and {}", nobody("its state", others)));
+        return fetch.or_else(|| fetch_entries(own, others)).or_else(|| Some(wait()));
+    }
+    let (Some(first), Some(last)) = (own.damaged.first(), own.damaged.last()) else {
+        return Some(Step::Done);
+    };
+    if let Some(fetch) = fetch_entries(own, others) {
+        return Some(fetch);
+    }
+    if first.first <= own.snapshot {
+        return Some(Step::Compact(first.last.min(own.snapshot)));
+    }
+    if is_running {
+        return Some(Step::MakeSnapshot(last.last.min(own.commit).max(first.first)));
+    }
+    let (index, term) = (first.first, own.term(first.first)?);
+    // The last entry of that log is from a later leader, so the log is the beginning of that leader's (§5.3). That leader
+    // had every entry which an earlier one commits (§5.4.3), and only earlier ones can count this server's copy.
+    let has_replaced = |log: &LogSummary| {
+        log.last_term() > own.last_term() && index > log.base && !log.contains(index, term)
+    };
+    let replaced = others.iter().find(|(_, other)| has_replaced(&other.log) && index > own.commit);
+    replaced
+        .map(|(server, _)| Step::Discard(index, term, Evidence::Replaced(*server)))
+        .or_else(|| with_state(index))
+}
+
+/// Returns a step that fetches the first of the damaged entries that another server has intact.
+fn fetch_entries(own: &LogSummary, others: &Summaries) -> Option<Step> {
+    let mut damaged =
+        own.damaged.iter().flat_map(|run| (run.first..=run.last).map(|index| (index, run.last)));
+    damaged.find_map(|(first, last)| {
+        let term = own.term(first)?;
+        let (from, _) = others.iter().find(|(_, other)| other.log.has_intact(first, term))?;
+        Some(Step::FetchEntries { from: *from, first, last })
+    })
+}
+
+/// Decides on the first damaged entry of a replica that is not running, of which no server that has answered has a copy.
+pub(super) fn last_step(
+    group: GroupId,
+    own: &LogSummary,
+    others: &Summaries,
+    electorate: &Electorate,
+) -> Step {
+    let Some((first, term)) = own.damaged.first().and_then(|first| Some((first, own.term(first.first)?)))
+    else {
+        return Step::Done;
+    };
+    let (index, entries) = (first.first, describe(first.first, first.last));
+    let wait = |rest: String| {
+        Step::Wait(format!(
+            "{entries} of term {term} cannot be read, and {}{rest}",
+            nobody("it intact", others)
+        ))
+    };
+    // A server that has lost entries, or that has another replica now, does not know what the voter has acknowledged.
+    let answer = |node: NodeId| {
+        let is_voter =
+            |log: &LogSummary| !log.has_lost_entries && log.replica.is_none_or(|replica| replica == node.0);
+        others.get(&group.server_of(node)).map(|other| &other.log).filter(|log| is_voter(log))
+    };
+    let absent =
+        electorate.nodes.iter().filter(|node| Some(node.0) != own.replica && answer(**node).is_none());
+    let absent: BTreeSet<_> = absent.map(|node| group.server_of(*node)).collect();
+    if !absent.is_empty() {
+        return wait(format!(
+            ". Start {}, which may have it. If that is impossible, {RECOVER}",
+            list(&absent)
+        ));
+    }
+    let knows_commit =
+        |log: &LogSummary| log.commit >= index && (index <= log.base || log.contains(index, term));
+    if own.commit >= index || others.values().any(|other| knows_commit(&other.log)) {
+        return wait(format!(". It is committed: {RECOVER}"));
+    }
+    // Such a leader may have this server's acknowledgement, and the entry only in its memory so far.
+    let may_commit = |other: &ReplicaSummary| other.leads_in.is_some_and(|led| led <= own.last_term());
+    if electorate.nodes.is_empty() || others.values().any(may_commit) {
+        return wait(". It waits for the next leader".to_owned());
+    }
+    if electorate.voters.is_quorum(|node| answer(node).is_some_and(|log| !log.contains(index, term))) {
+        Step::Discard(index, term, Evidence::Minority)
+    } else if first.is_unconfirmed {
+        Step::Discard(index, term, Evidence::Unconfirmed)
+    } else {
+        wait(format!(". It may be committed: {RECOVER}"))
+    }
+}
+
+const RECOVER: &str = "`quorate recover` shows what can be saved, and a backup may have more";
+
+/// Says that the servers which have answered do not have something.
+fn nobody(what: &str, others: &Summaries) -> String {
+    if others.is_empty() {
+        "no other server has answered".to_owned()
+    } else {
+        format!("none of {} has {what}", list(others.keys()))
+    }
+}
+
+pub(super) fn describe(first: u64, last: u64) -> String {
+    if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") }
+}
+
+fn list<'a>(servers: impl IntoIterator<Item = &'a NodeId>) -> String {
+    servers.into_iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,45 @@
+//! Finds the voters that a leader may have counted for a damaged entry.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    consensus::{ConfChange, EntryKind, Joint, LogIndex, NodeId, Storage as _, StorageError},
+    storage::{DiskReader, LogSummary},
+};
+
+/// The size of the entries that are read at once, in bytes.
+const PORTION_BYTES: usize = 1 << 20;
+
+/// The voters before an entry.
+#[derive(Default)]
+pub(super) struct Electorate {
+    /// The voters after all earlier entries. A leader that has committed the entry has counted these, or those before the
+    /// last change. Each majority of these overlaps with each majority of those (thesis §4.1).
+    pub(super) voters: Joint,
+    /// The nodes that have been voters since the last entry that is known to be committed. Any of them may lead.
+    pub(super) nodes: BTreeSet<NodeId>,
+}
+
+impl Electorate {
+    /// Reads the changes of the membership before the entry at `index`.
+    pub(super) fn before(index: u64, reader: &DiskReader, own: &LogSummary) -> Result<Self, StorageError> {
+        let mut membership = reader.initial_state()?.membership;
+        let mut nodes: BTreeSet<_> = membership.voters.nodes().collect();
+        let mut next = LogIndex(own.snapshot).next();
+        while next.0 < index {
+            for entry in &reader.entries(next, LogIndex(index - 1), PORTION_BYTES)? {
+                next = entry.id.index.next();
+                // A node ignores a change that is not valid, and so does this.
+                if entry.kind() == EntryKind::ConfChange
+                    && let Some(Ok(changed)) =
+                        ConfChange::from_data(entry.data()).map(|change| membership.after(&change))
+                {
+                    membership = changed;
+                    nodes.retain(|_| entry.id.index.0 > own.commit);
+                    nodes.extend(membership.voters.nodes());
+                }
+            }
+        }
+        Ok(Self { voters: membership.voters, nodes })
+    }
+}

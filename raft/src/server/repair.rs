@@ -1,0 +1,87 @@
+//! Repairs the main group before the server starts.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{assembly::Admitted, startup::CONNECTIONS_MAX};
+use crate::{
+    client::ConnectionPool,
+    cluster::{RemotePeers, RepairSource},
+    env::{Instant, thread},
+    error::ServerError,
+    group::GroupId,
+    health::{Kind, raise},
+    repair::{Progress, Repairer},
+    replica::ServerContext,
+    rpc::{AdmissionControl, DamagedService, RpcServer},
+    storage::DiskLog,
+    util::backoff::Backoff,
+};
+
+/// The shortest and the longest pause before the other servers are asked again.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+impl Admitted {
+    /// Returns when the main group is not damaged. Meanwhile the other servers can read this one's log.
+    pub(super) fn repair_main(
+        &self,
+        context: &ServerContext,
+        repairer: &mut Repairer,
+    ) -> Result<(), ServerError> {
+        let Some(log) = context.resources().map(|resources| resources.log) else { return Ok(()) };
+        if !log.is_damaged(GroupId::MAIN) {
+            return Ok(());
+        }
+        let (config, source) =
+            (&self.settings.config, RepairSource { server: context.server, log: log.clone(), cluster: None });
+        let service = Arc::new(DamagedService::new(source, config.tcp.max_message_bytes));
+        if let Some(transport) = &context.transport {
+            let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
+            let service = Arc::clone(&service);
+            let rpc = RpcServer::start(
+                service,
+                control,
+                CONNECTIONS_MAX,
+                config.tcp.max_message_bytes,
+                &context.conditions,
+            );
+            transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
+        }
+        let pool = self.pool(context);
+        let repaired = self.await_repair(context, &log, &pool, repairer, &service);
+        pool.close();
+        service.stop();
+        repaired
+    }
+
+    fn await_repair(
+        &self,
+        context: &ServerContext,
+        log: &DiskLog,
+        pool: &ConnectionPool,
+        repairer: &mut Repairer,
+        service: &DamagedService,
+    ) -> Result<(), ServerError> {
+        let (since, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, context.seed));
+        loop {
+            let peers = RemotePeers::new(pool, context, self.settings.mode.addresses());
+            let reason = match repairer.round(log, &[GroupId::MAIN], &peers).pop() {
+                Some((_, Progress::Waiting(reason))) => reason,
+                Some((_, Progress::Underway | Progress::NeedsSnapshot(_))) => continue,
+                Some((_, Progress::Repaired)) | None => {
+                    context.conditions.clear(Kind::DataDamaged);
+                    return Ok(());
+                }
+            };
+            if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
+                return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });
+            }
+            raise!(
+                context.conditions,
+                Kind::DataDamaged,
+                "this server cannot start yet, because its data are damaged: {reason}"
+            );
+            *service.obstacle.lock() = format!("its data are damaged: {reason}");
+            thread::sleep(pauses.next());
+        }
+    }
+}
