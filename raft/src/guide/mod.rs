@@ -14,6 +14,7 @@
 //! | [`operations`] | The first five minutes of an incident, monitoring, sizes, disks, clocks, updates and backups |
 //! | [`health`] | How many more failures a cluster can take, what can be wrong with a server, and the probes for Kubernetes |
 //! | [`limits`] | Every capacity: its value, the load that reaches it, what happens then, and how to raise it |
+//! | [`damage`] | How servers repair damaged entries and snapshots from each other, and what to do if one waits |
 //! | [`recovery`] | What to do when most of the servers have lost their data, and how to take and restore backups |
 //! | [`determinism`] | How servers find replicas whose states differ, what they cannot see, and how to repair a replica |
 //! | [`failures`] | What happens when your state panics or returns an error, and how to skip such a command |
@@ -73,6 +74,10 @@ pub mod health {
 
 pub mod limits {
     #![doc = include_str!("limits.md")]
+}
+
+pub mod damage {
+    #![doc = include_str!("damage.md")]
 }
 
 pub mod recovery {

@@ -46,19 +46,20 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
         let from = others.iter().find(|(_, other)| other.state >= least);
         from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
     };
+    if let Some(fetch) = fetch_entries(own, others) {
+        return Some(fetch);
+    }
     if own.is_snapshot_damaged {
         // The snapshot must reach the beginning of the log. A newer one is just as good.
-        let fetch =
+        let step =
             if is_running { Some(Step::MakeSnapshot(own.snapshot + 1)) } else { with_state(own.base.max(1)) };
-        let wait = || Step::Wait(format!("its snapshot is damaged, and {}", nobody("its state", others)));
-        return fetch.or_else(|| fetch_entries(own, others)).or_else(|| Some(wait()));
+        return step.or_else(|| {
+            Some(Step::Wait(format!("its snapshot is damaged, and {}", nobody("its state", others))))
+        });
     }
     let (Some(first), Some(last)) = (own.damaged.first(), own.damaged.last()) else {
         return Some(Step::Done);
     };
-    if let Some(fetch) = fetch_entries(own, others) {
-        return Some(fetch);
-    }
     if first.first <= own.snapshot {
         return Some(Step::Compact(first.last.min(own.snapshot)));
     }

@@ -221,6 +221,7 @@ impl Admitted {
             Some(WatchdogThreads::start(&cluster, &self.directory).map_err(ServerError::Thread)?);
         let (context, metrics) = (&cluster.context, cluster.main.node.metrics());
         metrics.add(ClusterMetrics(Arc::downgrade(&cluster)));
+        metrics.add(Arc::clone(&repairer.metrics));
         let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
         metrics.add(Arc::clone(&control));
         if let Some(transport) = &context.transport {
@@ -237,7 +238,6 @@ impl Admitted {
             );
             transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         }
-        metrics.add(Arc::clone(&repairer.metrics));
         let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
         threads.repairs = Some(
             RepairThread::start(&cluster, repairer, scrubber, seeds.clone()).map_err(ServerError::Thread)?,

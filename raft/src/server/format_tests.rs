@@ -20,10 +20,12 @@ use crate::{
     },
     protocol::{
         AdminRequest, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
-        ReadResult, Reason, ReplicaDigest, Reply, Request, Response, Routing, SpareVote, VersionSupport,
+        ReadResult, Reason, RepairRequest, ReplicaDigest, ReplicaSummary, Reply, Request, Response, Routing,
+        SpareVote, VersionSupport,
     },
     runtime::Consistency,
     sessions::{SessionId, SessionRefusal, SessionResponse},
+    storage::{DamagedEntries, LogSummary},
 };
 
 /// The files with the encoded values of each version, beginning with the oldest.
@@ -111,6 +113,9 @@ fn requests() -> Vec<Request> {
         GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
         Request::CanSpare { address: address(1), former_node: Some(1) },
         Request::Locate { server: 1, address: address(1) },
+        Request::Repair(RepairRequest::Summaries(vec![GROUP])),
+        Request::Repair(RepairRequest::Entries { group: GROUP, first: 300, last: 301 }),
+        Request::Repair(RepairRequest::Snapshot { group: GROUP, least: 300 }),
         Request::JoinProgress,
         Request::CommandTypes { server: 1, types: command_types() },
         Request::CopyReplica { group: GROUP, after: 300 },
@@ -266,6 +271,8 @@ fn responses() -> Vec<Response> {
         },
         Response::Admitted(admission()),
         Response::Removed,
+        Response::Summaries { server: 1, replicas: vec![None, Some(replica_summary())] },
+        Response::Entries(vec!["entry".into()]),
         Response::CommandTypes { server: 1, types: command_types() },
         Response::Located { server: 1, addresses: [(1, address(1))].into() },
         Response::Members(vec![address(1), address(4)]),
@@ -281,6 +288,22 @@ fn responses() -> Vec<Response> {
     responses.extend(progress.map(Response::Digest));
     responses.extend(group_responses());
     responses
+}
+
+fn replica_summary() -> ReplicaSummary {
+    let damaged = vec![DamagedEntries { first: 301, last: 302, is_unconfirmed: true }];
+    let (replica, terms) = (Some(2), vec![(200, 3), (290, 4)]);
+    let log = LogSummary {
+        replica,
+        commit: 300,
+        base: 200,
+        last: 302,
+        terms,
+        snapshot: 250,
+        damaged,
+        ..LogSummary::default()
+    };
+    ReplicaSummary { log, state: 299, leads_in: Some(4) }
 }
 
 fn identities() -> Vec<IdentityFile> {

@@ -82,19 +82,19 @@
 //!
 //! # Recovery
 //!
-//! Opening a log replays its segments. When `recovery` finds the first invalid frame, it distinguishes these cases:
+//! Opening a log replays its segments. An invalid frame is **damage** if anything after it records that it was durable.
+//! Otherwise it is a **torn tail**: a write that was cut off by a crash and never acknowledged. New frames overwrite it,
+//! after everything before it has been flushed. An idle log confirms its last write within half a second, so that damage
+//! to it is not taken for a torn tail.
 //!
-//! - In a segment that has a successor, an invalid frame before the segment's end is **damage**.
-//! - In the last segment, it is **damage** if a later frame records that these bytes were durable. Otherwise it is a
-//!   **torn tail**: a write that was cut off by a crash and never acknowledged. New frames overwrite it, after
-//!   everything before it has been flushed.
-//!
-//! If the log is damaged, opening it fails with the file and the offset. The node must not start with the remaining
-//! data, because it may have lost votes and entries that other nodes rely on.
+//! Each write also contains an **index** of the frames in earlier pages. So the log knows the votes in a damaged frame, and
+//! the index and the term of each entry. A [`Server`](crate::Server) then [fetches these entries](crate::guide::damage)
+//! from the others. Without a server, opening a log with damaged entries fails, with the file and the offset. The node
+//! must not start without them, because other nodes rely on its copies.
 //!
 //! # What is not here
 //!
-//! Damaged logs are not repaired, because the other nodes have the data. There is no compression and no encryption.
+//! There is no compression and no encryption.
 
 mod disk_log;
 mod disk_reader;
@@ -115,7 +115,7 @@ mod snapshot;
 mod storable;
 mod summary;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod writer;
 
 pub(crate) use crate::env::sync_directories_above;

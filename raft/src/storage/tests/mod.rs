@@ -29,7 +29,13 @@ use crate::{
     },
     group::GroupId,
 };
-use observed::Observed;
+pub(crate) use observed::Observed;
+
+impl DiskLog {
+    pub(crate) fn directory(&self) -> &Path {
+        &self.open.shared.directory
+    }
+}
 
 fn logger() -> Logger {
     Logger::root(Discard, o!())

@@ -5,6 +5,7 @@
 //! `raft/simulator/tests/durability` simulate power failures.
 
 use std::{
+    ffi::{OsStr, OsString},
     io,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
@@ -16,7 +17,7 @@ use crate::storage::{File, FileSystem, LocalFileSystem, OpenMode};
 
 /// Clones share their records.
 #[derive(Clone, Default)]
-pub(super) struct Observed {
+pub(crate) struct Observed {
     inner: Arc<Mutex<Observations>>,
 }
 
@@ -27,6 +28,8 @@ struct Observations {
     /// The current names of the open files.
     open: Vec<Weak<Mutex<PathBuf>>>,
     free_bytes: Option<u64>,
+    /// The name of a file, and the number of a page in it.
+    unreadable: Option<(OsString, u64)>,
 }
 
 struct Failure {
@@ -60,6 +63,11 @@ impl Observed {
 
     pub(super) fn fail_no_more(&self) {
         self.inner.lock().failures.clear();
+    }
+
+    /// Makes a page fail like a bad sector: it cannot be read, and can only be written as a whole, which repairs it.
+    pub(crate) fn make_unreadable(&self, name: &OsStr, page: u64) {
+        self.inner.lock().unreadable = Some((name.to_owned(), page));
     }
 
     /// Sets the free space that the disk reports from now on.
@@ -142,13 +150,32 @@ struct ObservedFile {
     observed: Observed,
 }
 
+impl ObservedFile {
+    /// Returns how many of these bytes are in the unreadable page.
+    fn unreadable_bytes(&self, offset: u64, length: usize) -> u64 {
+        let unreadable = self.observed.inner.lock().unreadable.clone();
+        let page = unreadable.filter(|(name, _)| self.path.lock().file_name() == Some(name));
+        page.map_or(0, |(_, page)| {
+            (offset + length as u64).min((page + 1) * 4096).saturating_sub(offset.max(page * 4096))
+        })
+    }
+}
+
 impl File for ObservedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if self.unreadable_bytes(offset, buffer.len()) > 0 {
+            return Err(io::Error::other("bad sector"));
+        }
         self.file.read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         self.observed.metadata("write", &self.path.lock())?;
+        match self.unreadable_bytes(offset, bytes.len()) {
+            0 => {}
+            4096 => self.observed.inner.lock().unreadable = None,
+            _ => return Err(io::Error::other("bad sector")),
+        }
         self.file.write_at(bytes, offset)
     }
 

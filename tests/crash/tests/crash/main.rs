@@ -6,6 +6,8 @@
     reason = "a test should fail at once if an assumption is wrong, and show it"
 )]
 
+mod damage;
+
 use std::{
     fs::{self, File},
     io::Write as _,

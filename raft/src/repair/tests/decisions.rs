@@ -1,0 +1,186 @@
+//! When a replica fetches, discards and waits.
+
+use super::*;
+use crate::consensus::Term;
+
+/// Damages four committed entries on three servers, in every `step`th of the 4,096 ways. Returns how many have healed.
+fn try_combinations(step: usize) -> usize {
+    let images = [1, 2, 3].map(|node| {
+        // The first server knows of all commits. The last one was killed, so its last write is unconfirmed.
+        let intact = Image::with_terms(node, node < 3, &[1, 1, 2, 2], 5 - node);
+        let damage = |image: Image, index: u64| image.damaged(&format!("{index}@{}", index.div_ceil(2)));
+        let with =
+            |bits: usize| (1..=4).filter(|index| bits >> (index - 1) & 1 == 1).fold(intact.clone(), damage);
+        (0..16).map(with).collect::<Vec<_>>()
+    });
+    let heals = |combination: &usize| {
+        let bits = [0, 4, 8].map(|shift| combination >> shift & 15);
+        let mut servers = [0, 1, 2].map(|at| Server::open(&images[at][bits[at]]));
+        for _ in 0..3 {
+            let [own, second, third] = &mut servers;
+            own.repair(&others([&*second, &*third]));
+            servers.rotate_left(1);
+        }
+        let lost = bits[0] & bits[1] & bits[2];
+        let describe =
+            |index: usize| format!("{}{index}@{}", ["", "!"][lost >> (index - 1) & 1], index.div_ceil(2));
+        for (node, server) in (1..).zip(&servers) {
+            assert_eq!(
+                server.held(),
+                [1, 2, 3, 4].map(describe).join(" "),
+                "n{node} in combination {combination:#05x}"
+            );
+            assert_eq!(server.log.group(MAIN, NodeId(node), members()).is_ok(), lost == 0);
+        }
+        lost == 0
+    };
+    (0..4096).step_by(step).filter(heals).count()
+}
+
+#[test]
+fn entries_with_an_intact_copy_heal_and_the_others_stay_as_they_are() {
+    assert!((100..170).contains(&try_combinations(19)));
+}
+
+#[test]
+#[ignore = "takes twenty times as long as the sample above"]
+fn all_4096_combinations_of_damage_to_four_entries_on_three_servers() {
+    assert_eq!(try_combinations(1), 2401);
+}
+
+#[test]
+fn only_the_damaged_entries_are_fetched_and_the_repair_is_durable() {
+    let image = |node| {
+        Image::written(node, true, |_, storage| append(storage, (1..=100).map(|index| (index, 1)), 100))
+    };
+    let (mut own, other) = (Server::open(&image(1).damaged("30@1").damaged("60@1")), Server::open(&image(2)));
+    let peers = others([&other]);
+    assert_eq!((own.repair(&peers), peers.1.get()), (None, 2));
+    assert_eq!(Server::open(&own.image()).held(), other.held());
+}
+
+#[test]
+fn an_entry_with_another_term_is_no_copy() {
+    let mut own = Server::open(&Image::with_terms(1, true, &[1, 3], 1).damaged("2@3"));
+    let other = Server::open(&Image::with_terms(2, true, &[1, 2], 1));
+    assert!(own.repair(&others([&other])).unwrap().contains("Start n3"));
+    assert_eq!(own.held(), "1@1 !2@3");
+    let wrong = own.repairer.store_entries(&own.log, &own.reader(), &own.summary(), 2, vec![entry(2, 2)]);
+    assert!(wrong.is_err(), "whatever a peer sends");
+}
+
+/// n1 and n2 may have acknowledged entry 2.
+#[test]
+fn an_unconfirmed_write_waits_for_the_voter_that_may_have_it() {
+    let mut own = Server::open(&Image::with_terms(2, false, &[1, 1], 1).damaged("2@1"));
+    let third = Server::open(&Image::with_terms(3, true, &[1], 1));
+    assert!(own.repair(&others([&third])).unwrap().contains("Start n1, which may have it"));
+    let first = Server::open(&Image::with_terms(1, false, &[1, 1], 1));
+    assert_eq!(own.repair(&others([&first, &third])), None);
+    assert_eq!(own.held(), "1@1 2@1");
+}
+
+#[test]
+fn a_power_cut_on_all_servers_needs_no_operator_even_if_another_one_follows() {
+    let torn = |node| {
+        let server = Server::open(&Image::with_terms(node, false, &[1, 1], 1).damaged("2@1"));
+        // This write confirms everything before it.
+        append(&mut server.log.group(GroupId(1), NodeId(node), members()).unwrap(), [(1, 7)], 0);
+        Server::open(&server.image())
+    };
+    let mut servers = [1, 2, 3].map(torn);
+    for _ in 0..3 {
+        let [own, second, third] = &mut servers;
+        assert_eq!(own.repair(&others([&*second, &*third])), None);
+        assert_eq!(
+            (Server::open(&own.image()).held(), own.repairer.metrics.entries_discarded.get()),
+            ("1@1".to_owned(), 1)
+        );
+        servers.rotate_left(1);
+    }
+}
+
+#[test]
+fn a_confirmed_entry_is_discarded_only_if_a_majority_lacks_it() {
+    let damaged = |node| Server::open(&Image::with_terms(node, true, &[1, 1, 1], 1).damaged("2@1"));
+    let short = |node| Server::open(&Image::with_terms(node, true, &[1], 1));
+    let mut own = damaged(1);
+    assert!(own.repair(&others([&damaged(2), &short(3)])).unwrap().contains("It may be committed"));
+    let restored = Server::open(&Image::written(2, true, |_, storage| {
+        append(storage, [(1, 1)], 1);
+        let hard_state = Some(HardState { has_lost_entries: true, ..storage.reader().hard_state() });
+        storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
+    }));
+    assert!(own.repair(&others([&restored, &short(3)])).is_some(), "n2 may have had it");
+    let leader = Server { leads_in: Some(1), ..short(2) };
+    assert!(own.repair(&others([&leader, &short(3)])).is_some(), "n2 may have it in its memory");
+    assert_eq!(
+        own.repairer.round(&own.log, &[MAIN], &others([&short(2), &short(3)])),
+        [(MAIN, Progress::Underway)]
+    );
+    assert_eq!(own.held(), "1@1 !2@1 3@1", "one round is no proof");
+    assert_eq!(own.repair(&others([&short(2), &short(3)])), None);
+    assert_eq!(Server::open(&own.image()).held(), "1@1");
+}
+
+#[test]
+fn an_unconfirmed_entry_stays_if_any_server_knows_that_it_is_committed() {
+    let mut own = Server::open(&Image::with_terms(1, false, &[1, 1], 1).damaged("2@1"));
+    let knows = Server::open(&Image::with_terms(2, true, &[1, 1], 2).damaged("2@1"));
+    let short = Server::open(&Image::with_terms(3, true, &[1], 1));
+    assert!(own.repair(&others([&knows, &short])).unwrap().contains("It is committed"));
+}
+
+#[test]
+fn the_log_of_a_later_leader_proves_that_an_entry_is_not_committed() {
+    let mut own = Server::open(&Image::with_terms(1, true, &[1, 1, 3], 1).damaged("2@1"));
+    // The leader of term 3 may have committed entry 2 after all, as in figure 8.
+    let earlier = Server::open(&Image::with_terms(2, true, &[1, 2], 1));
+    assert!(own.repair(&others([&earlier])).is_some());
+    let later = Server::open(&Image::with_terms(2, true, &[1, 4], 1));
+    assert_eq!(own.repair(&others([&later])), None);
+    assert_eq!((own.held(), own.reader().hard_state().term), ("1@1".to_owned(), Term(3)));
+}
+
+fn compacted(node: u64, last: u64, snapshot: u64, keep: u64) -> Image {
+    Image::written(node, true, |_, storage| {
+        append(storage, (1..=last).map(|index| (index, 1)), snapshot);
+        compact(storage, snapshot, keep);
+    })
+}
+
+fn state(server: &Server) -> String {
+    String::from_utf8(server.reader().snapshot().unwrap().data.to_bytes().unwrap().to_vec()).unwrap()
+}
+
+#[test]
+fn a_snapshot_replaces_entries_that_the_others_have_compacted() {
+    for (last, held) in [(5, "5@1"), (3, "")] {
+        let mut own = Server::open(&Image::with_terms(1, true, &vec![1; last], 1).damaged("2@1"));
+        assert_eq!(own.repair(&others([&Server::open(&compacted(2, 6, 4, 0))])), None);
+        let again = Server::open(&own.image());
+        assert_eq!((&*again.held(), &*state(&again), again.summary().commit), (held, "<state 4>", 4));
+    }
+}
+
+#[test]
+fn a_damaged_snapshot_is_fetched_if_the_copy_reaches_the_log() {
+    let mut own = Server::open(&compacted(1, 6, 5, 2).damaged("state 5"));
+    assert!(
+        own.repair(&others([&Server::open(&compacted(2, 6, 2, 0))]))
+            .unwrap()
+            .contains("its snapshot is damaged")
+    );
+    assert_eq!(own.repair(&others([&Server::open(&compacted(2, 6, 4, 0))])), None);
+    let mut storage = own.log.group(MAIN, NodeId(1), members()).unwrap();
+    assert_eq!((&*own.held(), &*state(&own)), ("5@1 6@1", "<state 4>"));
+    compact(&mut storage, 5, 0);
+    assert_eq!(state(&Server::open(&own.image())), "<state 5>");
+}
+
+#[test]
+fn entries_that_the_own_snapshot_contains_need_no_other_server() {
+    let mut own = Server::open(&compacted(1, 6, 5, 4).damaged("3@1"));
+    assert_eq!(own.repair(&others([])), None);
+    assert_eq!(Server::open(&own.image()).held(), "4@1 5@1 6@1");
+}

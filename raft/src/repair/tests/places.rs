@@ -1,0 +1,156 @@
+//! What a log knows about a damaged place, and how it finds one.
+
+use std::time::{Duration, Instant};
+
+use super::*;
+use crate::{consensus::Term, repair::Scrubber};
+
+const OTHER: GroupId = GroupId(1);
+
+/// Writes two groups over several segments: small and large frames, votes, replaced entries, and a compaction.
+fn busy_log(log: &DiskLog, storage: &mut DiskStorage) {
+    let mut other =
+        log.group(OTHER, storage.reader().summary().replica.map(NodeId).unwrap(), members()).unwrap();
+    for index in 1..=40 {
+        append(storage, [(index, 1)], index - 1);
+        append(&mut other, [(index, 1)], 0);
+    }
+    compact(storage, 10, 5);
+    append(storage, (41..=120).map(|index| (index, 1)), 40);
+    append(storage, (100..=130).map(|index| (index, 2 + index / 110)), 99);
+    for index in 131..=135 {
+        append(storage, [(index, 3)], 130);
+    }
+    let hard_state =
+        Some(HardState { term: Term(9), vote: Some(NodeId(3)), ..storage.reader().hard_state() });
+    storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
+}
+
+/// Returns everything about both groups except the payloads and the damage.
+fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
+    [MAIN, OTHER].map(|group| {
+        let reader = server.log.reader(group).unwrap().unwrap();
+        (
+            reader.hard_state(),
+            LogSummary { damaged: Vec::new(), is_snapshot_damaged: false, ..reader.summary() },
+        )
+    })
+}
+
+/// Checks that a damaged copy of [`busy_log`] knows all that `intact` knows, and is repaired by `peer`.
+fn check_heals(mut own: Server, intact: &Server, peer: &Server, place: &str) {
+    assert_eq!(structure(&own), structure(intact), "{place}");
+    let progress = own.repairer.round(&own.log, &[MAIN, OTHER], &others([peer]));
+    assert_eq!(progress, [(MAIN, Progress::Repaired), (OTHER, Progress::Repaired)], "{place}");
+    append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(136, 9)], 130);
+    let again = Server::open(&own.image());
+    assert_eq!(again.log.damaged_groups().unwrap(), [], "{place}");
+    assert!(again.held().ends_with("135@3 136@9"), "{place}");
+}
+
+fn segments(image: &Image) -> impl Iterator<Item = (&OsString, &Vec<u8>)> {
+    image.0.iter().filter(|(name, _)| name.to_string_lossy().starts_with("segment"))
+}
+
+#[test]
+fn no_page_that_is_zero_or_unreadable_takes_a_vote_or_the_id_of_an_entry() {
+    let image = Image::written(1, false, busy_log);
+    let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
+    assert!(segments(&image).count() > 1);
+    for (name, bytes) in segments(&image) {
+        for page in 0..bytes.len() / PAGE {
+            let (mut zeroed, files) = (image.clone(), Observed::default());
+            zeroed.0.get_mut(name).unwrap()[page * PAGE..][..PAGE].fill(0);
+            check_heals(Server::open(&zeroed), &intact, &peer, &format!("page {page} of {name:?} is zero"));
+            files.make_unreadable(name, page as u64);
+            check_heals(
+                Server::open_in(&files, &image),
+                &intact,
+                &peer,
+                &format!("page {page} of {name:?} is unreadable"),
+            );
+        }
+    }
+}
+
+#[test]
+fn no_flipped_byte_takes_a_vote_or_the_id_of_an_entry() {
+    let image = Image::written(1, false, busy_log);
+    let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
+    for (name, bytes) in segments(&image) {
+        for at in (0..bytes.len()).filter(|at| bytes[*at] != 0 && bytes[*at] != b'.').step_by(251) {
+            let mut flipped = image.clone();
+            flipped.0.get_mut(name).unwrap()[at] ^= 4;
+            check_heals(Server::open(&flipped), &intact, &peer, &format!("byte {at} of {name:?}"));
+        }
+    }
+}
+
+#[test]
+fn an_idle_log_confirms_its_last_write() {
+    let server = Server::open(&Image::with_terms(1, true, &[1], 1));
+    append(&mut server.log.group(MAIN, NodeId(1), members()).unwrap(), [(2, 1)], 1);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while Server::open(&server.image().damaged("2@1")).summary().damaged[0].is_unconfirmed {
+        assert!(Instant::now() < deadline, "it is never confirmed");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn a_write_without_its_trailer_is_torn_and_needs_no_other_server() {
+    let mut image = Image::with_terms(1, false, &[1, 1], 1).damaged("2@1");
+    image.0.values_mut().filter(|bytes| !bytes.is_empty()).for_each(|bytes| bytes[2 * PAGE..].fill(0));
+    assert_eq!(Server::open(&image).held(), "1@1");
+}
+
+#[test]
+fn a_torn_copy_of_a_group_loses_none_of_its_entries() {
+    let mut torn = None;
+    Image::written(1, false, |log, storage| {
+        append(storage, [(1, 1), (2, 1)], 2);
+        let mut busy = log.group(OTHER, NodeId(1), members()).unwrap();
+        let copies =
+            |image: &Image| image.0.values().filter(|bytes| last_position(bytes, "<2@1>").is_some()).count();
+        for index in (1..5_000).step_by(60) {
+            append(&mut busy, (index..index + 60).map(|index| (index, 5)), index);
+            let image = Image::of(log.directory());
+            if copies(&image) > 1 {
+                torn = Some(image.damaged("2@1"));
+                break;
+            }
+            let last = EntryId::new(5, index);
+            busy.compact(Snapshot { last, membership: members(), data: Vec::new().into() }, 0).unwrap();
+        }
+    });
+    assert_eq!(Server::open(&torn.unwrap()).held(), "1@1 2@1");
+}
+
+#[test]
+fn the_scrubber_finds_damage_in_a_log_that_is_in_use() {
+    let image = |node| {
+        Image::written(node, true, |_, storage| {
+            append(storage, (1..=6).map(|index| (index, 1)), 6);
+            compact(storage, 2, 0);
+        })
+    };
+    let (mut own, peer) = (Server::open(&image(1)), Server::open(&image(2)));
+    let _running = own.log.group(MAIN, NodeId(1), members()).unwrap();
+    for (name, bytes) in image(1).damaged("4@1").damaged("6@1").damaged("state 2").0 {
+        fs::OpenOptions::new()
+            .write(true)
+            .open(own.directory.path().join(name))
+            .and_then(|mut file| io::Write::write_all(&mut file, &bytes))
+            .unwrap();
+    }
+    assert_eq!(own.log.damaged_groups().unwrap(), []);
+    let mut scrubber = Scrubber::new(Some(Duration::ZERO), u64::MAX);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while own.summary().damaged.len() < 2 {
+        assert!(Instant::now() < deadline, "{:?}", own.summary());
+        scrubber.step(&own.log);
+    }
+    assert_eq!(own.log.damaged_groups().unwrap(), [MAIN]);
+    assert_eq!(own.repair(&others([&peer])).unwrap(), "a snapshot with 3");
+    assert_eq!(own.held(), "3@1 4@1 5@1 6@1", "entries do not wait for the snapshot");
+}

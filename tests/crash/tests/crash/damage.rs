@@ -1,0 +1,150 @@
+//! Damages the logs of real server processes, which must repair them without an operator.
+
+use std::{
+    fs,
+    ops::RangeInclusive,
+    os::unix::fs::FileExt as _,
+    thread,
+    time::{Duration, Instant},
+};
+
+use crash::{
+    registers::{Command, Registers},
+    servers::Servers,
+};
+use quorate::Client;
+use tempfile::TempDir;
+
+/// How long something may take on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Cluster {
+    servers: Servers,
+    client: Client<Registers>,
+    _directory: TempDir,
+}
+
+/// Returns the value of a register. Its encoding occurs nowhere else in a log.
+const fn value(register: u64) -> u64 {
+    0x5a5a_5a5a_5a00 << 7 | register
+}
+
+impl Cluster {
+    /// Starts three servers, which all have the first ten registers.
+    fn new() -> Self {
+        let (directory, program) = (tempfile::tempdir().unwrap(), env!("CARGO_BIN_EXE_crash-test").into());
+        let servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();
+        let client = Client::builder(servers.member_addresses()).timeout(TIMEOUT).connect();
+        let mut cluster = Self { servers, client, _directory: directory };
+        cluster.start(&[1, 2, 3]);
+        cluster.write(1..=10);
+        cluster.await_registers(&[1, 2, 3], 10);
+        cluster
+    }
+
+    fn start(&mut self, ids: &[u64]) {
+        ids.iter().for_each(|id| self.servers.start(*id).unwrap());
+    }
+
+    fn kill(&mut self, ids: &[u64]) {
+        ids.iter().for_each(|id| assert_eq!(self.servers.kill(*id), None, "n{id} has ended by itself"));
+    }
+
+    fn write(&self, registers: RangeInclusive<u64>) {
+        for register in registers {
+            assert_eq!(self.client.call(Command::Swap { register, value: value(register) }), Ok(0));
+        }
+    }
+
+    /// Flips a bit in the entry that has written this register.
+    fn damage(&self, id: u64, register: u64) {
+        let encoded: Vec<u8> =
+            (0..7).map(|at| (value(register) >> (7 * at)).to_le_bytes()[0] | 0x80).collect();
+        let mut flipped = 0;
+        for file in fs::read_dir(self.servers.data(id).join("log")).unwrap() {
+            let path = file.unwrap().path();
+            let bytes = fs::read(&path).unwrap();
+            for (at, _) in (0..).zip(bytes.windows(encoded.len())).filter(|(_, bytes)| *bytes == encoded) {
+                fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0], at).unwrap();
+                flipped += 1;
+            }
+        }
+        assert!(flipped > 0, "n{id} has no entry with register {register}");
+    }
+
+    fn await_until(&mut self, what: &str, mut is_done: impl FnMut(&mut Servers) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !is_done(&mut self.servers) {
+            let logs = || [1, 2, 3].map(|id| fs::read_to_string(self.servers.log(id)).unwrap()).join("\n");
+            assert!(Instant::now() < deadline, "{}\nit has not happened that {what}", logs());
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// Waits until these servers have applied the registers up to `last`.
+    fn await_registers(&mut self, ids: &[u64], last: u64) {
+        let expected: Vec<_> = (1..=last).map(|register| format!("{register}={}", value(register))).collect();
+        let expected = expected.join(" ");
+        for id in ids {
+            self.await_until(&format!("n{id} has {last} registers"), |servers| {
+                servers.ask(*id, "values 0", TIMEOUT).is_some_and(|values| values.contains(&expected))
+            });
+        }
+    }
+
+    fn await_line(&mut self, id: u64, text: &str) {
+        self.await_until(text, |servers| fs::read_to_string(servers.log(id)).unwrap().contains(text));
+    }
+}
+
+#[test]
+fn three_servers_with_different_damaged_entries_repair_each_other() {
+    let mut cluster = Cluster::new();
+    cluster.kill(&[1, 2, 3]);
+    (1..=3).for_each(|id| cluster.damage(id, 3 * id));
+    cluster.start(&[1, 2, 3]);
+    cluster.await_registers(&[1, 2, 3], 10);
+    cluster.write(11..=11);
+}
+
+#[test]
+fn two_damaged_servers_keep_what_the_third_has_never_had() {
+    let mut cluster = Cluster::new();
+    cluster.kill(&[3]);
+    cluster.write(11..=70);
+    cluster.kill(&[1, 2]);
+    cluster.damage(1, 30);
+    cluster.damage(2, 60);
+    cluster.start(&[3, 1, 2]);
+    cluster.await_registers(&[1, 2, 3], 70);
+}
+
+#[test]
+fn running_servers_replace_an_entry_that_both_have_lost_with_their_states() {
+    let mut cluster = Cluster::new();
+    cluster.kill(&[3]);
+    cluster.write(11..=40);
+    // After a restart, the entries are no longer in memory.
+    cluster.kill(&[1, 2]);
+    cluster.start(&[1, 2]);
+    cluster.await_registers(&[1, 2], 40);
+    (1..=2).for_each(|id| cluster.damage(id, 30));
+    cluster.start(&[3]);
+    cluster.await_registers(&[1, 2, 3], 40);
+    cluster.kill(&[1, 2, 3]);
+    cluster.start(&[1, 2, 3]);
+    cluster.await_registers(&[1, 2, 3], 40);
+}
+
+#[test]
+fn a_server_whose_last_write_is_damaged_waits_for_the_one_that_has_it() {
+    let mut cluster = Cluster::new();
+    cluster.kill(&[3]);
+    cluster.write(11..=11);
+    cluster.kill(&[1, 2]);
+    cluster.damage(2, 11);
+    cluster.start(&[2, 3]);
+    cluster.await_line(2, "has it intact. Start n");
+    cluster.start(&[1]);
+    cluster.await_registers(&[1, 2, 3], 11);
+}
