@@ -55,5 +55,5 @@ fn main() -> Result<(), Box<dyn Error>> {
         builder = builder.dashboard(address);
     }
     let server = builder.start(Store::default())?;
-    Err(server.wait().into())
+    Ok(server.run_until_signal()?)
 }

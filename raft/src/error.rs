@@ -4,12 +4,12 @@ use std::{collections::BTreeSet, io, path::PathBuf, time::Duration};
 
 use crate::{
     protocol::VersionSupport,
-    runtime::StartError,
+    runtime::{StartError, StopReason},
     storage::OpenError,
     transport::tcp::{SecretError, TcpError},
 };
 
-/// The reasons why a server does not start. Each message says what to do.
+/// The reasons why a server does not start, or does not keep running. Each message says what to do.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
@@ -156,6 +156,12 @@ pub enum ServerError {
     /// The operating system cannot start a thread.
     #[error("cannot start a thread: {0}; raise the limit on threads, or stop other programs")]
     Thread(#[source] io::Error),
+    /// [`run_until_signal`](crate::Server::run_until_signal) cannot catch the signals.
+    #[error("cannot catch SIGTERM and SIGINT: {0}; raise the limit on open files (`ulimit -n`)")]
+    Signals(#[source] io::Error),
+    /// The server has stopped by itself.
+    #[error(transparent)]
+    Stopped(StopReason),
 }
 
 quorate_consensus::debug_as_display!(ServerError);

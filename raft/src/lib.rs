@@ -46,8 +46,8 @@
 //!     // Sees the effect of every command that was answered before, on any server.
 //!     println!("{:?}", server.read(|queue| queue.0.clone())?);
 //!
-//!     // The server works until it is stopped.
-//!     Err(server.wait().into())
+//!     // At SIGTERM or Ctrl-C, the server hands over its leadership and stops.
+//!     Ok(server.run_until_signal()?)
 //! }
 //! ```
 //!

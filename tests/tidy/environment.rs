@@ -33,6 +33,7 @@ const FORBIDDEN: &[&str] = &[
     ".to_socket_addrs(",
     "mio::",
     "rustix",
+    "signal_hook",
     "std::fs",
     "std::os",
     "std::process",

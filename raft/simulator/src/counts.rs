@@ -68,6 +68,7 @@ counts! {
     FaultPartition = "faults: partitions",
     FaultIsolation = "faults: isolations",
     FaultOneWay = "faults: one-way cuts",
+    FaultFirewall = "faults: firewalls that reset connections",
     FaultSwizzle = "faults: swizzles",
     FaultDegradedNetwork = "faults: bad networks",
     FaultCrash = "faults: power failures",

@@ -55,6 +55,7 @@ impl Faults {
             Action::Isolate { .. }
             | Action::Partition { .. }
             | Action::Cut { .. }
+            | Action::Firewall { .. }
             | Action::Swizzle { .. }
             | Action::DegradeNetwork { .. }
             | Action::StrayMessage { .. }

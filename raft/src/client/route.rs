@@ -103,6 +103,13 @@ impl Route<Reply> for GroupRoute {
         }
     }
 
+    fn await_leader(&self) -> Option<Ticket<()>> {
+        Some(match self.destination(Preference::Leader).ok()? {
+            Destination::Local(replica) => replica.read_barrier(),
+            Destination::Remote(router) => router.await_leader(),
+        })
+    }
+
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         // A client may be newer than the servers, and then waits for their update. But the program in this process stays.
         if reason == RefusalReason::UnknownCommand {

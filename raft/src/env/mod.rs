@@ -17,6 +17,7 @@ mod local;
 pub mod net;
 mod panics;
 mod poller;
+mod signals;
 pub mod sync;
 pub mod thread;
 mod time;
@@ -35,6 +36,7 @@ pub(crate) use self::{
     file_system::sync_directories_above,
     local::{PerProcess, PerThread, per_thread},
     panics::guard_panic_messages,
+    signals::Signals,
 };
 pub use self::{
     file_system::{File, FileSystem, LocalFileSystem, OpenMode},

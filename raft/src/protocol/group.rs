@@ -34,6 +34,9 @@ pub(crate) enum GroupRequest {
     /// Makes one attempt to skip the call that has failed at `index`. Only the leader can do this. The servers in `without` need
     /// not promise. Answered like [`VoteOnSkip`](Request::VoteOnSkip).
     Skip { index: u64, without: Vec<u64> },
+    /// Like `Routing`, but a replica responds only when a quorum has confirmed a leader, or after two seconds. So during an
+    /// election, the client learns the result as soon as there is one.
+    AwaitLeader,
 }
 
 /// The kinds of reads.

@@ -63,7 +63,8 @@ fn of_group_request(request: &GroupRequest) -> Option<Role> {
     Some(match request {
         GroupRequest::Propose(command) => of_session_command(command)?,
         GroupRequest::Read { read: Read::Query(_) | Read::Watch { .. } | Read::State, .. }
-        | GroupRequest::Routing => Client,
+        | GroupRequest::Routing
+        | GroupRequest::AwaitLeader => Client,
         GroupRequest::Report => Admin,
         // These are steps of operations. They leave out checks that the operations make.
         GroupRequest::TransferLeader { .. } | GroupRequest::Skip { .. } => Server,

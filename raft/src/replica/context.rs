@@ -92,6 +92,11 @@ impl ServerContext {
         self.resources.read().clone()
     }
 
+    /// Returns whether the server has begun to stop its replicas.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.resources.read().is_none()
+    }
+
     /// Returns the replica of the group that must run on this server, if there is one.
     pub(super) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
         if group == GroupId::MAIN {

@@ -155,7 +155,7 @@ impl Connection {
         self.requests.is_idle() && !self.is_sending()
     }
 
-    fn is_sending(&self) -> bool {
+    pub(super) fn is_sending(&self) -> bool {
         self.responses.is_some() || !self.output.is_empty()
     }
 

@@ -30,6 +30,9 @@ pub(super) const HEAD_BYTES: usize = 64;
 /// This one may be cut off, or its state machine may hang. A read that has begun has no timeout.
 const READ_START_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The longest time for which a server holds back its response to [`GroupRequest::AwaitLeader`].
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts. There is no
 /// `forwarder` for a request that was forwarded already.
 pub(super) fn serve(
@@ -42,9 +45,19 @@ pub(super) fn serve(
     let service = |replica| GroupService { cluster: Arc::clone(cluster), replica, max_bytes };
     let exists = |group| cluster.context.metadata.read().groups.group(group).is_some();
     match (request, cluster.replica(group)) {
-        (GroupRequest::Routing, _) => Serving::Ready(Response::Routing(cluster.routing(group))),
+        (GroupRequest::Routing, _) | (GroupRequest::AwaitLeader, None) => {
+            Serving::Ready(Response::Routing(cluster.routing(group)))
+        }
+        (GroupRequest::AwaitLeader, Some(replica)) => {
+            let cluster = Arc::clone(cluster);
+            Serving::queued((RequestKind::Lookup, group), move |_| async move {
+                let _confirmed = timeout(LEADER_TIMEOUT, replica.read_barrier()).await;
+                Serving::Ready(Response::Routing(cluster.routing(group)))
+            })
+        }
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
-            match forwarder.filter(|_| exists(group)) {
+            // A server that is stopping forwards nothing, so that its clients go to another one.
+            match forwarder.filter(|_| exists(group) && !cluster.context.is_stopping()) {
                 Some(forwarder) => forward(Arc::clone(forwarder), group, request, max_bytes),
                 None => Serving::Ready(cluster.no_replica(group)),
             }
@@ -176,6 +189,7 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
         GroupRequest::Read { read: Read::State, .. } => RequestKind::State,
         GroupRequest::Propose(_)
         | GroupRequest::Routing
+        | GroupRequest::AwaitLeader
         | GroupRequest::TransferLeader { .. }
         | GroupRequest::Skip { .. }
         | GroupRequest::Report => RequestKind::Command,

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::{Kind, raise},
-    runtime::simulated::panic_message,
+    runtime::{Completion, Outcome, Ticket, simulated::panic_message},
     transport::tcp::{ClientConnection, Role},
 };
 
@@ -51,6 +51,8 @@ pub(super) struct IoThread {
 pub(super) struct Queue {
     /// `None` if the thread has ended or must end.
     accepted: Mutex<Option<Vec<ClientConnection>>>,
+    /// Waits for a [`flush`](Self::flush).
+    flush: Mutex<Option<Completion<()>>>,
     wakeups: Arc<Wakeups>,
 }
 
@@ -61,6 +63,14 @@ impl Queue {
             accepted.push(client);
         }
         self.wakeups.wake_thread();
+    }
+
+    /// Returns a ticket that is done when the thread has sent all responses that are ready now.
+    pub(super) fn flush(&self) -> Ticket<()> {
+        let (completion, ticket) = Completion::ticket();
+        *self.flush.lock() = Some(completion);
+        self.wakeups.wake_thread();
+        ticket
     }
 
     /// Tells the thread to close its connections and to end.
@@ -74,7 +84,7 @@ impl IoThread {
     pub(super) fn new(shared: Arc<Shared>, max_connections: usize) -> io::Result<Self> {
         let (poll, waker) = Poller::new()?;
         let wakeups = Arc::new(Wakeups::new(waker));
-        let queue = Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), wakeups });
+        let queue = Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), flush: Mutex::default(), wakeups });
         let (connections, members) = (BTreeMap::new(), shared.service.members());
         Ok(Self { poll, queue, connections, next_number: 0, shared, members, max_connections })
     }
@@ -87,7 +97,7 @@ impl IoThread {
     pub(super) fn run(mut self) {
         let (mut events, mut woken) = (Vec::new(), Vec::new());
         let (mut buffer, mut ready, mut yielded) = (vec![0; BUFFER_BYTES], Vec::new(), Vec::new());
-        let mut last_tick = Instant::now();
+        let (mut last_tick, mut flush) = (Instant::now(), None);
         loop {
             if let Err(error) = self.poll.poll(&mut events, self.poll_timeout(&yielded, last_tick))
                 && error.kind() != io::ErrorKind::Interrupted
@@ -106,6 +116,7 @@ impl IoThread {
             if !self.take_accepted(&mut ready) {
                 return;
             }
+            flush = flush.or_else(|| self.queue.flush.lock().take());
             self.queue.wakeups.take(&mut woken);
             for (number, request) in woken.drain(..) {
                 if let Some(connection) = self.connections.get_mut(&number) {
@@ -120,6 +131,11 @@ impl IoThread {
                 if self.serve(number, &mut buffer) {
                     yielded.push(number);
                 }
+            }
+            let has_sent_all =
+                || yielded.is_empty() && !self.connections.values().any(Connection::is_sending);
+            if let Some(flush) = flush.take_if(|_| has_sent_all()) {
+                flush.complete(Outcome::Applied(()));
             }
             if last_tick.elapsed() >= TICK {
                 last_tick = Instant::now();

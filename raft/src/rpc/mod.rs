@@ -37,6 +37,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use self::io_thread::{IoThread, Queue};
@@ -46,11 +47,15 @@ pub(crate) use self::{
 use crate::{
     env::thread,
     health::Conditions,
+    task::{any, block_on_timeout},
     transport::tcp::{ClientAcceptor, ClientConnection},
 };
 
 /// The maximum number of I/O threads. The node's own threads need processors too.
 const THREADS_MAX: usize = 4;
+
+/// The longest time for which a server that stops waits until its clients have read their last responses.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The threads that serve clients.
 pub(crate) struct RpcServer {
@@ -91,6 +96,11 @@ impl RpcServer {
             server.queues.push(queue);
         }
         Ok(server)
+    }
+
+    /// Waits until the responses that are ready have been sent, at most for [`FLUSH_TIMEOUT`].
+    pub(crate) fn flush(&self) {
+        block_on_timeout(any(self.queues.iter().map(|queue| queue.flush()), |_| false), FLUSH_TIMEOUT);
     }
 }
 

@@ -67,8 +67,8 @@ pub struct Options {
     /// large, clients wait for a cluster that has no quorum.
     pub read_timeout_ticks: u32,
 
-    /// The maximum time, in ticks, for which a leader that is [stopped](super::Node::stop) tries to transfer leadership
-    /// first. 0 disables this. Default: 20. A node that is the only voter, or is not the leader, stops at once.
+    /// The maximum time, in ticks, for which a node that is [stopped](super::Node::stop) first tries to transfer its
+    /// leadership, and to answer the commands and queries that it has accepted. 0 disables this. Default: 20.
     ///
     /// Set this to two election timeouts, because the attempt has ended by then in any case. If it is too small, the
     /// other nodes have to wait for an election timeout before they elect a new leader. A larger value does no harm.

@@ -53,6 +53,7 @@ pub(super) struct Threads {
     pub(super) dashboard: Option<crate::dashboard::Dashboard>,
     cluster: Arc<Cluster>,
     service: Arc<RpcService>,
+    rpc: Option<Arc<RpcServer>>,
     reconciler: Option<ReconcilerThread>,
     repairs: Option<RepairThread>,
     watchdog: Option<WatchdogThreads>,
@@ -67,6 +68,7 @@ impl Threads {
         self.watchdog.iter_mut().for_each(WatchdogThreads::stop);
         self.reconciler.iter_mut().for_each(ReconcilerThread::begin_stop);
         let stopped = self.cluster.stop_replicas();
+        self.rpc.take().iter().for_each(|rpc| rpc.flush());
         self.reconciler.iter_mut().for_each(ReconcilerThread::join);
         // The transport and the service refer to each other, so dropping them is not enough.
         self.cluster.context.transport.iter().for_each(TcpTransport::stop);
@@ -213,6 +215,7 @@ impl Admitted {
             dashboard: None,
             cluster: Arc::clone(&cluster),
             service: Arc::new(RpcService::new(&cluster, config.tcp.max_message_bytes)),
+            rpc: None,
             reconciler: None,
             repairs: None,
             watchdog: None,
@@ -236,7 +239,8 @@ impl Admitted {
                 config.tcp.max_message_bytes,
                 &context.conditions,
             );
-            transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
+            let rpc = threads.rpc.insert(Arc::new(rpc.map_err(ServerError::Thread)?));
+            transport.accept_clients(Arc::clone(rpc) as _);
         }
         let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
         threads.repairs = Some(

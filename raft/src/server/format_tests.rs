@@ -92,6 +92,7 @@ fn requests() -> Vec<Request> {
     let mut requests = vec![
         GroupRequest::Propose("command".into()).to(GROUP),
         GroupRequest::Routing.to(GROUP),
+        GroupRequest::AwaitLeader.to(GROUP),
         GroupRequest::TransferLeader { to: 1 }.to(GROUP),
         GroupRequest::Report.to(GROUP),
         Request::FindGroup { name: "orders".to_owned(), must_exist: true },

@@ -91,7 +91,7 @@ use crate::{
     client::{Group, Operation, Operations, refused, spawn_operation},
     cluster::Cluster,
     consensus::NodeId,
-    env::sync::Mutex,
+    env::{Signals, sync::Mutex, thread},
     group::GroupId,
     logging,
     metrics::Metrics,
@@ -337,8 +337,8 @@ impl<R: State> Server<R> {
         self.cluster.main.node.stop_reason().inspect(|_| logging::flush())
     }
 
-    /// Waits until the server has stopped, and returns the reason. Use this in the main thread of a program that only
-    /// runs a server.
+    /// Waits until the server has stopped, and returns the reason. A program that only runs a server usually calls
+    /// [`run_until_signal`](Self::run_until_signal) instead.
     ///
     /// A server stops when the program [stops](Self::stop) it, and when it cannot continue, for example because its
     /// disk is broken. In the second case, the program should exit with an error, so that a supervisor such as systemd
@@ -349,8 +349,39 @@ impl<R: State> Server<R> {
         stopped.unwrap_or(StopReason::Requested)
     }
 
-    /// Stops the server, and waits until it has ended. A leader first transfers its leadership, so that the others need
-    /// not wait for an election timeout.
+    /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this at the end of
+    /// `main`. It also returns when the server stops for another reason.
+    ///
+    /// Further signals are ignored while the server stops. Before and after this call, the two signals end the process as
+    /// usual. A program that handles them itself should call `stop` instead.
+    ///
+    /// # Errors
+    /// [`ServerError::Stopped`] if the server has stopped by itself, for example because its disk is broken. Exit with an
+    /// error then, so that a supervisor such as systemd restarts the program.
+    pub fn run_until_signal(&self) -> Result<(), ServerError> {
+        let mut signals = Signals::catch().map_err(ServerError::Signals)?;
+        let (cancel, mut changes) = (signals.canceller(), self.status_changes());
+        let watch = move || {
+            changes.find(|status| status.stopped.is_some());
+            cancel();
+        };
+        let thread = thread::Builder::new().name("quorate-signals".to_owned());
+        let watcher = thread.spawn(watch).map_err(ServerError::Thread)?;
+        if !signals.wait() {
+            // A simulated process gets no signals.
+            self.wait();
+        }
+        let stopped = self.stop();
+        let _panicked = watcher.join();
+        match stopped.err().or_else(|| self.stop_reason()) {
+            None | Some(StopReason::Requested) => Ok(()),
+            Some(reason) => Err(ServerError::Stopped(reason)),
+        }
+    }
+
+    /// Stops the server, and waits until it has ended. It first transfers the leadership of all groups that it leads, and
+    /// answers the requests that it has accepted. It refuses new ones, which a [`Client`](crate::Client) then sends to
+    /// another server.
     ///
     /// It is possible to call this while another thread [waits](Self::wait).
     ///

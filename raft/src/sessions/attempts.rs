@@ -1,7 +1,7 @@
 //! Retries of one command, until there is a response.
 
 use std::{
-    future::Future,
+    future::{Future, poll_fn},
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
@@ -12,15 +12,14 @@ use super::{
     response::{SessionRefusal, SessionResponse},
 };
 use crate::{
-    env::thread,
-    runtime::{Clock, Outcome, Refusal, RefusalReason, StillPending, SystemClock, Ticket},
-    task::{Sleep, sleep},
+    runtime::{Clock, Outcome, Refusal, RefusalReason, StillPending, SystemClock, Ticket, UnknownReason},
+    task::{Sleep, block_on_timeout, sleep},
     util::backoff::Backoff,
 };
 
 /// The pause after the first attempt. It is shorter than an election, and long enough for a short overload to pass.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
-/// The longest pause. It is well below an election timeout, so that clients reach a new leader soon after its election.
+/// The longest pause. A pause for want of a leader ends earlier if the route reports that one was elected.
 const LAST_PAUSE: Duration = Duration::from_millis(200);
 /// If there is no time left for a pause of this length, no further attempt is made.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
@@ -33,6 +32,11 @@ pub(crate) trait Repeatable<R> {
     /// Moves the command to another session for the next attempt. Called when its session has ended, and the command
     /// was certainly not applied there.
     fn leave_session(&self) {}
+
+    /// See [`Route::await_leader`](super::Route::await_leader).
+    fn await_leader(&self) -> Option<Ticket<()>> {
+        None
+    }
 
     /// Returns whether a later attempt may succeed after the command was refused for this reason.
     fn is_retryable(&self, reason: RefusalReason) -> bool {
@@ -48,6 +52,8 @@ pub(crate) struct Attempts<R, C> {
     ticket: Option<Ticket<SessionResponse<R>>>,
     /// The pause of a task before the next attempt.
     pause: Option<Sleep>,
+    /// Ends the pause early, if the last attempt has failed for want of a leader.
+    leader: Option<Ticket<()>>,
     /// Whether the outcome of an earlier attempt is unknown, so that the command may have been applied.
     is_in_doubt: bool,
     /// The reason why the last attempt was refused, if the reason is temporary.
@@ -62,7 +68,16 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
     pub(crate) fn begin(command: C, seed: u64) -> Self {
         let ticket = Some(command.propose());
         let backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE, seed);
-        Self { command, ticket, pause: None, is_in_doubt: false, refusal: None, backoff, may_retry: true }
+        Self {
+            command,
+            ticket,
+            pause: None,
+            leader: None,
+            is_in_doubt: false,
+            refusal: None,
+            backoff,
+            may_retry: true,
+        }
     }
 
     pub(crate) fn command(&self) -> &C {
@@ -119,7 +134,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             if pause < PAUSE_MIN || pause + took > remaining() {
                 return Err(self.timeout_error());
             }
-            thread::sleep(pause);
+            block_on_timeout(poll_fn(|context| poll_leader(&mut self.leader, context)), pause);
         }
     }
 
@@ -141,7 +156,9 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
                 return Poll::Ready(Err(self.timeout_error()));
             }
             if let Some(pause) = &mut self.pause {
-                ready!(Pin::new(pause).poll(context));
+                if poll_leader(&mut self.leader, context).is_pending() {
+                    ready!(Pin::new(pause).poll(context));
+                }
                 self.pause = None;
             }
             let ticket = self.ticket.get_or_insert_with(|| self.command.propose());
@@ -160,6 +177,11 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         &mut self,
         outcome: Outcome<SessionResponse<R>>,
     ) -> Option<Result<SessionResponse<R>, SessionError>> {
+        if !self.lacks_leader(&outcome) {
+            self.leader = None;
+        } else if self.leader.is_none() {
+            self.leader = self.command.await_leader();
+        }
         match outcome {
             Outcome::Applied(SessionResponse::Refused(refusal)) => self.classify_refusal(refusal).map(Err),
             Outcome::Applied(response) => Some(Ok(response)),
@@ -175,6 +197,18 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
                 self.is_in_doubt = true;
                 None
             }
+        }
+    }
+
+    /// Returns whether an attempt has probably failed because the leader has. Only the first lost answer counts, because
+    /// the command itself may be the reason for it.
+    fn lacks_leader(&self, outcome: &Outcome<SessionResponse<R>>) -> bool {
+        match outcome {
+            Outcome::NotAccepted(refusal) => refusal.reason == RefusalReason::NoLeader,
+            Outcome::Unknown(UnknownReason::Disconnected | UnknownReason::ForwardUnanswered) => {
+                !self.is_in_doubt
+            }
+            Outcome::Applied(_) | Outcome::Unknown(_) => false,
         }
     }
 
@@ -200,19 +234,23 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
     }
 }
 
+/// Is ready when the ticket in `leader` reports a leader. Removes a ticket that is done.
+fn poll_leader(leader: &mut Option<Ticket<()>>, context: &mut Context<'_>) -> Poll<()> {
+    let Some(ticket) = leader else { return Poll::Pending };
+    let outcome = ready!(Pin::new(ticket).poll(context));
+    *leader = None;
+    outcome.applied().map_or(Poll::Pending, Poll::Ready)
+}
+
 #[cfg(test)]
 mod tests {
     use std::{
         cell::{Cell, RefCell},
-        future::poll_fn,
+        task::Waker,
     };
 
     use super::*;
-    use crate::{
-        consensus::NodeId,
-        runtime::{Completion, UnknownReason},
-        sessions::tests::block_on,
-    };
+    use crate::{consensus::NodeId, runtime::Completion, sessions::tests::block_on};
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -318,6 +356,35 @@ mod tests {
         assert_eq!(end(&[EXPIRED, overwritten, EXPIRED, APPLIED]), (applied, false, 2));
         let unknown = Outcome::Unknown(UnknownReason::Undecided);
         assert_eq!(end(&[unknown, EXPIRED]), (Err(SessionError::InDoubt), true, 0));
+    }
+
+    /// A scripted command whose route reports a leader with this ticket.
+    impl Repeatable<u64> for (Scripted, Cell<Option<Ticket<()>>>) {
+        fn propose(&self) -> Ticket<SessionResponse<u64>> {
+            self.0.propose()
+        }
+
+        fn await_leader(&self) -> Option<Ticket<()>> {
+            self.1.take()
+        }
+    }
+
+    #[test]
+    fn only_a_pause_for_want_of_a_leader_ends_when_one_is_elected() {
+        let lost = Outcome::Unknown(UnknownReason::Disconnected);
+        for (first, ends) in
+            [(refused(RefusalReason::NoLeader), true), (lost, true), (refused(RefusalReason::Busy), false)]
+        {
+            let (elected, leader) = Completion::ticket();
+            let outcomes = RefCell::new(vec![first, APPLIED].into_iter());
+            let command = (Scripted { outcomes, sessions_left: Cell::new(0) }, Cell::new(Some(leader)));
+            let mut attempts = Attempts::begin(command, 1);
+            attempts.backoff = Backoff::new(PATIENCE, PATIENCE, 1);
+            let mut context = Context::from_waker(Waker::noop());
+            assert!(attempts.poll(&mut context).is_pending());
+            elected.complete(Outcome::Applied(()));
+            assert_eq!(attempts.poll(&mut context).is_ready(), ends);
+        }
     }
 
     #[test]

@@ -245,6 +245,10 @@ impl<R: StoredResponse> Repeatable<R> for IdempotentCommand<R> {
         self.shared.send(&self.command)
     }
 
+    fn await_leader(&self) -> Option<Ticket<()>> {
+        self.shared.await_leader()
+    }
+
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         self.shared.is_retryable(reason)
     }

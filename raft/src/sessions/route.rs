@@ -20,6 +20,11 @@ pub(crate) trait Route<R>: Send + Sync {
     /// [`NotAccepted`](crate::Outcome::NotAccepted) only if the command will certainly not be applied.
     fn propose(&self, command: Bytes) -> Ticket<SessionResponse<R>>;
 
+    /// Returns a ticket that is applied as soon as a quorum has confirmed a leader, if the route can tell that.
+    fn await_leader(&self) -> Option<Ticket<()>> {
+        None
+    }
+
     /// Returns whether the same command may be accepted later, after it was refused for this reason.
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         reason.is_retryable()

@@ -143,6 +143,12 @@ impl<R: StoredResponse> Shared<R> {
         self.route.read().is_retryable(reason)
     }
 
+    /// See [`Route::await_leader`].
+    pub(super) fn await_leader(&self) -> Option<Ticket<()>> {
+        let route = Arc::clone(&self.route.read());
+        route.await_leader()
+    }
+
     /// Returns a command that opens a session.
     pub(super) fn opening(&self) -> SessionCommand {
         SessionCommand::Open { nonce: random_u64(), client: client_id(), options: self.options }

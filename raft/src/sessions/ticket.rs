@@ -267,6 +267,10 @@ impl<R: StoredResponse> Repeatable<R> for Outstanding<R> {
         self.session.leave_session(self.sequence);
     }
 
+    fn await_leader(&self) -> Option<Ticket<()>> {
+        self.session.await_leader()
+    }
+
     fn is_retryable(&self, reason: RefusalReason) -> bool {
         self.session.is_retryable(reason)
     }

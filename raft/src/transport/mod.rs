@@ -63,6 +63,10 @@ pub trait Inbox: Send + Sync + 'static {
     /// Reports that messages to `node` cannot be delivered at present. The leader then sends it fewer messages.
     fn report_unreachable(&self, node: NodeId);
 
+    /// Reports that the process of `server` seems to have ended, so that its followers need not wait for an election
+    /// timeout: see [`Handle::report_down`](crate::Handle::report_down). Does nothing by default.
+    fn report_down(&self, _server: NodeId) {}
+
     /// Reports the state of the snapshot that is being sent to `node`.
     ///
     /// The leader waits as long as the snapshot is reported to be [arriving](SnapshotStatus::Arriving). After

@@ -24,6 +24,7 @@ pub struct Worker {
     random: Pcg64,
     written: u64,
     acknowledged: u64,
+    failed: u64,
 }
 
 /// An answer that is wrong in itself.
@@ -47,13 +48,19 @@ impl Worker {
     pub fn new(number: u64, servers: &[String], groups: u64, seed: u64, timeout: Duration) -> Self {
         let placement = Placement::of(servers, groups, timeout);
         let random = Pcg64::seed_from_u64(seed.wrapping_mul(31).wrapping_add(number));
-        Self { number, placement, random, written: 0, acknowledged: 0 }
+        Self { number, placement, random, written: 0, acknowledged: 0, failed: 0 }
     }
 
     /// Returns how many of its writes were acknowledged.
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
+    }
+
+    /// Returns how many of its writes and reads have ended with an error.
+    #[must_use]
+    pub fn failed(&self) -> u64 {
+        self.failed
     }
 
     /// Writes and reads these registers until it is told to stop. `now` returns the time of a clock that all clients
@@ -90,6 +97,7 @@ impl Worker {
                     None => None,
                 }
             };
+            self.failed += u64::from(operation.as_ref().is_none_or(|operation| operation.answer.is_none()));
             record.extend(operation.map(|operation| (register, operation)));
         }
         Ok(record)

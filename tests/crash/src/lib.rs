@@ -16,6 +16,8 @@
 //! With `--disaster-recovery`, each round destroys the cluster: a majority of its servers loses its data, and a new
 //! cluster continues with a backup or with the data of the surviving servers (`disaster_recovery`).
 //!
+//! With `--failover`, each round sends a signal to the leader, and measures the time without a write.
+//!
 //! `cargo crash-test soak` injects no faults, but looks for leaks: see [`soak`].
 //!
 //! The operating system keeps what a killed process has written. So the servers use a file system that holds writes

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use clap::{Parser, ValueEnum};
+use clap::{Parser, ValueEnum, builder::ArgPredicate};
 
 /// Kills the servers of a real cluster again and again, and checks that nothing is lost that was acknowledged.
 #[derive(Parser, Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct CommandLine {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=64))]
     pub clients: u64,
     /// The length of a tick of the servers, in milliseconds. An election timeout is 10 to 20 ticks.
-    #[arg(long, value_name = "MS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "MS", default_value_t = 10, default_value_if("failover", ArgPredicate::IsPresent, "50"), value_parser = clap::value_parser!(u64).range(1..))]
     pub tick_ms: u64,
     /// The seed that determines the faults and their times [default: a random one, which is printed].
     #[arg(long)]
@@ -30,6 +30,10 @@ pub struct CommandLine {
     /// from the remaining data.
     #[arg(long, conflicts_with = "broken")]
     pub disaster_recovery: bool,
+    /// In each round, send this signal to the leader, and measure the time without a write. No call may fail. The servers
+    /// have the default settings.
+    #[arg(long, value_name = "SIGNAL", value_enum, conflicts_with_all = ["broken", "disaster_recovery"])]
+    pub failover: Option<Signal>,
     /// Run the servers with a known fault, to check that the test finds it.
     #[arg(long, value_name = "FAULT", value_enum)]
     pub broken: Option<Fault>,
@@ -50,6 +54,17 @@ pub enum Fault {
     OldCopy,
 }
 
+/// A signal for the leader.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Signal {
+    /// SIGKILL: the process ends at once.
+    Kill,
+    /// SIGTERM: the server stops as planned.
+    Term,
+    /// SIGSTOP: the process is silent, but its connections stay open.
+    Stop,
+}
+
 impl CommandLine {
     /// Returns the given seed, or a random one.
     #[must_use]
@@ -66,20 +81,16 @@ impl CommandLine {
         let flags = format!(
             "--rounds {rounds} --nodes {nodes} --groups {groups} --clients {clients} --tick-ms {tick_ms}"
         );
-        let broken = self.broken.map(|fault| format!(" --broken {}", fault.name())).unwrap_or_default();
+        let (broken, failover) = (flag("broken", self.broken), flag("failover", self.failover));
         let disaster_recovery = if self.disaster_recovery { " --disaster-recovery" } else { "" };
-        format!("cargo crash-test {flags} --seed {seed}{disaster_recovery}{broken} --verbose")
+        format!("cargo crash-test {flags} --seed {seed}{disaster_recovery}{broken}{failover} --verbose")
     }
 }
 
-impl Fault {
-    /// Returns the value for `--broken`.
-    fn name(self) -> &'static str {
-        match self {
-            Self::LyingDisk => "lying-disk",
-            Self::OldCopy => "old-copy",
-        }
-    }
+/// Returns the flag `name` with its value, or nothing if there is no value.
+fn flag(name: &str, value: Option<impl ValueEnum>) -> String {
+    let value = value.and_then(|value| value.to_possible_value());
+    value.map(|value| format!(" --{name} {}", value.get_name())).unwrap_or_default()
 }
 
 #[cfg(test)]

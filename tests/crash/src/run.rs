@@ -1,5 +1,6 @@
 //! Runs the test: starts the servers, and then one round after another.
 
+mod failover;
 mod report;
 
 use std::{
@@ -13,6 +14,7 @@ use std::{
 
 use tempfile::TempDir;
 
+use self::failover::FailoverRounds;
 pub use self::report::Report;
 use crate::{
     client::Worker,
@@ -66,7 +68,7 @@ pub fn run(
     let mut flags = vec![
         format!("--tick-ms={}", options.tick_ms),
         format!("--groups={}", options.groups),
-        "--lose-unsynced".to_owned(),
+        if options.failover.is_some() { "--defaults" } else { "--lose-unsynced" }.to_owned(),
     ];
     flags.extend((options.broken == Some(Fault::LyingDisk)).then(|| "--lie".to_owned()));
     let mut servers = Servers::new(program, directory.path().to_owned(), options.nodes, flags)?;
@@ -78,13 +80,16 @@ pub fn run(
     if options.disaster_recovery {
         let mut days = DisasterRounds::default();
         test.run(|test| days.round(test))
+    } else if let Some(signal) = options.failover {
+        let mut rounds = FailoverRounds::new(&test, signal);
+        test.run(|test| rounds.round(test))
     } else {
         let mut rounds = Rounds::new(&test);
         test.run(|test| rounds.round(test))
     }
 }
 
-/// A running test: everything that the two kinds of rounds, [`Rounds`] and [`DisasterRounds`], have in common.
+/// A running test: everything that the kinds of rounds have in common.
 pub(crate) struct Test<'a> {
     pub(crate) options: &'a CommandLine,
     pub(crate) seed: u64,

@@ -1,7 +1,7 @@
 //! One of the servers, in its own process: a normal [`Server`] with a disk that can be made to fail.
 //!
 //! The crash test sends requests to its standard input, one in each line, and reads the answers from its standard
-//! output: `state GROUP`, `values GROUP`, `remove ADDRESS`, `transfer ADDRESS`, `backup FILE`, `start NAME`, `panic MESSAGE`.
+//! output: `role`, `state GROUP`, `values GROUP`, `remove ADDRESS`, `transfer ADDRESS`, `backup FILE`, `start NAME`, `panic MESSAGE`.
 
 use std::{
     error::Error,
@@ -20,6 +20,7 @@ use quorate::{
     Consistency, Group, Server, Status,
     client::{Operation, OperationError},
     logging::{self, Level},
+    runtime::StopReason,
     server::GroupError,
 };
 
@@ -39,6 +40,7 @@ const LIE: Duration = Duration::from_millis(100);
 
 /// The command line of a server.
 #[derive(Parser, Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are the flags of a command line")]
 pub struct Arguments {
     /// The directory for its data.
     #[arg(long)]
@@ -67,6 +69,9 @@ pub struct Arguments {
     /// Run for the soak test: log less, and keep few entries in memory.
     #[arg(long)]
     pub soak: bool,
+    /// Run as a user's program does: with the default sizes, few log messages, and a planned stop at SIGTERM.
+    #[arg(long)]
+    pub defaults: bool,
 }
 
 /// Runs a server until its standard input is closed.
@@ -77,10 +82,17 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let requests = requests();
     let mut builder = Server::open(arguments.data)
         .listen(arguments.listen)
-        .logger(logging::to_stderr(if arguments.soak { Level::Info } else { Level::Debug }))
-        // Segments and snapshots are small, so that there are many of them.
+        .logger(logging::to_stderr(if arguments.soak || arguments.defaults {
+            Level::Info
+        } else {
+            Level::Debug
+        }))
         .configure(|config| {
             config.node.tick = Duration::from_millis(arguments.tick_ms);
+            if arguments.defaults {
+                return;
+            }
+            // Segments and snapshots are small, so that there are many of them.
             config.node.compact_after_bytes = 32 << 10;
             config.node.keep_entries = 64;
             config.disk.segment_bytes = 64 << 10;
@@ -102,6 +114,10 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         builder = builder.join(member).take_over();
     }
     let server = Arc::new(builder.start(Registers::default())?);
+    if arguments.defaults {
+        let server = Arc::clone(&server);
+        thread::spawn(move || std::process::exit(server.run_until_signal().map_or(1, |()| 0)));
+    }
     let groups = Arc::new(RwLock::new(Vec::new()));
     // This waits until the other servers agree that the groups exist. They may send requests to this server in the
     // meantime.
@@ -117,7 +133,9 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
                 if let Some(started) = starting.take_if(|starting| starting.is_finished()) {
                     started.join().map_err(|_| "the thread that starts groups has panicked")??;
                 }
-                if let Some(reason) = server.stop_reason() {
+                if let Some(reason) =
+                    server.stop_reason().filter(|reason| !matches!(reason, StopReason::Requested))
+                {
                     return Err(reason.into());
                 }
             }
@@ -147,6 +165,7 @@ fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str
         Some(("panic", message)) => println!("{}", panic_in_read(server, message.to_owned())),
         Some(("values", group)) => println!("{}", values(server, groups, group.parse().unwrap_or_default())),
         Some(("state", group)) => println!("{}", state(server, groups, group.parse().unwrap_or_default())),
+        None if request == "role" => println!("{}", server.status().core.role),
         _ => println!("what is {request}?"),
     }
 }

@@ -12,7 +12,7 @@ use std::{
         mpsc,
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -223,6 +223,17 @@ impl Servers {
             self.exchange_data(id);
         }
         status
+    }
+
+    /// Sends SIGTERM to server `id`, and waits for its end. Returns its exit status, or `None` if it had to be killed after
+    /// `timeout`.
+    pub fn terminate(&mut self, id: u64, timeout: Duration) -> Option<ExitStatus> {
+        self.signal(id, Signal::TERM);
+        let begin = Instant::now();
+        while self.ended().iter().all(|(ended, _)| *ended != id) && begin.elapsed() < timeout {
+            thread::sleep(Duration::from_millis(10));
+        }
+        self.kill(id)
     }
 
     /// Replaces the data by the backup, and keeps a backup of the current data for the next time.

@@ -49,7 +49,7 @@ pub(super) const LIMITS: &str = "a configured limit";
 pub(super) const READS: &str = "linearizability of reads";
 /// `quorate::runtime::leadership`: while the clocks keep their bound, at most one node holds a guard at any moment. The
 /// token of a guard is never smaller than earlier tokens. The start and the end of guards are reported in turn.
-pub(super) const ONE_GUARD: &str = "one leadership guard at a time";
+pub(crate) const ONE_GUARD: &str = "one leadership guard at a time";
 /// A resource that rejects smaller fencing tokens never accepts a write of an earlier leader after one of a later
 /// leader, even if the clocks are wrong.
 pub(super) const FENCING: &str = "fencing of old leaders";

@@ -51,7 +51,7 @@ use model::entries::Entries;
 use model::node::Observed;
 use recovery::{Found, RecoveredState};
 
-pub(super) use invariants::{FORGOTTEN, REMOVED_FOR_GOOD};
+pub(super) use invariants::{FORGOTTEN, ONE_GUARD, REMOVED_FOR_GOOD};
 pub(super) use liveness::Reachability;
 pub(super) use main_loop::Turn;
 

@@ -1,14 +1,17 @@
 //! Machines monitor each other, so that idle groups can quiesce. This runs the real [`FailureDetector`], and simulates
 //! its signals.
 //!
-//! If there is only one group, there is no monitoring, because this group never quiesces.
+//! If there is only one group, there are no such signals, because this group never quiesces. But every machine notices
+//! when its connections are closed.
 
-use super::{Event, NodeCluster, Step, jobs::STALL};
+use std::time::Duration;
+
+use super::{Event, NodeCluster, Step, jobs::STALL, machine_of};
 use crate::{counts::Count, random::Random, trace::What, workload::Workload};
 use quorate::{
     NodeId,
     internals::{
-        Control,
+        Control, PeerEvent,
         quiesce::{FailureDetector, QuiesceSignals, ServerHeartbeat},
     },
 };
@@ -96,6 +99,27 @@ impl<W: Workload> NodeCluster<W> {
             self.call(signal.to, &calls);
         }
         Ok(())
+    }
+
+    /// Lets the machine of `to` report that of `down` as down, up to two round trips from now.
+    pub(super) fn plan_down_report(&mut self, down: NodeId, to: NodeId) {
+        let (down, to) = (machine_of(down), machine_of(to));
+        let Some(at) = self.machines.iter().position(|machine| machine.id == to && to != down) else {
+            return;
+        };
+        let after = self.group.nodes[at].random.duration(Duration::ZERO, self.plan.network.delay_max * 4);
+        self.plan_event(self.now + after, Event::DownReport { at, down });
+    }
+
+    /// Tells all nodes on a machine that another machine seems to be down.
+    pub(super) fn report_down(&mut self, at: usize, down: NodeId) {
+        self.disturb();
+        self.in_each_group(|cluster| {
+            if let Some(process) = &cluster.group.nodes[at].process {
+                process.notify(PeerEvent::Down(down));
+                cluster.wake_soon(at);
+            }
+        });
     }
 
     /// Wakes nodes on a machine, as its failure detector has decided.

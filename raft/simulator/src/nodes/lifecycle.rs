@@ -395,7 +395,11 @@ impl<W: Workload> NodeCluster<W> {
         let machine = &mut self.machines[at];
         machine.boot += 1;
         (machine.log, machine.failure_detector) = (None, None);
+        let (down, closes_connections) = (machine.id, !machine.is_without_power);
         self.network.break_connections(self.group.nodes[at].id);
+        if closes_connections {
+            (0..self.machines.len()).for_each(|other| self.plan_down_report(down, self.machines[other].id));
+        }
     }
 
     /// Restores the power of a machine before its process starts. What is on the disk at this moment cannot be lost by

@@ -58,6 +58,10 @@ impl<W: Workload> Effects for TurnEffects<'_, W> {
         self.cluster.machines[self.at].clock.shows(self.cluster.now)
     }
 
+    fn group(&self) -> GroupId {
+        self.cluster.group.id()
+    }
+
     fn on_message(&mut self, envelope: &Envelope) {
         let id = self.cluster.group.nodes[self.at].id;
         self.cluster.group.checker.on_heard(id, envelope);

@@ -105,6 +105,8 @@ pub(crate) enum Event<W: Workload> {
     ServerHeartbeats { at: usize, boot: u32 },
     /// Such a signal arrives.
     Signal(Signal),
+    /// The transport of a machine reports another one as down.
+    DownReport { at: usize, down: NodeId },
     /// A machine deletes its files of a group that was removed.
     DeleteReplica(usize),
     /// A client does something.
@@ -253,6 +255,10 @@ impl<W: Workload> NodeCluster<W> {
             Event::Start { at, boot } => self.start(at, boot),
             Event::ServerHeartbeats { at, boot } => self.send_server_heartbeats(at, boot),
             Event::Signal(signal) => self.receive_server_heartbeat(signal),
+            Event::DownReport { at, down } => {
+                self.report_down(at, down);
+                Ok(())
+            }
             Event::DeleteReplica(at) => self.delete_replica(at),
             Event::ClientTurn(client) => self.client_turn(client),
             Event::ClientOutcome(told) => self.on_client_outcome(told),

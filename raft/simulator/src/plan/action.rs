@@ -109,6 +109,17 @@ pub enum Action {
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
+    /// A firewall resets the connections of a node that is running, and refuses new ones. So the nodes on both sides
+    /// falsely report each other as [down](quorate::RawNode::report_down).
+    Firewall {
+        /// Which node.
+        target: Target,
+        /// The only node from which it is separated, or `None` for all others.
+        peer: Option<NodeId>,
+        /// For how long.
+        #[serde(with = "serde_micros")]
+        lasts: Duration,
+    },
     /// Nodes are cut off one by one, and reconnected one by one in another order.
     Swizzle {
         /// The order in which they are cut off.

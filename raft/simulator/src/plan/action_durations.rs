@@ -11,6 +11,7 @@ impl Action {
             Self::Isolate { lasts, .. }
             | Self::Partition { lasts, .. }
             | Self::Cut { lasts, .. }
+            | Self::Firewall { lasts, .. }
             | Self::DegradeNetwork { lasts, .. }
             | Self::Pause { lasts, .. }
             | Self::StallDisk { lasts, .. }

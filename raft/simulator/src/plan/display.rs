@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::{Action, Claim, Direction, NetworkConditions, PowerLoss};
+use super::{Action, Claim, Direction, NetworkConditions, PowerLoss, Target};
 use quorate::NodeId;
 
 /// Writes one line. The length of a fault comes after the word `for`.
@@ -14,6 +14,7 @@ impl fmt::Display for Action {
                 write!(f, "{} cut off from the others, for {lasts:?}", Nodes(side))
             }
             Self::Cut { from, to, lasts } => write!(f, "link from {from} to {to} cut, for {lasts:?}"),
+            Self::Firewall { target, peer, lasts } => firewall(f, *target, *peer, *lasts),
             Self::Swizzle { go, back, step } => {
                 let all = *step * u32::try_from(go.len() + back.len()).unwrap_or(u32::MAX);
                 write!(f, "{} cut off one by one, back as {}, for {all:?}", Nodes(go), Nodes(back))
@@ -83,6 +84,16 @@ fn write_transfer(f: &mut fmt::Formatter<'_>, to: impl fmt::Display, inbound_cut
     } else {
         write!(f, ", the old leader receives nothing for {inbound_cut:?}")
     }
+}
+
+fn firewall(
+    f: &mut fmt::Formatter<'_>,
+    target: Target,
+    peer: Option<NodeId>,
+    lasts: Duration,
+) -> fmt::Result {
+    let peer = peer.map_or_else(|| "the others".to_owned(), |peer| peer.to_string());
+    write!(f, "firewall between {target} and {peer}, for {lasts:?}")
 }
 
 impl fmt::Display for Direction {

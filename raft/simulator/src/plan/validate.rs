@@ -201,6 +201,7 @@ fn named(action: &Action) -> Vec<NodeId> {
         | Action::Remove { target }
         | Action::Upgrade { target } => of(target),
         Action::Partition { side, .. } => side.clone(),
+        Action::Firewall { target, peer, .. } => of(target).into_iter().chain(*peer).collect(),
         Action::Cut { from, to, .. } => vec![*from, *to],
         Action::Swizzle { go, back, .. } => [&go[..], &back[..]].concat(),
         Action::AddVoter { node } | Action::AddLearner { node } => vec![*node],

@@ -24,7 +24,13 @@ use super::{
     shared::{Context, group_name},
     workload::{self, leadership},
 };
-use crate::{counts::Count, os, trace::What, violation::ensure};
+use crate::{
+    counts::Count,
+    os,
+    plan::{Action, Planned},
+    trace::What,
+    violation::ensure,
+};
 
 /// The interval at which the program publishes its status, and looks for groups to start.
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
@@ -139,12 +145,16 @@ impl Program {
         let (context, handle, output) = (context.clone(), Arc::clone(&started.1), Arc::clone(output));
         let earlier = self.groups.lock().insert(group, started);
         let keeps_guard = group == 0 || context.plan.groups[group - 1].keeps_guard;
+        let is_firewall = |planned: &Planned| matches!(planned.action, Action::Firewall { .. });
+        // False hints must not let two guards overlap, so the simulator then keeps one for its own check.
+        let is_checked = group == 0 && context.plan.actions.iter().any(is_firewall);
         if earlier.is_none()
             && keeps_guard
-            && workload::exists()
+            && (workload::exists() || is_checked)
             && let Some(node) = self.server.main_group().status().map(|status| status.core.id)
         {
-            os::spawn("leader", move || leadership::run(&context, group, node, &*handle, &output));
+            let cluster = self.server.cluster_id();
+            os::spawn("leader", move || leadership::run(&context, (cluster, group), node, &*handle, &output));
         }
     }
 

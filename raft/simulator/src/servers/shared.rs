@@ -64,6 +64,8 @@ pub(super) struct Shared {
     pub(super) first_replies: BTreeMap<(usize, u64), bytes::Bytes>,
     /// The machines whose servers were last started with the earlier program.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
+    /// The greatest token with which a guard of the main group was held, by the id of the cluster.
+    pub(super) latest_guards: BTreeMap<u64, quorate::FencingToken>,
     pub(super) first_states: FirstStates,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.

@@ -13,6 +13,8 @@ pub(crate) type Links = Vec<(NodeId, NodeId)>;
 #[derive(Clone, PartialEq)]
 pub(crate) enum Fault {
     Cut(Links),
+    /// The connections on these links are reset, and new ones are refused.
+    Firewall(Links),
     /// The machines that are cut off at the moment, with the links that were cut.
     Swizzle(Vec<(NodeId, Links)>),
     DegradeNetwork(NetworkConditions),
@@ -63,6 +65,10 @@ impl ActiveFaults {
             Fault::Swizzle(away) => away.iter().any(|(_, links)| links.contains(&link)),
             _ => false,
         })
+    }
+
+    pub(crate) fn has_firewall(&self, link: (NodeId, NodeId)) -> bool {
+        self.0.values().any(|fault| matches!(fault, Fault::Firewall(links) if links.contains(&link)))
     }
 
     pub(crate) fn is_held_back(&self, at: usize) -> bool {

@@ -84,6 +84,11 @@ impl Injector<'_> {
             }
             Action::Partition { side, lasts } => (partition(&ids, side)?, Count::FaultPartition, lasts),
             Action::Cut { from, to, lasts } => (Fault::Cut(vec![(*from, *to)]), Count::FaultOneWay, lasts),
+            Action::Firewall { target, peer, lasts } => {
+                let mut links = links_of(&ids, ids[find(target)?], Direction::Both);
+                links.retain(|(from, to)| peer.is_none_or(|peer| peer == *from || peer == *to));
+                (Fault::Firewall(links), Count::FaultFirewall, lasts)
+            }
             Action::DegradeNetwork { conditions, lasts } => {
                 (Fault::DegradeNetwork(conditions.clone()), Count::FaultDegradedNetwork, lasts)
             }

@@ -16,10 +16,10 @@ use slog::{Drain, Logger, Never, OwnedKVList, Record, o};
 
 use crate::{SECOND, machine};
 
-const ADDRESSES: [&str; 3] = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
+pub(crate) const ADDRESSES: [&str; 3] = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Sum(u64);
+pub(crate) struct Sum(u64);
 
 impl Replicated for Sum {
     type Command = u64;

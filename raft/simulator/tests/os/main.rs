@@ -4,6 +4,7 @@
 
 mod bootstrap;
 mod cluster;
+mod failover;
 mod files;
 mod network;
 mod threads;

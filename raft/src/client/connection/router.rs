@@ -14,6 +14,9 @@
 //! - The client may be unable to reach the leader, or to recognize it behind a proxy. So after a longer time, any other server
 //!   that knows a leader takes the commands, and forwards them.
 //! - If the old server has also stopped sending pongs, and is not the leader any more, the reads leave it too.
+//!
+//! While a server does not respond or knows no leader, the client also sends a probe that the others answer only when there
+//! is a leader. So it learns of a new one when that is elected, and not with its next probe or attempt.
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +28,7 @@ use std::{
 
 use super::{
     pool::{Connection, ConnectionPool},
-    router_state::{InFlight, NO_GROUP, RouterState, reason_to_skip},
+    router_state::{InFlight, NO_GROUP, Probe, RouterState, reason_to_skip},
     stream::{CHECK_INTERVAL, OnResponse},
     target::{Lookup, Target},
 };
@@ -107,6 +110,17 @@ impl Router {
         self.attempt(&find, Box::new(on_found), Vec::new());
     }
 
+    /// Returns a ticket that is applied when a server has responded as the leader, and the router has switched to it.
+    pub(in crate::client) fn await_leader(self: &Arc<Self>) -> Ticket<()> {
+        let (completion, ticket) = Completion::ticket();
+        let mut state = self.state.lock();
+        state.leader_waiters.push(completion);
+        let candidates = self.candidates(&state);
+        drop(state);
+        candidates.iter().for_each(|address| self.probe(address, Probe::AwaitLeader));
+        ticket
+    }
+
     /// Returns whether servers have responded, and none of them knows the group.
     pub(in crate::client) fn is_group_unknown(&self) -> bool {
         self.target.id().is_none() && self.state.lock().errors.contains(NO_GROUP)
@@ -147,7 +161,7 @@ impl Router {
         drop(state);
         // Probe first, so that the client knows the other servers by the time the caller has its response.
         if probes {
-            self.probe(&connection.address);
+            self.probe(&connection.address, Probe::AtOnce);
         }
         if starts_timer {
             StallTimer::start(self);
@@ -160,7 +174,7 @@ impl Router {
             state.record(&source, &outcome);
             drop(state);
             if let Outcome::Applied(Response::Refused { redirect: Some(address), .. }) = &outcome {
-                router.probe(address);
+                router.probe(address, Probe::AtOnce);
             }
             let Some(reason) = reason_to_skip(&outcome) else { return on_response(outcome) };
             skipped.push((source.address.clone(), reason));
@@ -208,32 +222,51 @@ impl Router {
         let mut others = if stalled.is_empty() { Vec::new() } else { self.candidates(&state) };
         drop(state);
         others.retain(|address| stalled.iter().all(|stalled| stalled.address != *address));
-        others.iter().for_each(|address| self.probe(address));
+        for address in &others {
+            self.probe(address, Probe::AtOnce);
+            self.probe(address, Probe::AwaitLeader);
+        }
         has_timer
     }
 
     /// Asks a server where the group runs, unless it has not responded to the last such request yet.
-    fn probe(self: &Arc<Self>, address: &str) {
-        if address.is_empty() || !self.state.lock().probing.insert(address.to_owned()) {
+    fn probe(self: &Arc<Self>, address: &str, probe: Probe) {
+        if address.is_empty() || !self.state.lock().probing.insert((probe, address.to_owned())) {
             return;
         }
         let (router, connection) = (Arc::clone(self), self.pool.to(address));
         let (source, group) = (Arc::clone(&connection), self.target.id());
         let on_outcome = move |outcome| {
             let mut state = router.state.lock();
-            state.probing.remove(&source.address);
+            state.probing.remove(&(probe, source.address.clone()));
+            let is_last = state.probing.iter().all(|(other, _)| *other != Probe::AwaitLeader);
+            let (leads, has_no_leader) = match &outcome {
+                Outcome::Applied(Response::Routing(routing)) => {
+                    (routing.leads, routing.has_replica && routing.leader.is_none())
+                }
+                Outcome::Applied(_) | Outcome::NotAccepted(_) | Outcome::Unknown(_) => (false, false),
+            };
+            let ends_wait = probe == Probe::AwaitLeader && (leads || has_no_leader || is_last);
+            let waiters = if ends_wait { mem::take(&mut state.leader_waiters) } else { Vec::new() };
             match outcome {
                 Outcome::Applied(Response::Routing(routing)) => {
                     drop(state);
                     router.on_routing(&source, routing, group == router.target.id());
                 }
-                Outcome::Applied(_) => {}
+                Outcome::Applied(_) => drop(state),
                 Outcome::NotAccepted(_) | Outcome::Unknown(_) => {
                     state.errors.record(&source.address, source.last_error().to_string());
+                    drop(state);
                 }
             }
+            // A waiter that is dropped finishes its pause, and asks again after its next attempt.
+            waiters.into_iter().filter(|_| leads).for_each(|waiter| waiter.complete(Outcome::Applied(())));
         };
-        connection.send_with(&GroupRequest::Routing.to(group.unwrap_or(GroupId::MAIN)), Box::new(on_outcome));
+        let request = match probe {
+            Probe::AtOnce => GroupRequest::Routing,
+            Probe::AwaitLeader => GroupRequest::AwaitLeader,
+        };
+        connection.send_with(&request.to(group.unwrap_or(GroupId::MAIN)), Box::new(on_outcome));
     }
 
     /// Handles the response of the server at `source` to a probe. If the group's id was looked up meanwhile, the response is
@@ -293,7 +326,10 @@ impl Router {
         for request in moved {
             (request.on_response)(Outcome::Unknown(UnknownReason::Undecided));
         }
-        better.iter().filter(|address| **address != source.address).for_each(|address| self.probe(address));
+        better
+            .iter()
+            .filter(|address| **address != source.address)
+            .for_each(|address| self.probe(address, Probe::AtOnce));
     }
 }
 

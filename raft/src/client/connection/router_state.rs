@@ -14,7 +14,7 @@ use super::{
 use crate::{
     env::Instant,
     protocol::{GroupRequest, Read, Reason, Request, Response},
-    runtime::{Outcome, RefusalReason},
+    runtime::{Completion, Outcome, RefusalReason},
 };
 
 /// If a client cannot reach the leader, it sends commands to another follower after this time without a response.
@@ -41,12 +41,22 @@ pub(super) struct RouterState {
     /// When the current server was last probed.
     pub(super) probed_at: Option<Instant>,
     /// The servers that have not responded to a probe yet.
-    pub(super) probing: BTreeSet<String>,
+    pub(super) probing: BTreeSet<(Probe, String)>,
+    /// The commands that pause until a leader has responded to a [`Probe::AwaitLeader`].
+    pub(super) leader_waiters: Vec<Completion<()>>,
     /// The requests that are in flight, by their numbers.
     pub(super) in_flight: BTreeMap<u64, InFlight>,
     pub(super) next_number: u64,
     /// Whether a [`StallTimer`] is running.
     pub(super) has_timer: bool,
+}
+
+/// When a server responds to the question where a group runs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Probe {
+    AtOnce,
+    /// See [`GroupRequest::AwaitLeader`].
+    AwaitLeader,
 }
 
 /// A request to which a server has not responded yet.

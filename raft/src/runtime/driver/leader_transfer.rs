@@ -91,9 +91,7 @@ impl Driver {
         let leader = self.raw.leader();
         // If this node is stopping, it does not wait any longer. A cancelled transfer does not count, because
         // `begin_stop` may have replaced it with a transfer to another node.
-        if self.membership_changes.stop_deadline.is_some() && transfer.outcome != TransferOutcome::Cancelled {
-            self.membership_changes.stop_deadline = Some(self.counters.ticks);
-        }
+        self.membership_changes.is_handing_over &= transfer.outcome == TransferOutcome::Cancelled;
         // If there are several transfers to the same target, the oldest one has ended.
         let transfers = &mut self.membership_changes.transfers;
         let ended =
@@ -114,26 +112,38 @@ impl Driver {
     /// Prepares to stop. A leader begins to transfer its leadership to the voter that has most of its log. Continue to
     /// drive the node until [`may_stop`](Self::may_stop) returns `true`.
     pub fn begin_stop(&mut self) {
-        if self.membership_changes.stop_deadline.is_some() {
-            return;
+        if !self.is_stopping() {
+            let timeout = u64::from(self.options.stop_transfer_ticks);
+            self.membership_changes.stop_deadline = Some(self.counters.ticks + timeout);
+            self.hand_over();
         }
-        let mut timeout = 0;
-        if let Some(to) = self.successor().filter(|_| self.options.stop_transfer_ticks > 0) {
-            match self.raw.transfer_leader(to) {
-                Ok(()) | Err(TransferError::InProgress { .. }) => {
-                    info!(self.logger, # "election", "transferring leadership to {to} before this node stops");
-                    timeout = u64::from(self.options.stop_transfer_ticks);
-                }
-                Err(error) => debug!(self.logger, "{error} -> stop without transferring leadership"),
-            }
-        }
-        self.membership_changes.stop_deadline = Some(self.counters.ticks + timeout);
     }
 
-    /// Returns whether the node can stop now, after [`begin_stop`](Self::begin_stop).
+    /// Returns whether [`begin_stop`](Self::begin_stop) was called.
+    pub(crate) const fn is_stopping(&self) -> bool {
+        self.membership_changes.stop_deadline.is_some()
+    }
+
+    /// Transfers the leadership of a node that is stopping, if there is a successor.
+    pub(super) fn hand_over(&mut self) {
+        self.membership_changes.is_handing_over = false;
+        let Some(to) = self.successor().filter(|_| self.options.stop_transfer_ticks > 0) else { return };
+        match self.raw.transfer_leader(to) {
+            Ok(()) | Err(TransferError::InProgress { .. }) => {
+                info!(self.logger, # "election", "transferring leadership to {to} before this node stops");
+                self.membership_changes.is_handing_over = true;
+            }
+            Err(error) => debug!(self.logger, "{error} -> stop without transferring leadership"),
+        }
+    }
+
+    /// Returns whether the node can stop now, after [`begin_stop`](Self::begin_stop): it has transferred its leadership and
+    /// answered its clients, or the time for that is over. Without a leader, it does not wait for their answers.
     #[must_use]
     pub fn may_stop(&self) -> bool {
-        self.membership_changes.stop_deadline.is_some_and(|deadline| self.counters.ticks >= deadline)
+        let Some(deadline) = self.membership_changes.stop_deadline else { return false };
+        let is_drained = self.waiting_proposals() + self.queries.len() == 0 || self.raw.leader().is_none();
+        self.counters.ticks >= deadline || (is_drained && !self.membership_changes.is_handing_over)
     }
 
     /// Returns the voter with most of this leader's log, if there is another voter that is reachable.
@@ -150,7 +160,9 @@ impl Driver {
         let voters = status.progress.iter().filter(|(node, progress)| {
             let was_heard = || self.last_contact.last(*node).is_some_and(|heard| heard >= since);
             let is_active = if has_answers { progress.recent_active } else { was_heard() };
-            status.membership.voters.incoming.contains(*node) && is_active
+            status.membership.voters.incoming.contains(*node)
+                && is_active
+                && !self.last_contact.is_down(*node)
         });
         voters.map(|(node, progress)| (*node, progress.matched)).collect()
     }

@@ -1,5 +1,6 @@
 //! The handle with which clients and transports reach a running node.
 
+mod inbox;
 mod rebuild;
 pub(crate) mod status_changes;
 mod watchdog;
@@ -21,7 +22,7 @@ use super::request::{
     ticket::Ticket,
 };
 use crate::{
-    consensus::{ConfChange, Envelope, LogIndex, Membership, NodeId, SnapshotStatus, Term},
+    consensus::{ConfChange, LogIndex, Membership, NodeId, Term},
     env::channel::TrySendError,
     metrics::{MetricSource, Metrics, Page},
     runtime::{
@@ -29,13 +30,12 @@ use crate::{
         driver::{jobs::Questions, membership::goal::MembershipGoal, requests::exports::Export},
         error::{Part, StopReason},
         leadership::LeadershipChanges,
-        main_loop::mailbox::{Control, PeerEvent, Request, RequestSender, Senders},
+        main_loop::mailbox::{Control, Request, RequestSender, Senders},
         metrics::Totals,
         quiesce::QuiesceSignal,
         status::NodeStatus,
     },
     state_machine::StateMachine,
-    transport::Inbox,
 };
 use status_changes::StatusChanges;
 
@@ -304,38 +304,6 @@ impl<S: StateMachine> Handle<S> {
         request.refuse(reason, self.senders.shared.leader_to_ask(reason));
     }
 
-    fn tell_of_peer(&self, event: PeerEvent) -> Result<(), TrySendError<PeerEvent>> {
-        self.senders.peers.send_within(event, self.senders.shared.max_pending_messages)
-    }
-
-    /// Delivers a message from a peer to the node. If the node's queue is full, the message is dropped, and the peer
-    /// sends it again.
-    pub fn deliver(&self, envelope: Envelope) {
-        if let Err(TrySendError::Full(_)) = self.tell_of_peer(PeerEvent::Message(envelope)) {
-            self.senders.shared.messages_dropped.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Delivers messages from peers to the node, in this order.
-    pub fn deliver_many(&self, envelopes: impl IntoIterator<Item = Envelope>) {
-        for envelope in envelopes {
-            self.deliver(envelope);
-        }
-    }
-
-    /// Reports that the transport cannot reach `node` at the moment. This is a hint: a leader then sends less to the
-    /// node until it answers.
-    pub fn report_unreachable(&self, node: NodeId) {
-        // If the node's queue is full, the hint is lost, which does no harm.
-        let _hint = self.tell_of_peer(PeerEvent::Unreachable(node));
-    }
-
-    /// Reports the progress of a snapshot that is being sent to `node`: see [`Inbox::report_snapshot`].
-    pub fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {
-        // If the node's queue is full, the report is lost. The leader then finds out by itself, but later.
-        let _hint = self.tell_of_peer(PeerEvent::Snapshot { node, status });
-    }
-
     /// Makes the node start an election now, without waiting for its timer. [`status`](Self::status) shows whether it
     /// has won.
     pub fn campaign(&self) {
@@ -455,20 +423,6 @@ impl<S: StateMachine> Handle<S> {
     pub(crate) fn tell(&self, control: Control) {
         // If this fails, the node has stopped already.
         let _stopped = self.senders.control.send(control);
-    }
-}
-
-impl<S: StateMachine> Inbox for Handle<S> {
-    fn deliver(&self, envelope: Envelope) {
-        Self::deliver(self, envelope);
-    }
-
-    fn report_unreachable(&self, node: NodeId) {
-        Self::report_unreachable(self, node);
-    }
-
-    fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {
-        Self::report_snapshot(self, node, status);
     }
 }
 

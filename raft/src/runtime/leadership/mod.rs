@@ -26,7 +26,7 @@
 //!
 //! This argument does not need voters that refuse to elect a new leader for some time. So guards work with every
 //! configuration, and however B was elected: after a timeout, by a transfer of leadership (`TimeoutNow`), at an
-//! operator's request, or by voters that have just been restarted. The price is that after each change of leaders, no
+//! operator's request, after a false report that A is down, or by voters that have just been restarted. The price is that after each change of leaders, no
 //! node holds a guard for about an election timeout.
 //!
 //! # Why later guards have greater tokens

@@ -53,6 +53,8 @@ pub enum PeerEvent {
     Message(Envelope),
     /// The transport cannot reach this node at the moment.
     Unreachable(NodeId),
+    /// The process of this server seems to have ended.
+    Down(NodeId),
     /// The progress of a snapshot that is being sent to this node.
     Snapshot {
         /// The node that receives the snapshot.

@@ -24,6 +24,7 @@ use super::{
     driver::{Driver, snapshot::SnapshotTask},
     error::StopReason,
     quiesce::FailureDetector,
+    request::outcome::RefusalReason,
     status::NodeStatus,
 };
 use crate::{
@@ -52,6 +53,11 @@ pub trait Effects {
 
     /// Returns the time since some fixed moment. It never goes back.
     fn now(&self) -> Duration;
+
+    /// Returns the group of the node, which is the main group by default.
+    fn group(&self) -> GroupId {
+        GroupId::MAIN
+    }
 
     /// Called before each message from a peer is processed. Does nothing by default.
     fn on_message(&mut self, _envelope: &Envelope) {}
@@ -291,6 +297,7 @@ impl MainLoop {
                 self.driver.on_message(envelope)?;
             }
             PeerEvent::Unreachable(node) => self.driver.report_unreachable(node),
+            PeerEvent::Down(server) => self.driver.report_down(effects.group(), server),
             PeerEvent::Snapshot { node, status } => self.driver.report_snapshot(node, status),
         }
         Ok(())
@@ -308,6 +315,11 @@ impl MainLoop {
 
     fn on_request(&mut self, mut request: Request) {
         request.measure_for(&self.mailbox.shared.metrics);
+        if self.driver.is_stopping() {
+            // The node waits for the requests that it has accepted, and that must end under a steady load too.
+            let reason = RefusalReason::Stopped;
+            return request.refuse(reason, self.mailbox.shared.leader_to_ask(reason));
+        }
         self.quiesce.on_request();
         let driver = &mut self.driver;
         match request {

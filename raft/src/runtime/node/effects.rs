@@ -65,6 +65,10 @@ impl<W: StorageWriter, C: Clock> Effects for NodeEffects<W, C> {
         self.clock.now()
     }
 
+    fn group(&self) -> GroupId {
+        self.transport.group()
+    }
+
     fn send(&mut self, messages: &mut Vec<Envelope>) -> Result<(), StopReason> {
         // Catch a panic here, so that the reason for stopping names the transport and not the library.
         catch_unwind(AssertUnwindSafe(|| self.transport.send(messages)))

@@ -109,7 +109,8 @@ impl<S: StateMachine> Node<S> {
     /// dropped.
     ///
     /// A leader first transfers its leadership, so that the other nodes do not have to wait for an election timeout.
-    /// This takes at most [`Options::stop_transfer_ticks`]. A node that is dropped stops without doing this.
+    /// The node refuses new requests, and waits for the outcome of those that it has accepted. This takes at most
+    /// [`Options::stop_transfer_ticks`]. A node that is dropped stops without doing this.
     ///
     /// # Errors
     /// [`StopReason`] if the node had already stopped because of a failure, or if one of its threads [did not

@@ -24,6 +24,7 @@
 //!   counts. A server is considered dead when no server heartbeat has arrived for an election timeout. If its process was
 //!   restarted, or if a server heartbeat was lost, it is considered dead and back again at once, because some news may
 //!   have been lost;
+//! - **the transport reports the leader's server as [down](crate::Handle::report_down)**, if the node is a follower;
 //! - **the leader's server reports that the leader has woken up**. It always does that after a quiesce notice;
 //! - **a follower's server reports that the follower is awake and receives no heartbeats**. A follower reports this
 //!   after a few ticks without heartbeats, long before it starts an election. The leader then wakes up and sends

@@ -20,6 +20,8 @@
 //!   thread for each peer writes them. With TLS, and on systems other than Linux, this thread writes all messages.
 //! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be reached,
 //!   its queue is emptied after each attempt to connect.
+//! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer is
+//!   [reported as down](crate::Handle::report_down) to all groups. When a process ends, both happen within a round trip.
 //! - A snapshot is sent on a separate connection, so that heartbeats do not have to wait for it. The receiver
 //!   acknowledges each piece. A transfer may take as long as it needs, and only ends if no data arrives. If the
 //!   connection breaks, the next one continues where it stopped.

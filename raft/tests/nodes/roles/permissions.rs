@@ -57,6 +57,7 @@ const GROUP_REQUESTS: Variants = &[
     ("transfer leader", SERVER),
     ("report", ADMIN),
     ("skip", SERVER),
+    ("await leader", CLIENT),
 ];
 
 const READS: Variants = &[("query", CLIENT), ("watch", CLIENT), ("state", CLIENT)];

@@ -100,3 +100,23 @@ fn snapshots_of_several_groups_arrive_from_several_servers_at_the_same_time() {
         sender.until("the sender is told", |record| (record.snapshots == [(NodeId(2), true)]).then_some(()));
     }
 }
+
+#[test]
+fn a_peer_is_reported_as_down_once_to_every_group_and_only_when_its_own_connection_has_ended() {
+    let (one, mut two) = Endpoint::pair(&TcpOptions::default());
+    let replica = one.replica(GroupId(7), NodeId(1));
+    two.send_until_heard(2, 1, &one);
+    let await_failed_attempts = || {
+        let before = one.peer(2).failed_attempts;
+        eventually("attempts fail", || (one.peer(2).failed_attempts >= before + 2).then_some(()));
+    };
+    one.transport.set_peer(NodeId(2), "127.0.0.1:1");
+    await_failed_attempts();
+    assert!(one.record(|record| record.down.is_empty()), "node 2 is still connected");
+    two.transport.stop();
+    replica.until("it is reported", |record| record.down.first().copied());
+    await_failed_attempts();
+    for endpoint in [&one, &replica] {
+        assert_eq!(endpoint.record(|record| record.down.clone()), [NodeId(2)]);
+    }
+}

@@ -28,13 +28,20 @@ struct Servers {
     servers: BTreeMap<u64, Server>,
     storages: BTreeMap<(u64, GroupId), MemStorage>,
     lives: u64,
+    /// The time without a server heartbeat after which a server counts as dead.
+    timeout: Duration,
 }
 
 impl Servers {
     /// Three servers whose groups quiesce.
     fn quiesced() -> Self {
+        Self::with_timeout(options().tick * 10)
+    }
+
+    fn with_timeout(timeout: Duration) -> Self {
         let workers = Workers::new(2).unwrap();
-        let mut servers = Self { workers, servers: BTreeMap::new(), storages: BTreeMap::new(), lives: 0 };
+        let mut servers =
+            Self { workers, servers: BTreeMap::new(), storages: BTreeMap::new(), lives: 0, timeout };
         SERVERS.into_iter().for_each(|id| servers.start(id));
         servers.wait_for_quiesce();
         servers
@@ -48,7 +55,7 @@ impl Servers {
             server.transport.set_peer(NodeId(id), transport.local_address().to_string());
             transport.set_peer(NodeId(*other), server.transport.local_address().to_string());
         }
-        let host = Host::new(&self.workers).with_quiescence(Some(&transport), tick, tick * 10).unwrap();
+        let host = Host::new(&self.workers).with_quiescence(Some(&transport), tick, self.timeout).unwrap();
         self.servers.insert(id, Server { transport, host, nodes: BTreeMap::new() });
         (1..=GROUPS).for_each(|group| self.start_node(id, GroupId(group)));
     }
@@ -126,6 +133,16 @@ fn groups_wake_up_when_a_server_dies_and_when_it_comes_back() {
         eventually("it catches up", || has_all().then_some(()));
     }
     servers.wait_for_quiesce();
+}
+
+#[test]
+fn quiesced_groups_elect_new_leaders_as_soon_as_the_connections_of_a_server_are_closed() {
+    // Only the report of the transport can wake the followers.
+    let mut servers = Servers::with_timeout(Duration::MAX);
+    let gone = servers.leader(GroupId(1));
+    let server = servers.servers.remove(&gone).unwrap();
+    server.transport.stop();
+    groups().for_each(|group| assert_ne!(servers.leader(group), gone));
 }
 
 #[test]

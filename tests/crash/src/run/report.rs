@@ -1,6 +1,6 @@
 //! The result of a test.
 
-use std::{fmt, path::PathBuf};
+use std::{fmt, path::PathBuf, time::Duration};
 
 /// The result of a test.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +17,8 @@ pub struct Report {
     pub recoveries: usize,
     /// How many writes were acknowledged.
     pub acknowledged: u64,
+    /// For each failover, the longest time without an acknowledged write.
+    pub gaps: Vec<Duration>,
     /// The violations that were found.
     pub violations: Vec<String>,
     /// The directory with the data and logs of the servers, if it was kept.
@@ -28,6 +30,14 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { rounds, kills, operations, restores, recoveries, acknowledged, .. } = self;
         let violations = self.violations.len();
+        let mut gaps = self.gaps.clone();
+        gaps.sort();
+        if let (Some(median), Some(longest)) = (gaps.get(gaps.len() / 2), gaps.last()) {
+            return write!(
+                f,
+                "rounds={rounds} median_gap={median:.1?} longest_gap={longest:.1?} acknowledged={acknowledged} violations={violations}"
+            );
+        }
         if restores + recoveries > 0 {
             return write!(
                 f,

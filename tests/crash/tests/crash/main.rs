@@ -46,6 +46,11 @@ fn two_rounds_lose_nothing_in_any_group() {
     loses_nothing("--rounds 2 --groups 6");
 }
 
+#[test]
+fn a_leader_that_gets_sigterm_exits_cleanly_and_no_call_fails() {
+    loses_nothing("--rounds 1 --clients 2 --tick-ms 20 --failover term");
+}
+
 /// The round destroys the cluster, and a new one continues with a backup or with the data of the survivors.
 #[test]
 fn disaster_recovery_loses_nothing_that_can_be_saved() {

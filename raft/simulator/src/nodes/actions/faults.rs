@@ -66,7 +66,13 @@ impl<W: Workload> Cluster for NodeCluster<W> {
         let (network, nodes) = (&mut self.network, &self.group.nodes);
         match (fault, has_begun) {
             (Fault::Cut(links), true) => links.iter().for_each(|(from, to)| network.cut(*from, *to)),
-            (Fault::Cut(links), false) => links.iter().for_each(|(from, to)| network.heal(*from, *to)),
+            (Fault::Firewall(links), true) => {
+                links.iter().for_each(|(from, to)| network.cut(*from, *to));
+                links.iter().for_each(|(from, to)| self.plan_down_report(*from, *to));
+            }
+            (Fault::Cut(links) | Fault::Firewall(links), false) => {
+                links.iter().for_each(|(from, to)| network.heal(*from, *to))
+            }
             (Fault::Swizzle(away), _) => {
                 away.iter().flat_map(|(_, links)| links).for_each(|(from, to)| network.heal(*from, *to));
             }

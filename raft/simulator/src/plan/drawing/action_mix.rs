@@ -11,6 +11,7 @@ pub(super) enum Kind {
     OneWay,
     Partition,
     Cut,
+    Firewall,
     Swizzle,
     DegradeNetwork,
     StrayMessage,
@@ -62,6 +63,7 @@ const NETWORK: &[(Kind, u64)] = &[
     (Kind::OneWay, 3),
     (Kind::Partition, 4),
     (Kind::Cut, 3),
+    (Kind::Firewall, 4),
     (Kind::Swizzle, 2),
     (Kind::DegradeNetwork, 3),
 ];
@@ -235,6 +237,7 @@ impl Kind {
         match self {
             Self::Isolate => Count::FaultIsolation,
             Self::OneWay | Self::Cut => Count::FaultOneWay,
+            Self::Firewall => Count::FaultFirewall,
             Self::Partition => Count::FaultPartition,
             Self::Swizzle => Count::FaultSwizzle,
             Self::DegradeNetwork => Count::FaultDegradedNetwork,

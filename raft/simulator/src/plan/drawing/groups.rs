@@ -179,6 +179,7 @@ fn group(machines: u64, random: &mut Random) -> GroupSettings {
 fn is_about_nodes(action: &Action) -> bool {
     let is_role = |target: &Target| !matches!(target, Target::Node(_));
     if let Action::Isolate { target, .. }
+    | Action::Firewall { target, .. }
     | Action::Crash { target, .. }
     | Action::Pause { target, .. }
     | Action::SlowDisk { target, .. }

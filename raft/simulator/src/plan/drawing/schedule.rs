@@ -75,6 +75,7 @@ impl Schedule<'_> {
             }
             Kind::Partition => self.partition()?,
             Kind::Cut => self.cut()?,
+            Kind::Firewall => self.firewall()?,
             Kind::Swizzle => self.swizzle()?,
             Kind::DegradeNetwork => {
                 Action::DegradeNetwork { conditions: self.conditions(), lasts: self.lasts() }
@@ -183,6 +184,14 @@ impl Schedule<'_> {
         let timeout = self.plan.nodes.election_timeout();
         let down = self.random.duration(timeout * 10, timeout * 80).min(self.plan.fault_phase);
         Action::FailAfterChange { power, down }
+    }
+
+    /// Draws a firewall. Many last only for a moment, so that the messages of the leader race with the election.
+    fn firewall(&mut self) -> Option<Action> {
+        let peer = Some(self.members_in_any_order()?[0]).filter(|_| self.random.per_mille(300));
+        let target = if self.random.per_mille(700) { Target::Leader } else { self.follower() };
+        let lasts = if self.random.per_mille(400) { self.lasts() / 50 } else { self.lasts() };
+        Some(Action::Firewall { target, peer, lasts })
     }
 
     fn non_member(&mut self) -> Action {

@@ -276,6 +276,7 @@ impl Caller {
             Request::Call(_) => Count::Commands,
             Request::CallOnce(_) => Count::CommandsWithKeys,
             Request::Query(Consistency::Local | Consistency::Sequential, _) => Count::ReadsLocal,
+            Request::Query(Consistency::Lease, _) if self.context.plan.nodes.lease_reads => Count::ReadsLease,
             Request::Watch(_) | Request::WaitUntil(_) => Count::ChangesTold,
             Request::Query(..) | Request::Read => Count::ReadsLinearizable,
         });

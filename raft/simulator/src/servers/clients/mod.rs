@@ -32,10 +32,11 @@ use crate::{
 };
 
 /// The steps of a probe. All other steps are drawn from these too.
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 10] = [
     Step::Query(Consistency::Local),
     Step::Query(Consistency::Sequential),
     Step::Query(Consistency::Linearizable),
+    Step::Query(Consistency::Lease),
     Step::Call,
     Step::CallOnce,
     Step::RepeatKey,

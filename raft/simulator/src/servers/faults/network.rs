@@ -216,6 +216,13 @@ impl ServerCluster {
                 if other.is_some_and(|other| faults.is_held_back(at) || faults.is_cut((id(at), id(other)))) {
                     blocked.insert((own, peer));
                 }
+                if let Some(other) = other {
+                    let is_refused = faults.has_firewall((id(at), id(other)));
+                    os.set_refusing(own, peer, is_refused);
+                    if is_refused {
+                        os.reset_connections(own, peer);
+                    }
+                }
                 let is_slow = faults.contains(&Fault::SlowLinks(at))
                     || faults.contains(&other.map_or(Fault::SlowClientLinks(at), Fault::SlowLinks));
                 let link = if is_slow { SLOW } else { usual };

@@ -1,12 +1,12 @@
-//! Tells a user's workload what a thread on a server sees that waits for leadership.
+//! Tells a user's workload what a thread on a server sees that waits for leadership, and checks that guards do not overlap.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate::{LeadershipChange, NodeId};
+use quorate::{FencingToken, LeadershipChange, NodeId};
 
 use crate::servers::{api::Handle, program::Output, shared::Context, workload};
-use crate::{counts::Count, os, random::Random, workload::Leadership};
+use crate::{checker::ONE_GUARD, counts::Count, os, random::Random, violation::ensure, workload::Leadership};
 
 /// The longest time between two steps of a thread that holds a guard.
 const STEP_MAX: Duration = Duration::from_millis(40);
@@ -14,7 +14,7 @@ const STEP_MAX: Duration = Duration::from_millis(40);
 /// Waits for the leadership of a group on the server `node`, until the server stops.
 pub(in crate::servers) fn run(
     context: &Context,
-    group: usize,
+    (cluster, group): (u64, usize),
     node: NodeId,
     handle: &dyn Handle,
     output: &Mutex<Output>,
@@ -28,12 +28,22 @@ pub(in crate::servers) fn run(
         context.count(Count::Guards);
         notify(context, group, node, Leadership::Started(token), &mut random);
         while guard.is_held() {
+            if group == 0 && context.plan.has_true_clocks() {
+                check_is_latest(context, cluster, token);
+            }
             notify(context, group, node, Leadership::Held(token), &mut random);
             os::sleep(random.duration(Duration::from_millis(1), STEP_MAX));
         }
         output.lock().guards.remove(&group);
         notify(context, group, node, Leadership::Ended(token), &mut random);
     }
+}
+
+/// Checks that no later guard of the main group has begun, while the one with this token is held.
+fn check_is_latest(context: &Context, cluster: u64, token: FencingToken) {
+    let latest = context.lock().latest_guards.insert(cluster, token).unwrap_or(token);
+    let overlap = || format!("the guard {token} is still held, but {latest} has begun");
+    context.report(0, ensure(latest <= token, ONE_GUARD, overlap));
 }
 
 /// Ends the guards of a program whose process has ended.

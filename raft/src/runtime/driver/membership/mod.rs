@@ -43,8 +43,10 @@ pub(crate) struct MembershipChanges {
     pub(crate) ready: u64,
     /// Everything up to this Ready is durable.
     pub(crate) written: u64,
-    /// If the node is stopping: the tick in which it stops trying to transfer leadership.
+    /// If the node is stopping: the tick in which it stops at the latest.
     pub(crate) stop_deadline: Option<u64>,
+    /// Whether a node that is stopping waits for the end of a transfer.
+    pub(crate) is_handing_over: bool,
 }
 
 /// The conditions for reporting a result. All of them must be true.
@@ -78,6 +80,7 @@ impl MembershipChanges {
             ready: 0,
             written: 0,
             stop_deadline: None,
+            is_handing_over: false,
         }
     }
 

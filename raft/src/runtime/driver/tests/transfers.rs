@@ -123,6 +123,30 @@ fn a_leader_that_nobody_can_follow_stops_in_the_end() {
 }
 
 #[test]
+fn a_follower_that_is_to_stop_first_answers_its_clients() {
+    let mut cluster = Cluster::new(3, &options());
+    let mut ticket = cluster.propose(2, "x");
+    cluster.node(2).begin_stop();
+    assert!(!cluster.node(2).may_stop());
+    cluster.settle();
+    assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))));
+    assert!(cluster.node(2).may_stop(), "not a tick has passed");
+}
+
+#[test]
+fn a_leader_that_is_to_stop_chooses_another_successor_if_the_first_is_down() {
+    let mut cluster = Cluster::new(5, &options());
+    cluster.cut_off.insert(5);
+    cluster.node(1).begin_stop();
+    cluster.settle();
+    assert!(!cluster.node(1).may_stop(), "n5 was chosen");
+    cluster.node(1).report_down(crate::GroupId::MAIN, NodeId(5));
+    cluster.settle();
+    assert_eq!(cluster.node(4).status().core.role, RoleKind::Leader);
+    assert!(cluster.node(1).may_stop(), "not a tick has passed");
+}
+
+#[test]
 fn who_has_nothing_to_hand_over_stops_at_once() {
     let mut alone = Cluster::new(1, &options());
     assert!(!alone.node(1).may_stop());

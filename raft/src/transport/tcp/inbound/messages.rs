@@ -120,6 +120,11 @@ fn serve(
     };
     receiver.record_end(caller.purpose, end);
     drop(entered);
+    if let Some(peer) = receiver.peer().filter(|_| caller.purpose == Purpose::Messages) {
+        // The next attempt to connect shows whether the peer is down. If there is a connection, that will break first.
+        peer.has_disconnected.store(true, Ordering::SeqCst);
+        peer.queue.hurry();
+    }
 }
 
 /// Reads from a caller, and sends it an empty pong if bytes arrive for a while without a ping among them. On a slow

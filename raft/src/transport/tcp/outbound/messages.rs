@@ -78,6 +78,7 @@ fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, backoff: &mut Backoff) {
         Err(error) if !peer.is_closed() => {
             peer.record_failure(error.refusal(), &error);
             peer.try_other_address();
+            shared.report_if_down(peer);
         }
         Err(_) => {}
     }

@@ -6,7 +6,12 @@ pub(crate) mod queue;
 pub(crate) mod write_buffer;
 pub(crate) mod writer;
 
-use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::VecDeque,
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use slog::{Logger, debug, info, o};
 
@@ -34,6 +39,8 @@ pub(crate) struct Peer {
     pub(super) snapshot: SnapshotSlot,
     /// The open connections to the peer.
     pub(super) sockets: Sockets,
+    /// Whether a connection from the peer has ended since it was last reported as down.
+    pub(super) has_disconnected: AtomicBool,
     pub(super) counters: PeerCounters,
     pub(super) conditions: Conditions,
     /// The maximum time until the next attempt to connect.
@@ -82,6 +89,7 @@ impl Peer {
             writer: Mutex::default(),
             snapshot: SnapshotSlot::default(),
             sockets: Sockets::default(),
+            has_disconnected: AtomicBool::new(false),
             counters: PeerCounters::default(),
             conditions: conditions.about(id).with_logger(logger.clone()),
             max_backoff: options.max_backoff,

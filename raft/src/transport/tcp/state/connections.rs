@@ -63,6 +63,11 @@ impl IncomingConnections {
         Some(IncomingConnection { set: self.clone(), caller, number })
     }
 
+    /// Returns whether `node` has a connection for its messages.
+    pub(crate) fn has_messages_from(&self, node: NodeId) -> bool {
+        self.0.lock().open.contains_key(&(node, Purpose::Messages))
+    }
+
     /// Closes the connections of one node.
     pub(crate) fn close_of(&self, node: NodeId) {
         let mut set = self.0.lock();

@@ -151,6 +151,16 @@ impl Shared {
         }
     }
 
+    /// Reports `peer` as down to all groups, if its own connection has ended too. Call this when it cannot be connected to.
+    ///
+    /// That connection ends only when its last message was delivered. A message that came after the report would make the
+    /// nodes follow their dead leader again.
+    pub(super) fn report_if_down(&self, peer: &Peer) {
+        if !self.incoming.has_messages_from(peer.id) && peer.has_disconnected.swap(false, Ordering::SeqCst) {
+            self.inboxes.all().iter().for_each(|inbox| inbox.report_down(peer.id));
+        }
+    }
+
     /// Reports dropped messages to their senders, once for each receiver.
     pub(super) fn report_lost(&self, messages: impl IntoIterator<Item = Queued>) {
         let receiver = |queued: Queued| match queued.content {

@@ -4,6 +4,7 @@ mod api;
 mod calls;
 mod capacities;
 mod cluster_ids;
+mod failover;
 pub(super) mod liveness;
 mod no_limit;
 mod overload;

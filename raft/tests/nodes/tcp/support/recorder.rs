@@ -20,6 +20,7 @@ use crate::tcp::{
 pub(crate) struct Record {
     pub(crate) messages: Vec<Envelope>,
     pub(crate) unreachable: Vec<NodeId>,
+    pub(crate) down: Vec<NodeId>,
     /// To whom a snapshot was sent, and whether it arrived.
     pub(crate) snapshots: Vec<(NodeId, bool)>,
     /// How often it was reported that a snapshot is arriving.
@@ -36,6 +37,10 @@ impl Inbox for Recorder {
 
     fn report_unreachable(&self, node: NodeId) {
         self.0.lock().unreachable.push(node);
+    }
+
+    fn report_down(&self, server: NodeId) {
+        self.0.lock().down.push(server);
     }
 
     fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {

@@ -173,9 +173,16 @@ impl Drawing<'_> {
     fn network_fault(&mut self, at: Duration, target: Target) {
         use MachineFault::{ForeignServer, SlowLinks, Unreachable};
         let [from, to] = [(); 2].map(|()| NodeId(1 + self.random.below(self.plan.voters)));
-        match self.random.index(7) {
+        match self.random.index(10) {
             0 | 1 => self.lasting(at, |lasts| isolate(target, lasts)),
             2 => self.lasting(at, |lasts| Action::Cut { from, to, lasts }),
+            7 => self.lasting(at, |lasts| Action::Firewall { target, peer: Some(to), lasts }),
+            8 => self.lasting(at, |lasts| Action::Firewall { target: Target::Leader, peer: None, lasts }),
+            9 => self.lasting(at, |lasts| Action::Firewall {
+                target: Target::Leader,
+                peer: None,
+                lasts: lasts / 20,
+            }),
             other => self.fault(at, target, [Unreachable, Unreachable, SlowLinks, ForeignServer][other - 3]),
         }
     }

@@ -68,6 +68,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
         Profile::Clients => &[
             Count::CommandsUnknown,
             Count::ConnectionsBroken,
+            Count::FaultFirewall,
             Count::ChangesTold,
             Count::RequestsForbidden,
             Count::Outages,
@@ -125,7 +126,10 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
         voters,
         learners: 0,
         spares: if profile == Profile::Bootstrap { 1 } else { 3 },
-        nodes: draw_nodes(&mut random),
+        nodes: NodeSettings {
+            lease_reads: Random::new(seed, "leases").per_mille(150),
+            ..draw_nodes(&mut random)
+        },
         network: draw_network(&mut random),
         disks: DiskSettings {
             sync_min: Duration::from_micros(100),
