@@ -77,8 +77,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let job = servers[0].call(Command::Take)?;
     println!(
-        "The others elect a new leader. After {:.1} s, a client gets a job: {job:?}\n",
-        killed.elapsed().as_secs_f64()
+        "The others elect a new leader. After {} ms, a client gets a job: {job:?}\n",
+        killed.elapsed().as_millis()
     );
 
     let restarted = start(data.path(), ADDRESSES[leader])?;

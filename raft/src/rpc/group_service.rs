@@ -50,7 +50,7 @@ pub(super) fn serve(
         }
         (GroupRequest::AwaitLeader, Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::queued((RequestKind::Lookup, group), move |_| async move {
+            Serving::queued((group, RequestKind::Lookup), move |_| async move {
                 let _confirmed = timeout(LEADER_TIMEOUT, replica.read_barrier()).await;
                 Serving::Ready(Response::Routing(cluster.routing(group)))
             })

@@ -84,7 +84,8 @@ impl IoThread {
     pub(super) fn new(shared: Arc<Shared>, max_connections: usize) -> io::Result<Self> {
         let (poll, waker) = Poller::new()?;
         let wakeups = Arc::new(Wakeups::new(waker));
-        let queue = Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), flush: Mutex::default(), wakeups });
+        let queue =
+            Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), flush: Mutex::default(), wakeups });
         let (connections, members) = (BTreeMap::new(), shared.service.members());
         Ok(Self { poll, queue, connections, next_number: 0, shared, members, max_connections })
     }

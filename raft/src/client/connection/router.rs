@@ -154,9 +154,11 @@ impl Router {
         state.next_number += 1;
         state.in_flight.insert(number, InFlight::new(&connection, request, now, on_response));
         let starts_timer = !mem::replace(&mut state.has_timer, true);
-        let probes = state.probed_at.is_none_or(|probed_at| now >= probed_at + PROBE_INTERVAL);
+        let interval = state.probe_after.unwrap_or(PROBE_INTERVAL);
+        let probes = state.probed_at.is_none_or(|probed_at| now >= probed_at + interval);
         if probes {
             state.probed_at = Some(now);
+            state.probe_after = Some(interval * 2).filter(|next| *next < PROBE_INTERVAL);
         }
         drop(state);
         // Probe first, so that the client knows the other servers by the time the caller has its response.

@@ -20,6 +20,9 @@ use crate::{
 /// If a client cannot reach the leader, it sends commands to another follower after this time without a response.
 const REROUTE_AFTER: Duration = Duration::from_secs(1);
 
+/// The time until the next probe after a sign that the leader changes. It doubles with each probe.
+const PROBE_SOON: Duration = Duration::from_millis(20);
+
 /// The error of a server that cannot look up the group.
 pub(super) const NO_GROUP: &str = "it knows no group with this name";
 
@@ -40,6 +43,8 @@ pub(super) struct RouterState {
     pub(super) errors: LastErrors,
     /// When the current server was last probed.
     pub(super) probed_at: Option<Instant>,
+    /// The time until the next probe, while it is shorter than usual because the leader may be changing.
+    pub(super) probe_after: Option<Duration>,
     /// The servers that have not responded to a probe yet.
     pub(super) probing: BTreeSet<(Probe, String)>,
     /// The commands that pause until a leader has responded to a [`Probe::AwaitLeader`].
@@ -102,6 +107,13 @@ impl RouterState {
             Outcome::NotAccepted(_) | Outcome::Unknown(_) => Some(source.last_error().to_string()),
         };
         let is_current = self.is_current(source);
+        let is_transferring = matches!(
+            outcome,
+            Outcome::Applied(Response::Refused { reason: Reason::TransferringLeadership, .. })
+        );
+        if is_current && (error.is_some() || is_transferring) {
+            self.probe_after = Some(PROBE_SOON);
+        }
         match error {
             Some(error) => {
                 self.errors.record(&source.address, error);
