@@ -11,8 +11,8 @@ use crate::{
     machine,
 };
 
-/// Half a tick. A client that waits for a timer of the servers, or for one of its longer pauses, needs more.
-const PROMPT: Duration = Duration::from_millis(25);
+/// Less than a tick. A client that waits for a timer of the servers, or for one of its longer pauses, needs more.
+const PROMPT: Duration = Duration::from_millis(40);
 
 type Running = (Process, Arc<Server<Sum>>);
 

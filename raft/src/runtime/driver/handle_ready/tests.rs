@@ -214,7 +214,7 @@ fn a_forward_that_is_appended_and_committed_in_one_ready_is_answered() {
     let (mut completion, mut ticket) = Completion::<usize>::ticket();
     completion.mark_in_doubt();
     let id = ForwardId { origin: NodeId(1), sequence: 7 };
-    node.driver.pending_proposals.wait_for_forwards(id, completion.into());
+    node.driver.pending_proposals.wait_for_forwards(id, Term(1), completion.into());
     let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, 1), "a")]).unwrap();
     let ready = Ready {
         number: 1,

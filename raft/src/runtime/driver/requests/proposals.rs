@@ -146,7 +146,9 @@ impl Driver {
             Ok(Some(Proposed::Appended(first))) => {
                 self.pending_proposals.wait_for_entries(first, client, self.counters.ticks);
             }
-            Ok(Some(Proposed::Forwarded(first))) => self.pending_proposals.wait_for_forwards(first, client),
+            Ok(Some(Proposed::Forwarded(first))) => {
+                self.pending_proposals.wait_for_forwards(first, self.raw.hard_state().term, client)
+            }
             // The list of commands was empty, so no client waits.
             Ok(None) => {}
             Err(error) => client.fail(Outcome::NotAccepted(Refusal::of_proposal(error, leader))),

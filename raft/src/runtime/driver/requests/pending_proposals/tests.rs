@@ -149,7 +149,7 @@ fn what_became_of_a_forward_is_told_or_waited_for() {
     let id = |sequence| ForwardId { origin: NodeId(2), sequence };
     let mut forward = |sequence| {
         let (completion, ticket) = Completion::ticket();
-        pending_proposals.wait_for_forwards(id(sequence), completion.into());
+        pending_proposals.wait_for_forwards(id(sequence), Term(1), completion.into());
         ticket
     };
     let (mut appended, mut refused, mut unknown) = (forward(1), forward(2), forward(3));
@@ -240,7 +240,7 @@ fn commands_that_were_passed_on_together_are_told_together() {
     let (mut completion, mut ticket) = Completion::many(3);
     completion.mark_in_doubt();
     let first = ForwardId { origin: NodeId(2), sequence: 7 };
-    pending_proposals.wait_for_forwards(first, completion.into());
+    pending_proposals.wait_for_forwards(first, Term(1), completion.into());
     assert_eq!(pending_proposals.len(), 3);
     // The network has changed their order.
     for (n, index) in [(2, 1), (0, 2), (1, 3)] {
