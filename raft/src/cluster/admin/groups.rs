@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     client::{Impairment, Obstacle, OperationError, Reports, refused},
-    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
+    cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::{NodeId, TransferError},
     env::Instant,
     group::{GroupId, server_of},
@@ -160,7 +160,7 @@ impl Cluster {
         for (server, led) in block_on(self.ask_who_leads()) {
             leaders.extend(led.into_iter().flatten().map(|(group, _)| (group, server.0)));
         }
-        let statuses = self.reports_within(PROBE_TIMEOUT);
+        let statuses = self.reports_within(RESPONSE_TIMEOUT);
         let reports = Reports::new(statuses.iter().flat_map(|server| &server.report));
         let (mut groups, mut is_complete) = (Vec::new(), true);
         for (group, placement) in self.context.metadata.read().groups.groups() {

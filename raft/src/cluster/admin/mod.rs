@@ -2,7 +2,9 @@
 //!
 //! An operation writes the desired state into the [metadata](crate::metadata), and waits until the leaders of the groups
 //! have [reconciled](super::reconciler) their memberships with it. So it is safe to interrupt an operation, and to repeat
-//! it on another server. The functions here block, and run on the operation's own thread.
+//! it on another server. Before it changes anything, it [checks](preflight) that the servers on which it relies are healthy.
+//!
+//! The functions here block, and run on the operation's own thread.
 
 mod balance;
 mod groups;

@@ -57,10 +57,10 @@ impl Check<'_> {
         // The status of a replica that does not run says nothing about its followers.
         let is_running = self.is_running(name, &status, stall, replica.node.reached().0);
         let has_caught_up = is_running && self.has_caught_up(name, &status, monitor);
-        let do_followers_keep_up = is_running && self.do_followers_keep_up(replica.group, &status, monitor);
+        let all_keep_up = is_running && self.followers_keep_up(replica.group, &status, monitor);
         // The node raises the conditions for a missing leader and a full disk itself.
         let works = has_caught_up && status.core.leader.is_some() && !status.is_storage_full;
-        monitor.is_healthy = works && do_followers_keep_up;
+        monitor.is_healthy = works && all_keep_up;
         works
     }
 
@@ -134,7 +134,7 @@ impl Check<'_> {
     }
 
     /// Returns whether all followers keep up with this replica, if it is the leader.
-    fn do_followers_keep_up(
+    fn followers_keep_up(
         &mut self,
         group: GroupId,
         status: &NodeStatus,
@@ -147,7 +147,7 @@ impl Check<'_> {
             monitor.followers = Vec::new();
         }
         monitor.followers.retain(|(node, _)| core.membership.contains(*node));
-        let mut do_followers_keep_up = true;
+        let mut all_keep_up = true;
         for (node, progress) in core.progress.iter().filter(|(node, _)| *node != core.id) {
             // A new member may take long to get the state. It says so itself, and has no vote yet.
             if progress.matched.0 == 0 && !core.membership.voters.contains(*node) {
@@ -170,9 +170,9 @@ impl Check<'_> {
             }
             if is_late || is_silent {
                 self.impair(group, server_of(*node));
-                do_followers_keep_up = false;
+                all_keep_up = false;
             }
         }
-        do_followers_keep_up
+        all_keep_up
     }
 }
