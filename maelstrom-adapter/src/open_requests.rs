@@ -22,9 +22,8 @@ pub(crate) struct OpenRequests {
 
 struct Request {
     client: ReturnAddress,
-    since: Instant,
-    /// How long the client waits.
-    timeout: Duration,
+    /// When the client gets an error, unless the result is known by then.
+    deadline: Instant,
     /// Whether it was passed to Raft as a command, so that it may take effect.
     is_proposed: bool,
 }
@@ -43,9 +42,10 @@ impl OpenRequests {
 
     /// Adds a request whose client waits for `timeout`. No other request may have had this `id`.
     pub(crate) fn insert(&self, id: u64, client: ReturnAddress, timeout: Duration) {
-        self.requests
-            .lock()
-            .insert(id, Request { client, since: Instant::now(), timeout, is_proposed: false });
+        // The error must be on its way before the client gives up, even if the timer is late.
+        let (client, deadline) =
+            (client.with_timeout(timeout / 100 * 97), Instant::now() + timeout / 100 * 88);
+        self.requests.lock().insert(id, Request { client, deadline, is_proposed: false });
     }
 
     /// Must be called before a request is proposed. If this returns false, the client was told that the request has no
@@ -63,7 +63,7 @@ impl OpenRequests {
         }
         // The answer is encoded by code of the user, which may be slow.
         drop(requests);
-        request.answer(answer, Instant::now());
+        request.client.answer(answer);
     }
 
     /// Waits until all requests are answered, but no longer than `timeout`.
@@ -75,9 +75,9 @@ impl OpenRequests {
     fn expire(&self, now: Instant) {
         let mut requests = self.requests.lock();
         requests.retain(|_, request| {
-            let is_due = request.has_used(88, now);
+            let is_due = now >= request.deadline;
             if is_due {
-                request.answer::<()>(&Err(request.timeout_error()), now);
+                request.client.answer::<()>(&Err(request.timeout_error()));
             }
             !is_due
         });
@@ -88,18 +88,6 @@ impl OpenRequests {
 }
 
 impl Request {
-    /// Returns whether so many percent of the client's timeout have passed.
-    fn has_used(&self, percent: u32, now: Instant) -> bool {
-        now.saturating_duration_since(self.since) >= self.timeout / 100 * percent
-    }
-
-    fn answer<A: Serialize>(&self, answer: &Result<A>, now: Instant) {
-        // Maelstrom reports a message to a client that has given up as an error of the node.
-        if !self.has_used(97, now) {
-            self.client.answer(answer);
-        }
-    }
-
     fn timeout_error(&self) -> Error {
         if self.is_proposed {
             Error::new(
@@ -170,10 +158,5 @@ mod tests {
             (1..=3).for_each(|id| requests.answer(id, &Ok(())));
         });
         assert_eq!(answers, json!([[1, null], [2, 13], [3, 11]]));
-    }
-
-    #[test]
-    fn client_that_has_given_up_gets_nothing() {
-        assert_eq!(answers(|requests| requests.expire(Instant::now() + 100 * PERCENT)), json!([]));
     }
 }

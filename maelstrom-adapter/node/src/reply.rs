@@ -39,7 +39,13 @@ impl ReturnAddress {
 
     /// Returns the same address for a client, which only waits for a limited time.
     pub(crate) fn of_client(self) -> Self {
-        Self { end: Some(Instant::now() + CLIENT_TIMEOUT), ..self }
+        self.with_timeout(CLIENT_TIMEOUT)
+    }
+
+    /// Returns the same address for a sender that waits for this time from now. A later answer is not sent. By default, clients
+    /// wait for five seconds, and other nodes without a limit.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { end: Instant::now().checked_add(timeout), ..self }
     }
 
     /// Sends the answer: an object with the fields that the request asks for, `()` if there are none, or an error.

@@ -90,10 +90,13 @@ impl Cluster {
 
     /// Runs the network until that reply has arrived, and returns its body.
     pub(crate) fn reply(&mut self, id: i64) -> Value {
+        let deadline = Instant::now() + PATIENCE;
         loop {
             if let Some(reply) = self.replies.remove(&id) {
                 return reply;
             }
+            // Heartbeats keep arriving even if the reply never does.
+            assert!(Instant::now() < deadline, "request {id} was not answered in {PATIENCE:?}");
             let line = self.lines.recv_timeout(PATIENCE).unwrap();
             self.route(line);
         }

@@ -64,7 +64,8 @@ fn lin_kv_without_a_directory_is_found_out() {
 
 #[test]
 fn lin_kv_remembers_in_its_directory() {
-    let slow_disk = "--lose-unsynced --sync-ms 5";
+    // The runs are short, so elections must be too.
+    let slow_disk = "--lose-unsynced --sync-ms 5 --election-ticks 8";
     let small_log = "--segment-bytes 16384 --compact-after-bytes 2048 --keep-entries 5";
     // Two short runs at the same time have as many faults as a long one.
     let runs = ["one", "two"].map(|run| {
