@@ -93,9 +93,8 @@ fn write(addresses: &[String], writer: i64, written: &AtomicU64, is_over: &Atomi
 fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
     let expected = acknowledged.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
     let digests = [0, 1, 2].map(|at| {
-        let mut states = std::fs::read_dir(data.join(format!("{at}/states")))
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
+        let mut states =
+            std::fs::read_dir(data.join(format!("{at}/states"))).unwrap().map(|entry| entry.unwrap().path());
         let view = Database::open(&states.find(|path| path.is_dir()).unwrap()).unwrap().view().unwrap();
         let query = |sql| text(Database::query(&view, &execute(sql)).unwrap().unwrap());
         assert_eq!(query("PRAGMA integrity_check"), "ok");
