@@ -26,7 +26,7 @@ struct Cluster {
 
 /// Returns the value of a register. Its encoding occurs nowhere else in a log.
 const fn value(register: u64) -> u64 {
-    0x5a5a_5a5a_5a00 << 7 | register
+    0x5a5a_5a5a_5a5a_0000 | register
 }
 
 impl Cluster {
@@ -56,10 +56,9 @@ impl Cluster {
         }
     }
 
-    /// Flips a bit in the entry that has written this register.
+    /// Changes a byte of the entry that has written this register.
     fn damage(&self, id: u64, register: u64) {
-        let encoded: Vec<u8> =
-            (0..7).map(|at| (value(register) >> (7 * at)).to_le_bytes()[0] | 0x80).collect();
+        let encoded = value(register).to_be_bytes();
         let mut flipped = 0;
         for file in fs::read_dir(self.servers.data(id).join("log")).unwrap() {
             let path = file.unwrap().path();
