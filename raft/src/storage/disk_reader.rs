@@ -159,12 +159,12 @@ impl Storage for DiskReader {
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        match self.current_snapshot() {
+        let snapshot = self.current_snapshot();
+        let state = self.group.state.read();
+        match snapshot {
+            _ if state.is_snapshot_damaged() => Err(StorageError::Damaged(state.mark.snapshot.index)),
             // The process has no file descriptor left to open the snapshot with. The core will ask again later.
             Err(StorageError::Full(_)) | Ok(None) => Err(StorageError::SnapshotTemporarilyUnavailable),
-            _ if self.group.state.read().is_snapshot_damaged() => {
-                Err(StorageError::SnapshotTemporarilyUnavailable)
-            }
             Ok(Some(snapshot)) => Ok(snapshot),
             Err(error) => Err(error),
         }

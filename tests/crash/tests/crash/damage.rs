@@ -4,6 +4,7 @@ use std::{
     fs,
     ops::RangeInclusive,
     os::unix::fs::FileExt as _,
+    path::PathBuf,
     thread,
     time::{Duration, Instant},
 };
@@ -69,6 +70,13 @@ impl Cluster {
             }
         }
         assert!(flipped > 0, "n{id} has no entry with register {register}");
+    }
+
+    fn snapshots(servers: &Servers, id: u64) -> Vec<PathBuf> {
+        let files = fs::read_dir(servers.data(id).join("log")).unwrap().map(|file| file.unwrap().path());
+        files
+            .filter(|path| path.extension().is_none() && path.to_string_lossy().contains("snapshot-"))
+            .collect()
     }
 
     fn await_until(&mut self, what: &str, mut is_done: impl FnMut(&mut Servers) -> bool) {
@@ -146,4 +154,29 @@ fn a_server_whose_last_write_is_damaged_waits_for_the_one_that_has_it() {
     cluster.await_line(2, "has it intact. Start n");
     cluster.start(&[1]);
     cluster.await_registers(&[1, 2, 3], 11);
+}
+
+#[test]
+fn running_servers_send_their_states_instead_of_damaged_snapshots() {
+    let mut cluster = Cluster::new();
+    cluster.kill(&[3]);
+    let swap = |register| cluster.client.call_async(Command::Swap { register, value: value(register) });
+    (11..=600)
+        .map(swap)
+        .collect::<Vec<_>>()
+        .into_iter()
+        .for_each(|mut call| assert_eq!(call.wait(TIMEOUT), Ok(0)));
+    for id in 1..=2 {
+        cluster.await_until("there is a snapshot", |servers| !Cluster::snapshots(servers, id).is_empty());
+        for path in Cluster::snapshots(&cluster.servers, id) {
+            // The server may have replaced this one meanwhile.
+            let _damaged =
+                fs::File::options().write(true).open(path).and_then(|file| file.write_all_at(b"damage", 300));
+        }
+    }
+    cluster.start(&[3]);
+    cluster.await_registers(&[1, 2, 3], 600);
+    cluster.kill(&[1, 2, 3]);
+    cluster.start(&[1, 2, 3]);
+    cluster.await_registers(&[1, 2, 3], 600);
 }

@@ -5,7 +5,7 @@
 //! it is not ready yet. The driver notices this, and has the state machine
 //! [begin](crate::runtime::driver::jobs::ApplyJob::BeginSnapshot) a copy of its current state. When the consensus
 //! algorithm asks again, it gets the copy. The copy is written directly to the follower's connection, and never to this
-//! node's disk.
+//! node's disk. The same happens while the stored snapshot is damaged.
 
 use std::{
     io::{self, BufWriter, Read, Write},
@@ -58,12 +58,12 @@ impl StreamedSnapshots {
         state.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
     }
 
-    /// Takes the copy that replaces the checkpoint marker `kept`, for a log that begins at `first`.
-    fn fetch(&self, kept: &Snapshot, first: LogIndex) -> Result<Snapshot, StorageError> {
+    /// Takes the copy that replaces the stored snapshot up to `kept`, for a log that begins at `first`.
+    fn fetch(&self, kept: LogIndex, first: LogIndex) -> Result<Snapshot, StorageError> {
         let mut state = self.0.lock();
         let ready = state.ready.take().map(|ready| ready.0);
         // The log must contain the entries after the snapshot.
-        let ready = ready.filter(|ready| ready.last >= kept.last && ready.last.index.next() >= first);
+        let ready = ready.filter(|ready| ready.last.index >= kept && ready.last.index.next() >= first);
         state.is_wanted |= ready.is_none();
         ready.ok_or(StorageError::SnapshotTemporarilyUnavailable)
     }
@@ -97,11 +97,18 @@ impl<S: Storage> Storage for StreamingStorage<S> {
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        let kept = self.storage.snapshot()?;
-        if !is_checkpoint_marker(&kept.data)? {
-            return Ok(kept);
-        }
-        self.copies.fetch(&kept, self.storage.first_index()?)
+        let stored = self.storage.snapshot().and_then(|stored| match is_checkpoint_marker(&stored.data) {
+            Ok(is_marker) => Ok((stored, is_marker)),
+            // This read may be the one that has found the damage.
+            Err(error) => self.storage.snapshot().and(Err(error.into())),
+        });
+        let kept = match stored {
+            Ok((stored, false)) => return Ok(stored),
+            Ok((marker, true)) => marker.last.index,
+            Err(StorageError::Damaged(last)) => last,
+            Err(error) => return Err(error),
+        };
+        self.copies.fetch(kept, self.storage.first_index()?)
     }
 }
 
