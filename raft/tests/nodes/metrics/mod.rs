@@ -237,6 +237,9 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
             "`quorate_available",
             "`quorate_fault",
             "`quorate_client",
+            "_repaired_total`",
+            "`quorate_entries_discarded",
+            "`quorate_scrubbed",
         ]
         .iter()
         .any(|name| metric.to_string().contains(name))
