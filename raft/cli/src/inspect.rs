@@ -4,7 +4,10 @@ use std::{fs, path::Path};
 
 use quorate::{
     HardState,
-    storage::{GroupReport, Inspection, SegmentCondition, SegmentReport, SnapshotReport, inspect},
+    storage::{
+        Damage, DamagedEntries, GroupReport, Inspection, SegmentCondition, SegmentReport, SnapshotReport,
+        inspect,
+    },
 };
 use serde_json::{Value, json};
 
@@ -15,6 +18,13 @@ use crate::{
         table::{bytes, or_unknown},
     },
 };
+
+const NOT_REPAIRED: &str = "\n\
+this log has damage that is not repaired yet. The server repairs it when it runs, with the copies on the other servers. If none of
+them has a copy, `quorate recover` shows what can be saved";
+
+const REPAIRED: &str =
+    "\nthe log does not need any of the damaged places; if there are more and more of them, replace the disk";
 
 pub(crate) fn run(directory: &Path, json: bool, output: &mut Output) -> Result<(), Failure> {
     // The log of a server is in a subdirectory of the server's directory.
@@ -32,7 +42,7 @@ pub(crate) fn run(directory: &Path, json: bool, output: &mut Output) -> Result<(
     } else {
         print(&inspection, &states, output)?;
     }
-    if inspection.log.is_ok() { Ok(()) } else { Err(Failure::Wrong) }
+    if inspection.is_damaged() { Err(Failure::Wrong) } else { Ok(()) }
 }
 
 /// Returns the directories of states that are durable by themselves. The log only has checkpoint markers instead of their
@@ -47,7 +57,7 @@ fn states(directory: &Path) -> Vec<String> {
 }
 
 fn print(inspection: &Inspection, states: &[String], output: &mut Output) -> Result<(), Failure> {
-    inspection.segments.iter().try_for_each(|segment| print_segment(segment, output))?;
+    inspection.segments.iter().try_for_each(|segment| print_segment(segment, &inspection.damage, output))?;
     for SnapshotReport { path, group, last, bytes: size, .. } in &inspection.snapshots {
         output.line(name(path))?;
         let condition = match size {
@@ -69,7 +79,12 @@ fn print(inspection: &Inspection, states: &[String], output: &mut Output) -> Res
         Ok(log) => {
             let condition = if log.is_closed { "closed" } else { "in use, or left by a crash" };
             output.line(format_args!("log {:016x}, {condition}", log.incarnation))?;
-            log.groups.iter().try_for_each(|group| print_group(group, output))
+            log.groups.iter().try_for_each(|group| print_group(group, output))?;
+            match (inspection.is_damaged(), inspection.damage.is_empty()) {
+                (true, _) => output.line(NOT_REPAIRED),
+                (false, false) => output.line(REPAIRED),
+                (false, true) => Ok(()),
+            }
         }
     }
 }
@@ -81,12 +96,21 @@ fn print_group(group: &GroupReport, output: &mut Output) -> Result<(), Failure> 
     let vote = vote.map_or("nobody".to_owned(), |node| node.to_string());
     output.line(format_args!("  term {term}, voted for {vote}, committed up to {commit}"))?;
     match group.snapshot {
-        Some(last) => output.line(format_args!("  snapshot {last}, {}", group.membership)),
-        None => output.line(format_args!("  no snapshot, initial members: {}", group.membership)),
+        Some(last) => output.line(format_args!("  snapshot {last}, {}", group.membership))?,
+        None => output.line(format_args!("  no snapshot, initial members: {}", group.membership))?,
     }
+    if group.is_snapshot_damaged {
+        output.line("  DAMAGED: the snapshot")?;
+    }
+    group.damaged.iter().try_for_each(|&DamagedEntries { first, last, is_unconfirmed, .. }| {
+        let entries =
+            if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") };
+        let cause = if is_unconfirmed { ", in the last write, which a crash may have cut off" } else { "" };
+        output.line(format_args!("  DAMAGED: {entries}{cause}"))
+    })
 }
 
-fn print_segment(segment: &SegmentReport, output: &mut Output) -> Result<(), Failure> {
+fn print_segment(segment: &SegmentReport, damage: &[Damage], output: &mut Output) -> Result<(), Failure> {
     output.line(name(&segment.path))?;
     if !matches!(segment.condition, SegmentCondition::Damaged(_)) || segment.frames > 0 {
         output.line(format_args!("  {} frames up to offset {}", segment.frames, segment.end))?;
@@ -102,6 +126,9 @@ fn print_segment(segment: &SegmentReport, output: &mut Output) -> Result<(), Fai
     }
     if let Some(more) = segment.runs.len().checked_sub(RUNS_MAX).filter(|&more| more > 0) {
         output.line(format_args!("  and {more} more runs of entries"))?;
+    }
+    for Damage { offset, what, .. } in damage.iter().filter(|place| place.path == segment.path) {
+        output.line(format_args!("  damaged at offset {offset}: {what}"))?;
     }
     output.line(format_args!("  {}", segment.condition))
 }
@@ -139,13 +166,19 @@ fn to_json(inspection: &Inspection, states: &[String]) -> Value {
             "last": group.last.index.0,
             "snapshot": group.snapshot.map(|snapshot| snapshot.index.0),
             "members": or_unknown(Some(&group.membership)),
+            "damaged": group.damaged,
+            "is_snapshot_damaged": group.is_snapshot_damaged,
         })
     };
+    let place =
+        |place: &Damage| json!({ "file": name(&place.path), "offset": place.offset, "what": place.what });
     let log = inspection.log.as_ref().ok();
     json!({
         "log": log.map(|log| format!("{:016x}", log.incarnation)),
         "is_closed": log.map(|log| log.is_closed),
         "error": inspection.log.as_ref().err().map(ToString::to_string),
+        "is_damaged": inspection.is_damaged(),
+        "damage": inspection.damage.iter().map(place).collect::<Vec<_>>(),
         "groups": log.iter().flat_map(|log| &log.groups).map(group).collect::<Vec<_>>(),
         "segments": inspection.segments.iter().map(segment).collect::<Vec<_>>(),
         "snapshots": inspection.snapshots.iter().map(snapshot).collect::<Vec<_>>(),

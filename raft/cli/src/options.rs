@@ -35,7 +35,7 @@ Exit codes:
   2  the command line is wrong, or there is no terminal to ask for confirmation
   3  no server can be reached, or none of them knows a leader
   4  not finished before the timeout; the cluster continues the operation
-  5  a problem was found (status, verify, inspect)";
+  5  a problem was found (status, verify, inspect), or a recovery would lose data";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -247,10 +247,10 @@ pub(crate) enum Command {
         /// The new directory. It must be empty, or not exist yet
         directory: PathBuf,
     },
-    /// Continue after a majority of the servers has lost its data: shows what the remaining servers have, and creates a
-    /// new cluster from it
+    /// Continue after a majority of the servers has lost its data, or after damage that they cannot repair: shows what
+    /// the remaining servers have, and creates a new cluster from it
     Recover {
-        /// The directories of all remaining servers. For a directory on another machine, name the file that
+        /// The directories of all remaining servers, even damaged ones. For a directory on another machine, name the file that
         /// `quorate recover DIRECTORY --json` has written there
         #[arg(required = true, value_name = "DIRECTORY")]
         survivors: Vec<PathBuf>,
@@ -258,6 +258,9 @@ pub(crate) enum Command {
         /// this option, nothing is changed
         #[arg(long, value_name = "DIRECTORY")]
         into: Option<PathBuf>,
+        /// Create the cluster even if entries or groups are known to be lost. `--yes` does not imply this
+        #[arg(long, requires = "into")]
+        accept_loss: bool,
         /// Only print the contents of the directories as JSON
         #[arg(long, conflicts_with = "into")]
         json: bool,

@@ -1,4 +1,5 @@
-//! `quorate recover`: continues a cluster after a majority of its servers has lost its data.
+//! `quorate recover`: continues a cluster after a majority of its servers has lost its data, or after damage that
+//! they cannot repair.
 
 use std::{
     fs,
@@ -16,9 +17,14 @@ const WARNING: &str = "\n\
 Never start a server of the old cluster again after this. If the missing servers are only cut off, they may still serve clients:
 stop them first.";
 
+const LOSS: &str = "\n\
+nothing was changed, because a recovery from these directories loses data. Check whether another directory or a backup has more.
+To create a new cluster without the lost data, use --into DIRECTORY --accept-loss";
+
 pub(crate) fn run(
     survivors: &[PathBuf],
     into: Option<&Path>,
+    accept_loss: bool,
     json: bool,
     choice: Confirmation,
     output: &mut Output,
@@ -31,6 +37,10 @@ pub(crate) fn run(
     reports.iter().try_for_each(|report| output.line(format_args!("{report}\n")))?;
     let plan = Plan::of(reports).map_err(Failure::of)?;
     output.line(&plan)?;
+    if plan.has_loss() && !accept_loss {
+        output.line(LOSS)?;
+        return Err(Failure::Wrong);
+    }
     let Some(into) = into else {
         return output
             .line("\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY");
@@ -51,6 +61,7 @@ pub(crate) fn run(
         "Are all servers of the old cluster stopped, and do you accept the losses in the table?",
     )?;
     let bar = progress::bar("{bar:40} {pos} of {len} groups ({eta} left)");
+    let plan = if accept_loss { plan.accept_loss() } else { plan };
     let made = plan.execute(into, |done, of| {
         bar.set_length(of as u64);
         bar.set_position(done as u64);

@@ -36,7 +36,7 @@ pub use self::restored::RestoredClusterError;
 pub(crate) use self::{
     applying::{AbortTracker, Applying},
     identity::{Identity, IdentityFile, Stage, read_identity},
-    predecessor::{Predecessor, read_metadata, replay, write_initial_snapshot},
+    predecessor::{Predecessor, metadata_command, read_metadata, write_initial_snapshot},
     restored::RestoredCluster,
     skips::{GroupSkips, Skips},
     versions::Versions,

@@ -28,15 +28,12 @@ pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, 
     cluster.ok_or_else(|| RestoreError::new("this is not a snapshot of the main group"))
 }
 
-/// Applies the next entry of the main group's log to the metadata, if it contains a command for them.
-pub(crate) fn replay(metadata: &mut ClusterMetadata, entry: &Entry) {
-    if entry.kind() == EntryKind::Normal
-        && let Ok(command) = SessionCommand::decode(entry.data())
-        && let Some(command) = command.payload()
-        && let Ok(Some(command)) = SystemCommand::decode(command)
-    {
-        metadata.apply(command);
-    }
+/// Returns the command in an entry of the main group, if it changes the metadata.
+pub(crate) fn metadata_command(entry: &Entry) -> Option<SystemCommand> {
+    let command = SessionCommand::decode(entry.data()).ok().filter(|_| entry.kind() == EntryKind::Normal)?;
+    let command = SystemCommand::decode(command.payload()?).ok()??;
+    matches!(command, SystemCommand::Members(_) | SystemCommand::Groups(_) | SystemCommand::Supersede(_))
+        .then_some(command)
 }
 
 /// Writes a snapshot without the user's state, so that the group begins with the initial state of the program. Only the

@@ -118,31 +118,23 @@ impl RestoredCluster {
 
     /// Adds entries that follow the snapshot. Replaces changes of the membership with no-op entries, so that the group
     /// keeps its only replica.
-    pub(crate) fn add_entries(
+    pub(crate) fn add_entries<'a>(
         &mut self,
         group: GroupId,
-        entries: &Entries,
+        entries: impl IntoIterator<Item = &'a Entry>,
     ) -> Result<(), RestoredClusterError> {
         let Some(replica) = self.groups.get_mut(&group) else { return Ok(()) };
         let keep = |entry: &Entry| match entry.kind() {
             EntryKind::Normal | EntryKind::Noop => entry.clone(),
             EntryKind::ConfChange => Entry::noop(entry.id),
         };
-        replica.append(entries.iter().map(keep).collect())
+        replica.append(entries.into_iter().map(keep).collect())
     }
 
-    /// Copies the state of a replica that stores it outside the log. `from` is its directory, if there is one. Skips an
-    /// incomplete state, because the server can rebuild it from the log.
+    /// Copies the state of a replica that stores it outside the log. `from` is its directory.
     pub(crate) fn copy_state(&self, group: GroupId, from: &Path) -> Result<(), RestoredClusterError> {
-        if self.files.open(&from.with_extension("unfinished"), OpenMode::Read).is_ok() {
-            return Ok(());
-        }
         let to = self.path.join("states").join(format!("{}-{}", group.0, self.predecessor.free_node));
-        match self.files.list(from) {
-            Ok(_) => copy(&*self.files, from, &to).map_err(|source| failed(&to, source)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(source) => Err(failed(from, source)),
-        }
+        copy(&*self.files, from, &to).map_err(|source| failed(&to, source))
     }
 
     /// Copies the versions that the program of the server in `directory` must support. A damaged file is left out, because

@@ -62,6 +62,11 @@ pub enum RecoveryError {
         "cannot create a new cluster from these directories: {0}. If there is no other survivor, restore a backup"
     )]
     MainGroupLost(String),
+    /// The plan [has a loss](super::Plan::has_loss), which the text describes.
+    #[error(
+        "{0}. If no other directory and no backup has more, call `Plan::accept_loss` to continue without that"
+    )]
+    LossNotAccepted(String),
     /// A server is running with this data.
     #[error("a server is running with the data in {}: stop it first", .0.display())]
     InUse(PathBuf),

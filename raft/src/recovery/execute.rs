@@ -1,7 +1,7 @@
 //! Creates the first server of a new cluster from the data of the surviving servers.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -9,17 +9,20 @@ use std::{
 
 use super::{
     error::RecoveryError,
-    inspect::{DataDirReport, for_each_portion},
+    inspect::{DataDirReport, GroupDataReport, PORTION_BYTES},
     plan::{Choice, Plan},
 };
 use crate::{
-    consensus::{EntryId, EntryKind, LogIndex, SnapshotWriter, Storage as _, Term},
+    consensus::{Entry, EntryId, LogIndex, SnapshotWriter, Storage as _},
     data_dir::{Predecessor, RestoredCluster, write_initial_snapshot},
     env::file_system,
     group::GroupId,
     metadata::ClusterMetadata,
-    storage::{FileSystem, OfflineGroup, OfflineLog},
+    storage::{DiskReader, FileSystem, OfflineLog},
 };
+
+/// The number of no-op entries that are written at once.
+const PORTION_ENTRIES: usize = 10_000;
 
 impl Plan {
     /// Creates the directory `into` for the first server of a new cluster, which continues with the state of the old
@@ -31,90 +34,99 @@ impl Plan {
     /// [`join`](crate::ServerBuilder::join).
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`]. You can try again with the same directory.
+    /// Returns [`RecoveryError::LossNotAccepted`], and creates nothing, if the plan [has a loss](Self::has_loss) that
+    /// was not [accepted](Self::accept_loss). After another [`RecoveryError`], you can try again with the same directory.
     pub fn execute(
         &self,
         into: impl AsRef<Path>,
         mut on_progress: impl FnMut(usize, usize),
     ) -> Result<(), RecoveryError> {
+        if self.has_loss() && !self.is_loss_accepted {
+            return Err(RecoveryError::LossNotAccepted(self.losses().join("; ")));
+        }
         let files = &file_system();
-        let mut successor = RestoredCluster::begin(Arc::clone(files), into.as_ref(), self.predecessor()?)?;
-        let mut opened = BTreeMap::new();
+        let open = |from: usize| Ok((from, Survivor::open(files, &self.reports[from])?));
+        let survivors = self.sources().into_iter().map(open).collect::<Result<_, RecoveryError>>()?;
+        let main = &self.choices[0];
+        // Each entry that the state may contain instead of a no-op entry may have added a server.
+        let free_node = self.free_node.saturating_add(self.padding(main).count() as u64);
+        let predecessor = Predecessor { cluster: self.server.cluster, free_node };
+        let mut successor = RestoredCluster::begin(Arc::clone(files), into.as_ref(), predecessor)?;
         for (done, choice) in self.choices.iter().enumerate() {
             on_progress(done, self.choices.len());
-            let Some(report) = self.reports.get(choice.from) else { continue };
-            let survivor = match opened.entry(choice.from) {
-                Entry::Occupied(opened) => opened.into_mut(),
-                Entry::Vacant(place) => place.insert(Survivor::open(files, report)?),
-            };
-            let held = survivor.log.group(choice.group);
-            let held = held.filter(|held| held.runs().2 == choice.last);
-            let held = held.ok_or_else(|| RecoveryError::Changed(report.directory.clone()))?;
-            self.copy(choice, &held, &mut successor)?;
+            self.copy(choice, &survivors, &mut successor)?;
         }
         on_progress(self.choices.len(), self.choices.len());
-        if let Some(main) = self.choices.first().and_then(|main| self.reports.get(main.from)) {
-            successor.copy_versions(&main.directory)?;
-        }
+        successor.copy_versions(&self.reports[main.log.snapshot_from].directory)?;
         successor.finish()?;
         Ok(())
     }
 
-    /// Returns the old cluster.
-    fn predecessor(&self) -> Result<Predecessor, RecoveryError> {
-        let cluster = self.choices.first().and_then(|main| self.reports.get(main.from)?.cluster.as_ref());
-        let nothing = || RecoveryError::MainGroupLost("it cannot be read".to_owned());
-        let free_node = cluster.ok_or_else(nothing)?.members.free_node();
-        Ok(Predecessor { cluster: self.server.cluster, free_node })
-    }
-
-    /// Copies the latest snapshot of a group, and the entries after it.
+    /// Copies the snapshot of a group, and the entries after it.
     fn copy(
         &self,
         choice: &Choice,
-        held: &OfflineGroup,
+        survivors: &BTreeMap<usize, Survivor>,
         successor: &mut RestoredCluster,
     ) -> Result<(), RecoveryError> {
-        let (last, write): (EntryId, SnapshotWriter) = if held.current_snapshot().is_some() {
-            let snapshot = held.reader.snapshot()?;
-            let data = snapshot.data;
-            (snapshot.last, Box::new(move |output| io::copy(&mut *data.open()?, output).map(drop)))
+        let Choice { group, log, .. } = choice;
+        let (group, from) = (*group, log.snapshot_from);
+        let parts = |from| survivors[&from].parts(group, &self.reports[from]);
+        // The state on disk must not have moved on either.
+        parts(from)?;
+        let write: SnapshotWriter = if log.snapshot.is_initial {
+            self.initial_snapshot(group)
         } else {
-            (self.first(choice, held)?, self.beginning(choice.group))
+            let data = survivors[&from].log.snapshot(group, log.snapshot.last())?.data;
+            Box::new(move |output| io::copy(&mut *data.open()?, output).map(drop))
         };
-        successor.add_group(choice.group, last, write)?;
-        let replica = held.replica().map_or(self.server_of(choice), |replica| replica.0);
-        let state = format!("states/{}-{replica}", choice.group.0);
-        successor.copy_state(choice.group, &self.directory_of(choice).join(state))?;
-        for_each_portion(held, last.index.next(), |entries| {
-            successor.add_entries(choice.group, entries).map_err(RecoveryError::from)
+        successor.add_group(group, log.snapshot.last(), write)?;
+        if let Some(held) = self.replica_with_state(choice) {
+            successor.copy_state(
+                group,
+                &self.reports[from].directory.join("states").join(held.state_name(group)),
+            )?;
+        }
+        for range in &log.entries {
+            let (reader, mut next) = (&parts(range.from)?[range.part], LogIndex(range.first));
+            while next <= range.last.index {
+                let entries = reader.entries(next, range.last.index, PORTION_BYTES)?;
+                successor.add_entries(group, &entries)?;
+                next = entries.last_id().unwrap_or(range.last).index.next();
+            }
+        }
+        let mut padding = self.padding(choice).map(Entry::noop).peekable();
+        while padding.peek().is_some() {
+            successor.add_entries(group, &padding.by_ref().take(PORTION_ENTRIES).collect::<Vec<_>>())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the replica whose state on disk is copied.
+    fn replica_with_state(&self, choice: &Choice) -> Option<&GroupDataReport> {
+        self.reports[choice.log.snapshot_from].groups.get(&choice.group).filter(|held| held.has_state)
+    }
+
+    /// Returns the ids of the no-op entries that take the place of the lost ones.
+    ///
+    /// A state on disk may already contain lost entries. A server does not start with a state that is ahead of its log,
+    /// or would pass over the commands that end the old cluster.
+    fn padding(&self, choice: &Choice) -> impl Iterator<Item = EntryId> {
+        let part = self.replica_with_state(choice).and_then(|held| held.parts.last());
+        let EntryId { index, term } = choice.last;
+        part.filter(|_| choice.end > index).into_iter().flat_map(move |part| {
+            (index.0 + 1..=part.last)
+                .map(move |at| EntryId::new(part.term(at).unwrap_or_default().max(term.0), at))
         })
     }
 
-    /// Returns the node id of the server whose data is used for the group.
-    fn server_of(&self, choice: &Choice) -> u64 {
-        let server = self.reports.get(choice.from).and_then(|report| report.server.as_ref());
-        server.map_or(0, |server| server.node.0)
-    }
-
-    /// Returns the first entry of a group without a snapshot. Its first leader has created this entry at the beginning
-    /// of its term. It does not change the state, so the state after it is still the initial one.
-    fn first(&self, choice: &Choice, held: &OfflineGroup) -> Result<EntryId, RecoveryError> {
-        let first = held.reader.entries(LogIndex(1), LogIndex(1), 0)?;
-        let blank = first.iter().find(|entry| entry.kind() == EntryKind::Noop && entry.id.term > Term::ZERO);
-        blank
-            .map(|entry| entry.id)
-            .ok_or_else(|| RecoveryError::Changed(self.directory_of(choice).to_owned()))
-    }
-
     /// Returns a snapshot of the group's initial state.
-    fn beginning(&self, group: GroupId) -> SnapshotWriter {
+    fn initial_snapshot(&self, group: GroupId) -> SnapshotWriter {
         let members = &self.server.initial_members;
         let (epoch, cluster) = if group == GroupId::MAIN {
             (members.epoch(), Some(ClusterMetadata::new(members)))
         } else {
-            let main = self.choices.first().and_then(|main| self.reports.get(main.from)?.cluster.as_ref());
-            (main.and_then(|main| main.groups.group(group)).map_or(0, |placement| placement.epoch), None)
+            (self.metadata.groups.group(group).map_or(0, |placement| placement.epoch), None)
         };
         Box::new(move |output| write_initial_snapshot(epoch, cluster.clone(), output))
     }
@@ -149,10 +161,22 @@ impl Survivor {
             }
             Err(source) => return Err(RecoveryError::read(directory, source)),
         };
-        let log = OfflineLog::open(Arc::clone(files), &directory.join("log"))?;
+        let log = OfflineLog::open(Arc::clone(files), &directory.join("log"), report.log)?;
         if Some(log.incarnation()) != report.log {
             return Err(RecoveryError::Changed(directory.clone()));
         }
         Ok(Self { log, _lock: lock })
+    }
+
+    /// Returns the parts of a group's log, if they still end as in the report.
+    fn parts(&self, group: GroupId, report: &DataDirReport) -> Result<Vec<DiskReader>, RecoveryError> {
+        let parts = self.log.group(group).parts;
+        let now = parts.iter().map(DiskReader::summary).map(|part| (part.last, part.last_term()));
+        let before = report.groups.get(&group).into_iter().flat_map(|held| &held.parts);
+        if now.eq(before.map(|part| (part.last, part.last_term()))) {
+            Ok(parts)
+        } else {
+            Err(RecoveryError::Changed(report.directory.clone()))
+        }
     }
 }

@@ -11,16 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::error::RecoveryError;
 use crate::{
-    consensus::{
-        Entries, EntryId, EntryKind, Joint, LogIndex, Membership, NodeId, Storage as _, StorageError, Term,
-        Voters,
-    },
-    data_dir::{Identity, read_identity, read_metadata, replay},
+    consensus::{EntryId, EntryKind, LogIndex, NodeId, Snapshot, Storage as _, StorageError},
+    data_dir::{Identity, metadata_command, read_identity, read_metadata},
     env::{file_system, fs},
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::open_checkpoint_marker,
-    storage::{FileSystem, OfflineGroup, OfflineLog},
+    storage::{DamagedEntries, DiskReader, FileSystem, LogSummary, OfflineLog, OpenError, Storable as _},
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -28,8 +25,8 @@ pub(super) const PORTION_BYTES: usize = 4 << 20;
 
 /// The contents of a server's directory, as [`inspect`] has found them.
 ///
-/// A report can be serialized with serde, and so be copied to another machine. It does not contain the data itself. The
-/// `Display` implementation prints a table.
+/// A report can be serialized with serde, and so be copied to another machine. It contains the addresses of the servers
+/// and the names of the groups, but none of your data. The `Display` implementation prints a table.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct DataDirReport {
     pub(super) directory: PathBuf,
@@ -37,8 +34,6 @@ pub struct DataDirReport {
     pub(super) server: Option<ServerIdentity>,
     pub(super) log: Option<u64>,
     pub(super) groups: BTreeMap<GroupId, GroupDataReport>,
-    /// The servers and groups of the cluster, after the last entry of the main group.
-    pub(super) cluster: Option<ClusterMetadata>,
     pub(super) damage: Option<String>,
 }
 
@@ -48,7 +43,6 @@ pub(super) struct ServerIdentity {
     /// The id of the cluster.
     pub(super) cluster: u64,
     pub(super) node: NodeId,
-    pub(super) address: String,
     pub(super) store: u64,
     pub(super) initial_members: InitialMembers,
 }
@@ -57,41 +51,44 @@ pub(super) struct ServerIdentity {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupDataReport {
-    /// The id of the group's replica on this server.
-    pub replica: NodeId,
-    /// The index up to which this server knows the entries to be committed.
-    pub committed: u64,
-    /// The entries, as runs of the same term, in order. The first run may begin with an entry that is only in a
-    /// snapshot. The list is empty if the replica has never received an entry.
-    pub entries: Vec<Run>,
-    /// The voters after the last entry. During a membership change, the first list contains the new voters and the
-    /// second the old ones.
-    pub voters: (Vec<NodeId>, Vec<NodeId>),
-    /// Whether the replica has lost entries that it had acknowledged. This is the case after its disk was emptied or
-    /// restored from a copy, until the cluster has sent these entries again.
-    pub has_lost_entries: bool,
-    /// A description of the damage, if there is any. A damaged replica is never chosen.
+    /// The id of the group's replica on this server, unless damage hides it.
+    pub replica: Option<NodeId>,
+    /// A description of damage that the server cannot repair, and that affects only this group.
     pub damage: Option<String>,
+    /// The entries, oldest first. There are several parts if the log has gaps of which nothing is known.
+    pub(super) parts: Vec<LogSummary>,
+    /// Whether the last part has the last entry that the replica has written.
+    pub(super) is_end_known: bool,
+    /// The states with which the group can begin.
+    pub(super) snapshots: Vec<UsableSnapshot>,
+    /// Whether there is a state on disk that can be used.
+    pub(super) has_state: bool,
+    /// The encoded entries that change the membership or the metadata. With these, a plan needs only the reports.
+    pub(super) changes: Vec<Vec<u8>>,
 }
 
-/// Consecutive entries of the same term.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Run {
-    /// The term. It is 0 if it is unknown, because the beginning of a damaged log is missing.
-    pub term: u64,
-    /// The index of the first entry.
-    pub first: u64,
-    /// The index of the last entry.
-    pub last: u64,
+/// An intact snapshot, a checkpoint marker with its state on disk, or the initial state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct UsableSnapshot {
+    /// The index of its last entry.
+    pub(super) index: u64,
+    pub(super) term: u64,
+    /// Whether it is the state with which the program starts. It counts as the state after entry 1, because the first
+    /// leader of a group begins with a no-op entry.
+    pub(super) is_initial: bool,
+    /// Encoded.
+    pub(super) membership: Vec<u8>,
+    /// Only in the main group, and not in its initial state.
+    pub(super) metadata: Option<ClusterMetadata>,
 }
 
 /// Examines the directory of a stopped server, without changing it.
 ///
-/// This reads and verifies all entries and snapshots, so it takes as long as reading the whole directory once.
+/// This reads and verifies all entries and snapshots, and continues after any damage.
 ///
 /// # Errors
-/// Returns a [`RecoveryError`] if the directory does not belong to a member of a cluster. Damage is not an error, but
-/// part of the report.
+/// Returns a [`RecoveryError`] if the directory does not belong to a member of a cluster, or if this process may not
+/// read it. Damage is not an error, but part of the report.
 pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryError> {
     let directory = directory.as_ref();
     // Use an absolute path, so that it is still valid if a program with another working directory uses the report.
@@ -112,38 +109,40 @@ pub(crate) fn inspect_in(
     if !names.contains(&PathBuf::from("log")) {
         return Err(RecoveryError::NoMember(directory.to_owned()));
     }
-    let (server, mut damage) = match found {
+    let (server, expected, damage) = match found {
         Identity::Member { admission, store, log } => {
             let (cluster, node) = (admission.initial_members.cluster(), admission.node());
-            let address = admission.addresses.get(&admission.node).cloned().unwrap_or_default();
             let initial_members = admission.initial_members;
-            (Some((ServerIdentity { cluster, node, address, store, initial_members }, log)), None)
+            (Some(ServerIdentity { cluster, node, store, initial_members }), log, None)
         }
         Identity::NoMember => return Err(RecoveryError::NoMember(directory.to_owned())),
-        Identity::Damaged(damage) => (None, Some(damage)),
+        Identity::Damaged(damage) => (None, None, Some(damage)),
     };
-    let (server, expected) = server.map_or((None, None), |(server, log)| (Some(server), log));
-    let mut report = DataDirReport {
-        directory: directory.to_owned(),
-        server,
-        log: None,
-        groups: BTreeMap::new(),
-        cluster: None,
-        damage: None,
-    };
+    let mut report =
+        DataDirReport { directory: directory.to_owned(), server, log: None, groups: BTreeMap::new(), damage };
     let states = files.list(&directory.join("states")).unwrap_or_default();
-    match OfflineLog::open(files, &directory.join("log")) {
-        Ok(log) => {
-            if expected.is_some_and(|expected| expected != log.incarnation()) {
-                damage = Some("the log is not the one that this server had before".to_owned());
-            }
-            damage = damage.or_else(|| log.damage().map(ToString::to_string));
-            report.take_groups(&log, damage.as_deref(), &states);
+    match OfflineLog::open(files, &directory.join("log"), expected) {
+        // It may be from another cluster, whose entries have the same indexes and terms.
+        Ok(log) if expected.is_some_and(|expected| expected != log.incarnation()) => {
+            report.damage = Some("the log is not the one that this server had before".to_owned());
         }
-        Err(error) => damage = Some(error.to_string()),
+        Ok(log) => {
+            let node = report.server.as_ref().map(|server| server.node);
+            for group in log.groups() {
+                report.groups.insert(group, GroupDataReport::of(&log, group, node, &states)?);
+            }
+            report.log = Some(log.incarnation());
+            report.damage = report.damage.take().or_else(|| log.damage().map(describe));
+        }
+        Err(error) if error.is_damage() => report.damage = Some(describe(&error)),
+        Err(error) => return Err(error.into()),
     }
-    report.damage = damage;
     Ok(report)
+}
+
+/// Describes damage without the advice to empty the directory, because a recovery may need it.
+fn describe(error: &OpenError) -> String {
+    if let OpenError::Damaged(damage) = error { damage.to_string() } else { error.to_string() }
 }
 
 impl DataDirReport {
@@ -165,185 +164,161 @@ impl DataDirReport {
         self.groups.iter().map(|(group, held)| (*group, held))
     }
 
-    /// Returns the damage that affects all groups.
+    /// Returns a description of damage that the server cannot repair, and that affects all groups. The server does not
+    /// start, but a recovery still uses everything that can be read.
     #[must_use]
     pub fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
     }
 
-    /// Returns the name of a group, if this server knows it.
-    pub(super) fn name(&self, group: GroupId) -> Option<&str> {
-        self.cluster.as_ref()?.groups.group(group).map(|entry| &entry.name[..])
-    }
-
-    /// Adds the groups in the log. `states` are the names of the state directories of replicas whose state is stored
-    /// outside the log.
-    fn take_groups(&mut self, log: &OfflineLog, damage: Option<&str>, states: &[PathBuf]) {
-        for group in log.groups() {
-            let is_main = group.group == GroupId::MAIN;
-            let mut metadata = is_main.then(|| {
-                self.server
-                    .as_ref()
-                    .map(|server| ClusterMetadata::new(&server.initial_members))
-                    .unwrap_or_default()
-            });
-            let mut held = GroupDataReport::of(&group, metadata.as_mut());
-            if let Some(metadata) = metadata {
-                self.cluster = Some(metadata);
-                held.replica = self.server.as_ref().map_or(held.replica, |server| server.node);
-            }
-            let state = format!("{}-{}", group.group.0, held.replica.0);
-            let is_there = |name: &str| states.iter().any(|found| *found == Path::new(name));
-            // An incomplete state is no problem if the log contains all entries.
-            let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
-            if !is_complete && has_checkpoint_marker(&group) {
-                let damage = format!("its state in the directory `states/{state}` is incomplete");
-                held.damage.get_or_insert(damage);
-            }
-            held.damage = held.damage.or_else(|| damage.map(str::to_owned));
-            self.groups.insert(group.group, held);
-        }
-        self.log = Some(log.incarnation());
+    /// Returns the node id of the server.
+    pub(super) fn node(&self) -> Option<NodeId> {
+        let in_log = || self.groups.get(&GroupId::MAIN)?.replica;
+        self.server.as_ref().map(|server| server.node).or_else(in_log)
     }
 }
 
 impl GroupDataReport {
-    /// Reads all data of a group. If it is the main group, `metadata` applies its entries.
-    fn of(group: &OfflineGroup, metadata: Option<&mut ClusterMetadata>) -> Self {
-        let (base, terms, last) = group.runs();
-        let mut damage = group.damage.as_ref().map(ToString::to_string);
-        let mut membership = group.reader.initial_state().map(|state| state.membership).unwrap_or_default();
-        if damage.is_none()
-            && let Err(error) = read_through(group, &mut membership, metadata)
-        {
-            damage = Some(error.to_string());
+    /// Reads all data of a group on `server`. `states` are the names in the directory for states on disk.
+    fn of(
+        log: &OfflineLog,
+        group: GroupId,
+        server: Option<NodeId>,
+        states: &[PathBuf],
+    ) -> Result<Self, RecoveryError> {
+        let found = log.group(group);
+        let mut report = Self {
+            replica: server.filter(|_| group == GroupId::MAIN),
+            damage: found.damage.as_ref().map(describe),
+            parts: Vec::new(),
+            is_end_known: found.is_end_known,
+            snapshots: Vec::new(),
+            has_state: false,
+            changes: Vec::new(),
+        };
+        for reader in &found.parts {
+            report.add_part(group, reader)?;
         }
-        let nodes = |voters: &Voters| voters.nodes().to_vec();
-        let Joint { incoming, outgoing } = &membership.voters;
-        let hard_state = group.reader.hard_state();
-        Self {
-            replica: group.replica().unwrap_or(NodeId(0)),
-            committed: hard_state.commit.0,
-            has_lost_entries: hard_state.has_lost_entries,
-            entries: runs(base, &terms, last),
-            voters: (nodes(incoming), nodes(outgoing)),
-            damage,
+        let state = report.state_name(group);
+        let is_there = |name: &str| states.iter().any(|found| *found == Path::new(name));
+        let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
+        // Only the user's program can tell which entries a state contains. The end of the log is the only known limit.
+        report.has_state = is_complete && report.is_end_known;
+        let (current, intact) = (report.current_snapshot(), log.intact_snapshots(group)?);
+        if let Some(part) = report.parts.last_mut() {
+            part.is_snapshot_damaged = current > 0 && intact.iter().all(|one| one.last.index.0 != current);
         }
+        for snapshot in intact {
+            let is_marker = open_checkpoint_marker(&snapshot.data).map_err(StorageError::Io)?.is_some();
+            if is_marker && !is_complete && snapshot.last.index.0 == current {
+                report
+                    .damage
+                    .get_or_insert(format!("its state in the directory `states/{state}` is incomplete"));
+            }
+            if !is_marker || report.has_state {
+                report.snapshots.push(UsableSnapshot::of(group, &snapshot).map_err(StorageError::Io)?);
+            }
+        }
+        Ok(report)
     }
 
-    /// Returns the last entry, if there is one.
+    /// Reads all intact entries of a part.
+    fn add_part(&mut self, group: GroupId, reader: &DiskReader) -> Result<(), StorageError> {
+        let (mut next, last) = (reader.first_index()?, reader.last_index()?);
+        while next <= last {
+            let entries = match reader.entries(next, last, PORTION_BYTES) {
+                Err(StorageError::Damaged(_)) => {
+                    next = next.next();
+                    continue;
+                }
+                entries => entries?,
+            };
+            let changes = entries.iter().filter(|entry| {
+                entry.kind() == EntryKind::ConfChange
+                    || (group == GroupId::MAIN && metadata_command(entry).is_some())
+            });
+            self.changes.extend(changes.map(|entry| entry.to_bytes()));
+            next = entries.last_id().map_or(last, |last| last.index).next();
+        }
+        let part = reader.summary();
+        if let Some(term) = part.term(1).filter(|_| part.base == 0) {
+            let membership = reader.initial_state()?.membership;
+            // After a snapshot, the log knows only the membership in that.
+            let membership = if part.snapshot == 0 { membership.to_bytes() } else { Vec::new() };
+            self.snapshots.push(UsableSnapshot {
+                index: 1,
+                term,
+                is_initial: true,
+                membership,
+                metadata: None,
+            });
+        }
+        self.replica = part.replica.map(NodeId).or(self.replica);
+        self.parts.push(part);
+        Ok(())
+    }
+
+    /// Returns the last entry that is known to be in the log. It may be damaged.
     #[must_use]
     pub fn last(&self) -> Option<EntryId> {
-        self.entries.last().map(|run| EntryId::new(run.term, run.last))
+        self.parts
+            .iter()
+            .rev()
+            .find(|part| part.last > 0)
+            .map(|part| EntryId::new(part.last_term(), part.last))
     }
 
-    /// Returns the last entry that this server knows to be committed.
+    /// Returns the index up to which this server knows the entries to be committed.
     #[must_use]
-    pub fn last_committed(&self) -> Option<EntryId> {
-        let index = self.committed;
-        let run = self.entries.iter().find(|run| (run.first..=run.last).contains(&index))?;
-        Some(EntryId::new(run.term, index))
+    pub fn committed(&self) -> LogIndex {
+        LogIndex(self.parts.iter().map(|part| part.commit).max().unwrap_or_default())
     }
 
-    /// Returns whether the log or its snapshot contains this entry.
+    /// Returns the entries that cannot be read, but whose indexes and terms are known. A server repairs these by itself
+    /// if another one has them.
+    pub fn damaged_entries(&self) -> impl Iterator<Item = DamagedEntries> {
+        self.parts.iter().flat_map(|part| &part.damaged).copied()
+    }
+
+    /// Returns whether the current snapshot cannot be read.
     #[must_use]
-    pub fn holds(&self, entry: EntryId) -> bool {
-        let (term, index) = (entry.term.0, entry.index.0);
-        let Some(first) = self.entries.first() else { return false };
-        // The entries in a snapshot are committed, and so they are the same on all servers.
-        index < first.first
-            || self.entries.iter().any(|run| run.term == term && (run.first..=run.last).contains(&index))
+    pub fn is_snapshot_damaged(&self) -> bool {
+        self.parts.last().is_some_and(|part| part.is_snapshot_damaged)
     }
 
-    /// Returns whether this log is proved to contain all entries that `other` knows to be committed.
-    pub(super) fn holds_committed_of(&self, other: &Self) -> bool {
-        let Some(committed) = other.last_committed() else { return true };
-        // `other` may have lost the term of that entry. But if both logs have the same later entry, they also agree on
-        // all entries before it (§5.3).
-        let later = other.entries.iter().find(|run| run.first > other.committed);
-        self.committed >= other.committed
-            || self.holds(committed)
-            || later.is_some_and(|run| self.holds(EntryId::new(run.term, run.first)))
+    /// Returns whether the replica has lost entries that it had acknowledged. This is the case after its disk was
+    /// restored from a copy, until the cluster has sent these entries again.
+    #[must_use]
+    pub fn has_lost_entries(&self) -> bool {
+        self.parts.last().is_some_and(|part| part.has_lost_entries)
     }
 
-    pub(super) fn is_quorum(&self, of: impl FnMut(NodeId) -> bool) -> bool {
-        let (incoming, outgoing) = (Voters::new(self.voters.0.clone()), Voters::new(self.voters.1.clone()));
-        Joint { incoming, outgoing }.is_quorum(of)
+    /// Returns the index of the last entry in the current snapshot, or 0.
+    pub(super) fn current_snapshot(&self) -> u64 {
+        self.parts.iter().map(|part| part.snapshot).rfind(|index| *index > 0).unwrap_or_default()
+    }
+
+    /// Returns the name that a state on disk has in the directory `states`.
+    pub(super) fn state_name(&self, group: GroupId) -> String {
+        format!("{}-{}", group.0, self.replica.map_or(0, |replica| replica.0))
     }
 }
 
-/// Returns whether a part of the log exists only in the state, which is stored outside the log.
-fn has_checkpoint_marker(group: &OfflineGroup) -> bool {
-    let snapshot = group.current_snapshot().and_then(|_| group.reader.snapshot().ok());
-    snapshot.is_some_and(|snapshot| matches!(open_checkpoint_marker(&snapshot.data), Ok(Some(_))))
-}
-
-/// Reads and verifies all entries, and tracks the membership and the metadata.
-fn read_through(
-    group: &OfflineGroup,
-    membership: &mut Membership,
-    mut metadata: Option<&mut ClusterMetadata>,
-) -> Result<(), StorageError> {
-    let mut after = LogIndex::ZERO;
-    if let Some(last) = group.current_snapshot() {
-        after = last.index;
-        if let Some(metadata) = &mut metadata {
-            let snapshot = group.reader.snapshot()?;
-            // If the state is stored outside the log, the log contains a checkpoint marker instead of the snapshot.
+impl UsableSnapshot {
+    fn of(group: GroupId, snapshot: &Snapshot) -> io::Result<Self> {
+        let metadata = (group == GroupId::MAIN).then(|| {
             let mut contents = match open_checkpoint_marker(&snapshot.data)? {
                 Some(checkpoint_marker) => checkpoint_marker,
                 None => snapshot.data.open()?,
             };
-            **metadata = read_metadata(&mut *contents).map_err(|error| {
-                io::Error::other(format!("the list of servers and groups cannot be read ({error})"))
-            })?;
-        }
+            io::Result::Ok(read_metadata(&mut *contents).ok())
+        });
+        let (EntryId { index, term }, membership) = (snapshot.last, snapshot.membership.to_bytes());
+        let metadata = metadata.transpose()?.flatten();
+        Ok(Self { index: index.0, term: term.0, is_initial: false, membership, metadata })
     }
-    for_each_portion(group, group.runs().0.index.next(), |entries| {
-        for entry in entries.iter().filter(|entry| entry.id.index > after) {
-            if entry.kind() == EntryKind::ConfChange
-                && let Some(change) = crate::consensus::ConfChange::from_data(entry.data())
-                && let Ok(next) = membership.after(&change)
-            {
-                *membership = next;
-            }
-            if let Some(metadata) = &mut metadata {
-                replay(metadata, entry);
-            }
-        }
-        Ok(())
-    })
-}
 
-/// Calls `take` with all entries from `first` on, in portions.
-pub(super) fn for_each_portion<E: From<StorageError>>(
-    group: &OfflineGroup,
-    mut first: LogIndex,
-    mut take: impl FnMut(&Entries) -> Result<(), E>,
-) -> Result<(), E> {
-    let last = group.runs().2.index;
-    while first <= last {
-        let entries = group.reader.entries(first, last, PORTION_BYTES)?;
-        take(&entries)?;
-        first = entries.last_id().map_or(last, |last| last.index).next();
+    pub(super) const fn last(&self) -> EntryId {
+        EntryId::new(self.term, self.index)
     }
-    Ok(())
-}
-
-/// Returns the entries after `base` up to `last` as runs, including `base` itself if there is one. `terms` contains the
-/// first entry of each term.
-fn runs(base: EntryId, terms: &[EntryId], last: EntryId) -> Vec<Run> {
-    let mut runs: Vec<Run> = Vec::new();
-    if base.index > LogIndex::ZERO {
-        runs.push(Run { term: base.term.0, first: base.index.0, last: base.index.0 });
-    }
-    for (at, begin) in terms.iter().enumerate() {
-        let end = terms.get(at + 1).map_or(last.index, |next| next.index.previous());
-        let Term(term) = begin.term;
-        match runs.last_mut() {
-            Some(run) if run.term == term => run.last = end.0,
-            _ => runs.push(Run { term, first: begin.index.0, last: end.0 }),
-        }
-    }
-    runs
 }

@@ -1,4 +1,4 @@
-//! Chooses the surviving server whose data is used for each group.
+//! Decides how each group continues, and finds out what is lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,13 +8,15 @@ use std::{
 use super::{
     error::RecoveryError,
     inspect::{DataDirReport, GroupDataReport, ServerIdentity},
+    merge::MergedLog,
 };
 use crate::{
-    consensus::{EntryId, LogIndex, NodeId},
+    consensus::{EntryId, LogIndex, Membership, NodeId},
     group::GroupId,
+    metadata::ClusterMetadata,
 };
 
-/// A plan for recovering a cluster: the surviving server whose data is used for each group, and what may be lost. The
+/// A plan for recovering a cluster: how far each group can be read, what is lost, and what cannot be known. The
 /// `Display` implementation prints a table, followed by warnings.
 ///
 /// Creating a plan changes nothing. [`execute`](Self::execute) creates the directory of the new cluster's first
@@ -23,11 +25,16 @@ use crate::{
 pub struct Plan {
     pub(super) reports: Vec<DataDirReport>,
     pub(super) server: ServerIdentity,
+    /// The servers and groups after the last entry of the main group that is kept.
+    pub(super) metadata: ClusterMetadata,
+    /// A node id that is greater than all that the survivors know.
+    pub(super) free_node: u64,
     pub(super) choices: Vec<Choice>,
     pub(super) lost: Vec<LostGroup>,
+    pub(super) is_loss_accepted: bool,
 }
 
-/// The choice for one group.
+/// How one group continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Choice {
@@ -35,15 +42,33 @@ pub struct Choice {
     pub group: GroupId,
     /// The name of the group. It is empty for the main group.
     pub name: String,
-    /// The last entry of the chosen server.
+    /// The last entry that is kept.
     pub last: EntryId,
-    /// The index of the latest entry that any survivor knows to be committed. The chosen server has it.
-    pub committed: Option<LogIndex>,
-    /// The lost servers that may have committed later entries without the survivors. Such entries are lost. If the list
-    /// is empty, nothing is lost.
+    /// The highest index that any survivor knows to be committed. If it is after `last`, committed entries are lost.
+    pub committed: LogIndex,
+    /// The last index of the most up-to-date log. If it is after `last`, no survivor has an intact copy of the next
+    /// entry, and all entries from there on are lost. Those after `committed` may have been committed too.
+    pub end: LogIndex,
+    /// The servers that may have committed entries after `end`, of which the survivors know nothing. It is empty if
+    /// they are no majority.
     pub missing: Vec<NodeId>,
-    /// The index of the chosen report.
-    pub(super) from: usize,
+    /// Those of `missing` that have survived, but whose logs cannot be read to the end.
+    pub unreadable: Vec<NodeId>,
+    pub(super) log: MergedLog,
+    pub(super) outlook: Outlook,
+}
+
+/// What happens to a group if the survivors are started as they are. From worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Outlook {
+    /// It does not run.
+    Stuck,
+    /// It runs if the servers find out that the entries which none of them can read may be discarded.
+    Undecided,
+    /// It runs after the servers have repaired each other.
+    Repairable,
+    /// A majority is intact.
+    Intact,
 }
 
 /// A group that cannot be recovered.
@@ -52,44 +77,55 @@ pub struct Choice {
 pub struct LostGroup {
     /// The group.
     pub group: GroupId,
-    /// The name of the group.
+    /// The name of the group, or its id if the name is lost too.
     pub name: String,
     /// The reason.
     pub reason: String,
 }
 
 impl Plan {
-    /// Creates a plan from the reports of **all** surviving servers of a cluster, including the damaged ones. Even a
-    /// damaged server may know that an entry is committed, and the chosen server must have that entry.
+    /// Creates a plan from the reports of **all** surviving servers of a cluster, including the damaged ones. A damaged
+    /// server may have the only intact copy of an entry.
     ///
     /// # Errors
     /// Returns a [`RecoveryError`] if the reports do not belong together, or if none contains the main group, without
     /// which no cluster can run.
     pub fn of(reports: Vec<DataDirReport>) -> Result<Self, RecoveryError> {
         let server = check(&reports)?.clone();
-        let all: Vec<_> = reports.iter().enumerate().collect();
-        let main = choose(GroupId::MAIN, String::new(), &all).map_err(RecoveryError::MainGroupLost)?;
-        let (mut choices, mut lost) = (vec![main], Vec::new());
-        let cluster = reports.get(choices[0].from).and_then(|report| report.cluster.as_ref());
-        let cluster = cluster.ok_or_else(|| RecoveryError::MainGroupLost("it cannot be read".to_owned()))?;
-        for (group, entry) in cluster.groups.groups() {
-            // Ignore replicas that have left the group, because they may have missed all later entries.
-            let belongs = |report: &DataDirReport| {
-                let (Some(server), Some(held)) = (&report.server, report.groups.get(&group)) else {
-                    return true;
-                };
-                cluster.groups.last_replica_on(group, server.node).is_none_or(|left| left < held.replica)
-            };
-            let of_group: Vec<_> = all.iter().copied().filter(|(_, report)| belongs(report)).collect();
-            match choose(group, entry.name.clone(), &of_group) {
-                Ok(choice) => choices.push(choice),
-                Err(reason) => lost.push(LostGroup { group, name: entry.name.clone(), reason }),
+        let main = Survivors::of(GroupId::MAIN, &reports, &ClusterMetadata::default());
+        let log = main.merge().map_err(RecoveryError::MainGroupLost)?;
+        let [metadata, latest] =
+            [log.last.index.0, u64::MAX].map(|index| log.metadata(Some(&server.initial_members), index));
+        let (mut choices, mut lost) = (vec![main.choice(String::new(), log, &metadata)], Vec::new());
+        for (group, placement) in metadata.groups.groups() {
+            let (survivors, name) = (Survivors::of(group, &reports, &metadata), placement.name.clone());
+            match survivors.merge() {
+                Ok(log) => choices.push(survivors.choice(name, log, &metadata)),
+                Err(reason) => lost.push(LostGroup { group, name, reason }),
             }
         }
-        Ok(Self { reports, server, choices, lost })
+        let held = reports.iter().flat_map(|report| report.groups.keys().copied());
+        let mut later: BTreeSet<_> = held.chain(latest.groups.groups().map(|(group, _)| group)).collect();
+        later.retain(|group| {
+            *group != GroupId::MAIN
+                && metadata.groups.group(*group).is_none()
+                && !latest.groups.was_removed(*group)
+        });
+        lost.extend(later.into_iter().map(|group| {
+            LostGroup {
+                group,
+                name: latest
+                    .groups
+                    .group(group)
+                    .map_or_else(|| group.to_string(), |placement| placement.name.clone()),
+                reason: "the entry of the main group that has created it is lost".to_owned(),
+            }
+        }));
+        let free_node = latest.members.free_node();
+        Ok(Self { reports, server, metadata, free_node, choices, lost, is_loss_accepted: false })
     }
 
-    /// Returns the choice for each group. The first one is the main group.
+    /// Returns how each group continues. The first one is the main group.
     #[must_use]
     pub fn choices(&self) -> &[Choice] {
         &self.choices
@@ -102,23 +138,73 @@ impl Plan {
         &self.lost
     }
 
-    /// Returns the directory with the data of a choice.
+    /// Returns whether the survivors show that something is lost: [a whole group](Self::lost), or [a part of
+    /// one](Choice::has_loss). Such a plan is only executed after [`accept_loss`](Self::accept_loss).
+    ///
+    /// Even without this, the [missing servers](Choice::missing) may have committed more.
     #[must_use]
-    pub fn directory_of(&self, choice: &Choice) -> &Path {
-        self.reports.get(choice.from).map_or(Path::new(""), DataDirReport::directory)
+    pub fn has_loss(&self) -> bool {
+        !self.lost.is_empty() || self.choices.iter().any(Choice::has_loss)
     }
 
-    /// Returns the directories that are needed on this machine to carry out the plan.
+    /// Allows the plan to be executed although it [has a loss](Self::has_loss).
+    #[must_use]
+    pub const fn accept_loss(mut self) -> Self {
+        self.is_loss_accepted = true;
+        self
+    }
+
+    /// Returns the directories from which the data of a group are taken. The first one has the snapshot.
+    pub fn directories_of(&self, choice: &Choice) -> impl Iterator<Item = &Path> {
+        let first = choice.log.snapshot_from;
+        let others: BTreeSet<_> = choice.sources().filter(|from| *from != first).collect();
+        self.paths(std::iter::once(first).chain(others))
+    }
+
+    /// Returns the directories that are needed on this machine to execute the plan.
     pub fn directories(&self) -> impl Iterator<Item = &Path> {
-        let needed: BTreeSet<_> = self.choices.iter().map(|choice| choice.from).collect();
-        needed.into_iter().filter_map(|from| self.reports.get(from)).map(DataDirReport::directory)
+        self.paths(self.sources().into_iter())
     }
 
-    /// Returns whether the survivors are a majority of every group. In that case no recovery is needed, and these
-    /// servers can be started as they are.
+    /// Returns whether every group has a majority of intact replicas, and nothing is lost. In that case no recovery is
+    /// needed, and these servers can be started as they are.
     #[must_use]
     pub fn is_needless(&self) -> bool {
-        self.lost.is_empty() && self.choices.iter().all(|choice| choice.missing.is_empty())
+        self.outlook() == Outlook::Intact
+    }
+
+    /// Returns whether the survivors are a majority of every group, and can repair each other without a loss. Starting
+    /// them as they are is then better than a recovery, because the cluster stays the same.
+    #[must_use]
+    pub fn is_repairable(&self) -> bool {
+        self.outlook() >= Outlook::Repairable
+    }
+
+    pub(super) fn outlook(&self) -> Outlook {
+        let worst = self.choices.iter().map(|choice| choice.outlook).min();
+        worst.filter(|_| self.lost.is_empty()).unwrap_or(Outlook::Stuck)
+    }
+
+    /// Returns the indexes of the reports whose data are used.
+    pub(super) fn sources(&self) -> BTreeSet<usize> {
+        self.choices.iter().flat_map(Choice::sources).collect()
+    }
+
+    fn paths(&self, reports: impl Iterator<Item = usize>) -> impl Iterator<Item = &Path> {
+        reports.filter_map(|from| self.reports.get(from)).map(DataDirReport::directory)
+    }
+}
+
+impl Choice {
+    /// Returns whether entries are lost that a survivor had: they are damaged wherever they are, or follow such an
+    /// entry, or may have been in the part of a log that is [unreadable](Self::unreadable).
+    #[must_use]
+    pub fn has_loss(&self) -> bool {
+        self.end > self.last.index || !self.unreadable.is_empty()
+    }
+
+    fn sources(&self) -> impl Iterator<Item = usize> {
+        self.log.entries.iter().map(|range| range.from).chain([self.log.snapshot_from])
     }
 }
 
@@ -144,51 +230,115 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
     first.map(|(_, server)| server).ok_or_else(nothing)
 }
 
-/// Chooses the surviving server for a group, or returns why none can be used.
-fn choose(group: GroupId, name: String, reports: &[(usize, &DataDirReport)]) -> Result<Choice, String> {
-    let replicas = || reports.iter().filter_map(|(from, report)| Some((*from, report.groups.get(&group)?)));
-    // Ignore replicas without any entry, because they know nothing about the group.
-    let held: Vec<_> = replicas().filter(|(_, held)| held.last().is_some()).collect();
-    let committed = held.iter().filter_map(|(_, held)| held.last_committed()).map(|id| id.index).max();
-    let is_candidate = |log: &GroupDataReport| {
-        log.damage.is_none() && held.iter().all(|(_, other)| log.holds_committed_of(other))
-    };
-    // §5.4.1: the log with the highest last term and index contains all committed entries that any of these logs has.
-    let best = held.iter().filter(|(_, held)| is_candidate(held)).max_by_key(|(_, held)| held.last());
-    let Some((from, best, last)) = best.and_then(|(from, held)| Some((*from, held, held.last()?))) else {
-        return Err(why_lost(&held, committed, reports));
-    };
-    let is_whole = |held: &GroupDataReport| held.damage.is_none() && !held.has_lost_entries;
-    let is_here = |node| replicas().any(|(_, held)| held.replica == node && is_whole(held));
-    let is_lossy = best.is_quorum(|node| !is_here(node));
-    let voters = best.voters.0.iter().chain(&best.voters.1).copied();
-    let missing: BTreeSet<_> = voters.filter(|node| is_lossy && !is_here(*node)).collect();
-    let missing = missing.into_iter().map(|node| group.server_of(node)).collect();
-    Ok(Choice { group, name, last, committed, missing, from })
+/// What is left of one group.
+struct Survivors<'a> {
+    group: GroupId,
+    reports: &'a [DataDirReport],
+    /// Each with the index of its report.
+    replicas: Vec<(usize, &'a GroupDataReport)>,
 }
 
-fn why_lost(
-    held: &[(usize, &GroupDataReport)],
-    committed: Option<LogIndex>,
-    reports: &[(usize, &DataDirReport)],
-) -> String {
-    let directories = |is_meant: &dyn Fn(&GroupDataReport) -> bool| {
-        let meant = held.iter().filter(|(_, held)| is_meant(held)).map(|(from, _)| from);
-        let of = |from| reports.iter().find(|(at, _)| at == from);
-        let named: Vec<_> =
-            meant.filter_map(of).map(|(_, report)| report.directory.display().to_string()).collect();
-        named.join(", ")
-    };
-    let damaged = directories(&|held| held.damage.is_some());
-    match committed {
-        _ if held.is_empty() => "no directory contains any of its data".to_owned(),
-        Some(committed) if held.iter().any(|(_, held)| held.damage.is_none()) => {
-            let whole = directories(&|held| held.damage.is_none());
-            format!(
-                "entry {committed} is committed, but only damaged data contains it, in {damaged}. To continue with \
-                 {whole} and lose that entry, leave out the damaged data"
-            )
+impl<'a> Survivors<'a> {
+    fn of(group: GroupId, reports: &'a [DataDirReport], metadata: &ClusterMetadata) -> Self {
+        // Ignore replicas that have left the group, because they may have missed all later entries.
+        let has_left = |replica: NodeId| {
+            metadata
+                .groups
+                .last_replica_on(group, group.server_of(replica))
+                .is_some_and(|left| left >= replica)
+        };
+        let replicas = reports.iter().enumerate().filter_map(|(from, report)| {
+            report
+                .groups
+                .get(&group)
+                .filter(|held| !held.replica.is_some_and(has_left))
+                .map(|held| (from, held))
+        });
+        Self { group, reports, replicas: replicas.collect() }
+    }
+
+    /// Returns the log with which the group continues, or why there is none.
+    fn merge(&self) -> Result<MergedLog, String> {
+        MergedLog::of(self.group, &self.replicas).ok_or_else(|| {
+            let with_data = self.replicas.iter().filter(|(_, held)| held.last().is_some());
+            let places: Vec<_> =
+                with_data.map(|(from, _)| self.reports[*from].directory.display().to_string()).collect();
+            if places.is_empty() {
+                "no directory contains any of its data".to_owned()
+            } else {
+                let places = places.join(", ");
+                format!("its snapshot or the beginning of its log is damaged in {places}")
+            }
+        })
+    }
+
+    fn choice(&self, name: String, log: MergedLog, metadata: &ClusterMetadata) -> Choice {
+        let (group, last, committed, end) =
+            (self.group, log.last, LogIndex(log.committed), LogIndex(log.end));
+        let membership = log.membership();
+        // A replica with damaged entries still shows which entries it has acknowledged.
+        let is_known = |node| {
+            let mut replicas = self.replicas.iter().map(|(_, held)| held);
+            replicas.any(|held| held.replica == Some(node) && held.is_end_known && !held.has_lost_entries())
+        };
+        let unknown: BTreeSet<_> = match &membership {
+            Some(Membership { voters, .. }) if voters.is_quorum(|node| !is_known(node)) => {
+                voters.nodes().filter(|node| !is_known(*node)).map(|node| group.server_of(node)).collect()
+            }
+            Some(_) => BTreeSet::new(),
+            // Any server may have been the only voter.
+            None => metadata.members.matching(|_| true).filter(|server| !is_known(*server)).collect(),
+        };
+        let is_unreadable = |server: &NodeId| {
+            let mut reports = self.reports.iter().filter(|report| report.node() == Some(*server));
+            reports.any(|report| {
+                report.groups.get(&group).map_or(report.damage.is_some(), |held| !held.is_end_known)
+            })
+        };
+        let unreadable = unknown.iter().copied().filter(is_unreadable).collect();
+        let outlook = membership.map_or(Outlook::Stuck, |membership| self.outlook(&log, &membership));
+        Choice {
+            group,
+            name,
+            last,
+            committed,
+            end,
+            missing: Vec::from_iter(unknown),
+            unreadable,
+            log,
+            outlook,
         }
-        _ => format!("it is damaged in {damaged}"),
+    }
+
+    fn outlook(&self, log: &MergedLog, membership: &Membership) -> Outlook {
+        let mut starting = self.replicas.clone();
+        starting.retain(|(from, held)| {
+            self.reports[*from].damage.is_none() && held.damage.is_none() && !held.has_lost_entries()
+        });
+        let with =
+            |node| starting.iter().map(|(_, held)| held).filter(move |held| held.replica == Some(node));
+        let is_intact = |node| {
+            with(node).any(|held| held.damaged_entries().next().is_none() && !held.is_snapshot_damaged())
+        };
+        // A server that does not start gives nothing to the others, and none of them uses an outdated snapshot.
+        let is_current = |own: &MergedLog| {
+            let held = self.reports[own.snapshot_from].groups.get(&self.group);
+            held.is_some_and(|held| own.snapshot.index >= held.current_snapshot())
+        };
+        let has_all =
+            MergedLog::of(self.group, &starting).is_some_and(|own| own.last == log.last && is_current(&own));
+        let voters = &membership.voters;
+        if !has_all
+            || log.committed > log.last.index.0
+            || !voters.is_quorum(|node| with(node).next().is_some())
+        {
+            Outlook::Stuck
+        } else if log.end > log.last.index.0 {
+            Outlook::Undecided
+        } else if voters.is_quorum(is_intact) {
+            Outlook::Intact
+        } else {
+            Outlook::Repairable
+        }
     }
 }

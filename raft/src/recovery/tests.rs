@@ -1,124 +1,196 @@
-//! Tests which surviving server is chosen. `tests/nodes/server/recovery.rs` tests the rest with real servers.
+//! Tests which entries are kept. `tests/nodes/server/recovery.rs` tests the rest with real servers.
 
 use std::path::PathBuf;
 
-use super::{DataDirReport, GroupDataReport, Plan, RecoveryError, Run, inspect::ServerIdentity};
-use crate::{consensus::NodeId, data_dir::example, group::GroupId, metadata::ClusterMetadata};
+use super::{
+    DataDirReport, GroupDataReport, Plan, RecoveryError,
+    inspect::{ServerIdentity, UsableSnapshot},
+};
+use crate::{
+    consensus::{ChangeStep, ConfChange, Entry, EntryId, Membership, NodeId},
+    data_dir::example,
+    group::GroupId,
+    storage::{DamagedEntries, LogSummary, Storable as _},
+};
 
 /// The group "orders", which has replicas on all three servers.
 const ORDERS: GroupId = GroupId(1);
 
-fn cluster() -> (ServerIdentity, ClusterMetadata) {
-    let (initial_members, cluster) = example(3, "orders");
-    let server =
-        ServerIdentity { cluster: 7, node: NodeId(1), address: String::new(), store: 1, initial_members };
-    (server, cluster)
+fn snapshot(term: u64, index: u64) -> UsableSnapshot {
+    let membership = Membership::of_voters([1, 2, 3].map(NodeId)).to_bytes();
+    UsableSnapshot { index, term, is_initial: index == 1, membership, metadata: Some(example(3, "orders").1) }
 }
 
-/// Returns a log. `terms` contains each term with its number of entries, and the first `committed` entries are known to
-/// be committed.
-fn log(node: u64, committed: u64, terms: &[(u64, u64)]) -> GroupDataReport {
-    let mut next = 1;
-    let runs = terms.iter().map(|&(term, count)| {
-        next += count;
-        Run { term, first: next - count, last: next - 1 }
-    });
+/// Returns a log from entry 1 on. `terms` contains each term with the index of its last entry.
+fn log(commit: u64, terms: &[(u64, u64)]) -> GroupDataReport {
+    let mut part = LogSummary { commit, terms: vec![(0, 0)], ..LogSummary::default() };
+    for &(term, last) in terms {
+        part.terms.push((part.last + 1, term));
+        part.last = last;
+    }
     GroupDataReport {
-        replica: NodeId(node),
-        committed,
-        entries: runs.collect(),
-        voters: ([1, 2, 3].map(NodeId).into(), Vec::new()),
-        has_lost_entries: false,
+        replica: None,
         damage: None,
+        parts: vec![part],
+        is_end_known: true,
+        snapshots: terms.first().map(|(term, _)| snapshot(*term, 1)).into_iter().collect(),
+        has_state: false,
+        changes: Vec::new(),
     }
 }
 
-/// Returns the report of server `node`, with these data of the main group and of "orders".
-fn left_of(node: u64, main: GroupDataReport, orders: Option<GroupDataReport>) -> DataDirReport {
-    let (server, cluster) = cluster();
-    let orders = orders.map(|orders| (ORDERS, orders));
+impl GroupDataReport {
+    fn damaged(mut self, index: u64) -> Self {
+        self.parts[0].damaged.push(DamagedEntries { first: index, last: index, is_unconfirmed: false });
+        self
+    }
+
+    /// Replaces the entries up to `base` with a snapshot.
+    fn compacted(mut self, base: u64) -> Self {
+        let term = self.parts[0].term(base).unwrap();
+        self = self.after_gap(base);
+        (self.parts[0].terms[0].1, self.parts[0].snapshot) = (term, base);
+        Self { snapshots: vec![snapshot(term, base)], ..self }
+    }
+
+    /// Removes the entries up to `base`, as a missing segment does.
+    fn after_gap(mut self, base: u64) -> Self {
+        let part = &mut self.parts[0];
+        let next = part.term(base + 1).map(|term| (base + 1, term));
+        part.terms.retain(|(first, _)| *first > base + 1);
+        part.terms.splice(..0, [(base, 0)].into_iter().chain(next));
+        part.base = base;
+        Self { snapshots: Vec::new(), ..self }
+    }
+
+    fn without_snapshot(mut self) -> Self {
+        self.parts[0].is_snapshot_damaged = true;
+        Self { snapshots: Vec::new(), ..self }
+    }
+}
+
+/// Returns the report of server `node`, with the data of the main group, and then those of "orders".
+fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataDirReport {
+    let groups = groups.into_iter().map(|held| GroupDataReport { replica: Some(NodeId(node)), ..held });
+    let initial_members = example(3, "orders").0;
     DataDirReport {
         directory: PathBuf::from(node.to_string()),
-        server: Some(ServerIdentity { node: NodeId(node), store: node, ..server }),
+        server: Some(ServerIdentity { cluster: 7, node: NodeId(node), store: node, initial_members }),
         log: Some(node),
-        groups: [(GroupId::MAIN, main)].into_iter().chain(orders).collect(),
-        cluster: Some(cluster),
+        groups: [GroupId::MAIN, ORDERS].into_iter().zip(groups).collect(),
         damage: None,
     }
 }
 
-/// Returns the chosen directory for each group.
-fn chosen(reports: Vec<DataDirReport>) -> Vec<String> {
-    let plan = Plan::of(reports).unwrap();
-    plan.choices().iter().map(|choice| plan.directory_of(choice).display().to_string()).collect()
+/// Returns the plan for the servers n1, n2, …, whose two groups both have these logs.
+fn plan<const N: usize>(logs: [GroupDataReport; N]) -> Plan {
+    Plan::of((1..).zip(logs).map(|(node, log)| report(node, [log.clone(), log])).collect()).unwrap()
+}
+
+/// Returns the last entry that is kept, the last one that has existed, and the directories that are used.
+fn kept<const N: usize>(logs: [GroupDataReport; N]) -> String {
+    let plan = plan(logs);
+    let choice = &plan.choices()[1];
+    assert_eq!(plan.has_loss(), choice.end > choice.last.index);
+    let from: String = plan.directories_of(choice).map(|path| format!(" {}", path.display())).collect();
+    format!("{} of {} from{from}", choice.last, choice.end)
 }
 
 #[test]
 fn the_last_term_counts_for_more_than_the_length_of_the_log() {
-    let main = [left_of(1, log(1, 2, &[(1, 90)]), None), left_of(2, log(2, 2, &[(1, 2), (3, 1)]), None)];
-    assert_eq!(chosen(main.to_vec()), ["2"]);
+    assert_eq!(kept([log(2, &[(1, 90)]), log(2, &[(1, 2), (3, 3)])]), "3@3 of 3 from 2");
 }
 
 #[test]
 fn what_any_survivor_knows_to_be_committed_is_kept() {
     // The disk of server 2 was restored from an older copy, and the server has started an election since.
-    let restored = left_of(2, log(2, 1, &[(1, 2), (5, 1)]), None);
-    assert_eq!(chosen(vec![left_of(1, log(1, 4, &[(1, 2), (2, 2)]), None), restored.clone()]), ["1"]);
-
-    let mut damaged = left_of(1, log(1, 4, &[(1, 2), (2, 2)]), None);
-    damaged.groups.get_mut(&GroupId::MAIN).unwrap().damage = Some("bad".to_owned());
-    let error = Plan::of(vec![damaged, restored.clone()]).unwrap_err().to_string();
-    assert!(error.contains("entry 4 is committed, but only damaged data contains it, in 1"), "{error}");
-    assert_eq!(chosen(vec![restored]), ["2"], "somebody has decided so");
-}
-
-#[test]
-fn a_damaged_log_that_has_lost_the_term_of_its_committed_entry_does_not_rule_out_a_complete_one() {
-    // The first segment is missing, so the log begins after entry 4, whose term is unknown.
-    let damaged = |later: &[Run]| GroupDataReport {
-        entries: [&[Run { term: 0, first: 4, last: 4 }], later].concat(),
-        damage: Some("bad".to_owned()),
-        ..log(2, 4, &[])
-    };
-    let is_chosen = |intact, later: &[Run]| {
-        Plan::of(vec![left_of(1, intact, None), left_of(2, damaged(later), None)]).is_ok()
-    };
-    let fifth = [Run { term: 2, first: 5, last: 5 }];
-    assert!(is_chosen(log(1, 4, &[(1, 2), (2, 2)]), &[]), "it knows itself that the entry is committed");
-    assert!(is_chosen(log(1, 1, &[(1, 2), (2, 3)]), &fifth), "it has the same entry after it");
-    assert!(!is_chosen(log(1, 1, &[(1, 5)]), &fifth), "it has other entries");
-    assert!(!is_chosen(log(1, 3, &[(1, 2), (2, 1)]), &[]), "it is too short");
-}
-
-#[test]
-fn each_group_is_chosen_by_itself_and_one_that_nobody_holds_is_lost() {
-    let main = |node, entries| log(node, 1, &[(1, entries)]);
-    let one = left_of(1, main(1, 9), Some(log(1, 3, &[(1, 3)])));
-    let two = left_of(2, main(2, 8), Some(log(2, 3, &[(1, 4)])));
-    assert_eq!(chosen(vec![one, two]), ["1", "2"]);
-
-    let empty = log(1, 0, &[]);
-    for orders in [None, Some(empty)] {
-        let plan = Plan::of(vec![left_of(1, main(1, 9), orders)]).unwrap();
-        assert_eq!(plan.choices().len(), 1);
-        assert_eq!((plan.lost().len(), &plan.lost()[0].name[..]), (1, "orders"));
-        assert!(
-            plan.to_string().contains("the group orders is lost: no directory contains any of its data"),
-            "{plan}"
-        );
+    for last in [3, 9] {
+        assert_eq!(kept([log(4, &[(1, 2), (2, 4)]), log(1, &[(1, 2), (5, last)])]), "4@2 of 4 from 1");
     }
-    let nothing = Plan::of(vec![left_of(1, log(1, 0, &[]), None)]);
-    assert!(matches!(nothing, Err(RecoveryError::MainGroupLost(_))), "{nothing:?}");
 }
 
 #[test]
-fn nothing_is_lost_if_the_missing_voters_are_no_majority() {
-    let left = |node| left_of(node, log(node, 1, &[(1, 5)]), Some(log(node, 1, &[(1, 5)])));
-    assert!(Plan::of(vec![left(1), left(3)]).unwrap().is_needless());
-    let alone = Plan::of(vec![left(3)]).unwrap();
-    assert!(!alone.is_needless());
-    assert_eq!(alone.choices()[0].missing, [NodeId(1), NodeId(2)]);
-    let mut forgetful = left(1);
-    forgetful.groups.values_mut().for_each(|held| held.has_lost_entries = true);
-    assert!(!Plan::of(vec![forgetful, left(3)]).unwrap().is_needless(), "it may have acknowledged more");
+fn a_hole_is_filled_only_with_an_entry_of_the_same_log() {
+    let chosen = || log(2, &[(1, 4), (3, 9)]);
+    assert_eq!(kept([chosen().damaged(4), log(2, &[(1, 20)])]), "9@3 of 9 from 1 2");
+    assert_eq!(kept([chosen().damaged(5), log(2, &[(1, 20)])]), "4@1 of 9 from 1");
+    assert_eq!(kept([chosen().damaged(7), log(2, &[(1, 4), (3, 6)])]), "6@3 of 9 from 1");
+}
+
+#[test]
+fn any_damage_to_four_entries_on_three_servers_loses_only_what_follows_an_entry_without_a_copy() {
+    for damage in 0..1_u64 << 12 {
+        let is_damaged = |server: u64, index: u64| damage >> (4 * server + index - 2) & 1 == 1;
+        let reports = (0..3).map(|server| {
+            let damaged = (2..=5).filter(|index| is_damaged(server, *index));
+            report(server + 1, [damaged.fold(log(5, &[(1, 3), (2, 5)]), GroupDataReport::damaged)])
+        });
+        let plan = Plan::of(reports.collect()).unwrap();
+        let hole = (2..=5).find(|index| (0..3).all(|server| is_damaged(server, *index)));
+        let main = &plan.choices()[0];
+        assert_eq!((main.last.index.0 + 1, main.has_loss()), (hole.unwrap_or(6), hole.is_some()), "{damage}");
+        for range in &main.log.entries {
+            assert!((range.first..=range.last.index.0).all(|index| !is_damaged(range.from as u64, index)));
+        }
+    }
+}
+
+#[test]
+fn the_snapshot_of_another_survivor_replaces_a_damaged_one_or_covers_a_hole() {
+    let (chosen, other) = (|| log(8, &[(1, 4), (3, 9)]), || log(6, &[(1, 4), (3, 6)]));
+    assert_eq!(kept([chosen().damaged(3), other().compacted(4)]), "9@3 of 9 from 2 1");
+    assert_eq!(kept([chosen().compacted(5).without_snapshot(), other().compacted(2)]), "9@3 of 9 from 2 1");
+    assert_eq!(kept([chosen().compacted(7).without_snapshot(), other()]), "6@3 of 9 from 2");
+    let alone = Plan::of(vec![report(1, [chosen().compacted(5).without_snapshot()])]);
+    assert!(matches!(alone, Err(RecoveryError::MainGroupLost(_))), "{alone:?}");
+}
+
+#[test]
+fn entries_after_a_gap_are_kept_only_if_they_are_proved_to_continue_the_others() {
+    let late = |commit| log(commit, &[(1, 4), (3, 9)]).after_gap(4);
+    assert_eq!(kept([late(4), log(4, &[(1, 4)])]), "9@3 of 9 from 2 1", "both know that 4 is committed");
+    assert_eq!(kept([late(2), log(2, &[(1, 4), (3, 5)])]), "9@3 of 9 from 2 1", "both have entry 5");
+    assert_eq!(kept([late(4), log(3, &[(1, 4)])]), "3@1 of 9 from 2", "entry 4 may be another one");
+    assert_eq!(kept([late(2), log(4, &[(1, 4)])]), "4@1 of 9 from 2", "5 may follow another entry");
+}
+
+#[test]
+fn a_loss_is_described_and_needs_consent() {
+    let text = |commit| plan([log(commit, &[(1, 9)]).damaged(5)]).to_string();
+    assert!(text(9).contains("the group orders loses entries 5 to 9"), "{}", text(9));
+    assert!(text(9).contains("all of that was committed"), "{}", text(9));
+    assert!(text(6).contains("at least entries 5 to 6 had been committed"), "{}", text(6));
+    assert!(text(4).contains("it cannot be known whether"), "{}", text(4));
+
+    for orders in [None, Some(log(0, &[]))] {
+        let plan = Plan::of(vec![report(1, [log(1, &[(1, 9)])].into_iter().chain(orders))]).unwrap();
+        assert_eq!((plan.choices().len(), plan.lost().len()), (1, 1));
+        let error = plan.execute("/nowhere", |_, _| ()).unwrap_err().to_string();
+        assert!(error.contains("the group orders is lost: no directory contains any of its data"), "{error}");
+    }
+}
+
+#[test]
+fn the_voters_include_a_change_that_only_another_survivor_can_read() {
+    let change = ConfChange::single(ChangeStep::AddVoter(NodeId(4)));
+    let changes = vec![Entry::conf_change(EntryId::new(1, 3), &change).to_bytes()];
+    let plan = plan([log(5, &[(1, 5)]).damaged(3), GroupDataReport { changes, ..log(3, &[(1, 3)]) }]);
+    assert!(!plan.has_loss() && !plan.is_repairable(), "two of four are no majority: {plan}");
+}
+
+#[test]
+fn a_recovery_is_needless_only_if_a_majority_can_run() {
+    let whole = || log(1, &[(1, 5)]);
+    assert!(plan([whole(), whole()]).is_needless());
+    assert_eq!(plan([whole()]).choices()[0].missing, [NodeId(2), NodeId(3)]);
+    let mut forgetful = whole();
+    forgetful.parts[0].has_lost_entries = true;
+    assert!(!plan([forgetful, whole()]).is_needless(), "it may have acknowledged more");
+
+    let repairable = plan([whole().damaged(2), whole().damaged(3)]);
+    assert!(
+        repairable.is_repairable() && !repairable.is_needless() && repairable.choices()[0].missing.is_empty()
+    );
+    let waiting = plan([whole().damaged(5), log(1, &[(1, 4)])]);
+    assert!(waiting.has_loss() && !waiting.is_repairable(), "only n3 knows whether 5 is committed");
 }

@@ -289,14 +289,17 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Makes the server rejoin the cluster as a new member if its data are damaged. It then gets the data from the
-    /// others.
+    /// Makes the server rejoin the cluster as a new member if its data are damaged beyond repair. It then gets the data
+    /// from the others.
     ///
-    /// With this, [`start`](Self::start) first reads all files of the directory, and checks them. If one is damaged,
-    /// the server asks the other servers whether they have everything that was acknowledged and can continue without
-    /// this copy, and waits until they confirm it. Only then does it move the damaged files into a folder `damaged-1`
-    /// of the directory. It never deletes them. This needs a cluster of at least three servers, of which two must be
-    /// intact.
+    /// Every server repairs damaged entries and snapshots, also without this option. It is only needed if the server
+    /// cannot tell what it has lost: a file of the log is missing or has several bad pages in a row, a small file such as
+    /// `identity` has lost both of its copies, or a state on disk is missing.
+    ///
+    /// With this, [`start`](Self::start) first reads all files of the directory. If it finds such damage, the server
+    /// asks the other servers whether they have everything that was acknowledged and can continue without this copy, and
+    /// waits until they confirm it. Only then does it move its files into a folder `damaged-1` of the directory. It never
+    /// deletes them. This needs a cluster of at least three servers, of which two must be running.
     ///
     /// After this has happened three times, the server refuses to start, because its disk or its memory probably
     /// damages the data again and again.

@@ -83,8 +83,15 @@ pub enum OpenError {
         /// The version that this program knows.
         known: u32,
     },
-    /// The log is damaged: data that was durable is missing or has changed.
-    #[error(transparent)]
+    /// The log is damaged: data that was durable is missing or has changed. The node must not start with the rest,
+    /// because it may have lost votes or entries that it has acknowledged.
+    ///
+    /// A [`Server`](crate::Server) repairs damaged entries and snapshots. It gets this error only if the log does not
+    /// know what the damaged place held, for example because a segment is missing.
+    #[error(
+        "{0}; check the disk. If the other nodes can do without this one, remove it from the cluster, and add it again \
+         with an empty directory and a new id"
+    )]
     Damaged(#[from] Damage),
 }
 
@@ -112,7 +119,7 @@ impl OpenError {
 
     /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would help. The
     /// segments have the version of this program, so a snapshot with another one is damaged too.
-    pub(super) fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         if let Self::Io { source, .. } = self {
             !is_shortage(source) && source.kind() != io::ErrorKind::PermissionDenied
         } else {
@@ -141,9 +148,7 @@ impl OpenError {
     }
 }
 
-/// Damage in a log: data that was durable is not what was written.
-///
-/// A node must not start with the remaining data, because it may have lost votes or entries that it has acknowledged.
+/// A damaged place in a log: data that was durable is not what was written.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Damage {
     /// The file.
@@ -164,14 +169,7 @@ impl Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} is damaged at offset {}: {}; check the disk, remove this node from the cluster, and add it again \
-             with an empty directory and a new id",
-            self.path.display(),
-            self.offset,
-            self.what
-        )
+        write!(f, "{} is damaged at offset {}: {}", self.path.display(), self.offset, self.what)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Inspects a log without changing it, even if it is damaged or in use.
 
 use std::{
-    fmt,
+    fmt, io,
     path::{Path, PathBuf},
 };
 
@@ -9,9 +9,10 @@ use super::{
     error::{Damage, IoContext, OpenError},
     format::{file_names::FileName, frame::FramePurpose},
     options::OnDamage,
-    recovery::{self, Listing, Recovered, open_segment, scan::Scan},
+    recovery::{self, Listing, Recovered, open_segment, salvage::salvage, scan::Scan},
     segment::Segment,
     snapshot::file::{Owner, SnapshotFile},
+    summary::{DamagedEntries, LogSummary},
 };
 use crate::{
     consensus::{EntryId, HardState, LogIndex, Membership, NodeId},
@@ -29,8 +30,23 @@ pub struct Inspection {
     pub snapshots: Vec<SnapshotReport>,
     /// Spare files, and files that were not finished.
     pub others: Vec<PathBuf>,
-    /// The result that opening the log would have.
+    /// The damaged places in the segments. A repair writes the entries to a new place, so the old one is listed until
+    /// its segment is removed.
+    pub damage: Vec<Damage>,
+    /// The result that opening the log would have for a [`Server`](crate::Server), which repairs damaged entries and
+    /// snapshots.
     pub log: Result<LogReport, OpenError>,
+}
+
+impl Inspection {
+    /// Returns whether the log cannot be opened, or has damage that is not repaired yet.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        let is_intact = |group: &GroupReport| group.damaged.is_empty() && !group.is_snapshot_damaged;
+        // A header is repaired in place.
+        self.damage.iter().any(|place| place.offset == 0)
+            || !self.log.as_ref().is_ok_and(|log| log.groups.iter().all(is_intact))
+    }
 }
 
 /// A log that can be opened.
@@ -63,6 +79,10 @@ pub struct GroupReport {
     pub snapshot: Option<EntryId>,
     /// The membership in that snapshot or, without one, when the group was created.
     pub membership: Membership,
+    /// The entries that cannot be read and are not repaired yet, in ascending order.
+    pub damaged: Vec<DamagedEntries>,
+    /// Whether the current snapshot cannot be read.
+    pub is_snapshot_damaged: bool,
 }
 
 /// One segment.
@@ -73,7 +93,7 @@ pub struct SegmentReport {
     pub path: PathBuf,
     /// The number of valid frames.
     pub frames: u64,
-    /// The end of the last valid frame, in bytes from the beginning of the file.
+    /// The end of the last frame, in bytes from the beginning of the file.
     pub end: u64,
     /// The entries, as runs of one group and one term: the group, and the first and the last entry of each run. They
     /// include entries that were replaced later.
@@ -92,10 +112,10 @@ pub enum SegmentCondition {
     Closed,
     /// The segment ends with a valid frame. It is in use, or the server crashed between two writes.
     Open,
-    /// The segment ends with an incomplete frame. In the last segment, this is a write that was cut off by a crash, and
+    /// The segment ends with an incomplete write that nothing has confirmed. Usually a crash has cut it off, and
     /// nothing of it was acknowledged.
     Torn,
-    /// Acknowledged data is missing, or the file belongs to another log.
+    /// The file cannot be read, or acknowledged data is missing and no index says what it was.
     Damaged(OpenError),
 }
 
@@ -132,10 +152,13 @@ pub fn inspect_in(files: &dyn FileSystem, directory: &Path) -> Result<Inspection
     const ATTEMPTS: usize = 5;
     let mut inspection = inspect_once(files, directory)?;
     for _ in 1..ATTEMPTS {
-        if inspection.log.is_ok() {
+        if inspection.damage.is_empty() && !inspection.is_damaged() {
             break;
         }
-        inspection = inspect_once(files, directory)?;
+        let before = std::mem::replace(&mut inspection, inspect_once(files, directory)?);
+        if !before.damage.is_empty() && before.damage == inspection.damage {
+            break;
+        }
     }
     Ok(inspection)
 }
@@ -146,7 +169,13 @@ const GROUPS_APART: usize = 100;
 fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
     let listing = Listing::read(files, directory)?;
     let recovered = recovery::recover(files, directory, &listing, OpenMode::Read, OnDamage::Repair);
-    let log = recovered.map(|found| LogReport::of(&found));
+    let (log, damage) = match recovered {
+        Ok(found) => (Ok(LogReport::of(&found)), found.damage),
+        Err(error) => (
+            Err(error),
+            salvage(files, directory, &listing, None).map(|found| found.damage).unwrap_or_default(),
+        ),
+    };
     let id = listing.segments.iter().find_map(|&sequence| {
         open_segment(files, directory, sequence, OpenMode::Read, &mut Vec::new())
             .ok()
@@ -166,7 +195,7 @@ fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, 
         .collect();
     let spares = listing.spares.iter().map(|&number| FileName::Spare(number).path(directory));
     let others = spares.chain(listing.unfinished.iter().cloned()).collect();
-    Ok(Inspection { segments, snapshots, others, log })
+    Ok(Inspection { segments, snapshots, others, damage, log })
 }
 
 fn inspect_segment(files: &dyn FileSystem, directory: &Path, sequence: u64) -> SegmentReport {
@@ -178,7 +207,7 @@ fn inspect_segment(files: &dyn FileSystem, directory: &Path, sequence: u64) -> S
         condition: SegmentCondition::Open,
     };
     let scanned = open_segment(files, directory, sequence, OpenMode::Read, &mut Vec::new())
-        .and_then(|segment| report.scan(&segment));
+        .and_then(|segment| report.scan(&segment).context("read", &segment.path));
     report.condition = scanned.unwrap_or_else(SegmentCondition::Damaged);
     report
 }
@@ -195,6 +224,8 @@ impl LogReport {
                 last: state.last_id(),
                 snapshot: state.mark.snapshot(),
                 membership: state.description.membership.clone(),
+                damaged: LogSummary::of(&state).damaged,
+                is_snapshot_damaged: state.is_snapshot_damaged(),
             }
         });
         Self { incarnation: found.log, is_closed: found.tail.is_closed, groups: groups.collect() }
@@ -202,31 +233,50 @@ impl LogReport {
 }
 
 impl SegmentReport {
-    fn scan(&mut self, segment: &Segment) -> Result<SegmentCondition, OpenError> {
+    /// Reads all frames, and continues after damaged ones.
+    fn scan(&mut self, segment: &Segment) -> io::Result<SegmentCondition> {
         let mut scan = Scan::new(segment, OnDamage::Repair);
-        let mut last = None;
-        while let Some(head) = scan.next(segment.size).context("read", &self.path)? {
-            self.frames += 1;
-            for entry in scan.entries() {
-                self.metadata(head.group, entry.id);
+        let (mut last, mut gap, mut durable, mut is_torn) = (None, None, 0, false);
+        while last != Some(FramePurpose::Seal) {
+            let start = scan.offset();
+            let (group, purpose) = if let Some(head) = scan.next(segment.size)? {
+                self.frames += 1;
+                (head.group, head.purpose)
+            } else {
+                if start >= durable {
+                    let remains = scan.remains()?;
+                    durable = remains.durable;
+                    is_torn |= start >= durable && (remains.frames_end > 0 || remains.described > start);
+                }
+                if let Some(record) = scan.find_record(segment.size)? {
+                    scan.salvage(&record)?;
+                    (record.group, record.purpose)
+                } else if start < durable {
+                    let what = format!("acknowledged data up to offset {durable} is missing");
+                    gap.get_or_insert_with(|| Damage::new(&self.path, start, what));
+                    let Some(next) = scan.find_frame()? else { break };
+                    scan = scan.at(next);
+                    continue;
+                } else {
+                    break;
+                }
+            };
+            scan.entries().iter().for_each(|entry| self.add_entry(group, entry.id));
+            if !matches!(purpose, FramePurpose::Index | FramePurpose::Trailer) {
+                last = Some(purpose);
             }
-            last = Some(head.purpose).filter(|purpose| *purpose != FramePurpose::Index).or(last);
         }
         self.end = scan.offset();
-        let remains = scan.remains().context("read", &self.path)?;
-        if remains.durable > self.end {
-            let what = format!("acknowledged data up to offset {} is missing", remains.durable);
-            return Err(Damage::new(&self.path, self.end, what).into());
-        }
-        Ok(match last {
-            Some(FramePurpose::Seal) => SegmentCondition::Sealed,
-            _ if remains.frames_end > 0 || remains.described > self.end => SegmentCondition::Torn,
-            Some(FramePurpose::Close) => SegmentCondition::Closed,
+        Ok(match (gap, last) {
+            (Some(gap), _) => SegmentCondition::Damaged(gap.into()),
+            (None, Some(FramePurpose::Seal)) => SegmentCondition::Sealed,
+            _ if is_torn => SegmentCondition::Torn,
+            (None, Some(FramePurpose::Close)) => SegmentCondition::Closed,
             _ => SegmentCondition::Open,
         })
     }
 
-    fn metadata(&mut self, group: GroupId, id: EntryId) {
+    fn add_entry(&mut self, group: GroupId, id: EntryId) {
         // The frames of different groups are mixed, so search some of the earlier runs too.
         let run = self.runs.iter_mut().rev().take(GROUPS_APART).find(|(of, ..)| *of == group);
         match run {
@@ -243,6 +293,7 @@ impl fmt::Display for SegmentCondition {
             Self::Closed => f.write_str("closed"),
             Self::Open => f.write_str("open"),
             Self::Torn => f.write_str("ends with a write that was cut off"),
+            Self::Damaged(OpenError::Damaged(damage)) => write!(f, "DAMAGED: {damage}"),
             Self::Damaged(error) => write!(f, "DAMAGED: {error}"),
         }
     }

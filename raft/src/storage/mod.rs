@@ -128,9 +128,9 @@ pub(crate) use format::codec::checksum;
 pub use inspect::{
     GroupReport, Inspection, LogReport, SegmentCondition, SegmentReport, SnapshotReport, inspect,
 };
-pub(crate) use offline::{OfflineGroup, OfflineLog};
+pub(crate) use offline::OfflineLog;
 pub use options::DiskOptions;
 pub(crate) use options::OnDamage;
 pub use storable::Storable;
 pub use summary::DamagedEntries;
-pub(crate) use summary::LogSummary;
+pub(crate) use summary::{LogSummary, describe_entries};

@@ -1,17 +1,26 @@
-//! Reads the log of a stopped server without changing it. It is read past all damage that an index describes.
+//! Reads the log of a stopped server without changing it, past any damage.
 
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use super::{
     disk_reader::DiskReader,
     error::OpenError,
+    format::file_names::FileName,
     groups::{GroupLog, Groups},
+    log_state::LogState,
     options::OnDamage,
-    recovery::{FIRST_SEQUENCE, Listing, Opened, check_group, check_snapshot},
+    recovery::{
+        FIRST_SEQUENCE, Listing, Opened, check_group,
+        salvage::{Salvaged, salvage},
+    },
     shared::Shared,
+    snapshot::{
+        self,
+        file::{Owner, SnapshotFile},
+    },
 };
 use crate::{
-    consensus::{EntryId, NodeId},
+    consensus::{EntryId, Snapshot},
     env::{FileSystem, OpenMode},
     group::GroupId,
     health::Conditions,
@@ -21,38 +30,58 @@ use crate::{
 /// The log of a stopped server, opened for reading only.
 pub(crate) struct OfflineLog {
     shared: Arc<Shared>,
-    groups: Groups,
-    /// The error that stopped the replay before the end of the log.
+    /// Oldest first. There is exactly one, unless the log has [gaps](super::recovery::salvage).
+    parts: Vec<Groups>,
+    is_end_known: bool,
+    /// The files of snapshots, ordered by group.
+    snapshots: Vec<(GroupId, EntryId)>,
     damage: Option<OpenError>,
 }
 
-/// One group in a [`OfflineLog`].
+/// One group in an [`OfflineLog`].
 pub(crate) struct OfflineGroup {
-    pub(crate) group: GroupId,
-    pub(crate) reader: DiskReader,
-    /// An error that affects only this group, and that no repair can help. Damaged entries and snapshots are in the
-    /// [summary](DiskReader::summary) instead.
+    /// The entries between the gaps of the log, oldest first.
+    pub(crate) parts: Vec<DiskReader>,
+    /// Whether the last part has the last entry that the replica has written.
+    pub(crate) is_end_known: bool,
+    /// Damage that affects only this group, and that the server cannot repair. Damaged entries are in the
+    /// [summary](DiskReader::summary) of their part instead.
     pub(crate) damage: Option<OpenError>,
 }
 
 impl OfflineLog {
-    /// Reads the log in `directory`.
+    /// Reads the log in `directory`. If the server could not open it, reads only the files with the id `expected`.
     ///
     /// # Errors
-    /// Returns an [`OpenError`] if nothing can be read.
-    pub(crate) fn open(files: Arc<dyn FileSystem>, directory: &Path) -> Result<Self, OpenError> {
+    /// Returns an [`OpenError`] if nothing can be read, or if the reason is no damage.
+    pub(crate) fn open(
+        files: Arc<dyn FileSystem>,
+        directory: &Path,
+        expected: Option<u64>,
+    ) -> Result<Self, OpenError> {
         let listing = Listing::read(&*files, directory)?;
-        let mut opened = Opened::open(&*files, directory, &listing, OpenMode::Read, OnDamage::Repair)?;
-        let mut groups = Groups::new(FIRST_SEQUENCE);
-        let damage = opened.replay(directory, &mut groups).err();
-        let shared = Shared::new(
-            files,
-            directory.to_owned(),
-            opened.log,
-            OnDamage::Repair,
-            Conditions::new(logging::discard()),
+        let whole = Opened::open(&*files, directory, &listing, OpenMode::Read, OnDamage::Repair).and_then(
+            |mut opened| {
+                let mut groups = Groups::new(FIRST_SEQUENCE);
+                opened.replay(directory, &mut groups)?;
+                Ok(Salvaged {
+                    log: opened.log,
+                    parts: vec![groups],
+                    is_end_known: true,
+                    damage: opened.damage,
+                })
+            },
         );
-        Ok(Self { shared, groups, damage })
+        let (Salvaged { log, parts, is_end_known, .. }, damage) = match whole {
+            Ok(whole) => (whole, None),
+            Err(error) => match error.is_damage().then(|| salvage(&*files, directory, &listing, expected)) {
+                Some(Some(salvaged)) => (salvaged, Some(error)),
+                Some(None) | None => return Err(error),
+            },
+        };
+        let conditions = Conditions::new(logging::discard());
+        let shared = Shared::new(files, directory.to_owned(), log, OnDamage::Repair, conditions);
+        Ok(Self { shared, parts, is_end_known, snapshots: listing.snapshots, damage })
     }
 
     /// Returns the id of the log.
@@ -60,48 +89,54 @@ impl OfflineLog {
         self.shared.log
     }
 
-    /// Returns the damage that affects the whole log. In that case, all groups are in their state from before the
-    /// damage, and newer data may be missing.
+    /// Returns the damage because of which the server cannot open this log.
     pub(crate) const fn damage(&self) -> Option<&OpenError> {
         self.damage.as_ref()
     }
 
-    /// Returns the groups, ordered by id.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = OfflineGroup> {
-        self.groups.iter().map(|log| self.read(log))
+    /// Returns the ids of the groups.
+    pub(crate) fn groups(&self) -> BTreeSet<GroupId> {
+        // All frames of a group may have been in gaps.
+        let with_snapshot = self.snapshots.iter().filter(|_| self.damage.is_some()).map(|(group, _)| *group);
+        self.parts.iter().flat_map(Groups::iter).map(|log| log.id).chain(with_snapshot).collect()
     }
 
-    /// Returns the given group, if it is in the log.
-    pub(crate) fn group(&self, group: GroupId) -> Option<OfflineGroup> {
-        self.groups.get(group).map(|log| self.read(log))
+    /// Returns what the log has of a group, which may be nothing.
+    pub(crate) fn group(&self, group: GroupId) -> OfflineGroup {
+        let (mut parts, mut damage) = (Vec::new(), None);
+        for log in self.parts.iter().filter_map(|part| part.get(group)) {
+            // This also completes the replay. A part between gaps is not expected to pass.
+            damage = check_group(&self.shared.directory, log).err().filter(|_| self.damage.is_none());
+            parts.push(DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) });
+        }
+        let has_entries = |log: &Arc<GroupLog>| {
+            let state = log.state.read();
+            state.last_id().index > state.base().index
+        };
+        let is_in_last_part = self.damage.is_none()
+            || self.parts.last().and_then(|part| part.get(group)).is_some_and(has_entries);
+        OfflineGroup { parts, is_end_known: self.is_end_known && is_in_last_part && damage.is_none(), damage }
     }
 
-    fn read(&self, log: &Arc<GroupLog>) -> OfflineGroup {
-        let Shared { files, directory, .. } = &*self.shared;
-        let unreadable = check_snapshot(&**files, directory, log, self.shared.log)
-            .err()
-            .filter(|error| !error.is_damage());
-        let damage = check_group(directory, log).err().or(unreadable);
-        let reader = DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) };
-        OfflineGroup { group: log.id, reader, damage }
-    }
-}
-
-impl OfflineGroup {
-    /// Returns the id of the group's replica on this server, if it was recorded when the group was created.
-    pub(crate) fn replica(&self) -> Option<NodeId> {
-        self.reader.group.state.read().description.replica
-    }
-
-    /// Returns the last entry of the current snapshot.
-    pub(crate) fn current_snapshot(&self) -> Option<EntryId> {
-        self.reader.group.state.read().mark.snapshot()
+    /// Verifies all snapshots of a group, including the one before the current one. Returns the intact ones.
+    pub(crate) fn intact_snapshots(&self, group: GroupId) -> Result<Vec<Snapshot>, OpenError> {
+        let Shared { files, directory, log, .. } = &*self.shared;
+        let first = self.snapshots.partition_point(|(of, _)| *of < group);
+        let mut intact = Vec::new();
+        for &(_, last) in self.snapshots[first..].iter().take_while(|(of, _)| *of == group) {
+            let path = FileName::Snapshot(group, last).path(directory);
+            let file = SnapshotFile::open(&**files, &path, Owner { log: *log, group }, last);
+            match file.and_then(|file| file.check()) {
+                Ok(_) => intact.push(self.snapshot(group, last)?),
+                Err(error) if error.is_damage() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(intact)
     }
 
-    /// Returns the id of the entry before the first one in the log, the first entry of each later term, and the last
-    /// entry.
-    pub(crate) fn runs(&self) -> (EntryId, Vec<EntryId>, EntryId) {
-        let state = self.reader.group.state.read();
-        (state.base(), state.terms().collect(), state.last_id())
+    /// Opens the snapshot whose last entry is `last`.
+    pub(crate) fn snapshot(&self, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
+        snapshot::open(&self.shared, &GroupLog::new(group, LogState::unknown()), last)
     }
 }

@@ -36,6 +36,11 @@ pub struct DamagedEntries {
     pub is_unconfirmed: bool,
 }
 
+/// Names the entries with the indexes from `first` to `last`.
+pub(crate) fn describe_entries(first: u64, last: u64) -> String {
+    if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") }
+}
+
 impl LogSummary {
     pub(super) fn of(state: &LogState) -> Self {
         let base = state.base();

@@ -4,6 +4,27 @@ use std::os::unix::fs::FileExt as _;
 
 use super::*;
 
+/// Flips a bit in the first entry with a command in the log of a stopped server.
+fn damage_command(directory: &std::path::Path) {
+    let segment = directory.join("log/segment-0000000000000001");
+    let file = std::fs::OpenOptions::new().read(true).write(true).open(segment).unwrap();
+    let flip = |offset| {
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, offset).unwrap();
+        file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+    };
+    let found = (4096..8192).step_by(16).any(|offset| {
+        flip(offset);
+        let log = quorate::storage::inspect(&directory.join("log")).unwrap().log.unwrap();
+        let is_hit = log.groups[0].damaged.iter().any(|entries| entries.first > 1);
+        if !is_hit {
+            flip(offset);
+        }
+        is_hit
+    });
+    assert!(found);
+}
+
 #[test]
 fn inspect_tells_a_good_log_from_a_damaged_one() {
     let mut cluster = Cluster::of(1);
@@ -31,13 +52,25 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
     assert!(with_state.output.contains("states/0-1\n  a state on disk, not checked"), "{with_state:?}");
 
     let segment = directory.join("log").join(json["segments"][0]["file"].as_str().unwrap());
-    let file = std::fs::OpenOptions::new().read(true).write(true).open(segment).unwrap();
-    // This is after the header of the file and that of its first frame.
-    let (mut byte, offset) = ([0], 4096 + 60);
-    file.read_exact_at(&mut byte, offset).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+    let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
+    // This is in the first frame, which has no entries. An index has a copy of it.
+    file.write_all_at(b"~", 4096 + 60).unwrap();
+    let harmless = inspect(&[]);
+    assert!(harmless.code == 0 && harmless.output.contains("damaged at offset 4096: "), "{harmless:?}");
+
+    damage_command(&directory);
     let damaged = inspect(&[]);
-    assert!(damaged.code == 5 && damaged.output.contains("this log cannot be opened: "), "{damaged:?}");
+    assert!(damaged.code == 5 && damaged.output.contains("  DAMAGED: entry "), "{damaged:?}");
+    assert!(damaged.output.contains("  closed\n"), "it reads on: {damaged:?}");
+    let json: serde_json::Value = serde_json::from_str(&inspect(&["--json"]).output).unwrap();
+    assert!(
+        json["damage"][1]["offset"].is_u64() && json["groups"][0]["damaged"][0]["first"].is_u64(),
+        "{json}"
+    );
+
+    file.set_len(8192).unwrap();
+    let cut_short = inspect(&[]);
+    assert!(cut_short.code == 5 && cut_short.output.contains("this log cannot be opened: "), "{cut_short:?}");
 
     let nothing = run(Command::new(COMMAND).arg("inspect").arg(cluster.data.path()));
     assert!(nothing.code == 1 && nothing.errors.contains("holds no log"), "{nothing:?}");
@@ -77,7 +110,11 @@ fn a_cluster_goes_on_with_what_one_of_three_servers_holds() {
         elsewhere.code == 1 && elsewhere.errors.contains("copy that directory to this machine"),
         "{elsewhere:?}"
     );
-    let made = recover(&[&third], &["--yes"]);
+    damage_command(&third);
+    let refused = recover(&[&third], &["--yes"]);
+    assert!(refused.code == 5 && refused.output.contains("the main group loses entr"), "{refused:?}");
+    assert!(refused.output.contains("--accept-loss") && !new.exists(), "{refused:?}");
+    let made = recover(&[&third], &["--yes", "--accept-loss"]);
     assert!(made.code == 0 && made.output.contains("What to do next"), "{made:?}");
 
     let address = &free_addresses(1)[0];

@@ -1,10 +1,12 @@
-//! Lets a server whose data are damaged rejoin its cluster as a new member, if it was [configured
+//! Lets a server whose data cannot be repaired rejoin its cluster as a new member, if it was [configured
 //! to](crate::ServerBuilder::rejoin_if_damaged).
 //!
-//! The server must not use damaged data, because its votes or acknowledged entries may be missing. So it joins under a
-//! new node id, and gets everything from the others. The order of the steps ensures that no acknowledged entry is lost:
+//! This is the last resort. Damaged entries and snapshots are [repaired](crate::repair), and the server stays the member
+//! that it is. That is not possible if the server cannot tell what it has lost, because its votes or acknowledged entries
+//! may be missing. So it joins under a new node id, and gets everything from the others. The order of the steps ensures
+//! that no acknowledged entry is lost:
 //!
-//! 1. The server reads its whole directory. If nothing is damaged, it starts as usual.
+//! 1. The server reads its whole directory. If it can repair all damage, it starts as usual.
 //! 2. **The others confirm** that they can continue without this copy. For the main group and for every group with a
 //!    voter on this server, this means that a majority of all members is running and has all committed entries,
 //!    without counting this server. If two of three servers are damaged, they never confirm this to each other, because
@@ -117,7 +119,8 @@ impl Rejoin<'_> {
         removed.and_then(|()| self.files.sync_directory(self.path)).map_err(|source| self.failed(source))
     }
 
-    /// Returns what is damaged in the directory, if anything is.
+    /// Returns damage that the server cannot repair: both halves of a small file, a log that cannot be opened, or a
+    /// missing state on disk.
     fn damage(&self) -> Result<Option<String>, ServerError> {
         let Ok(names) = self.files.list(self.path) else { return Ok(None) };
         if let Some(name) = ["skips", "versions", "rejoining"]
@@ -137,8 +140,8 @@ impl Rejoin<'_> {
                 _ => None,
             });
         }
-        // If the server is not a member, or its data are from a later release, it starts as usual or returns the error
-        // later.
+        // If the server is not a member, or cannot read its data for another reason than damage, it starts as usual or
+        // returns the error later.
         let Ok(report) = inspect_in(Arc::clone(self.files), self.path) else { return Ok(None) };
         let of_group = report.groups().find_map(|(_, held)| held.damage.clone());
         Ok(report.damage().map(str::to_owned).or(of_group))

@@ -9,6 +9,7 @@
 //! | neither | a **torn tail**, which was never acknowledged | ends the log before it |
 
 pub(crate) mod replay;
+pub(super) mod salvage;
 pub(crate) mod scan;
 mod window;
 
@@ -173,6 +174,21 @@ pub(super) fn open_segment(
     mode: OpenMode,
     damage: &mut Vec<Damage>,
 ) -> Result<Segment, OpenError> {
+    let (segment, size) = open_any_size(files, directory, sequence, mode, damage)?;
+    if size < segment.size {
+        return Err(Damage::new(&segment.path, size, "the file is cut short").into());
+    }
+    Ok(segment)
+}
+
+/// Like [`open_segment`], but the file may be cut short. Also returns its size.
+fn open_any_size(
+    files: &dyn FileSystem,
+    directory: &Path,
+    sequence: u64,
+    mode: OpenMode,
+    damage: &mut Vec<Damage>,
+) -> Result<(Segment, u64), OpenError> {
     let path = FileName::Segment(sequence).path(directory);
     let file = files.open(&path, mode).context("open", &path)?;
     let size = file.size().context("read the size of", &path)?;
@@ -184,10 +200,7 @@ pub(super) fn open_segment(
     if header.sequence != sequence {
         return Err(Damage::new(&path, 0, "the segment's number does not match the file's name").into());
     }
-    if size < header.size {
-        return Err(Damage::new(&path, size, "the file is cut short").into());
-    }
-    Ok(Segment::new(path, file, header))
+    Ok((Segment::new(path, file, header), size))
 }
 
 fn no_segments(directory: &Path) -> OpenError {

@@ -85,6 +85,11 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// Begins with the frame at `offset`, for a [salvage](super::salvage).
+    pub(super) fn salvaging(self, offset: u64) -> Self {
+        Self { scan: self.scan.salvaging().at(offset), unindexed: Unindexed::new(offset), ..self }
+    }
+
     /// Replays a segment that has a successor. The writer starts that only when everything up to `end` is durable.
     ///
     /// The seal may be missing. If its flush failed, a later process may still have found it in the kernel's cache, and

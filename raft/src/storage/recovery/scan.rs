@@ -77,6 +77,12 @@ impl<'a> Scan<'a> {
         self
     }
 
+    /// Takes all pages that cannot be read for zeros, even if the log may then seem to end earlier.
+    pub(crate) const fn salvaging(mut self) -> Self {
+        self.window.is_salvaging = true;
+        self
+    }
+
     /// Returns the end of the last frame that was read.
     pub(crate) const fn offset(&self) -> u64 {
         self.offset
@@ -112,6 +118,21 @@ impl<'a> Scan<'a> {
                 return Ok(Some(record).filter(|record| record.length <= limit.saturating_sub(self.offset)));
             }
             at = candidate + ALIGNMENT as u64;
+        }
+        Ok(None)
+    }
+
+    /// Returns the offset of the first frame with a valid head after the next one, which is invalid.
+    pub(crate) fn find_frame(&mut self) -> io::Result<Option<u64>> {
+        let mut at = self.offset;
+        while let Some(candidate) = self.next_candidate(at + ALIGNMENT as u64)? {
+            if self
+                .head(candidate, self.window.size)?
+                .is_some_and(|head| head.purpose != FramePurpose::Trailer)
+            {
+                return Ok(Some(candidate));
+            }
+            at = candidate;
         }
         Ok(None)
     }

@@ -18,13 +18,16 @@ pub(super) struct Window<'a> {
     start: u64,
     /// The numbers of the pages that cannot be read. They appear as zeros.
     pub(super) unreadable: BTreeSet<u64>,
+    /// Whether any number of pages in a row may be unreadable.
+    pub(super) is_salvaging: bool,
 }
 
 impl<'a> Window<'a> {
     const BYTES: u64 = 256 << 10;
 
     pub(super) fn new(file: &'a dyn File, size: u64, on_damage: OnDamage) -> Self {
-        Self { file, size, on_damage, buffer: Vec::new(), start: 0, unreadable: BTreeSet::new() }
+        let (buffer, unreadable) = (Vec::new(), BTreeSet::new());
+        Self { file, size, on_damage, buffer, start: 0, unreadable, is_salvaging: false }
     }
 
     /// Returns `length` bytes at `offset`, or `None` if the file is too short.
@@ -67,9 +70,8 @@ impl<'a> Window<'a> {
             if !self.unreadable.contains(&page)
                 && let Err(error) = self.file.read_exact_at(bytes, offset)
             {
-                if is_shortage(&error)
-                    || self.unreadable.range(page.saturating_sub(1)..=page + 1).next().is_some()
-                {
+                let has_neighbour = self.unreadable.range(page.saturating_sub(1)..=page + 1).next().is_some();
+                if is_shortage(&error) || (has_neighbour && !self.is_salvaging) {
                     return Err(error);
                 }
                 self.unreadable.insert(page);

@@ -80,7 +80,12 @@ pub(super) fn current(shared: &Arc<Shared>, group: &Arc<GroupLog>) -> Result<Opt
     }
 }
 
-fn open(shared: &Arc<Shared>, group: &Arc<GroupLog>, last: EntryId) -> Result<Snapshot, OpenError> {
+/// Opens the snapshot whose last entry is `last`.
+pub(super) fn open(
+    shared: &Arc<Shared>,
+    group: &Arc<GroupLog>,
+    last: EntryId,
+) -> Result<Snapshot, OpenError> {
     let path = FileName::Snapshot(group.id, last).path(&shared.directory);
     let monitor = Monitor { shared: Arc::clone(shared), group: Arc::clone(group), last };
     let file = SnapshotFile::open(&*shared.files, &path, Owner { log: shared.log, group: group.id }, last);

@@ -24,6 +24,28 @@ pub(super) fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// Returns the first segment of a server's log that contains `word`, and the offset of the word.
+pub(super) fn find_in_log(directory: &Path, word: &str) -> (PathBuf, usize) {
+    let files = fs::read_dir(directory.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    let mut segments = files.filter(|path| path.to_string_lossy().contains("/segment-"));
+    let find =
+        |path: &Path| fs::read(path).unwrap().windows(word.len()).position(|bytes| bytes == word.as_bytes());
+    segments.find_map(|path| find(&path).map(|at| (path, at))).unwrap()
+}
+
+/// Changes the bytes of a file.
+pub(super) fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(path).unwrap();
+    change(&mut bytes);
+    fs::write(path, bytes).unwrap();
+}
+
+/// Flips a bit in the entry that contains `word`.
+pub(super) fn damage_entry(directory: &Path, word: &str) {
+    let (segment, at) = find_in_log(directory, word);
+    edit(&segment, |bytes| bytes[at] ^= 1);
+}
+
 #[test]
 fn a_copied_directory_that_runs_twice_is_named_in_the_log_of_all_servers() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
@@ -67,7 +89,8 @@ fn emptied_initial_members_create_no_cluster_beside_a_survivor_that_reaches_them
 }
 
 #[test]
-fn whatever_byte_of_its_identity_is_damaged_a_server_says_so_and_it_can_do_without_incarnations() {
+fn whatever_byte_of_both_copies_of_its_identity_is_damaged_a_server_says_so_and_it_can_do_without_incarnations()
+ {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let servers = cluster(data.path(), &addresses);
     // All of them have met.
@@ -84,9 +107,11 @@ fn whatever_byte_of_its_identity_is_damaged_a_server_says_so_and_it_can_do_witho
     for name in ["identity", "incarnations"] {
         let path = directory(data.path(), &addresses[0]).join(name);
         let bytes = fs::read(&path).unwrap();
-        for at in 0..bytes.len() {
+        let length = if name == "identity" { bytes.len() / 2 } else { bytes.len() };
+        // The rest of a copy is zeros.
+        for at in (0..length.min(256)).chain([length - 1]) {
             let mut damaged = bytes.clone();
-            damaged[at] ^= 1 << (at % 8);
+            damaged.iter_mut().skip(at).step_by(length).for_each(|byte| *byte ^= 1 << (at % 8));
             fs::write(&path, damaged).unwrap();
             check(&path);
         }

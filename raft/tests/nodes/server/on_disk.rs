@@ -128,7 +128,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
     let states = path(2).join("states");
     fs::rename(&states, data.path().join("states")).unwrap();
     let without_states = Plan::of(vec![inspect(path(2)).unwrap()]).unwrap_err().to_string();
-    assert!(without_states.contains("it is damaged in"), "{without_states}");
+    assert!(without_states.contains("is damaged in"), "{without_states}");
     fs::rename(data.path().join("states"), &states).unwrap();
     let plan = Plan::of(vec![found]).unwrap();
     assert!(plan.lost().is_empty(), "{plan}");
@@ -152,6 +152,20 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
     assert_eq!(again.addresses().len(), 2);
     assert_eq!(again.call(add("word")).unwrap(), 101);
     assert_eq!(group(&again, "early").call(add("word")).unwrap(), 101);
+}
+
+#[test]
+fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
+    let data = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| data.path().join(name));
+    let server = start(server_in(&old, "127.0.0.1:0"));
+    ["word", "damaged", "word"].iter().for_each(|word| assert!(server.call(add(word)).is_ok()));
+    drop(server);
+    data_dirs::damage_entry(&old, "damaged");
+    Plan::of(vec![inspect(&old).unwrap()]).unwrap().accept_loss().execute(&new, |_, _| ()).unwrap();
+    let server = start(server_in(&new, "127.0.0.1:0"));
+    assert_eq!(server.call(add("word")).unwrap(), 3, "the state was synced when the server stopped");
+    assert_eq!(server.addresses().len(), 1);
 }
 
 #[test]

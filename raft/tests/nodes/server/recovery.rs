@@ -7,7 +7,10 @@ use quorate::{
     recovery::{DataDirReport, Plan, RecoveryError, inspect},
 };
 
-use super::{data_dirs::copy, *};
+use super::{
+    data_dirs::{copy, damage_entry, edit, find_in_log},
+    *,
+};
 use crate::log::Log;
 
 /// Three servers with a group beside the main one, all of them stopped again after some commands.
@@ -99,36 +102,140 @@ fn a_server_of_the_old_cluster_that_comes_back_is_refused_and_told_why() {
     drop(joined);
 }
 
-#[test]
-fn what_one_of_the_survivors_knows_to_be_committed_is_never_given_up_for_a_damaged_one() {
-    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
-    stopped_cluster(data.path(), &addresses);
-    let path = |at: usize| directory(data.path(), &addresses[at]);
-    // The second server goes on without the third, which misses what follows.
-    copy(&path(1), &data.path().join("older"));
-    let [one, two] = start([0, 1].map(|at| server(data.path(), &addresses[at]))).map(Result::unwrap);
-    one.call(add("late")).unwrap();
+/// The number of keys that the tests of damage write, and the number of those that the third server gets.
+const KEYS: (usize, usize) = (150, 100);
+
+/// The keys are long, so that they fill many pages of the log.
+fn key(number: usize) -> String {
+    format!("key {number:03}{:200}", "")
+}
+
+/// Returns the directories of three stopped servers, of which the third has missed the last keys. The group "late" is
+/// created after the last key.
+fn cluster_with_keys(data: &Path) -> [PathBuf; 3] {
+    let addresses = free_addresses::<3>();
+    let [one, two, three] = cluster(data, &addresses);
+    let write = |number| assert_eq!(one.call(add(&key(number))).unwrap(), 1);
+    (0..KEYS.1).for_each(write);
+    three.read(|_| ()).unwrap();
+    drop(three);
+    (KEYS.1..KEYS.0).for_each(write);
+    let start = |server: &Server<Words>| server.group("late").timeout(PATIENCE).start(()).unwrap();
+    let groups = [&one, &two].map(start);
+    groups[0].clone().with_timeout(PATIENCE).call(()).unwrap();
     two.read(|_| ()).unwrap();
-    two.stop().unwrap();
-    drop(one);
+    [one, two].iter().for_each(|server| server.stop().unwrap());
+    addresses.map(|address| directory(data, &address))
+}
 
-    let survivors = plan(data.path(), &addresses[1..]).unwrap();
-    assert_eq!(survivors.directory_of(&survivors.choices()[0]), path(1).canonicalize().unwrap());
-    assert!(survivors.is_needless(), "two of three are a majority: {survivors}");
-    let twice = Plan::of(vec![inspect(path(1)).unwrap(), inspect(data.path().join("older")).unwrap()]);
+/// Returns the plan for copies of the directories after `damage`, made from reports that were sent as JSON.
+fn plan_after<const N: usize>(data: &Path, from: [&PathBuf; N], damage: impl FnOnce(&[PathBuf; N])) -> Plan {
+    let copies = from.map(|directory| {
+        let to = tempfile::tempdir_in(data).unwrap().keep();
+        copy(directory, &to);
+        to
+    });
+    damage(&copies);
+    let json = serde_json::to_string(&Vec::from(copies.map(|copy| inspect(copy).unwrap()))).unwrap();
+    Plan::of(serde_json::from_str(&json).unwrap()).unwrap()
+}
+
+/// Executes a plan, and checks that the new cluster has exactly the first `count` keys.
+fn expect_keys(plan: &Plan, count: usize) {
+    let new = tempfile::tempdir().unwrap();
+    plan.execute(new.path(), |_, _| ()).unwrap();
+    let server = server_in(new.path(), "127.0.0.1:0").start(Words::default()).unwrap().with_timeout(PATIENCE);
+    let expected: BTreeMap<_, _> = (0..count).map(|number| (key(number), 1)).collect();
+    assert!(server.read(|words| words.0.clone()).unwrap() == expected, "{plan}");
+}
+
+/// Overwrites three pages with zeros, from the entry of this key on. No index says what the first one held.
+fn make_gap(directory: &Path, number: usize) {
+    let (segment, at) = find_in_log(directory, &key(number));
+    edit(&segment, |bytes| bytes[at..at + 3 * 4096].fill(0));
+}
+
+#[test]
+fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
+    let data = tempfile::tempdir().unwrap();
+    let (data, [one, two, three]) = (data.path(), &cluster_with_keys(data.path()));
+    for damaged in [&[30, 60][..], &[130, 60, 90]] {
+        let plan = plan_after(data, [one, two, three], |copies| {
+            copies.iter().zip(damaged).for_each(|(copy, number)| damage_entry(copy, &key(*number)));
+        });
+        assert!(plan.is_repairable() && plan.to_string().contains("can repair each other"), "{plan}");
+        expect_keys(&plan, KEYS.0);
+    }
+
+    // Neither of these servers can start.
+    let plan = plan_after(data, [one, two], |[one, two]| {
+        make_gap(one, 10);
+        make_gap(two, 90);
+        fs::remove_file(two.join("identity")).unwrap();
+    });
+    assert!(!plan.is_repairable() && plan.to_string().contains("has lost its identity"), "{plan}");
+    expect_keys(&plan, KEYS.0);
+
+    assert!(plan_after(data, [three, two], |_| ()).choices()[0].missing.is_empty());
+    let twice = Plan::of(vec![inspect(one).unwrap(), inspect(one).unwrap()]);
     assert!(matches!(twice, Err(RecoveryError::SameServer { .. })), "{twice:?}");
+}
 
-    let segment = path(1).join("log/segment-0000000000000001");
-    let mut bytes = fs::read(&segment).unwrap();
-    bytes[4096 + 200] ^= 1;
-    fs::write(&segment, bytes).unwrap();
-    let damaged = inspect(path(1)).unwrap();
-    assert!(damaged.damage().is_some_and(|damage| damage.contains("segment")), "{damaged}");
-    let damaged_too = Plan::of(vec![damaged.clone()]).unwrap_err().to_string();
-    assert!(damaged_too.contains("cannot create a new cluster from these directories"), "{damaged_too}");
-    let other = Plan::of(vec![damaged, inspect(path(2)).unwrap()]).unwrap();
-    assert_eq!(other.directory_of(&other.choices()[0]), path(2).canonicalize().unwrap());
-    assert!(other.to_string().contains("not used"), "{other}");
+#[test]
+fn a_recovery_stops_at_an_entry_that_is_intact_nowhere_and_needs_consent() {
+    let data = tempfile::tempdir().unwrap();
+    let (data, [one, two, three]) = (data.path(), &cluster_with_keys(data.path()));
+    let hole = plan_after(data, [one, two, three], |[one, two, _]| {
+        [one, two].iter().for_each(|copy| damage_entry(copy, &key(120)));
+    });
+    let cut_short = plan_after(data, [one, three], |[one, _]| {
+        let (segment, _) = find_in_log(one, &key(0));
+        edit(&segment, |bytes| bytes.truncate(3 * 4096));
+    });
+    let gap = plan_after(data, [one], |[one]| make_gap(one, 40));
+    let cases = [
+        (hole, 120, "the group late is lost"),
+        (cut_short, KEYS.1, "the end of the log cannot be read on n1"),
+        (gap, 40, "the main group loses entries"),
+    ];
+    for (plan, count, loss) in cases {
+        let new = data.join("new");
+        let refused = plan.execute(&new, |_, _| ());
+        assert!(
+            matches!(&refused, Err(RecoveryError::LossNotAccepted(text)) if text.contains(loss)),
+            "{plan}"
+        );
+        assert!(!new.exists() && !plan.is_repairable());
+        expect_keys(&plan.accept_loss(), count);
+    }
+}
+
+#[test]
+fn the_snapshot_before_a_damaged_one_is_used() {
+    let data = tempfile::tempdir().unwrap();
+    let (data, path) = (data.path(), data.path().join("only"));
+    let builder = server_in(&path, "127.0.0.1:0")
+        .configure(|config| (config.node.compact_after_bytes, config.node.keep_entries) = (4_000, 40));
+    let server = builder.start(Words::default()).unwrap().with_timeout(PATIENCE);
+    // The log must not begin with its first entry any more.
+    let mut count = 0;
+    while count < 80 || server.status().counters.snapshots_made < 2 {
+        server.call(add(&key(count))).unwrap();
+        count += 1;
+    }
+    drop(server);
+    let log = quorate::storage::inspect(&path.join("log")).unwrap();
+    let group = &log.log.as_ref().unwrap().groups[0];
+    let current = log.snapshots.iter().position(|file| Some(file.last) == group.snapshot).unwrap();
+    edit(&log.snapshots[current].path, |bytes| *bytes.last_mut().unwrap() ^= 1);
+    let (plan, earlier) = (plan_after(data, [&path], |_| ()), log.snapshots[current - 1].last);
+    assert!(!plan.is_repairable(), "{plan}");
+    // On a busy machine, the snapshots may be far apart.
+    if group.first <= earlier.index.next() {
+        expect_keys(&plan, count);
+    } else {
+        assert!(plan.has_loss(), "{plan}");
+    }
 }
 
 #[test]

@@ -1,33 +1,32 @@
-//! Servers whose data are damaged, and that take their own places.
+//! Servers whose data are damaged beyond repair, and that take their own places.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
+use std::{fs, path::Path, time::Duration};
+
+use quorate::server::ServerError;
+
+use super::{
+    PATIENCE, Words, add, cluster,
+    data_dirs::{damage_entry, edit},
+    directory, free_addresses, leader, server, wait_until,
 };
 
-use quorate::{recovery::inspect, server::ServerError};
-
-use super::{PATIENCE, Words, add, cluster, directory, free_addresses, leader, server, wait_until};
-
-/// Flips a bit of the log so that it cannot be used any more.
+/// Cuts the log short, so that the server cannot tell what it has lost.
 fn damage_log(directory: &Path) {
-    let files = fs::read_dir(directory.join("log")).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<PathBuf> = files.filter(|path| fs::metadata(path).unwrap().len() > 0).collect();
-    files.sort();
-    for (path, at) in files.iter().flat_map(|path| (0..2_000).step_by(41).map(move |at| (path, at))) {
-        let sound = fs::read(path).unwrap();
-        let mut bytes = sound.clone();
-        let Some(byte) = bytes.get_mut(at) else { continue };
-        *byte ^= 1;
-        fs::write(path, bytes).unwrap();
-        let report = inspect(directory).unwrap();
-        if report.damage().is_some() || report.groups().any(|(_, group)| group.damage.is_some()) {
-            return;
-        }
-        fs::write(path, sound).unwrap();
-    }
-    panic!("no flipped bit was noticed");
+    edit(&directory.join("log/segment-0000000000000001"), |bytes| bytes.truncate(4096));
+}
+
+#[test]
+fn a_server_that_can_repair_its_data_stays_the_member_that_it_is() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
+    let [_one, _two, three] = cluster(data.path(), &addresses);
+    three.call(add("damaged")).unwrap();
+    let (before, path) = (three.status().core.id, directory(data.path(), &addresses[2]));
+    drop(three);
+    damage_entry(&path, "damaged");
+    edit(&path.join("identity"), |bytes| bytes[9] ^= 1);
+    let three = server(data.path(), &addresses[2]).rejoin_if_damaged().start(Words::default()).unwrap();
+    assert_eq!((three.status().core.id, path.join("damaged-1").exists()), (before, false));
+    assert_eq!(three.with_timeout(PATIENCE).read(|words| words.0["damaged"]).unwrap(), 1);
 }
 
 #[test]

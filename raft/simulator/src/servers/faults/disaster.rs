@@ -10,7 +10,7 @@ use std::{
 
 use quorate::{
     GroupId,
-    recovery::{self, DataDirReport, Plan, RecoveryError},
+    recovery::{self, Choice, DataDirReport, Plan, RecoveryError},
     storage::{FileSystem as _, OpenMode},
 };
 
@@ -35,9 +35,6 @@ use crate::{
 };
 
 const RECOVERY: &str = "recovery from a disaster";
-
-/// The advice of a recovery if only damaged data contain a committed entry.
-const LEAVE_OUT: &str = "leave out the damaged data";
 
 /// The path of a backup on the machine on which it is restored.
 const BACKUP: &str = "/backup";
@@ -65,6 +62,17 @@ pub(in crate::servers) struct Backup {
 /// The disk of a server that has stopped, by the index of its host.
 type OldDisk = (usize, SimulatedFileSystem);
 
+/// Whose committed entries a recovered cluster must contain.
+#[derive(Clone, Copy)]
+enum Promise {
+    /// The plan has no loss, so damaged survivors count too.
+    AllSurvivors,
+    /// The operators have accepted a loss.
+    IntactSurvivors,
+    /// The operators have accepted a loss, and the other survivors had damage that was not repaired yet.
+    Nothing,
+}
+
 impl ServerCluster {
     /// Stops all servers, loses the disks of some, and recovers a cluster from the others.
     pub(super) fn lose_disks(&mut self, target: Target, lost: &[u64], damage: Option<u64>) -> Step {
@@ -83,9 +91,10 @@ impl ServerCluster {
             .map(|choice| (intact.remove(self.random.index(intact.len())), choice));
         // A voter that was removed a moment ago, or has not written anything yet, may not be enough.
         require(intact.iter().any(|at| !self.operators.is_removing(*at)), "nothing would survive")?;
-        let histories = (0..=self.context.plan.groups.len())
-            .map(|group| self.surviving_history(group, &intact))
-            .collect();
+        let all: Vec<_> = intact.iter().copied().chain(hit.map(|(at, _)| at)).collect();
+        let [of_all, of_intact, of_none] = [&all[..], &intact[..], &[]].map(|hosts| {
+            (0..=self.context.plan.groups.len()).map(|group| self.surviving_history(group, hosts)).collect()
+        });
         let first = self.resolve(0, target)?;
         let mut disks = self.stop_all(&survivors);
         let old = disks.iter().filter(|(at, _)| intact.contains(at)).cloned().collect();
@@ -97,12 +106,13 @@ impl ServerCluster {
             self.context.count(Count::DirectoriesDamaged);
             *disk = copy;
         }
-        let mut recovered = self.recover(first, &disks);
-        if recovered.as_ref().is_err_and(|error| error.contains(LEAVE_OUT)) {
-            disks.retain(|(at, _)| intact.contains(at));
-            recovered = self.recover(first, &disks);
-        }
-        recovered.map_err(|error| self.violate(0, RECOVERY, error))?;
+        let promise =
+            self.recover(first, &disks, &intact).map_err(|error| self.violate(0, RECOVERY, error))?;
+        let histories = match promise {
+            Promise::AllSurvivors => of_all,
+            Promise::IntactSurvivors => of_intact,
+            Promise::Nothing => of_none,
+        };
         self.context.count(Count::Disasters);
         let clusters = {
             let shared = self.context.lock();
@@ -248,7 +258,7 @@ impl ServerCluster {
     }
 
     /// Copies the directories to a new disk of the host `first`, and creates the directory of its new server from them.
-    fn recover(&mut self, first: usize, disks: &[OldDisk]) -> Result<(), String> {
+    fn recover(&mut self, first: usize, disks: &[OldDisk], intact: &[usize]) -> Result<Promise, String> {
         let new = SimulatedFileSystem::new(self.random.number());
         let mut places = Vec::new();
         for (at, disk) in disks {
@@ -259,43 +269,19 @@ impl ServerCluster {
                     disk.contents(&path).and_then(|contents| write(&new, &place.join(name), &contents));
                 copied.map_err(|error| error.to_string())?;
             }
-            places.push(place);
+            places.push((place, intact.contains(at)));
         }
         let context = self.context.clone();
-        self.run_tool(first, new, move || {
-            let reports = places.iter().map(recovery::inspect);
-            let reports = reports.filter(|report| !matches!(report, Err(RecoveryError::NoMember(_))));
-            let reports: Vec<DataDirReport> =
-                reports.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-            // Operators copy the reports between machines as JSON.
-            let copied = serde_json::to_string(&reports).and_then(|json| serde_json::from_str(&json));
-            let plan =
-                Plan::of(copied.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
-            let text = plan.to_string();
-            context.note(text.clone());
-            // For a named group this is only a warning. The operator reads it, and does not give up the whole group.
-            if text.contains(LEAVE_OUT) {
-                return Err(text);
-            }
-            let logs = reports.iter().flat_map(DataDirReport::groups);
-            let intact = logs.filter(|(group, log)| *group == GroupId::MAIN && log.damage.is_none());
-            let (latest, chosen) = (intact.filter_map(|(_, log)| log.last()).max(), plan.choices()[0].last);
-            if latest != Some(chosen) {
-                return Err(format!(
-                    "the chosen log ends with {chosen:?}, but the most recent one with {latest:?}"
-                ));
-            }
-            plan.execute(DIRECTORY, |_, _| ()).map_err(|error| error.to_string())
-        })
+        self.run_tool(first, new, move || run_recovery(&context, &places))
     }
 
     /// Gives a machine a disk, and runs an operator's program there. Then its power fails, so the result must be durable.
-    fn run_tool(
+    fn run_tool<T: Send + 'static>(
         &mut self,
         at: usize,
         disk: SimulatedFileSystem,
-        tool: impl FnOnce() -> Result<(), String> + Send + 'static,
-    ) -> Result<(), String> {
+        tool: impl FnOnce() -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
         self.replace_disk(at, disk, Directory::New, Duration::ZERO);
         let result = self.hosts[at].machine.start_process("tool").spawn("main", tool).join();
         self.crash(at, PowerLoss::Whole, Duration::ZERO);
@@ -377,6 +363,54 @@ impl ServerCluster {
         let end = self.now() + self.random.duration(least, Duration::from_secs(8));
         self.network.add_foreign_server(process, self.hosts[at].address(), end);
     }
+}
+
+/// Recovers a cluster from these directories. Each comes with whether it is expected to be intact.
+fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise, String> {
+    let (mut all, mut intact) = (Vec::new(), Vec::new());
+    for (place, is_intact) in places {
+        let report = match recovery::inspect(place) {
+            Err(RecoveryError::NoMember(_)) => continue,
+            report => report.map_err(|error| error.to_string())?,
+        };
+        // Operators copy the reports between machines as JSON.
+        let copied = serde_json::to_string(&report).and_then(|json| serde_json::from_str(&json));
+        let report: DataDirReport = copied.map_err(|error| error.to_string())?;
+        context.note(report.to_string());
+        intact.extend(is_intact.then(|| report.clone()));
+        all.push(report);
+    }
+    let logs = all.iter().flat_map(DataDirReport::groups).filter(|(group, _)| *group == GroupId::MAIN);
+    let latest = logs.filter_map(|(_, log)| log.last()).max();
+    let mut plan = Plan::of(all).map_err(|error| error.to_string())?;
+    context.note(plan.to_string());
+    let (main, mut promise) = (&plan.choices()[0], Promise::AllSurvivors);
+    if !main.has_loss() && Some(main.last) < latest {
+        return Err(format!(
+            "the chosen log ends with {}, but the most recent one with {latest:?}",
+            main.last
+        ));
+    }
+    if plan.has_loss() {
+        if !matches!(plan.execute(DIRECTORY, |_, _| ()), Err(RecoveryError::LossNotAccepted(_))) {
+            return Err("a loss has not needed the operator's consent".to_owned());
+        }
+        let mut logs = intact.iter().flat_map(DataDirReport::groups);
+        let has_damage =
+            logs.any(|(_, log)| log.damaged_entries().next().is_some() || log.is_snapshot_damaged());
+        promise = if has_damage { Promise::Nothing } else { Promise::IntactSurvivors };
+        // Damage may hide the proof that the last entries of an intact log belong to the most recent one. Operators who
+        // see that the intact directories have more use only these.
+        let is_kept = |other: &Choice| {
+            plan.choices().iter().any(|own| own.group == other.group && own.last >= other.last)
+        };
+        if let Some(other) = Plan::of(intact).ok().filter(|other| !other.choices().iter().all(is_kept)) {
+            context.note(other.to_string());
+            plan = other;
+        }
+        plan = plan.accept_loss();
+    }
+    plan.execute(DIRECTORY, |_, _| ()).map(|()| promise).map_err(|error| error.to_string())
 }
 
 /// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not apply them.

@@ -1,0 +1,216 @@
+//! Puts the log of one group together from what all survivors have of it. `docs/recovery.md` contains the proof.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use super::inspect::{GroupDataReport, UsableSnapshot};
+use crate::{
+    consensus::{ConfChange, Entry, EntryId, EntryKind, Membership},
+    data_dir::metadata_command,
+    group::GroupId,
+    metadata::{ClusterMetadata, InitialMembers},
+    storage::{LogSummary, Storable as _},
+};
+
+/// The replicas of one group, each with the index of its report.
+pub(super) type Replicas<'a> = [(usize, &'a GroupDataReport)];
+
+/// As much of the most up-to-date log as can be read: a snapshot, and the entries that follow it without a hole.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct MergedLog {
+    pub(super) snapshot: UsableSnapshot,
+    /// The index of the report with the snapshot.
+    pub(super) snapshot_from: usize,
+    pub(super) entries: Vec<EntryRange>,
+    pub(super) last: EntryId,
+    /// The highest index that any survivor knows to be committed.
+    pub(super) committed: u64,
+    /// The last index of the most up-to-date log, including what cannot be read.
+    pub(super) end: u64,
+    /// The entries after the snapshot that change the membership or the metadata, including those after a hole.
+    changes: BTreeMap<u64, Entry>,
+}
+
+/// Consecutive entries that are intact in one part of a survivor's log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct EntryRange {
+    /// The index of the report.
+    pub(super) from: usize,
+    pub(super) part: usize,
+    pub(super) first: u64,
+    pub(super) last: EntryId,
+}
+
+/// A part of a survivor's log, or a snapshot. A snapshot counts as a log that has only the id of its last entry.
+struct Source<'a> {
+    from: usize,
+    replica: &'a GroupDataReport,
+    /// The index of the part.
+    part: usize,
+    snapshot: Option<&'a UsableSnapshot>,
+    log: LogSummary,
+    /// The index up to which it is proved to be equal to the chosen log.
+    proved: u64,
+}
+
+impl MergedLog {
+    /// Returns `None` if no survivor has a state with which the log can begin.
+    pub(super) fn of(group: GroupId, replicas: &Replicas<'_>) -> Option<Self> {
+        let mut sources = Source::all(replicas);
+        let (chosen, committed, end) = choose(&mut sources)?;
+        // The data of the chosen server come first, so that few directories are needed.
+        sources.sort_by_key(|source| source.from != chosen);
+        let beginnings = sources.iter().filter_map(|source| {
+            let snapshot = source.snapshot.filter(|snapshot| snapshot.index <= source.proved)?;
+            let has_metadata = group != GroupId::MAIN || snapshot.is_initial || snapshot.metadata.is_some();
+            let entries = entries_after(snapshot.index, &sources);
+            let last = entries.last().map_or(snapshot.last(), |range| range.last);
+            has_metadata.then_some((source, snapshot, entries, last))
+        });
+        let (source, snapshot, entries, last) = beginnings.min_by_key(|(source, snapshot, _, last)| {
+            let is_outdated = snapshot.index < source.replica.current_snapshot();
+            (Reverse(last.index), is_outdated)
+        })?;
+        let changes = sources.iter().filter(|source| source.snapshot.is_none()).flat_map(Source::changes);
+        let changes = changes.filter(|(index, _)| *index > snapshot.index).collect();
+        Some(Self {
+            snapshot: snapshot.clone(),
+            snapshot_from: source.from,
+            entries,
+            last,
+            committed,
+            end,
+            changes,
+        })
+    }
+
+    /// Returns the membership after the last entry, or `None` if damage hides it.
+    pub(super) fn membership(&self) -> Option<Membership> {
+        let mut membership = Membership::from_bytes(&self.snapshot.membership)?;
+        for entry in self.changes_up_to(self.last.index.0) {
+            // A node ignores a change that is not valid, and so does this.
+            if entry.kind() == EntryKind::ConfChange
+                && let Some(Ok(next)) =
+                    ConfChange::from_data(entry.data()).map(|change| membership.after(&change))
+            {
+                membership = next;
+            }
+        }
+        Some(membership).filter(|membership| membership.voters.nodes().next().is_some())
+    }
+
+    /// Returns the metadata in the main group after the entry at `index`. After a hole, some changes may be missing.
+    pub(super) fn metadata(&self, initial: Option<&InitialMembers>, index: u64) -> ClusterMetadata {
+        let first = self.snapshot.metadata.clone().or_else(|| initial.map(ClusterMetadata::new));
+        let mut metadata = first.unwrap_or_default();
+        for command in self.changes_up_to(index).filter_map(metadata_command) {
+            metadata.apply(command);
+        }
+        metadata
+    }
+
+    fn changes_up_to(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        self.changes.range(..=index).map(|(_, entry)| entry)
+    }
+}
+
+/// Chooses the most up-to-date log, and records in each source how far it is equal to that. Returns the index of its
+/// report, the highest index that is known to be committed, and the last index.
+fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
+    // Among equals, `max_by_key` returns the last one. Prefer the first, which is usually on this machine.
+    let all = (0..sources.len()).rev();
+    let committed_id = |log: &LogSummary| (log.commit, known_term(log, log.commit));
+    let witness = all.clone().max_by_key(|at| committed_id(&sources[*at].log))?;
+    let (committed, term) = committed_id(&sources[witness].log);
+    let may_have_committed = |log: &LogSummary| {
+        log.last >= committed && known_term(log, committed).zip(term).is_none_or(|(own, term)| own == term)
+    };
+    let candidates = all.filter(|at| may_have_committed(&sources[*at].log));
+    let longest = candidates.clone().map(|at| sources[at].log.last).max().unwrap_or(committed);
+    // §5.4.1, as in an election. Damaged entries count, because their indexes and terms are known.
+    let last = |at: &usize| EntryId::new(sources[*at].log.last_term(), sources[*at].log.last);
+    let chosen = candidates.max_by_key(last).unwrap_or(witness);
+    let end = sources[chosen].log.last;
+    prove(sources, chosen, end);
+    if sources[witness].proved >= committed {
+        return Some((sources[chosen].from, committed, end));
+    }
+    // A gap hides whether that log continues the committed entries. So only these can be kept.
+    prove(sources, witness, committed);
+    Some((sources[witness].from, committed, longest))
+}
+
+/// Finds out how far each source is equal to the log `chosen` up to `end`, directly or by way of other sources.
+fn prove(sources: &mut [Source<'_>], chosen: usize, end: u64) {
+    sources.iter_mut().for_each(|source| source.proved = 0);
+    sources[chosen].proved = end;
+    let mut rest: Vec<_> = sources.iter_mut().collect();
+    while let Some(best) = (0..rest.len()).max_by_key(|at| rest[*at].proved) {
+        let best = rest.swap_remove(best);
+        for other in &mut rest {
+            other.proved = other.proved.max(best.proved.min(common_prefix(&best.log, &other.log)));
+        }
+    }
+}
+
+/// Returns an index up to which two logs are equal.
+fn common_prefix(one: &LogSummary, other: &LogSummary) -> u64 {
+    // §5.3: up to their last entries of a term, both are a beginning of the log of that term's leader.
+    let ends: BTreeMap<_, _> = term_ends(one).collect();
+    let by_term = term_ends(other).filter_map(|(term, end)| Some(end.min(*ends.get(&term)?)));
+    by_term.fold(one.commit.min(other.commit), u64::max)
+}
+
+/// Returns each known term of a log, with the index of its last entry.
+fn term_ends(log: &LogSummary) -> impl Iterator<Item = (u64, u64)> {
+    let ends = log.terms.iter().skip(1).map(|(next, _)| next.saturating_sub(1)).chain([log.last]);
+    log.terms.iter().map(|(_, term)| *term).zip(ends).filter(|(term, _)| *term > 0)
+}
+
+/// Returns the term at `index`. That of the entry before a part may be unknown.
+fn known_term(log: &LogSummary, index: u64) -> Option<u64> {
+    log.term(index).filter(|term| *term > 0)
+}
+
+/// Returns the entries of the chosen log after `index`, up to the first one that no source has intact.
+fn entries_after(mut index: u64, sources: &[Source<'_>]) -> Vec<EntryRange> {
+    let mut ranges = Vec::new();
+    while let Some(range) = sources.iter().find_map(|source| source.intact_from(index.checked_add(1)?)) {
+        index = range.last.index.0;
+        ranges.push(range);
+    }
+    ranges
+}
+
+impl<'a> Source<'a> {
+    fn all(replicas: &Replicas<'a>) -> Vec<Self> {
+        let mut sources = Vec::new();
+        for &(from, replica) in replicas {
+            for (part, log) in replica.parts.iter().cloned().enumerate() {
+                sources.push(Self { from, replica, part, snapshot: None, log, proved: 0 });
+            }
+            for snapshot in replica.snapshots.iter().rev() {
+                let UsableSnapshot { index, term, is_initial, .. } = *snapshot;
+                let (commit, terms) = (if is_initial { 0 } else { index }, vec![(index, term)]);
+                let log = LogSummary { commit, base: index, last: index, terms, ..LogSummary::default() };
+                sources.push(Self { from, replica, part: 0, snapshot: Some(snapshot), log, proved: 0 });
+            }
+        }
+        sources
+    }
+
+    /// Returns the entries from `first` on that are intact here, and that belong to the chosen log.
+    fn intact_from(&self, first: u64) -> Option<EntryRange> {
+        let damaged = self.log.damaged.iter().find(|damaged| damaged.last >= first);
+        let intact = damaged.map_or(self.log.last, |damaged| damaged.first.saturating_sub(1));
+        let last = intact.min(self.proved);
+        let term = self.log.term(last).filter(|_| self.log.base < first && first <= last)?;
+        Some(EntryRange { from: self.from, part: self.part, first, last: EntryId::new(term, last) })
+    }
+
+    /// Returns the changes in this part that belong to the chosen log, with their indexes.
+    fn changes(&self) -> impl Iterator<Item = (u64, Entry)> {
+        let entries = self.replica.changes.iter().filter_map(|bytes| Entry::from_bytes(bytes));
+        let entries = entries.map(|entry| (entry.id.index.0, entry));
+        entries.filter(|(index, entry)| *index <= self.proved && self.log.contains(*index, entry.id.term.0))
+    }
+}
