@@ -7,7 +7,7 @@ use super::{
     inspect::{ServerIdentity, UsableSnapshot},
 };
 use crate::{
-    consensus::{ChangeStep, ConfChange, Entry, EntryId, EntryKind, Membership, NodeId},
+    consensus::{ChangeStep, ConfChange, EntryId, EntryKind, Membership, NodeId, Proposal},
     data_dir::example,
     group::GroupId,
     storage::{DamagedEntries, LogSummary, Storable as _},
@@ -173,9 +173,13 @@ fn a_loss_is_described_and_needs_consent() {
 #[test]
 fn the_voters_include_a_change_that_only_another_survivor_can_read() {
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(4)));
-    let changes = vec![Entry::new(EntryId::new(1, 3), EntryKind::ConfChange, change.to_data()).to_bytes()];
+    let change = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(change.to_data()) };
+    let changes = vec![change.into_entry(EntryId::new(1, 3)).to_bytes()];
     let plan = plan([log(5, &[(1, 5)]).damaged(3), GroupDataReport { changes, ..log(3, &[(1, 3)]) }]);
-    assert!(!plan.has_loss() && !plan.is_repairable(), "two of four are no majority: {plan}");
+    assert!(
+        !plan.has_loss() && !plan.is_needless() && !plan.is_repairable(),
+        "two of four are no majority: {plan}"
+    );
 }
 
 #[test]
