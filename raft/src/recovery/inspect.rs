@@ -17,7 +17,7 @@ use crate::{
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::open_checkpoint_marker,
-    storage::{DamagedEntries, DiskReader, FileSystem, LogSummary, OfflineLog, OpenError, Storable as _},
+    storage::{DamagedEntries, DiskReader, FileSystem, LogSummary, OfflineLog, OpenError, Storable},
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -237,7 +237,7 @@ impl GroupDataReport {
                 entry.kind() == EntryKind::ConfChange
                     || (group == GroupId::MAIN && metadata_command(entry).is_some())
             });
-            self.changes.extend(changes.map(|entry| entry.to_bytes()));
+            self.changes.extend(changes.map(Storable::to_bytes));
             next = entries.last_id().map_or(last, |last| last.index).next();
         }
         let part = reader.summary();

@@ -303,7 +303,7 @@ impl<'a> Survivors<'a> {
             last,
             committed,
             end,
-            missing: Vec::from_iter(unknown),
+            missing: unknown.into_iter().collect(),
             unreadable,
             log,
             outlook,

@@ -77,7 +77,7 @@ impl DataDirReport {
             name,
             or_nothing(held.last()),
             held.committed().to_string(),
-            voters.unwrap_or(NOTHING.to_owned()),
+            voters.unwrap_or_else(|| NOTHING.to_owned()),
             state,
         ]
     }
@@ -136,7 +136,7 @@ impl Plan {
             name.to_owned(),
             choice.last.to_string(),
             from.join(" "),
-            lost.unwrap_or(NOTHING.to_owned()),
+            lost.unwrap_or_else(|| NOTHING.to_owned()),
             unknown,
         ]
     }

@@ -120,7 +120,7 @@ fn a_hole_is_filled_only_with_an_entry_of_the_same_log() {
 #[test]
 fn any_damage_to_four_entries_on_three_servers_loses_only_what_follows_an_entry_without_a_copy() {
     for damage in 0..1_u64 << 12 {
-        let is_damaged = |server: u64, index: u64| damage >> (4 * server + index - 2) & 1 == 1;
+        let is_damaged = |server: u64, index: u64| (damage >> (4 * server + index - 2)) & 1 == 1;
         let reports = (0..3).map(|server| {
             let damaged = (2..=5).filter(|index| is_damaged(server, *index));
             report(server + 1, [damaged.fold(log(5, &[(1, 3), (2, 5)]), GroupDataReport::damaged)])

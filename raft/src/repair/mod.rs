@@ -36,7 +36,7 @@ use crate::{
     health::{Conditions, Kind, raise},
     protocol::ReplicaSummary,
     runtime::Export,
-    storage::{DiskLog, DiskReader, LogSummary},
+    storage::{DiskLog, DiskReader, LogSummary, describe_entries},
 };
 
 /// The other servers of the cluster.
@@ -201,7 +201,7 @@ impl Repairer {
         let last = entries.last().ok_or_else(|| io::Error::other("it has another entry now"))?.id.index;
         log.replace_entries(reader, &entries).map_err(io::Error::other)?;
         self.metrics.entries_repaired.add(entries.len() as u64);
-        Ok(format!("{} {}", plan::describe(first, last.0), if first == last.0 { "was" } else { "were" }))
+        Ok(format!("{} {}", describe_entries(first, last.0), if first == last.0 { "was" } else { "were" }))
     }
 
     fn store_snapshot(
@@ -251,7 +251,7 @@ impl Repairer {
             }
         };
         self.metrics.entries_discarded.add(last - first + 1);
-        let entries = plan::describe(first, last);
+        let entries = describe_entries(first, last);
         warn!(
             self.conditions.logger(),
             "discarding {entries} at the end of the log of {group}, because entry {first} cannot be read: {reason}"

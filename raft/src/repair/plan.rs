@@ -3,7 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{Summaries, voters::Electorate};
-use crate::{consensus::NodeId, group::GroupId, protocol::ReplicaSummary, storage::LogSummary};
+use crate::{
+    consensus::NodeId,
+    group::GroupId,
+    protocol::ReplicaSummary,
+    storage::{LogSummary, describe_entries},
+};
 
 /// What to do next. The numbers are indexes of entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,7 +105,7 @@ pub(super) fn last_step(
     else {
         return Step::Done;
     };
-    let (index, entries) = (first.first, describe(first.first, first.last));
+    let (index, entries) = (first.first, describe_entries(first.first, first.last));
     let wait = |rest: String| {
         Step::Wait(format!(
             "{entries} of term {term} cannot be read, and {}{rest}",
@@ -150,10 +155,6 @@ fn nobody(what: &str, others: &Summaries) -> String {
     } else {
         format!("none of {} has {what}", list(others.keys()))
     }
-}
-
-pub(super) fn describe(first: u64, last: u64) -> String {
-    if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") }
 }
 
 fn list<'a>(servers: impl IntoIterator<Item = &'a NodeId>) -> String {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{files::*, *};
-use crate::storage::{SegmentCondition, inspect};
+use crate::storage::{DiskReader, LocalFileSystem, OfflineLog, SegmentCondition, inspect};
 
 /// Creates a log with at least three segments that was compacted once.
 fn write_log(directory: &Path) -> DiskStorage {
@@ -45,24 +45,29 @@ fn a_log_in_use_is_seen_as_it_is() {
 }
 
 #[test]
-fn each_damaged_file_is_named_and_the_others_are_still_shown() {
+fn each_damaged_place_is_named_and_the_rest_is_still_shown() {
     let directory = directory();
     kill(write_log(directory.path()));
-    let segments = segments_of(directory.path());
+    let (segments, before) = (segments_of(directory.path()), inspect(directory.path()).unwrap());
+    assert!(!before.is_damaged());
+    let frames = frame_offsets(&segments[1]);
     overwrite(&segments[1], 20, b"~");
-    let snapshot = snapshot_path(directory.path(), EntryId::new(1, 40));
-    fs::write(&snapshot, "no snapshot").unwrap();
+    assert!(inspect(directory.path()).unwrap().is_damaged(), "the header is not repaired yet");
+    [2, 5].into_iter().for_each(|frame| overwrite(&segments[1], frames[frame] + 200, b"~"));
+    fs::write(snapshot_path(directory.path(), EntryId::new(1, 40)), "no snapshot").unwrap();
     let seen = inspect(directory.path()).unwrap();
-    assert!(seen.log.is_err());
-    for (at, report) in seen.segments.iter().enumerate() {
-        assert_eq!(
-            matches!(report.condition, SegmentCondition::Damaged(_)),
-            at == 1,
-            "{}",
-            report.path.display()
-        );
-    }
-    assert!(seen.snapshots[0].bytes.is_err());
+    let places: Vec<_> = seen.damage.iter().map(|place| (&place.path, place.offset)).collect();
+    assert_eq!(places, [0, frames[2], frames[5]].map(|offset| (&segments[1], offset)));
+    assert_eq!(seen.segments[1].runs, before.segments[1].runs);
+    assert!(matches!(seen.segments[1].condition, SegmentCondition::Sealed));
+    let group = &seen.log.as_ref().unwrap().groups[0];
+    assert!(group.damaged.len() == 2 && group.is_snapshot_damaged && seen.snapshots[0].bytes.is_err());
+
+    overwrite(&segments[1], 4096, &[0; 8192]);
+    let seen = inspect(directory.path()).unwrap();
+    assert!(seen.log.is_err() && seen.damage.iter().any(|place| place.offset == 4096));
+    assert!(matches!(seen.segments[1].condition, SegmentCondition::Damaged(_)));
+    assert_eq!(seen.segments[1].end, before.segments[1].end);
 }
 
 #[test]
@@ -74,6 +79,26 @@ fn a_torn_tail_is_told_from_damage() {
     overwrite(&path, offsets[2] + 80, b"~");
     let seen = inspect(directory.path()).unwrap();
     assert!(matches!(seen.segments[0].condition, SegmentCondition::Torn), "{}", seen.segments[0].condition);
-    assert_eq!(seen.log.unwrap().groups[0].last, EntryId::new(1, 2));
+    let damaged = seen.log.unwrap().groups.remove(0).damaged;
+    assert!(matches!(damaged[..], [entries] if entries.first == 3 && entries.is_unconfirmed), "{damaged:?}");
     assert_eq!(frame_offsets(&path).len(), offsets.len() - 1, "it was only read");
+}
+
+#[test]
+fn the_entries_on_both_sides_of_a_missing_segment_can_be_read() {
+    let directory = directory();
+    kill(write_log(directory.path()));
+    let (segments, seen) = (segments_of(directory.path()), inspect(directory.path()).unwrap());
+    let read = || {
+        let group =
+            OfflineLog::open(Arc::new(LocalFileSystem), directory.path(), None).unwrap().group(GroupId::MAIN);
+        let parts = group.parts.iter().map(DiskReader::summary);
+        (parts.map(|part| (part.base, part.last)).collect::<Vec<_>>(), group.is_end_known)
+    };
+    fs::remove_file(&segments[1]).unwrap();
+    let ((parts, is_end_known), missing) = (read(), &seen.segments[1].runs);
+    assert_eq!(parts[0].1 + 1, missing[0].1.index.0);
+    assert_eq!((&parts[1..], is_end_known), (&[(missing.last().unwrap().2.index.0, 120)][..], true));
+    fs::remove_file(segments.last().unwrap()).unwrap();
+    assert!(!read().1);
 }

@@ -395,9 +395,10 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
         if !matches!(plan.execute(DIRECTORY, |_, _| ()), Err(RecoveryError::LossNotAccepted(_))) {
             return Err("a loss has not needed the operator's consent".to_owned());
         }
-        let mut logs = intact.iter().flat_map(DataDirReport::groups);
-        let has_damage =
-            logs.any(|(_, log)| log.damaged_entries().next().is_some() || log.is_snapshot_damaged());
+        let has_damage = intact
+            .iter()
+            .flat_map(DataDirReport::groups)
+            .any(|(_, log)| log.damaged_entries().next().is_some() || log.is_snapshot_damaged());
         promise = if has_damage { Promise::Nothing } else { Promise::IntactSurvivors };
         // Damage may hide the proof that the last entries of an intact log belong to the most recent one. Operators who
         // see that the intact directories have more use only these.
