@@ -10,7 +10,10 @@ pub use crate::{
         GuardReader, LoopWaker, MainLoop, PeerEvent, Questions, ReplySender, Request, Senders, SnapshotMade,
         SnapshotTask, WriteJob, WriteReport, Writer, channels, panic_message,
     },
-    storage::inspect::inspect_in,
+    storage::{
+        inspect::inspect_in,
+        recovery::contents::{GroupContents, LogContents, StoredEntry},
+    },
 };
 pub use quorate_consensus::debug_as_display;
 

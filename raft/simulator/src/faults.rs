@@ -111,6 +111,7 @@ impl Faults {
             Action::Server(ServerAction::LargeCommand | ServerAction::GreedyClient) => {
                 self.network && self.operators
             }
+            Action::Server(ServerAction::Corrupt(_)) => self.disks && self.processes,
             Action::Server(ServerAction::Quiet { .. }) => self.network && self.processes,
         }
     }

@@ -107,7 +107,7 @@ mod log_state;
 mod offline;
 mod open;
 mod options;
-mod recovery;
+pub(crate) mod recovery;
 mod repair;
 mod segment;
 mod shared;

@@ -29,8 +29,8 @@ pub struct CommandLine {
     /// The number of voters, used in turn [default: the seed decides].
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=15))]
     pub nodes: Vec<u64>,
-    /// The profiles, used in turn [default: all for nodes; bootstrap, servers, clients, disasters, sharded and bugs are
-    /// for whole servers].
+    /// The profiles, used in turn [default: all for nodes; bootstrap, servers, clients, disasters, sharded, bugs and
+    /// damage are for whole servers].
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub profile: Vec<Profile>,
     /// The number of concurrent simulations [default: one for each core].

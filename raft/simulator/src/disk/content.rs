@@ -1,13 +1,16 @@
 //! One file: the contents that programs see, the contents on the disk, and the changes between them.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use rand::Rng;
 use rand_pcg::Pcg64Mcg;
 
 use super::{
     Unsynced,
-    pages::{PAGE_BYTES, Page, Pages, SECTOR_BYTES, pieces},
+    pages::{PAGE_BYTES, Page, Pages, Piece, SECTOR_BYTES, pieces},
 };
 
 /// How many versions of a page are kept between two syncs. More of them would cost memory, and find nothing new.
@@ -25,6 +28,10 @@ pub(super) struct Content {
     dirty: BTreeMap<u64, Vec<Option<Page>>>,
     /// All sizes since the last sync, oldest first.
     sizes: Vec<u64>,
+    /// The earlier value of each damaged byte that was not overwritten since, by its offset.
+    originals: BTreeMap<u64, u8>,
+    /// The pages that cannot be read until they are written as a whole.
+    unreadable: BTreeSet<u64>,
 }
 
 /// What one file has lost in a crash or a failed sync.
@@ -47,6 +54,9 @@ impl Content {
                 let Some(left) = free_pages.checked_sub(1) else { break };
                 free_pages = left;
             }
+            if self.is_damaged() {
+                self.overwrite_damage(&piece, &bytes[piece.range.clone()], offset);
+            }
             self.cached.write(&piece, &bytes[piece.range.clone()]);
             self.mark_dirty(piece.page);
             written = piece.range.end;
@@ -63,6 +73,8 @@ impl Content {
             self.mark_dirty(page);
         }
         self.sizes.push(size);
+        self.originals.split_off(&size);
+        self.unreadable.split_off(&size.div_ceil(PAGE_BYTES as u64));
     }
 
     fn mark_dirty(&mut self, page: u64) {
@@ -125,17 +137,56 @@ impl Content {
         losses
     }
 
-    /// Changes both what programs see and what is on the disk. Returns `false` if the file is shorter than `offset`.
-    pub(super) fn damage(&mut self, offset: u64, damage: impl Fn(&mut u8)) -> bool {
-        let is_there = offset < self.cached.size();
-        for pages in [&mut self.cached, &mut self.durable] {
-            let mut byte = [0];
-            if pages.read(&mut byte, offset) == 1 {
-                damage(&mut byte[0]);
-                pieces(offset, 1).for_each(|piece| pages.write(&piece, &byte));
-            }
+    /// Changes these bytes, both in what programs see and on the disk.
+    pub(super) fn damage(&mut self, range: Range<u64>, damage: impl Fn(u8) -> u8) {
+        let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap_or_default()];
+        let count = self.cached.read(&mut bytes, range.start);
+        for (offset, byte) in range.zip(bytes).take(count).filter(|(_, byte)| damage(*byte) != *byte) {
+            self.originals.entry(offset).or_insert(byte);
+            self.set_byte(offset, damage(byte));
         }
-        is_there
+    }
+
+    pub(super) fn make_unreadable(&mut self, page: u64) {
+        self.unreadable.insert(page);
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        !self.originals.is_empty() || !self.unreadable.is_empty()
+    }
+
+    pub(super) fn undo_damage(&mut self) {
+        self.unreadable.clear();
+        for (offset, byte) in std::mem::take(&mut self.originals) {
+            self.set_byte(offset, byte);
+        }
+    }
+
+    pub(super) fn can_read(&self, offset: u64, length: usize) -> bool {
+        self.unreadable.is_empty()
+            || pieces(offset, length).all(|piece| !self.unreadable.contains(&piece.page))
+    }
+
+    /// Returns `false` if the write covers only a part of an unreadable page. The kernel would have to read the rest.
+    pub(super) fn can_write(&self, offset: u64, length: usize) -> bool {
+        self.unreadable.is_empty()
+            || pieces(offset, length)
+                .all(|piece| piece.range.len() == PAGE_BYTES || !self.unreadable.contains(&piece.page))
+    }
+
+    /// Forgets the damage under a piece of the write at `offset`, unless that only writes the damaged bytes again.
+    fn overwrite_damage(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
+        let (start, mut before) = (offset + piece.range.start as u64, vec![0; bytes.len()]);
+        self.cached.read(&mut before, start);
+        if self.unreadable.remove(&piece.page) || before != bytes {
+            self.originals.retain(|at, _| !(start..start + bytes.len() as u64).contains(at));
+        }
+    }
+
+    fn set_byte(&mut self, offset: u64, byte: u8) {
+        for pages in [&mut self.cached, &mut self.durable].into_iter().filter(|pages| offset < pages.size()) {
+            pieces(offset, 1).for_each(|piece| pages.write(&piece, &[byte]));
+        }
     }
 }
 

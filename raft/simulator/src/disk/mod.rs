@@ -18,7 +18,7 @@
 //! | a sync fails and the next one succeeds | [`Fault::Broken`] at a sync: the lost pages stay lost |
 //! | the disk is full | [`set_capacity`](SimulatedFileSystem::set_capacity) |
 //! | a process has no file descriptors left | [`withhold_descriptors`](SimulatedFileSystem::withhold_descriptors) |
-//! | data on the disk is corrupted | [`flip_bit`](SimulatedFileSystem::flip_bit), [`zero_page`](SimulatedFileSystem::zero_page) |
+//! | data on the disk is corrupted | [`flip_bit`](SimulatedFileSystem::flip_bit), [`zero_page`](SimulatedFileSystem::zero_page), [`make_unreadable`](SimulatedFileSystem::make_unreadable) |
 //! | the same crash has another outcome | [`fork`](SimulatedFileSystem::fork) before the restart |
 //!
 //! # Example: crash at every operation
@@ -94,6 +94,7 @@ use rand_pcg::Pcg64Mcg;
 pub use fault::{Fault, Operation};
 pub use statistics::Statistics;
 
+use content::Content;
 use fault::{Rule, When};
 use machine::Machine;
 use names::Target;
@@ -242,7 +243,9 @@ impl SimulatedFileSystem {
     /// Returns [`io::ErrorKind::NotFound`] if there is no such file, and [`io::ErrorKind::UnexpectedEof`] if the file
     /// is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
-        self.damage(path, offset, |byte| *byte ^= 1 << (bit % 8))
+        self.damage(path, offset, |content| {
+            content.damage(offset..offset + 1, |byte| byte ^ (1 << (bit % 8)))
+        })
     }
 
     /// Overwrites the 4 KiB page that contains `offset` with zeros, on the disk and in memory.
@@ -252,19 +255,47 @@ impl SimulatedFileSystem {
     pub fn zero_page(&self, path: &Path, offset: u64) -> io::Result<()> {
         let page = PAGE_BYTES as u64;
         let start = offset / page * page;
-        let size = self.contents(path)?.len() as u64;
-        self.damage(path, offset, |byte| *byte = 0)?;
-        (start..size.min(start + page)).try_for_each(|offset| self.damage(path, offset, |byte| *byte = 0))
+        self.damage(path, offset, |content| content.damage(start..start + page, |_| 0))
     }
 
-    fn damage(&self, path: &Path, offset: u64, damage: impl Fn(&mut u8)) -> io::Result<()> {
+    /// Makes the 4 KiB page that contains `offset` a bad block. Reading it fails, and so does writing only a part of it,
+    /// until the whole page is written again.
+    ///
+    /// # Errors
+    /// The same as for [`flip_bit`](Self::flip_bit).
+    pub fn make_unreadable(&self, path: &Path, offset: u64) -> io::Result<()> {
+        self.zero_page(path, offset)?;
+        self.damage(path, offset, |content| content.make_unreadable(offset / PAGE_BYTES as u64))
+    }
+
+    fn damage(&self, path: &Path, offset: u64, damage: impl FnOnce(&mut Content)) -> io::Result<()> {
         let mut machine = self.machine.lock();
         let file = machine.file_at(path)?;
-        if machine.content(file)?.damage(offset, damage) {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::UnexpectedEof.into())
+        let content = machine.content(file)?;
+        if offset >= content.cached().size() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        damage(content);
+        Ok(())
+    }
+
+    /// Returns the files with damage that was not overwritten.
+    pub(crate) fn damaged_files(&self) -> Vec<PathBuf> {
+        let (mut files, machine) = (self.files(), self.machine.lock());
+        files.retain(|path| machine.file_at(path).is_ok_and(|file| machine.files[&file].is_damaged()));
+        files
+    }
+
+    /// Takes back all damage that was not overwritten, as if a loose cable had caused it.
+    pub(crate) fn undo_damage(&self) {
+        self.machine.lock().files.values_mut().for_each(Content::undo_damage);
+    }
+
+    /// Makes the contents of a file durable, as the kernel may at any time. This does not count as an operation.
+    pub(crate) fn write_back(&self, path: &Path) -> io::Result<()> {
+        let mut machine = self.machine.lock();
+        let file = machine.file_at(path)?;
+        machine.content(file).map(Content::sync)
     }
 
     /// Returns all files that programs see, in the order of their paths. This does not count as an operation.

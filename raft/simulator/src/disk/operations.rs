@@ -201,7 +201,11 @@ impl File for OpenFile {
                 return Err(fault.error());
             }
         };
-        let read = machine.content(self.file)?.cached().read(&mut buffer[..count], offset);
+        let content = machine.content(self.file)?;
+        if !content.can_read(offset, count) {
+            return Err(Fault::Broken.error());
+        }
+        let read = content.cached().read(&mut buffer[..count], offset);
         machine.statistics.bytes_read += read as u64;
         Ok(read)
     }
@@ -217,6 +221,9 @@ impl File for OpenFile {
                 return Err(fault.error());
             }
         };
+        if fault != Some(Fault::Crash) && !machine.content(self.file)?.can_write(offset, count) {
+            return Err(Fault::Broken.error());
+        }
         let free_pages = machine.free_pages();
         let written = machine.content(self.file)?.write(&bytes[..count], offset, free_pages);
         machine.statistics.bytes_written += written as u64;

@@ -248,6 +248,23 @@ fn damage_is_on_the_disk_and_in_memory() {
 }
 
 #[test]
+fn a_bad_block_fails_until_it_is_written_as_a_whole() {
+    let (disk, page) = (disk(1), PAGE_BYTES as u64);
+    let file = durable(&disk, &[1; 3 * PAGE_BYTES]);
+    disk.make_unreadable(Path::new(LOG), page + 5).unwrap();
+    assert!(file.read_at(&mut [0; 2], page - 1).is_err());
+    assert!(file.read_at(&mut [0; 2], 2 * page).is_ok());
+    assert!(file.write_at(&[2; 8], page).is_err());
+    file.write_all_at(&[2; PAGE_BYTES], page).unwrap();
+    assert!(file.read_at(&mut [0; 2], page - 1).is_ok());
+
+    disk.zero_page(Path::new(LOG), 0).unwrap();
+    file.write_all_at(&[3], 0).unwrap();
+    disk.undo_damage();
+    assert_eq!([0, 1, PAGE_BYTES].map(|at| contents(&disk)[at]), [3, 1, 2], "later writes stay");
+}
+
+#[test]
 fn cut_file_grows_again_with_zeros() {
     let disk = disk(1);
     let file = durable(&disk, &[1; 10]);

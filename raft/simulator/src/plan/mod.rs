@@ -6,6 +6,7 @@
 mod action;
 mod action_durations;
 mod conditions;
+mod corruption;
 mod display;
 mod drawing;
 mod profile;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use action::{Action, Claim, Direction, JointTransition, PowerLoss, Target};
 pub use conditions::{ClientSettings, DiskSettings, MachineSettings, NetworkConditions};
+pub use corruption::Corruption;
 pub use profile::{Profile, UnknownProfile};
 pub use servers::{
     AdminOp, Bug, ClientBehavior, ClientProgram, ClientRoute, Impairment, LeaderLoss, MachineFault,

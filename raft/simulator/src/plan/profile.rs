@@ -47,6 +47,8 @@ pub enum Profile {
     Sharded,
     /// The state machine has bugs, which servers must notice and operators must be able to repair.
     Bugs,
+    /// The disks of all servers damage their data, and the servers repair them from each other.
+    Damage,
 }
 
 /// The error for a name that no profile has.
@@ -81,8 +83,15 @@ impl Profile {
 
     /// The profiles for whole [`Server`](quorate::Server)s. They run the state of a [typed](crate::typed)
     /// workload, and ignore any other [`Workload`](crate::Workload).
-    pub const SERVERS: &[Self] =
-        &[Self::Bootstrap, Self::Servers, Self::Clients, Self::Disasters, Self::Sharded, Self::Bugs];
+    pub const SERVERS: &[Self] = &[
+        Self::Bootstrap,
+        Self::Servers,
+        Self::Clients,
+        Self::Disasters,
+        Self::Sharded,
+        Self::Bugs,
+        Self::Damage,
+    ];
 
     /// Returns its name, as on a command line.
     #[must_use]
@@ -106,6 +115,7 @@ impl Profile {
             Self::Disasters => "disasters",
             Self::Sharded => "sharded",
             Self::Bugs => "bugs",
+            Self::Damage => "damage",
         }
     }
 
@@ -135,6 +145,7 @@ impl Profile {
             }
             Self::Sharded => "groups are created, removed and moved while servers come and go",
             Self::Bugs => "the state machine has bugs, which are noticed and repaired",
+            Self::Damage => "bits flip and pages are lost on all servers, which repair each other",
         }
     }
 

@@ -7,7 +7,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Target, serde_micros};
+use super::{Corruption, Target, serde_micros};
 
 /// What happens to a cluster of [`Server`](quorate::Server)s.
 ///
@@ -128,6 +128,8 @@ pub enum ServerAction {
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
+    /// Files are damaged, and the servers must repair them.
+    Corrupt(Corruption),
     /// All servers stop, and the disks of several are lost. The operators recover a new cluster from the others.
     Disaster {
         /// The machine of the new cluster's first server.
@@ -229,7 +231,7 @@ pub enum MachineFault {
     BlockLog,
     /// The server is killed, and a server of another cluster runs at its address.
     ForeignServer,
-    /// A file of the directory is damaged or lost.
+    /// A file of the directory is lost, cut short, or damaged in two pages in a row. That is often beyond repair.
     DamageDirectory {
         /// A random number that chooses the file and the damage.
         choice: u64,
@@ -373,6 +375,7 @@ impl ServerAction {
             | Self::Quiet { lasts: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
             | Self::Idle { lasts: time } => vec![time],
+            Self::Corrupt(corruption) => corruption.times(),
             Self::Outage { .. }
             | Self::CancelReplace { .. }
             | Self::Migrate { .. }
@@ -390,7 +393,7 @@ impl ServerAction {
 }
 
 /// Describes a target as a machine.
-fn machine(target: Target) -> String {
+pub(super) fn machine(target: Target) -> String {
     if let Target::Node(node) = target { format!("m{}", node.0) } else { format!("the {target}") }
 }
 
@@ -437,6 +440,7 @@ impl fmt::Display for ServerAction {
                 write!(f, "{} is killed if the status allows it", machine(*victim))
             }
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
+            Self::Corrupt(corruption) => corruption.fmt(f),
             Self::GreedyClient => f.write_str("a greedy client exhausts the budget for sessions"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),

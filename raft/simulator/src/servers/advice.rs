@@ -72,6 +72,14 @@ impl ServerCluster {
                 self.start_as_new_member(at);
                 true
             }
+            Exit::NotStarted(ServerError::NotRepaired { .. }) => {
+                self.context.lock().damage_warnings.insert(host.machine.host());
+                // The error says which servers must be started, or could not be reached.
+                self.correct_addresses(at);
+                self.may_wait_for_repair()
+            }
+            Exit::Stopped(_) if text.contains("start this server again to repair it") => true,
+            _ if host.has_bad_block && text.contains("cannot write to") => true,
             Exit::Stopped(StopReason::Hung(_)) if host.has_stalled => true,
             _ if host.has_disk_fault && !matches!(host.directory, Directory::Damaged(_)) => true,
             // The error says: "Start it with `rejoin_if_damaged`."

@@ -33,6 +33,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 const VERIFY_INTERVALS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
+/// The seed chooses one of these. With the second, a node often meets damage before the scrubber does.
+const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
+
 /// Returns the budget for sessions and keys that operators set. It has room for about 25 sessions, unless the checks of a
 /// user's workload would have to expect that.
 fn session_budget() -> u64 {
@@ -227,6 +230,7 @@ fn builder<S: State>(context: &Context, directory: &str, address: &str) -> Serve
         config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
         config.max_client_commands = [1, 8, 256][Random::new(context.plan.seed, "windows").index(3)];
         config.disk.segment_bytes = nodes.segment_bytes;
+        config.scrub_interval = Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
     })
 }
 

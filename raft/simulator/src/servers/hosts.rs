@@ -52,6 +52,8 @@ pub(super) struct Host {
     pub(super) downtime: Option<Duration>,
     /// Whether its disk may have been full or broken, which is a reason for its program to end.
     pub(super) has_disk_fault: bool,
+    /// Whether a page has become unreadable since its program has started. A write to a part of that page fails.
+    pub(super) has_bad_block: bool,
     /// Whether its disk has ever stalled. Then a server may not be able to sync while it stops.
     pub(super) has_stalled: bool,
 }
@@ -72,6 +74,8 @@ pub(super) enum Directory {
 pub(super) struct Running {
     pub(super) process: Process,
     pub(super) output: Arc<Mutex<Output>>,
+    /// When it was started.
+    pub(super) since: Duration,
     /// Whether the main thread has checked the server's identity.
     is_checked: bool,
 }
@@ -114,6 +118,7 @@ impl Host {
                 start_at: Some(random.duration(Duration::from_millis(1), start_max)),
                 downtime: None,
                 has_disk_fault: false,
+                has_bad_block: false,
                 has_stalled: false,
             }
         };
@@ -243,6 +248,7 @@ impl ServerCluster {
     }
 
     fn start(&mut self, at: usize) {
+        self.check_log_before_start(at);
         let (context, host) = (self.context.clone(), &mut self.hosts[at]);
         let (options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
         context.note(format!("m{} starts: {options:?}", at + 1));
@@ -252,10 +258,12 @@ impl ServerCluster {
             context.lock().earlier_programs.insert(host.machine.host());
         }
         host.has_disk_fault &= self.network.is_unreliable;
+        host.has_bad_block = false;
+        let since = context.now();
         let process = host.machine.start_process(&format!("server on m{}", at + 1));
         let of_program = Arc::clone(&output);
         process.spawn("main", move || program::run(&context, at, &options, &of_program));
-        host.running = Some(Running { process, output, is_checked: false });
+        host.running = Some(Running { process, output, since, is_checked: false });
     }
 
     /// Ends the program of a server at once, and starts it again after `downtime`.

@@ -30,6 +30,7 @@ impl ServerCluster {
     pub(super) fn liveness_phase(&mut self) -> Step {
         self.context.note("the liveness phase begins");
         self.heal()?;
+        self.check_repairs_last()?;
         self.context.lock().is_idle = true;
         if workload::programs::has_earlier() {
             // The next probe compares the states, which is only possible in the new version.
@@ -51,7 +52,8 @@ impl ServerCluster {
         self.check_workloads()
     }
 
-    /// Ends all faults and installs the latest program everywhere, if any server has it. Then the cluster must settle.
+    /// Ends all faults and installs the latest program everywhere, if any server has it. Then the cluster must settle,
+    /// and repair all damage.
     pub(super) fn heal(&mut self) -> Step {
         self.end_network_faults();
         let is_latest = workload::programs::has_earlier()
@@ -65,7 +67,8 @@ impl ServerCluster {
                 self.install(at, is_latest, RESTART_AFTER);
             }
         }
-        self.expect(Self::why_unsettled)
+        self.expect(Self::why_unsettled)?;
+        self.await_repairs()
     }
 
     /// Waits until `trouble` returns `None`. It is a violation if that takes longer than the liveness phase.

@@ -49,6 +49,7 @@ use quorate::NodeId;
 use self::{
     admin::Operators,
     faults::{
+        damage::Repairs,
         divergence::{self, AdminTask},
         network::Network,
         panics::FailureOperator,
@@ -90,6 +91,7 @@ struct ServerCluster {
     network: Network,
     operators: Operators,
     failures: FailureOperator,
+    repairs: Repairs,
     faults: ActiveFaults,
     /// The next steps of the faults, each with the number of its fault.
     fault_steps: EventQueue<(usize, usize)>,
@@ -168,6 +170,7 @@ impl ServerCluster {
             network: Network::new(&context, &hosts),
             operators: Operators::new(&context),
             failures: FailureOperator::new(),
+            repairs: Repairs::default(),
             faults: ActiveFaults::default(),
             fault_steps: EventQueue::new(),
             next_fault: context.plan.actions.len(),
@@ -239,6 +242,7 @@ impl ServerCluster {
         self.tick_hosts();
         self.tick_operators();
         self.tick_failures();
+        self.tick_repairs();
         self.remove_lost_groups();
         self.tick_settled();
         self.publish_addresses();

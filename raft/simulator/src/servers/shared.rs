@@ -54,6 +54,8 @@ pub(super) struct Shared {
     pub(super) blocked: Option<usize>,
     /// The machines on which the logger of a server never returns.
     pub(super) blocked_logs: BTreeSet<IpAddr>,
+    /// The machines whose servers have warned of entries that cannot be read.
+    pub(super) damage_warnings: BTreeSet<IpAddr>,
     /// The group in which a command that is not deterministic was planted, until it is repaired.
     pub(super) diverged: Option<usize>,
     /// The host whose program does not start the named groups yet.
@@ -186,6 +188,9 @@ impl Drain for TraceDrain {
             self.context.lock().trace.annotate(now, What::Action(text));
         }
         let host = self.process.machine().host();
+        if record.level() == Level::Warning && record.msg().to_string().contains("cannot be read, and") {
+            self.context.lock().damage_warnings.insert(host);
+        }
         while self.process.is_alive() && self.context.lock().blocked_logs.contains(&host) {
             os::sleep(Duration::from_secs(1));
         }

@@ -8,6 +8,7 @@
 //! | only a trailer that describes it | **unconfirmed**: damaged or torn | the same, and marks its damaged entries. With [`OnDamage::Refuse`], takes it for torn |
 //! | neither | a **torn tail**, which was never acknowledged | ends the log before it |
 
+pub(crate) mod contents;
 pub(crate) mod replay;
 pub(super) mod salvage;
 pub(crate) mod scan;

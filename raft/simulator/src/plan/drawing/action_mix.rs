@@ -162,7 +162,8 @@ impl ActionMix {
             | Profile::Clients
             | Profile::Disasters
             | Profile::Sharded
-            | Profile::Bugs => (seconds(1, 1), (0, 0), &[]),
+            | Profile::Bugs
+            | Profile::Damage => (seconds(1, 1), (0, 0), &[]),
         };
         let weighed = families
             .iter()
@@ -200,7 +201,8 @@ const fn effects(profile: Profile) -> &'static [Count] {
         | Profile::Clients
         | Profile::Disasters
         | Profile::Sharded
-        | Profile::Bugs => &[],
+        | Profile::Bugs
+        | Profile::Damage => &[],
         Profile::Clocks => &[Leaders, GuardedWritesRefused],
         Profile::Mixed => &[MessagesLost, MessagesCut, CommandsUnknown, CommandsRefused, SnapshotsMade],
         Profile::Network => {

@@ -43,7 +43,10 @@ pub(super) fn draw(profile: Profile, plan: &mut Plan) {
         | Profile::Bootstrap
         | Profile::Servers
         | Profile::Clients
-        | Profile::Disasters | Profile::Sharded | Profile::Bugs => 0,
+        | Profile::Disasters
+        | Profile::Sharded
+        | Profile::Bugs
+        | Profile::Damage => 0,
     };
     if !random.per_mille(chance) {
         return;

@@ -8,7 +8,7 @@ use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
     nodes::machine_of,
-    plan::{Action, AdminOp, Direction, MachineFault, Plan, PowerLoss, Target, Via},
+    plan::{Action, AdminOp, Corruption, Direction, Plan, PowerLoss, Target, Via},
     servers::{Abort, ServerCluster, Step},
     trace::What,
     world::{ActiveFaults, Cluster, Fault, Injector, links_of},
@@ -42,12 +42,9 @@ impl ServerCluster {
             }
             Action::BackUp => return self.wanted().into_iter().try_for_each(|at| self.copy_directory(at)),
             Action::FlipBit { target, choice, down } => {
-                return self.inject(
-                    group,
-                    target,
-                    MachineFault::DamageDirectory { choice, rejoins: false },
-                    down,
-                );
+                let (targets, crash) = (vec![target], Some(PowerLoss::Whole));
+                return self
+                    .corrupt(group, &Corruption::Scattered { targets, places: 1, choice, crash, down });
             }
             Action::Wipe { target, down } => {
                 let at = self.resolve(group, target)?;

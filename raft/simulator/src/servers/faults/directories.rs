@@ -1,4 +1,4 @@
-//! Directories of servers that are emptied, damaged, or replaced by an old copy.
+//! Directories of servers that are emptied, damaged beyond repair, or replaced by an old copy.
 
 use std::{
     io,
@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    internals::inspect_in,
-    storage::{FileSystem as _, OpenMode},
-};
+use quorate::storage::{FileSystem as _, OpenMode};
 
+use super::damage::{
+    copies::{promises, read_log},
+    places::PAGE,
+};
 use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
@@ -27,6 +28,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum Damage {
     FlipBit { path: PathBuf, offset: u64, bit: u8 },
+    ZeroTwoPages { path: PathBuf, offset: u64 },
     Truncate { path: PathBuf, size: u64 },
     Delete { path: PathBuf },
 }
@@ -52,6 +54,7 @@ impl Damage {
         Some(match (choice >> 44) % 4 {
             0 => Self::Delete { path },
             1 => Self::Truncate { path, size: offset },
+            2 => Self::ZeroTwoPages { path, offset: offset.saturating_sub(PAGE) },
             _ => Self::FlipBit { path, offset, bit },
         })
     }
@@ -59,6 +62,9 @@ impl Damage {
     fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<()> {
         match self {
             Self::FlipBit { path, offset, bit } => disk.flip_bit(path, *offset, *bit),
+            Self::ZeroTwoPages { path, offset } => {
+                disk.zero_page(path, *offset).and_then(|()| disk.zero_page(path, offset + PAGE))
+            }
             Self::Truncate { path, size } => {
                 let file = disk.open(path, OpenMode::ReadWrite)?;
                 file.set_size(*size).and_then(|()| file.sync_all())
@@ -80,14 +86,14 @@ pub(super) fn after_power_failure(disk: &SimulatedFileSystem, seed: u64) -> Simu
 
 /// Returns a copy of a disk that nobody uses, in which a file of the server's directory is damaged.
 ///
-/// Damage to the end of a log looks like a write that a power failure has interrupted. The server would forget what it
-/// has promised, and no implementation of Raft survives that. So this returns an error instead.
+/// If the last write is lost together with its trailer, the log looks as if it had ended earlier. The server would forget
+/// what it has promised, and no implementation of Raft survives that. So this returns an error instead.
 pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(SimulatedFileSystem, Damage)> {
     let damage = Damage::choose(disk, choice).ok_or(Abort::Skipped("its directory is empty"))?;
     let copy = disk.fork(choice);
     require(damage.apply(&copy).is_ok(), "the file cannot be damaged")?;
-    let log = |disk| inspect_in(disk, &Path::new(DIRECTORY).join("log")).ok()?.log.ok();
-    let is_forgetful = log(disk).zip(log(&copy)).is_some_and(|(before, after)| before.groups != after.groups);
+    let logs = read_log(disk).ok().zip(read_log(&copy).ok());
+    let is_forgetful = logs.is_some_and(|(before, after)| promises(&before) != promises(&after));
     require(!is_forgetful, "a log that ends early takes back what was promised")?;
     Ok((copy, damage))
 }
@@ -185,6 +191,7 @@ impl ServerCluster {
     fn check_can_lose_data(&mut self, at: usize) -> Step {
         let is_placed = self.context.plan.groups.iter().any(|group| !group.voters.is_empty());
         if self.was_settled || is_placed || !self.context.lock().predecessors.is_empty() {
+            self.require_no_damage()?;
             self.await_settled()?;
             let is_damaged =
                 |other: usize| other != at && matches!(self.hosts[other].directory, Directory::Damaged(_));

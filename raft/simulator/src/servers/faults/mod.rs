@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `common` | the actions that bare nodes have too |
 //! | `network` | cut and slow links, the proxy, and servers of other clusters |
-//! | `directories` | directories that are emptied, damaged, or replaced by an old copy |
+//! | `damage` | flipped bits and lost pages, which the servers must repair by themselves |
+//! | `directories` | directories that are emptied, damaged beyond repair, or replaced by an old copy |
 //! | `addresses` | servers that start again at other addresses |
 //! | `outage` | a minority or a new server stops, and the others must continue |
 //! | `slowness` | a slow query, and large messages on slow links |
@@ -18,6 +19,7 @@
 
 mod addresses;
 mod common;
+pub(super) mod damage;
 mod directories;
 pub(super) mod disaster;
 pub(super) mod divergence;
@@ -75,7 +77,9 @@ impl ServerCluster {
             ServerAction::Quiet { lasts, then } => {
                 self.while_idle(|cluster| cluster.quiet(group, *lasts, *then))
             }
+            ServerAction::Corrupt(corruption) => self.corrupt(group, corruption),
             ServerAction::Disaster { target, lost, damage, after_election } => {
+                self.require_no_damage()?;
                 let leader = if *after_election { self.depose_leader()? } else { None };
                 let lost: Vec<_> = lost.iter().copied().filter(|machine| Some(*machine) != leader).collect();
                 self.lose_disks(*target, &lost, *damage)

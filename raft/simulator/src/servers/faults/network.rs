@@ -106,6 +106,10 @@ impl Network {
         self.foreign.iter().any(|(_, taken, _)| taken == address)
     }
 
+    pub(in crate::servers) fn has_foreign_servers(&self) -> bool {
+        !self.foreign.is_empty()
+    }
+
     /// Registers a process that uses an address of the cluster until `end`.
     pub(super) fn add_foreign_server(&mut self, process: Process, address: String, end: Duration) {
         self.foreign.push((process, address, end));

@@ -20,6 +20,7 @@ pub(super) enum Kind {
     Network,
     Empty,
     Damage,
+    Corrupt,
     RestoreDirectory,
     OmitInitialMember,
     Install,
@@ -67,6 +68,7 @@ impl Drawing<'_> {
             Kind::Network => self.network_fault(at, target),
             Kind::Empty => self.lasting(at, |down| Action::Wipe { target, down }),
             Kind::Damage => self.damage(at, target),
+            Kind::Corrupt => self.corrupt(target),
             Kind::RestoreDirectory => self.restore_directory(),
             Kind::OmitInitialMember => {
                 let fault = MachineFault::OmitInitialMember(1 + self.random.below(self.plan.voters));
@@ -122,7 +124,7 @@ impl Drawing<'_> {
         }
     }
 
-    fn add(&mut self, at: Duration, action: ServerAction) {
+    pub(super) fn add(&mut self, at: Duration, action: ServerAction) {
         self.actions.push(Planned { at, group: self.group, action: Action::Server(action) });
     }
 
@@ -131,7 +133,7 @@ impl Drawing<'_> {
         self.add(self.at, action(target));
     }
 
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+    pub(super) fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.random.index(from.len())]
     }
 
@@ -148,7 +150,7 @@ impl Drawing<'_> {
         self.pick(&[Via::Server, Via::Admin])
     }
 
-    fn fault(&mut self, at: Duration, target: Target, fault: MachineFault) {
+    pub(super) fn fault(&mut self, at: Duration, target: Target, fault: MachineFault) {
         let lasts = match fault {
             MachineFault::CopyDirectory | MachineFault::BlockLog | MachineFault::OmitInitialMember(_) => {
                 Duration::ZERO

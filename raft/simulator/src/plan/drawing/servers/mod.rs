@@ -3,6 +3,7 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "only a few profiles and faults need special treatment")]
 
 mod actions;
+mod corruption;
 
 use std::time::Duration;
 
@@ -53,6 +54,10 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
             (Roles, 2),
         ],
+        Profile::Damage => &[
+            (Kind::Corrupt, 18), (Process, 6), (Network, 4), (RestartAll, 1), (ServerOp, 5), (GroupOp, 2), (Roles, 2), (Outage, 1),
+            (Damage, 1), (Move, 1),
+        ],
         _ => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
             (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1), (Renumber, 4), (Roles, 4),
@@ -89,6 +94,15 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::QuietPeriods,
         ],
         Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds, Count::Skips],
+        Profile::Damage => &[
+            Count::BitsFlipped,
+            Count::PagesZeroed,
+            Count::PagesUnreadable,
+            Count::EntriesDamaged,
+            Count::SnapshotsDamaged,
+            Count::AllCopiesReplaced,
+            Count::WaitsForCopy,
+        ],
         _ => &[
             Count::ServersJoined,
             Count::ServersRemoved,
@@ -161,6 +175,11 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
             random.index(plan.groups.len() + 1)
         };
         Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group }.draw(kind);
+    }
+    // Damage meets the actions of every profile.
+    if random.per_mille(300) {
+        let at = random.duration(Duration::ZERO, plan.fault_phase);
+        Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
     }
     actions.sort_by_key(|planned| planned.at);
     plan.actions = actions;

@@ -1,0 +1,77 @@
+//! The damage that whole servers must repair by themselves.
+
+use std::{fmt, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{PowerLoss, Target, serde_micros, servers::machine};
+
+/// Flipped bits, zeroed pages and pages that cannot be read. Each `choice` is a random number that decides which of these
+/// happens, and where.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Corruption {
+    /// Any places in the files of some servers are damaged, while the other faults continue. An intact copy of each entry
+    /// that may be committed remains on some server.
+    Scattered {
+        /// The servers.
+        targets: Vec<Target>,
+        /// The number of places on each server.
+        places: u32,
+        /// Decides the damage.
+        choice: u64,
+        /// How the servers end just before. With `None`, they keep running.
+        crash: Option<PowerLoss>,
+        /// How long they are down after that.
+        #[serde(with = "serde_micros")]
+        down: Duration,
+    },
+    /// All faults end, and then every copy of a committed entry is damaged.
+    AllCopies {
+        /// Decides the damage.
+        choice: u64,
+        /// Whether the servers keep running. Then they must replace the entry with snapshots. Otherwise the group must wait
+        /// and say what is missing, until one copy can be read again.
+        are_running: bool,
+    },
+    /// All faults end, and then a bare majority acknowledges a command, is idle, and is killed. The entry is damaged on all of
+    /// these servers but one, which stays down. The others must wait for it.
+    LastWrite {
+        /// The server that keeps its copy.
+        target: Target,
+        /// Decides the damage.
+        choice: u64,
+        /// How long the majority is idle, in addition to the time in which a log confirms its last write.
+        #[serde(with = "serde_micros")]
+        idle: Duration,
+    },
+}
+
+impl Corruption {
+    /// Returns all durations in this action.
+    pub(super) fn times(&mut self) -> Vec<&mut Duration> {
+        match self {
+            Self::Scattered { down: time, .. } | Self::LastWrite { idle: time, .. } => vec![time],
+            Self::AllCopies { .. } => Vec::new(),
+        }
+    }
+}
+
+impl fmt::Display for Corruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Scattered { targets, places, crash, down, .. } => {
+                let targets: Vec<_> = targets.iter().copied().map(machine).collect();
+                write!(f, "damage in {places} places on {}", targets.join(", "))?;
+                crash.map_or(Ok(()), |power| write!(f, ", just {power}, back after {down:?}"))
+            }
+            Self::AllCopies { are_running, .. } => {
+                let state = if *are_running { "running" } else { "stopped" };
+                write!(f, "all copies of an entry are damaged on {state} servers")
+            }
+            Self::LastWrite { target, .. } => {
+                write!(f, "only {} keeps the last write intact, and starts last", machine(*target))
+            }
+        }
+    }
+}
