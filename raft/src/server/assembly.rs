@@ -31,6 +31,7 @@ use crate::{
         tcp::{Identity, TcpError},
     },
     typed::State,
+    util::resource_errors::is_shortage,
 };
 
 /// The default for the maximum number of clients, if the process may open enough files.
@@ -141,7 +142,7 @@ impl Admitted {
         })
     }
 
-    /// Listens for the other servers. If the file `incarnations` is damaged, begins a new one.
+    /// Listens for the other servers. If the file `incarnations` is damaged or in a bad block, begins a new one.
     ///
     /// The server can do without this file. It shows whether another server has lost its data, but such a server never
     /// comes back with its old node id, because it has lost that too: both are in its file `identity`.
@@ -151,7 +152,9 @@ impl Admitted {
         let bind =
             || TcpTransport::bind_with(address, identity, self.settings.config.tcp.clone(), conditions);
         let bound = match bind() {
-            Err(TcpError::Incarnations { path, source }) if source.kind() == io::ErrorKind::InvalidData => {
+            Err(TcpError::Incarnations { path, source })
+                if !is_shortage(&source) && source.kind() != io::ErrorKind::PermissionDenied =>
+            {
                 warn!(
                     conditions.logger(),
                     "{} is damaged, so this server begins a new one: check the disk and the memory of this machine",

@@ -1,11 +1,12 @@
-//! Cuts the power at every operation of a disk, in places that random plans seldom reach.
+//! Cuts the power at every operation of a disk, and damages it, in places that random plans seldom reach.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use quorate::{
     Server,
     recovery::{self, Plan},
     server::ServerError,
+    storage::{FileSystem as _, OpenMode},
 };
 
 use super::{
@@ -88,4 +89,21 @@ fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
         }
         !is_done
     });
+}
+
+#[test]
+fn a_server_starts_with_a_bad_block_in_each_of_its_small_files() {
+    let outcome = os::run(os::Config::new(1), |os| {
+        let machine = os.add_machine("m1", ip(0, 1));
+        let (cluster, _) = run_server(&machine, "/data", false).unwrap().unwrap();
+        // A server without peers has not written this file.
+        let (disk, incarnations) = (machine.disk(), Path::new("/data/incarnations"));
+        disk.open(incarnations, OpenMode::CreateNew).unwrap().write_all_at(b"n2", 0).unwrap();
+        for path in [incarnations, Path::new("/data/identity")] {
+            disk.make_unreadable(path, 0).unwrap();
+        }
+        assert_eq!(run_server(&machine, "/data", false).unwrap().unwrap(), (cluster, 2));
+        assert!(disk.damaged_files().is_empty());
+    });
+    outcome.result.unwrap_or_else(|failure| panic!("{failure}"));
 }
