@@ -11,8 +11,8 @@ pub use crate::{
         SnapshotTask, WriteJob, WriteReport, Writer, channels, panic_message,
     },
     storage::{
+        contents::{GroupContents, LogContents, StoredEntry},
         inspect::inspect_in,
-        recovery::contents::{GroupContents, LogContents, StoredEntry},
     },
 };
 pub use quorate_consensus::debug_as_display;

@@ -107,7 +107,7 @@ mod log_state;
 mod offline;
 mod open;
 mod options;
-pub(crate) mod recovery;
+mod recovery;
 mod repair;
 mod segment;
 mod shared;
@@ -118,6 +118,7 @@ mod summary;
 pub(crate) mod tests;
 mod writer;
 
+pub(crate) use self::recovery::contents;
 pub(crate) use crate::env::sync_directories_above;
 pub use crate::env::{File, FileSystem, LocalFileSystem, OpenMode};
 pub use disk_log::DiskLog;

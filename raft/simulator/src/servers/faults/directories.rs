@@ -59,6 +59,15 @@ impl Damage {
         })
     }
 
+    /// Returns whether the server can still tell what it has lost, on a disk with this damage.
+    fn is_repairable(&self, disk: &SimulatedFileSystem) -> bool {
+        let (Self::FlipBit { path, .. }
+        | Self::ZeroTwoPages { path, .. }
+        | Self::Truncate { path, .. }
+        | Self::Delete { path }) = self;
+        path.starts_with(Path::new(DIRECTORY).join("log")) && read_log(disk).is_ok()
+    }
+
     fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<()> {
         match self {
             Self::FlipBit { path, offset, bit } => disk.flip_bit(path, *offset, *bit),
@@ -141,9 +150,14 @@ impl ServerCluster {
         let disk = after_power_failure(&self.hosts[at].machine.disk(), choice);
         let (disk, damage) = damaged(&disk, choice)?;
         self.context.note(format!("m{}: {damage:?}", at + 1));
-        self.replace_disk(at, disk, Directory::Damaged(node), downtime);
         self.hosts[at].options.rejoins = rejoins;
-        self.on_data_lost(at);
+        if damage.is_repairable(&disk) {
+            // Rejoining is the last resort, so the server must keep its node id even if it may rejoin.
+            self.replace_disk(at, disk, Directory::Of(node), downtime);
+        } else {
+            self.replace_disk(at, disk, Directory::Damaged(node), downtime);
+            self.on_data_lost(at);
+        }
         Ok(Count::DirectoriesDamaged)
     }
 
