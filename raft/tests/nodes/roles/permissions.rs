@@ -48,6 +48,7 @@ const REQUESTS: Variants = &[
     ("end download", ADMIN),
     ("digest", ADMIN),
     ("locate", SERVER),
+    ("repair", SERVER),
 ];
 
 const GROUP_REQUESTS: Variants = &[
