@@ -82,10 +82,7 @@ impl Service for RpcService {
                 });
             }
             Request::Pause { millis } => {
-                let (cluster, time) = (shared(), Duration::from_millis(millis.into()));
-                return Serving::later(
-                    async move { Response::Committed(cluster.pause_replicas(time).await) },
-                );
+                return Serving::later(pause(shared(), Duration::from_millis(millis.into())));
             }
             Request::Export(groups) => return Serving::later(self.begin_export(groups)),
             Request::EndDownload(download) => self.downloads.end(download),
@@ -172,6 +169,10 @@ impl RpcService {
             }
         }
     }
+}
+
+async fn pause(cluster: Arc<Cluster>, time: Duration) -> Response {
+    Response::Committed(cluster.pause_replicas(time).await)
 }
 
 /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if the main group

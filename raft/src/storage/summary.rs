@@ -49,7 +49,7 @@ impl LogSummary {
         for (index, is_unconfirmed) in state.damaged_entries() {
             match damaged.last_mut() {
                 Some(run) if run.last + 1 == index.0 && run.is_unconfirmed == is_unconfirmed => {
-                    run.last = index.0
+                    run.last = index.0;
                 }
                 _ => damaged.push(DamagedEntries { first: index.0, last: index.0, is_unconfirmed }),
             }

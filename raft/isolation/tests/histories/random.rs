@@ -101,6 +101,7 @@ fn small_histories(size: Size, count: usize) -> impl Iterator<Item = Vec<OnLists
 
 /// Checks that the checker raises no false alarm, that it misses no violation if `is_exact` says so, and that it misses less
 /// than `per_mille` of the violations of each model.
+#[expect(clippy::print_stdout, reason = "the documentation quotes these figures")]
 fn compare_with_brute_force(
     histories: impl Iterator<Item = Vec<OnLists>>,
     objects: Objects,

@@ -244,7 +244,7 @@ impl SimulatedFileSystem {
     /// is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         self.damage(path, offset, |content| {
-            content.damage(offset..offset + 1, |byte| byte ^ (1 << (bit % 8)))
+            content.damage(offset..offset + 1, |byte| byte ^ (1 << (bit % 8)));
         })
     }
 

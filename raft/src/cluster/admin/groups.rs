@@ -169,7 +169,7 @@ impl Cluster {
                 match reports.impairment(server, &placement.name) {
                     None => servers.push(server),
                     Some(impairment) => {
-                        is_complete &= impairment == Impairment::NoAnswer || impairment.is_fault()
+                        is_complete &= impairment == Impairment::NoAnswer || impairment.is_fault();
                     }
                 }
             }

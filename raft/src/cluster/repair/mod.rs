@@ -111,7 +111,7 @@ impl Repairs {
                     Progress::Underway => is_underway = true,
                     Progress::Waiting(reason) => waiting.push((group, reason)),
                     Progress::NeedsSnapshot(index) => {
-                        waiting.push((group, self.request_snapshot(group, index)))
+                        waiting.push((group, self.request_snapshot(group, index)));
                     }
                 }
             }

@@ -71,7 +71,7 @@ impl<W: Workload> Cluster for NodeCluster<W> {
                 links.iter().for_each(|(from, to)| self.plan_down_report(*from, *to));
             }
             (Fault::Cut(links) | Fault::Firewall(links), false) => {
-                links.iter().for_each(|(from, to)| network.heal(*from, *to))
+                links.iter().for_each(|(from, to)| network.heal(*from, *to));
             }
             (Fault::Swizzle(away), _) => {
                 away.iter().flat_map(|(_, links)| links).for_each(|(from, to)| network.heal(*from, *to));

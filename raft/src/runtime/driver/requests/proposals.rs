@@ -147,7 +147,7 @@ impl Driver {
                 self.pending_proposals.wait_for_entries(first, client, self.counters.ticks);
             }
             Ok(Some(Proposed::Forwarded(first))) => {
-                self.pending_proposals.wait_for_forwards(first, self.raw.hard_state().term, client)
+                self.pending_proposals.wait_for_forwards(first, self.raw.hard_state().term, client);
             }
             // The list of commands was empty, so no client waits.
             Ok(None) => {}
