@@ -40,7 +40,8 @@ use std::{
 pub(crate) use self::{
     event_log::EventLog,
     metrics::ClusterMetrics,
-    reconciler::ReconcilerThread,
+    reconciler::{ReconcilerThread, discovery::discover},
+    registration::serve_locate,
     repair::{RemotePeers, RepairSource, RepairThread},
     watchdog::WatchdogThreads,
 };

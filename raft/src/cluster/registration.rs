@@ -6,18 +6,18 @@ use crate::{
     group::GroupId,
     metadata::{Admission, MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
     protocol::{Reason, Response},
+    replica::MetadataCache,
 };
 
-impl Cluster {
-    /// Records the address of another server, and responds with the identity of this one.
-    pub(crate) fn serve_locate(&self, server: u64, address: &str) -> Response {
-        let (own, metadata) = (self.context.server.0, &self.context.metadata);
-        if server != own {
-            metadata.locate(NodeId(server), address);
-        }
-        Response::Located { server: own, addresses: metadata.latest_addresses() }
+/// Records the address of another server, and responds with the identity of this one, which is `own`.
+pub(crate) fn serve_locate(own: NodeId, metadata: &MetadataCache, server: u64, address: &str) -> Response {
+    if server != own.0 {
+        metadata.locate(NodeId(server), address);
     }
+    Response::Located { server: own.0, addresses: metadata.latest_addresses() }
+}
 
+impl Cluster {
     /// [Registers](Self::register) another server, if its clock is right.
     pub(crate) async fn serve_join(&self, new_member: NewMember, clock_ms: u64) -> Response {
         match check_clocks(clock_ms) {

@@ -1,6 +1,9 @@
 //! Serves the requests of servers that [repair](crate::repair) their logs.
 
-use std::{io::Write, sync::Arc};
+use std::{
+    io::Write,
+    sync::{Arc, Weak},
+};
 
 use super::{
     downloads::Downloads,
@@ -8,10 +11,11 @@ use super::{
     requests::{Service, Serving},
 };
 use crate::{
-    cluster::RepairSource,
-    consensus::StorageError,
+    cluster::{RepairSource, serve_locate},
+    consensus::{NodeId, StorageError},
     env::sync::Mutex,
     protocol::{Reason, RepairRequest, Request, Response},
+    replica::MetadataCache,
     runtime::{Completion, Outcome},
     util::blocking_pool::BlockingPool,
 };
@@ -64,6 +68,9 @@ impl RepairService {
 /// repairs.
 pub(crate) struct DamagedService {
     service: RepairService,
+    server: NodeId,
+    /// Weak, because the metadata refer to the transport, which owns this service.
+    metadata: Weak<MetadataCache>,
     /// `None` after the end, so that a connection does not keep the log open.
     source: Mutex<Option<RepairSource>>,
     /// What the server waits for.
@@ -71,9 +78,15 @@ pub(crate) struct DamagedService {
 }
 
 impl DamagedService {
-    pub(crate) fn new(source: RepairSource, max_bytes: usize) -> Self {
+    pub(crate) fn new(source: RepairSource, metadata: Weak<MetadataCache>, max_bytes: usize) -> Self {
         let service = RepairService::new(Arc::new(Downloads::new()), max_bytes);
-        Self { service, source: Mutex::new(Some(source)), obstacle: Mutex::default() }
+        Self {
+            service,
+            server: source.server,
+            metadata,
+            source: Mutex::new(Some(source)),
+            obstacle: Mutex::default(),
+        }
     }
 
     pub(crate) fn stop(&self) {
@@ -93,6 +106,10 @@ impl Service for DamagedService {
             Request::Repair(request) => self.service.serve(self.source.lock().clone(), request),
             Request::FetchChunk { download, chunk } => self.service.downloads.fetch(download, chunk),
             Request::EndDownload(download) => Serving::Ready(self.service.downloads.end(download)),
+            Request::Locate { server, address } => Serving::Ready(match self.metadata.upgrade() {
+                Some(metadata) => serve_locate(self.server, &metadata, server, &address),
+                None => Response::refused(Reason::Stopped),
+            }),
             Request::Report => Serving::Ready(Response::InProgress(self.obstacle.lock().clone())),
             _ => Serving::Ready(Response::refused(Reason::NoReplica)),
         }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     client::Forwarder,
-    cluster::{Cluster, RepairSource},
+    cluster::{Cluster, RepairSource, serve_locate},
     consensus::LogIndex,
     env,
     group::GroupId,
@@ -109,7 +109,9 @@ impl Service for RpcService {
             Request::CommandTypes { server, types } => cluster.exchange_command_types(server, types),
             Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
             Request::VoteOnSkip { group, skip, promises } => cluster.vote_on_skip(group, skip, promises),
-            Request::Locate { server, address } => cluster.serve_locate(server, &address),
+            Request::Locate { server, address } => {
+                serve_locate(cluster.context.server, &cluster.context.metadata, server, &address)
+            }
             Request::CanSpare { address, former_node } => {
                 let cluster = shared();
                 return Serving::later(async move { cluster.vote_to_spare(&address, former_node).await });

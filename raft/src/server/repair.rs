@@ -1,11 +1,11 @@
 //! Repairs the main group before the server starts.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{assembly::Admitted, startup::CONNECTIONS_MAX};
 use crate::{
     client::ConnectionPool,
-    cluster::{RemotePeers, RepairSource},
+    cluster::{RemotePeers, RepairSource, discover},
     env::{Instant, thread},
     error::ServerError,
     group::GroupId,
@@ -14,6 +14,7 @@ use crate::{
     replica::ServerContext,
     rpc::{AdmissionControl, DamagedService, RpcServer},
     storage::DiskLog,
+    task::block_on,
     util::backoff::Backoff,
 };
 
@@ -33,7 +34,11 @@ impl Admitted {
         }
         let (config, source) =
             (&self.settings.config, RepairSource { server: context.server, log: log.clone(), cluster: None });
-        let service = Arc::new(DamagedService::new(source, config.tcp.max_message_bytes));
+        let service = Arc::new(DamagedService::new(
+            source,
+            Arc::downgrade(&context.metadata),
+            config.tcp.max_message_bytes,
+        ));
         if let Some(transport) = &context.transport {
             let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
             let service = Arc::clone(&service);
@@ -62,8 +67,9 @@ impl Admitted {
         service: &DamagedService,
     ) -> Result<(), ServerError> {
         let (since, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, context.seed));
+        let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
-            let peers = RemotePeers::new(pool, context, self.settings.mode.addresses());
+            let peers = RemotePeers::new(pool, context, &addresses);
             let reason = match repairer.round(log, &[GroupId::MAIN], &peers).pop() {
                 Some((_, Progress::Waiting(reason))) => reason,
                 Some((_, Progress::Underway | Progress::NeedsSnapshot(_))) => continue,
@@ -81,6 +87,8 @@ impl Admitted {
                 "this server cannot start yet, because its data are damaged: {reason}"
             );
             *service.obstacle.lock() = format!("its data are damaged: {reason}");
+            // The servers may have moved, and only some of them may know where the others are.
+            addresses.extend(block_on(discover(pool, context, &self.address, addresses.clone())).hints);
             thread::sleep(pauses.next());
         }
     }

@@ -16,9 +16,11 @@ use std::{
 
 use super::periodic::Periodic;
 use crate::{
+    client::ConnectionPool,
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     protocol::{Request, Response},
+    replica::ServerContext,
     task::any,
 };
 
@@ -38,11 +40,11 @@ pub(super) struct Discovery {
 
 /// The result of one round.
 #[derive(Default)]
-struct Found {
+pub(crate) struct Found {
     /// The addresses at which other servers of the cluster have answered.
     reached: Vec<String>,
     /// The addresses that those servers use.
-    hints: BTreeSet<String>,
+    pub(crate) hints: BTreeSet<String>,
 }
 
 impl Discovery {
@@ -71,12 +73,9 @@ impl Discovery {
         if self.is_complete() {
             return self.round.reset();
         }
-        let metadata = &self.cluster.context.metadata;
-        let mut addresses: BTreeSet<_> = self.seeds.iter().chain(&self.last.hints).cloned().collect();
-        addresses.extend(metadata.latest_addresses().into_values());
-        addresses.extend(metadata.listed_addresses().into_values());
-        addresses.retain(|address| !address.is_empty() && *address != self.address);
-        self.round.start(ask(Arc::clone(&self.cluster), self.address.clone(), addresses));
+        let (cluster, own) = (Arc::clone(&self.cluster), self.address.clone());
+        let addresses = self.seeds.iter().chain(&self.last.hints).cloned().collect();
+        self.round.start(async move { discover(&cluster.pool, &cluster.context, &own, addresses).await });
     }
 
     /// Returns whether this server has a leader, and is connected to all others at the addresses in the table.
@@ -91,20 +90,28 @@ impl Discovery {
     }
 }
 
-/// Asks which servers are at these addresses, and tells them that this one is at `own`.
-async fn ask(cluster: Arc<Cluster>, own: String, addresses: BTreeSet<String>) -> Found {
-    let (cluster, mut found) = (&cluster, Found::default());
-    let request = &Request::Locate { server: cluster.context.server.0, address: own };
+/// Asks which servers are at these addresses and at those that this server knows, and tells them that it is at `own`.
+pub(crate) async fn discover(
+    pool: &ConnectionPool,
+    context: &ServerContext,
+    own: &str,
+    mut addresses: BTreeSet<String>,
+) -> Found {
+    addresses.extend(context.metadata.latest_addresses().into_values());
+    addresses.extend(context.metadata.listed_addresses().into_values());
+    addresses.retain(|address| !address.is_empty() && address != own);
+    let mut found = Found::default();
+    let request = &Request::Locate { server: context.server.0, address: own.to_owned() };
     let ask = |address: String| async move {
-        let response = cluster.pool.to(&address).call(request, PROBE_TIMEOUT).await;
+        let response = pool.to(&address).call(request, PROBE_TIMEOUT).await;
         (address, response)
     };
     any(addresses.into_iter().map(ask), |(address, response)| {
         if let Ok(Response::Located { server, addresses }) = response
-            && server != cluster.context.server.0
+            && server != context.server.0
         {
             // The server may advertise another address than the one that was asked, which may be a load balancer's.
-            cluster.context.metadata.locate(NodeId(server), addresses.get(&server).unwrap_or(&address));
+            context.metadata.locate(NodeId(server), addresses.get(&server).unwrap_or(&address));
             found.reached.push(address);
             found.hints.extend(addresses.into_values());
         }

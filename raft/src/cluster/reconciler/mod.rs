@@ -14,7 +14,7 @@
 //! **It never waits for another server.** Whatever needs a response or a commit is a task, and the thread polls all tasks
 //! together. So one group or server that is stuck delays no other. Only this server's own disk can block the thread.
 
-mod discovery;
+pub(super) mod discovery;
 mod failures;
 mod joins;
 mod membership;

@@ -31,11 +31,15 @@ pub(crate) struct RemotePeers<'a> {
 }
 
 impl<'a> RemotePeers<'a> {
-    /// `seeds` are the addresses that the program has given.
-    pub(crate) fn new(pool: &'a ConnectionPool, context: &ServerContext, seeds: &[String]) -> Self {
+    /// `seeds` are the addresses that the program has given, or that other servers use.
+    pub(crate) fn new(
+        pool: &'a ConnectionPool,
+        context: &ServerContext,
+        seeds: impl IntoIterator<Item = &'a String>,
+    ) -> Self {
         let mut known = context.metadata.latest_addresses();
         let own = known.remove(&context.server.0);
-        let addresses = known.into_values().chain(seeds.iter().cloned());
+        let addresses = known.into_values().chain(seeds.into_iter().cloned());
         let addresses =
             addresses.filter(|address| !address.is_empty() && Some(address) != own.as_ref()).collect();
         Self { pool, own: context.server, addresses, found: RefCell::default() }

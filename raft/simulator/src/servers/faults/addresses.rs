@@ -54,6 +54,7 @@ impl ServerCluster {
         }
         // The first of them has the list.
         let late = moved.get(1).copied().filter(|_| has_latecomer && self.can_spare_one());
+        let late = late.filter(|at| !self.is_needed_for_repair(*at));
         if let Some(late) = late {
             self.end_network_faults();
             self.keep_down(late, PowerLoss::None);

@@ -238,6 +238,13 @@ impl ServerCluster {
         require(is_repaired, "other servers may need its data for their repairs")
     }
 
+    /// Returns whether another server has damage or a torn write that it cannot repair without this one.
+    pub(super) fn is_needed_for_repair(&self, at: usize) -> bool {
+        let mut copies = Copies { voters: Vec::new(), ..self.copies() };
+        copies.logs.remove(&at);
+        !copies.lost().is_empty()
+    }
+
     /// Returns whether a server may have waited in vain for a repair until now.
     pub(in crate::servers) fn may_wait_for_repair(&self) -> bool {
         self.repairs.is_loss_intended || self.now() < self.repairs.incomplete_at + REPAIR_MAX
