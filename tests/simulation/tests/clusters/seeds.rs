@@ -48,7 +48,12 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/second_move_is_missed.json"), SECOND_MOVE_IS_MISSED),
     (include_str!("plans/announced_address_is_deleted.json"), ANNOUNCED_ADDRESS_IS_DELETED),
     (include_str!("plans/hung_leader_finds_no_successor.json"), HUNG_LEADER_FINDS_NO_SUCCESSOR),
+    (include_str!("plans/damaged_server_misses_new_addresses.json"), DAMAGED_SERVER_MISSES_ADDRESSES),
 ];
+
+/// All servers had damaged entries and new addresses, and only one was given the list. The others asked only at the old
+/// addresses, because a server began to look for its peers after its repair.
+const DAMAGED_SERVER_MISSES_ADDRESSES: &str = "a damaged server never found the peers that had moved";
 
 /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
 /// quorum had just forgotten which followers had answered, so it found none.
