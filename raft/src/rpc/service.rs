@@ -61,9 +61,7 @@ impl Service for RpcService {
                     Serving::Ready(lookup.await)
                 });
             }
-            Request::FindServer(server) => {
-                return Serving::later(find_server(shared(), server));
-            }
+            Request::FindServer(server) => return Serving::later(find_server(shared(), server)),
             Request::Report => Response::Report(to_json(&cluster.report())),
             Request::ListGroups { after } => Response::Report(to_json(&cluster.overview(after, GROUPS_MAX))),
             Request::LedGroups => Response::LedGroups(cluster.led_groups()),
