@@ -20,7 +20,7 @@ const ROWS: [(char, u32); 13] = [
     ('j', 32),
     ('k', 3),
     ('l', 8),
-    ('m', 9),
+    ('m', 14),
 ];
 
 /// The most frequent and most expensive bugs, and all of class J that lose or fork data. Each of these needs a test,

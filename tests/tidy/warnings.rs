@@ -19,7 +19,7 @@ fn runs_in_servers(file: &Source) -> bool {
 
 /// Returns the warnings and errors that the file logs, with `…` in the place of values.
 fn messages(file: &Source) -> Vec<String> {
-    let code = file.lines.iter().take_while(|line| !line.starts_with("#[cfg(test)]"));
+    let code = file.lines.iter().take_while(|line| !line.starts_with("mod tests {"));
     let code: String = code.flat_map(|line| [line.as_str(), "\n"]).collect();
     let calls =
         ["warn!(", "error!(", "crit!(", "raise!("].into_iter().flat_map(|call| code.match_indices(call));

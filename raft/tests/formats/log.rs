@@ -11,10 +11,10 @@ use quorate::{
 use crate::files;
 
 /// The oldest first. Each holds the log that [`write`] makes.
-const DIRECTORIES: [&str; 1] = ["log-2"];
+const DIRECTORIES: [&str; 1] = ["log-3"];
 
 /// Logs of several groups. Each is what [`write_groups`] makes.
-const GROUPS: [&str; 1] = ["groups-2"];
+const GROUPS: [&str; 1] = ["groups-3"];
 
 const OPTIONS: DiskOptions =
     DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, background: false, seed: Some(7) };
