@@ -23,7 +23,7 @@ mod voters;
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use slog::{debug, warn};
+use slog::{info, warn};
 
 pub(crate) use self::{metrics::RepairMetrics, scrubber::Scrubber};
 use self::{
@@ -31,7 +31,7 @@ use self::{
     voters::Electorate,
 };
 use crate::{
-    consensus::{Entry, LogIndex, NodeId, StorageError},
+    consensus::{Entry, LogIndex, Membership, NodeId, StorageError},
     group::GroupId,
     health::{Conditions, Kind, raise},
     protocol::ReplicaSummary,
@@ -41,6 +41,9 @@ use crate::{
 
 /// The other servers of the cluster.
 pub(crate) trait Peers {
+    /// Returns the members with which a group began, if this server knows them.
+    fn initial_members(&self, group: GroupId) -> Option<Membership>;
+
     /// Returns what each server that answers has of each of these groups.
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries>;
 
@@ -97,8 +100,11 @@ impl Repairer {
         let mut repair = |group| {
             let others = summaries.remove(&group).unwrap_or_default();
             let progress = self.repair(log, group, others, peers);
-            let progress =
-                progress.unwrap_or_else(|error| Progress::Waiting(format!("its repair has failed: {error}")));
+            let progress = progress.unwrap_or_else(|error| {
+                let cause =
+                    if let StorageError::Io(cause) = &error { cause.to_string() } else { error.to_string() };
+                Progress::Waiting(format!("the last attempt to repair them has failed ({cause})"))
+            });
             if progress == Progress::Repaired {
                 self.electorates.remove(&group);
             }
@@ -135,6 +141,12 @@ impl Repairer {
                     );
                     continue;
                 }
+                Step::RemoveSnapshot => {
+                    let unknown = || io::Error::other("the first members of the group are not known yet");
+                    log.remove_snapshot(&reader, peers.initial_members(group).ok_or_else(unknown)?)?;
+                    self.record(group, "its snapshot was removed, because its log has all entries");
+                    continue;
+                }
                 // The first answers only prove that no leader can commit the entry any more. The second ones prove that
                 // none has done so.
                 Step::Discard(index, term, _) if discardable != Some((index, term)) => {
@@ -150,24 +162,18 @@ impl Repairer {
                     let entries = peers.entries(from, group, first, last);
                     (from, entries.and_then(|entries| self.store_entries(log, &reader, &own, first, entries)))
                 }
-                Step::FetchSnapshot { from, least } => (
-                    from,
-                    peers
-                        .snapshot(from, group, least)
-                        .and_then(|copy| self.store_snapshot(log, &reader, least, copy)),
-                ),
+                Step::FetchSnapshot { from, least } => {
+                    let copy = peers.snapshot(from, group, least);
+                    (from, copy.and_then(|copy| self.store_snapshot(log, &reader, least, copy)))
+                }
             };
             match fetched {
                 Ok(what) => self.record_fetch(group, &own, &format!("{what} fetched from {from}")),
                 Err(error) if others.len() == 1 => {
-                    return Ok(Progress::Waiting(format!(
-                        "it is damaged, and the copy of {from} cannot be fetched: {error}"
-                    )));
+                    return Err(io::Error::other(format!("{from}: {error}")).into());
                 }
-                Err(error) => {
-                    debug!(self.conditions.logger(), "{group} cannot be repaired from {from}: {error}");
-                    others.remove(&from);
-                }
+                // Another server may have it too.
+                Err(_) => drop(others.remove(&from)),
             }
         }
     }
@@ -224,7 +230,7 @@ impl Repairer {
         if own.is_snapshot_damaged || own.damaged.iter().any(|entries| !entries.is_unconfirmed) {
             self.record(group, what);
         } else {
-            slog::info!(
+            info!(
                 self.conditions.logger(),
                 "the last write of {group} before the crash was incomplete: {what}"
             );

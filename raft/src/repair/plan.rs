@@ -27,6 +27,8 @@ pub(super) enum Step {
         from: NodeId,
         least: u64,
     },
+    /// Removes the snapshot of a log that still has all entries.
+    RemoveSnapshot,
     /// Removes the entry with this index and term, and all later ones.
     Discard(u64, u64, Evidence),
     /// The text says what is missing.
@@ -58,7 +60,7 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
         // The snapshot must reach the beginning of the log. A newer one is just as good.
         let step =
             if is_running { Some(Step::MakeSnapshot(own.snapshot + 1)) } else { with_state(own.base.max(1)) };
-        return step.or_else(|| {
+        return step.or_else(|| (own.base == 0).then_some(Step::RemoveSnapshot)).or_else(|| {
             Some(Step::Wait(format!("its snapshot is damaged, and {}", nobody("its state", others))))
         });
     }

@@ -112,6 +112,11 @@ impl ServerContext {
         Some(ReplicaSpec { node, initial_members, epoch: placement.epoch, campaigns_first })
     }
 
+    /// Returns the members with which a group began, if it must have a replica on this server.
+    pub(crate) fn initial_members_of(&self, group: GroupId) -> Option<Membership> {
+        self.spec(group).map(|spec| spec.initial_members)
+    }
+
     pub(crate) fn network(&self, group: GroupId) -> Network {
         let tcp = self.transport.as_ref().map(|transport| transport.sender_of(group));
         tcp.map_or(Network::Disconnected(group), Network::Tcp)

@@ -68,7 +68,8 @@ impl Queue {
     /// Returns a ticket that is done when the thread has sent all responses that are ready now.
     pub(super) fn flush(&self) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
-        *self.flush.lock() = Some(completion);
+        // A thread that has ended has nothing to send. Dropping the completion ends the ticket.
+        *self.flush.lock() = self.accepted.lock().is_some().then_some(completion);
         self.wakeups.wake_thread();
         ticket
     }
@@ -293,5 +294,6 @@ impl Drop for IoThread {
     fn drop(&mut self) {
         // Connections that arrive from now on are closed immediately.
         *self.queue.accepted.lock() = None;
+        self.queue.flush.lock().take();
     }
 }

@@ -6,6 +6,7 @@ use super::{assembly::Admitted, startup::CONNECTIONS_MAX};
 use crate::{
     client::ConnectionPool,
     cluster::{RemotePeers, RepairSource, discover},
+    consensus::{Envelope, NodeId, SnapshotStatus},
     env::{Instant, thread},
     error::ServerError,
     group::GroupId,
@@ -15,11 +16,23 @@ use crate::{
     rpc::{AdmissionControl, DamagedService, RpcServer},
     storage::DiskLog,
     task::block_on,
+    transport::Inbox,
     util::backoff::Backoff,
 };
 
 /// The shortest and the longest pause before the other servers are asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// Takes the place of the main group's node, to which the other servers already send messages.
+struct Discard;
+
+impl Inbox for Discard {
+    fn deliver(&self, _envelope: Envelope) {}
+
+    fn report_unreachable(&self, _node: NodeId) {}
+
+    fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
+}
 
 impl Admitted {
     /// Returns when the main group is not damaged. Meanwhile the other servers can read this one's log.
@@ -49,6 +62,7 @@ impl Admitted {
                 config.tcp.max_message_bytes,
                 &context.conditions,
             );
+            transport.attach(Discard);
             transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         }
         let pool = self.pool(context);

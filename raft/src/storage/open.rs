@@ -183,7 +183,8 @@ fn recover(
     }
     log_recovery(conditions.logger(), &directory, &groups);
     let (spares, next_number) = reusable_spares(&*files, &directory, listing, options.segment_bytes);
-    let is_closed = tail.is_closed;
+    let (is_closed, has_lost_trailer) =
+        (tail.is_closed, matches!(tail.rest, Rest::Torn(..)) && !damage.is_empty());
     let staged = StagedFrames::new(segment, tail);
     let shared = Shared::new(files, directory, log, on_damage, conditions);
     let (bytes, background) = (options.segment_bytes, options.background);
@@ -200,7 +201,10 @@ fn recover(
         segment_gc: SegmentGc::default(),
         is_closed,
     };
-    match record_unconfirmed(&mut writer) {
+    // Only the trailer may know what a damaged frame held, so one that was overwritten is written again at once.
+    match record_unconfirmed(&mut writer)
+        .and_then(|()| if has_lost_trailer { writer.confirm() } else { Ok(()) })
+    {
         // The next recovery may then take these entries for confirmed, which only makes a repair more careful.
         Ok(()) | Err(StorageError::Full(_)) => Ok(writer),
         Err(error) => Err(OpenError::from_storage(&writer.shared.directory, error)),
@@ -234,7 +238,7 @@ fn log_damage(logger: &Logger, last: &Segment, tail: &Tail, damage: &[Damage]) {
             "recovery has got past {count} invalid places in the log; the last one is at offset {offset} of {path}: {what}"
         );
     }
-    if let Rest::Torn(_) = tail.rest {
+    if let Rest::Torn(..) = tail.rest {
         warn!(
             logger,
             "discarding the incomplete write at offset {} of {}, which is normal after a power failure; otherwise check the disk",
@@ -302,9 +306,9 @@ fn repair_tail(segment: &Segment, tail: &Tail) -> Result<(), OpenError> {
     for (offset, bytes) in &tail.unsynced {
         file.write_all_at(bytes, *offset).context("write to", path)?;
     }
-    if let Rest::Torn(end) = tail.rest {
-        let zeros = vec![0; usize::try_from(end.saturating_sub(tail.end)).unwrap_or_default()];
-        file.write_all_at(&zeros, tail.end).context("write zeros to", path)?;
+    if let Rest::Torn(start, end) = tail.rest {
+        let zeros = vec![0; usize::try_from(end.saturating_sub(start)).unwrap_or_default()];
+        file.write_all_at(&zeros, start).context("write zeros to", path)?;
     }
     file.sync_all().context("flush", path)
 }

@@ -118,13 +118,39 @@ impl DiskLog {
                 FramePurpose::Install(Mark { first_segment, ..mark })
             })?;
         }
+        self.forget_damaged_snapshot(log, old);
+        Ok(())
+    }
+
+    /// Lets a group continue without a snapshot. Its log must begin with the first entry, before which it had these members.
+    /// The group must not be open.
+    pub(crate) fn remove_snapshot(
+        &self,
+        group: &DiskReader,
+        membership: Membership,
+    ) -> Result<(), StorageError> {
+        let log = &group.group;
+        let mut writer = self.writer_of(log)?;
+        let (hard_state, replica, mark) = {
+            let state = log.state.read();
+            (state.hard_state, state.description.replica, state.mark)
+        };
+        require(!log.is_open() && mark.base == EntryId::ZERO, "the snapshot is needed")?;
+        let metadata = FrameMetadata::GroupDescription(GroupDescription { replica, membership });
+        writer.write_compaction(log, hard_state, metadata, Mark::default())?;
+        self.forget_damaged_snapshot(log, mark.snapshot);
+        Ok(())
+    }
+
+    /// Records that the snapshot up to `old` was replaced.
+    fn forget_damaged_snapshot(&self, log: &GroupLog, old: EntryId) {
         log.state.write().set_damaged_snapshot(None);
-        if old.index > last.index {
-            // The node will make a snapshot at that entry again, and must not find the damaged file.
+        if old.index > log.state.read().mark.snapshot.index {
+            // The node may make a snapshot at that entry again, and must not find the damaged file.
             log.remove_snapshot(old);
+            let shared = &self.open.shared;
             snapshot::remove(shared, log.id, &[old]).unwrap_or_else(|error| shared.record_leftover(&error));
         }
-        Ok(())
     }
 
     /// Locks the writer, and makes everything durable that is staged. So the state of `log` is its latest one.

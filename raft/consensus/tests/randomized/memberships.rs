@@ -184,8 +184,9 @@ impl Memberships {
         let knows = |voter| nodes[position_of(voter)].durable_commit() >= *change;
         assert!(
             is_quorum(membership, knows),
-            "{} calls the change at {change} settled, and no quorum of {membership} knows that it is committed",
-            node.id()
+            "{} calls the change at {change} settled, and no quorum of {membership} knows that it is committed: {:?}",
+            node.id(),
+            nodes.iter().map(Node::durable_commit).collect::<Vec<_>>()
         );
     }
 

@@ -103,7 +103,8 @@ fn a_server_starts_with_a_bad_block_in_each_of_its_small_files() {
             disk.make_unreadable(path, 0).unwrap();
         }
         assert_eq!(run_server(&machine, "/data", false).unwrap().unwrap(), (cluster, 2));
-        assert!(disk.damaged_files().is_empty());
+        // The power failure may have brought the old file of incarnations back.
+        assert!(disk.damaged_files().iter().all(|path| path == incarnations));
     });
     outcome.result.unwrap_or_else(|failure| panic!("{failure}"));
 }

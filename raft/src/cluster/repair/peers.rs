@@ -11,7 +11,7 @@ use std::{
 use crate::{
     client::{Connection, ConnectionPool, Download},
     cluster::{PROBE_TIMEOUT, state_copy},
-    consensus::{Entry, NodeId},
+    consensus::{Entry, Membership, NodeId},
     group::GroupId,
     protocol::{RepairRequest, Request, Response},
     repair::{Peers, Summaries},
@@ -24,7 +24,7 @@ use crate::{
 /// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who it is.
 pub(crate) struct RemotePeers<'a> {
     pool: &'a ConnectionPool,
-    own: NodeId,
+    context: &'a ServerContext,
     addresses: BTreeSet<String>,
     /// Where the servers have answered.
     found: RefCell<BTreeMap<NodeId, String>>,
@@ -34,7 +34,7 @@ impl<'a> RemotePeers<'a> {
     /// `seeds` are the addresses that the program has given, or that other servers use.
     pub(crate) fn new(
         pool: &'a ConnectionPool,
-        context: &ServerContext,
+        context: &'a ServerContext,
         seeds: impl IntoIterator<Item = &'a String>,
     ) -> Self {
         let mut known = context.metadata.latest_addresses();
@@ -42,7 +42,7 @@ impl<'a> RemotePeers<'a> {
         let addresses = known.into_values().chain(seeds.into_iter().cloned());
         let addresses =
             addresses.filter(|address| !address.is_empty() && Some(address) != own.as_ref()).collect();
-        Self { pool, own: context.server, addresses, found: RefCell::default() }
+        Self { pool, context, addresses, found: RefCell::default() }
     }
 
     /// Returns whether this server knows of no other one.
@@ -57,6 +57,10 @@ impl<'a> RemotePeers<'a> {
 }
 
 impl Peers for RemotePeers<'_> {
+    fn initial_members(&self, group: GroupId) -> Option<Membership> {
+        self.context.initial_members_of(group)
+    }
+
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
         let request = &Request::Repair(RepairRequest::Summaries(groups.to_vec()));
         let ask = |address: String| async move {
@@ -65,7 +69,7 @@ impl Peers for RemotePeers<'_> {
         let mut all = BTreeMap::<_, Summaries>::new();
         block_on(any(self.addresses.iter().cloned().map(ask), |(response, address)| {
             if let Ok(Response::Summaries { server, replicas }) = response
-                && server != self.own.0
+                && server != self.context.server.0
             {
                 self.found.borrow_mut().insert(NodeId(server), address);
                 for (group, replica) in groups.iter().zip(replicas) {

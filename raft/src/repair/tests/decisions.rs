@@ -184,3 +184,13 @@ fn entries_that_the_own_snapshot_contains_need_no_other_server() {
     assert_eq!(own.repair(&others([])), None);
     assert_eq!(Server::open(&own.image()).held(), "4@1 5@1 6@1");
 }
+
+#[test]
+fn a_log_with_all_entries_needs_no_copy_of_its_snapshot() {
+    let mut own = Server::open(&compacted(1, 3, 2, 2).damaged("state 2"));
+    assert_eq!(own.repair(&others([])), None);
+    let again = Server::open(&own.image());
+    assert_eq!((&*again.held(), again.summary().snapshot), ("1@1 2@1 3@1", 0));
+    compact(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), 2, 0);
+    assert_eq!(state(&Server::open(&own.image())), "<state 2>");
+}

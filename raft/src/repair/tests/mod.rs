@@ -169,6 +169,10 @@ impl Others<'_> {
 }
 
 impl Peers for Others<'_> {
+    fn initial_members(&self, _group: GroupId) -> Option<Membership> {
+        Some(members())
+    }
+
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
         let summary = |group, server: &Server| {
             let log = server.log.summary(group).unwrap().unwrap();

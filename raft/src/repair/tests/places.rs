@@ -98,10 +98,30 @@ fn an_idle_log_confirms_its_last_write() {
 }
 
 #[test]
+fn a_confirmed_log_that_has_lost_all_its_last_pages_does_not_open() {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, mut bytes) in Image::with_terms(1, true, &[1; 30], 1).0 {
+        bytes.iter_mut().skip(2 * PAGE).for_each(|byte| *byte = 0);
+        fs::write(directory.path().join(name), bytes).unwrap();
+    }
+    let error = crate::storage::inspect(directory.path()).unwrap().log.unwrap_err().to_string();
+    assert!(error.contains("acknowledged data up to offset"), "{error}");
+}
+
+#[test]
 fn a_write_without_its_trailer_is_torn_and_needs_no_other_server() {
     let mut image = Image::with_terms(1, false, &[1, 1], 1).damaged("2@1");
     image.0.values_mut().filter(|bytes| !bytes.is_empty()).for_each(|bytes| bytes[2 * PAGE..].fill(0));
     assert_eq!(Server::open(&image).held(), "1@1");
+}
+
+#[test]
+fn a_torn_write_after_an_unreadable_page_does_not_keep_the_log_from_opening() {
+    let (mut image, files) = (Image::with_terms(1, false, &[1, 1], 1), Observed::default());
+    let (name, bytes) = image.0.iter_mut().find(|(_, bytes)| !bytes.is_empty()).unwrap();
+    bytes.copy_within(PAGE..PAGE + 32, 3 * PAGE);
+    files.make_unreadable(name, 1);
+    assert_eq!(Server::open(&Server::open_in(&files, &image).image()).held(), "!1@1 !2@1");
 }
 
 #[test]

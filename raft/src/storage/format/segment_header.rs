@@ -3,7 +3,9 @@
 //! The header is written and flushed before the file gets its name as a segment, so every segment has a valid header.
 //! Each [index](super::index) repeats it.
 
-use super::codec::{Fields, PAGE, Put, ZEROS, checksum, round_up};
+use std::ops::Range;
+
+use super::codec::{Fields, PAGE, Put, ZEROS, checksum, round_up, seed};
 use crate::consensus::{EntryId, LogIndex};
 
 /// The version of the format.
@@ -12,6 +14,9 @@ pub(crate) const VERSION: u32 = 3;
 const MAGIC: [u8; 8] = *b"QUORATE\0";
 /// The maximum length of a header. It is enough for more members than any cluster has.
 pub(crate) const LENGTH_MAX: u64 = 1 << 20;
+
+/// The place of the confirmation in the header's page. It is in a sector of its own.
+pub(crate) const CONFIRMATION: Range<usize> = 512..524;
 
 /// The current snapshot of a group, and the beginning of its log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -82,6 +87,22 @@ impl Header {
         header[12..16].copy_from_slice(&sum.to_le_bytes());
         header.extend_from_slice(&ZEROS[header.len()..]);
         header
+    }
+
+    /// Returns the header's page with the record that all frames up to `end` are durable. That is far from the end of the
+    /// log, so it shows a loss even if the last pages and the trailer are all gone.
+    pub(crate) fn encode_with_confirmation(&self, end: u64) -> Vec<u8> {
+        let (mut page, end) = (self.encode(), end.to_le_bytes());
+        let sum = checksum(seed(self.log, self.sequence), &end).to_le_bytes();
+        page[CONFIRMATION].copy_from_slice(&[&end[..], &sum].concat());
+        page
+    }
+
+    /// Returns the end of the frames that the bytes at [`CONFIRMATION`] confirm, if they are valid.
+    pub(crate) fn decode_confirmation(bytes: &[u8], seed: u32) -> Option<u64> {
+        let mut fields = Fields(bytes);
+        let (end, sum) = (fields.u64()?, fields.u32()?);
+        (checksum(seed, &end.to_le_bytes()) == sum).then_some(end)
     }
 
     /// Returns the size of the whole header, which its first bytes contain. The result is limited, even if these bytes

@@ -40,9 +40,9 @@ pub(crate) struct Tail {
 pub(crate) enum Rest {
     /// It simply continues there.
     Free,
-    /// Up to this offset, they are left of a write that was cut off. It must overwrite them, because they could later be
+    /// From the first offset to the second, they are left of a write that was cut off. It must overwrite them, because they could later be
     /// mistaken for valid frames.
-    Torn(u64),
+    Torn(u64, u64),
     /// It must leave them alone up to this offset. The last page is damaged, and only the trailer says what it held.
     Kept(u64),
 }
@@ -128,7 +128,7 @@ impl<'a> Replay<'a> {
         let (end, rest) = (self.scan.offset(), self.rest(remains));
         let confirmed = self.confirmed.clamp(segment.start, end);
         let is_described = remains.described == end || end == segment.start;
-        let is_confirmed = confirmed == end && is_described && !matches!(rest, Rest::Torn(_));
+        let is_confirmed = confirmed == end && is_described && !matches!(rest, Rest::Torn(..));
         let unsynced = self.scan.read(confirmed).context("read", path)?;
         let (unindexed, is_closed) = (self.unindexed, self.last == Some(FramePurpose::Close));
         Ok(Tail { end, confirmed, is_confirmed, unsynced, rest, unindexed, is_closed })
@@ -138,7 +138,8 @@ impl<'a> Replay<'a> {
         let (end, page) = (self.scan.offset(), PAGE as u64);
         let used = round_up(remains.frames_end.max(remains.trailer_end), page).min(self.segment.size);
         if remains.frames_end > 0 || remains.described > end {
-            Rest::Torn(used)
+            // A page that cannot be read can only be written as a whole.
+            Rest::Torn(if self.scan.is_unreadable(end) { end / page * page } else { end }, used)
         } else if self.invalid_end > self.confirmed.min(end / page * page) && used > end {
             Rest::Kept(used)
         } else {

@@ -11,7 +11,7 @@ use crate::{
             frame::{ALIGNMENT, CANDIDATE_BYTES, EntryHead, FramePurpose, Head, entry_seed, may_be_head},
             frame_metadata::FrameMetadata,
             index::{Index, Record},
-            segment_header::Header,
+            segment_header::{CONFIRMATION, Header},
         },
         log_state::{EntryLocation, Position},
         options::OnDamage,
@@ -36,7 +36,7 @@ pub(crate) struct Scan<'a> {
 /// Information about the bytes after an invalid frame, or after the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Remains {
-    /// The end of the durable data, according to later frames, or 0 if there are none.
+    /// The end of the durable data, according to later frames and the header's page, or 0.
     pub(crate) durable: u64,
     /// The end of the last frame that a trailer describes, or 0.
     pub(crate) described: u64,
@@ -86,6 +86,11 @@ impl<'a> Scan<'a> {
     /// Returns the end of the last frame that was read.
     pub(crate) const fn offset(&self) -> u64 {
         self.offset
+    }
+
+    /// Returns whether the page with this offset could not be read.
+    pub(crate) fn is_unreadable(&self, offset: u64) -> bool {
+        self.window.unreadable.contains(&(offset / PAGE as u64))
     }
 
     /// The entries of the last frame that was read.
@@ -230,7 +235,9 @@ impl<'a> Scan<'a> {
     /// frame alone does not prove damage. But the frame records which part of the segment was durable when it was
     /// written, and if that part is invalid, it is damaged.
     pub(crate) fn remains(&mut self) -> io::Result<Remains> {
-        let mut remains = Remains::default();
+        let confirmed =
+            self.window.peek(CONFIRMATION).and_then(|bytes| Header::decode_confirmation(&bytes, self.seed));
+        let mut remains = Remains { durable: confirmed.unwrap_or_default(), ..Remains::default() };
         let (mut at, size) = (self.offset, self.window.size);
         while let Some(candidate) = self.next_candidate(at)? {
             let head = self.head(candidate, size)?;

@@ -1,6 +1,6 @@
 //! The part of a segment that is in memory while the segment is read.
 
-use std::{collections::BTreeSet, io};
+use std::{collections::BTreeSet, io, ops::Range};
 
 use crate::{
     env::File,
@@ -28,6 +28,12 @@ impl<'a> Window<'a> {
     pub(super) fn new(file: &'a dyn File, size: u64, on_damage: OnDamage) -> Self {
         let (buffer, unreadable) = (Vec::new(), BTreeSet::new());
         Self { file, size, on_damage, buffer, start: 0, unreadable, is_salvaging: false }
+    }
+
+    /// Returns the bytes in this range without moving the window, or `None` if they cannot be read.
+    pub(super) fn peek(&self, range: Range<usize>) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; range.len()];
+        self.file.read_exact_at(&mut bytes, range.start as u64).ok().map(|()| bytes)
     }
 
     /// Returns `length` bytes at `offset`, or `None` if the file is too short.

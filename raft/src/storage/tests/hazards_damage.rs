@@ -23,7 +23,7 @@ fn hazard_07_damage_to_what_was_acknowledged_is_refused() {
     overwrite(&path, offsets[2] + 80, b"~");
     let damage = damage(directory.path());
     assert_eq!((&damage.path, damage.offset), (&path, offsets[2]));
-    let message = damage.to_string();
+    let message = OpenError::from(damage).to_string();
     assert!(message.contains("segment-0000000000000001 is damaged at offset"), "{message}");
     assert!(message.contains("remove this node from the cluster"), "it says what to do: {message}");
 }

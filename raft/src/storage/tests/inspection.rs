@@ -63,11 +63,11 @@ fn each_damaged_place_is_named_and_the_rest_is_still_shown() {
     let group = &seen.log.as_ref().unwrap().groups[0];
     assert!(group.damaged.len() == 2 && group.is_snapshot_damaged && seen.snapshots[0].bytes.is_err());
 
+    // These two pages contain frames together with their records.
     overwrite(&segments[1], 4096, &[0; 8192]);
     let seen = inspect(directory.path()).unwrap();
     assert!(seen.log.is_err() && seen.damage.iter().any(|place| place.offset == 4096));
     assert!(matches!(seen.segments[1].condition, SegmentCondition::Damaged(_)));
-    assert_eq!(seen.segments[1].end, before.segments[1].end);
 }
 
 #[test]

@@ -183,7 +183,8 @@ impl LogWriter {
         }
         self.staged.confirm_all();
         self.staged.write().map_err(|error| self.shared.postpone_or_fail(error))?;
-        Ok(self.staged.sync().map_err(|error| self.shared.fail(error))?)
+        self.staged.sync().map_err(|error| self.shared.fail(error))?;
+        self.staged.confirm_in_header().map_err(|error| self.shared.postpone_or_fail(error))
     }
 
     /// Hands the segments that the log no longer needs to the background worker.
@@ -266,7 +267,8 @@ impl Drop for LogWriter {
         self.staged.forget();
         if self.staged.has_room(frame::Head::BYTES as u64, frame::Head::BYTES as u64) {
             self.staged.put_without_entries(GroupId::MAIN, self.main_hard_state(), FramePurpose::Close, None);
-            if let Err(error) = self.staged.write().and_then(|()| self.staged.sync()) {
+            let closed = self.staged.write().and_then(|()| self.staged.sync());
+            if let Err(error) = closed.and_then(|()| self.staged.confirm_in_header()) {
                 warn!(
                     self.shared.logger,
                     "the log could not be closed cleanly, so the next start will check it as after a crash: {error}"

@@ -66,7 +66,7 @@ impl StagedFrames {
                 end = kept;
             }
             Rest::Kept(_) => limit = end,
-            Rest::Free | Rest::Torn(_) => {}
+            Rest::Free | Rest::Torn(..) => {}
         }
         let (buffer, sums, frames, entries) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let indexed = unindexed.first();
@@ -252,6 +252,12 @@ impl StagedFrames {
     pub(crate) fn sync(&self) -> Result<(), OpenError> {
         self.segment.file.sync_data().context("flush", &self.segment.path)?;
         self.segment.check_name()
+    }
+
+    /// Repeats in the header's page that the frames before the staged ones are durable. This need not become durable at once.
+    pub(crate) fn confirm_in_header(&self) -> Result<(), OpenError> {
+        let page = self.segment.header.encode_with_confirmation(self.end);
+        self.segment.file.write_all_at(&page, 0).context("write to", &self.segment.path)
     }
 
     /// Returns whether only some of the frames may be in the file. Writing other frames in their place would not be

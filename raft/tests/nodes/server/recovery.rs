@@ -227,7 +227,10 @@ fn the_snapshot_before_a_damaged_one_is_used() {
     let log = quorate::storage::inspect(&path.join("log")).unwrap();
     let group = &log.log.as_ref().unwrap().groups[0];
     let current = log.snapshots.iter().position(|file| Some(file.last) == group.snapshot).unwrap();
-    edit(&log.snapshots[current].path, |bytes| *bytes.last_mut().unwrap() ^= 1);
+    // The server may have saved a later one just before it stopped.
+    for file in &log.snapshots[current..] {
+        edit(&file.path, |bytes| *bytes.last_mut().unwrap() ^= 1);
+    }
     let (plan, earlier) = (plan_after(data, [&path], |_| ()), log.snapshots[current - 1].last);
     assert!(!plan.is_repairable(), "{plan}");
     // On a busy machine, the snapshots may be far apart.

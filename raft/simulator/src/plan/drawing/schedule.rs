@@ -190,7 +190,11 @@ impl Schedule<'_> {
     fn firewall(&mut self) -> Option<Action> {
         let peer = Some(self.members_in_any_order()?[0]).filter(|_| self.random.per_mille(300));
         let target = if self.random.per_mille(700) { Target::Leader } else { self.follower() };
-        let lasts = if self.random.per_mille(400) { self.lasts() / 50 } else { self.lasts() };
+        let lasts = if self.random.per_mille(400) {
+            Duration::from_micros(u64::try_from(self.lasts().as_micros() / 50).ok()?)
+        } else {
+            self.lasts()
+        };
         Some(Action::Firewall { target, peer, lasts })
     }
 

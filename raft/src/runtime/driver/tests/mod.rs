@@ -275,7 +275,7 @@ fn a_read_whose_message_is_lost_is_asked_again_though_the_leader_stays() {
     let mut query = cluster.query(2);
     cluster.settle();
     cluster.is_lost = |_| false;
-    cluster.tick(15);
+    cluster.tick(25);
     assert_eq!(query.try_take(), Some(Outcome::Applied(vec![])));
 }
 

@@ -183,7 +183,7 @@ impl Drawing<'_> {
             9 => self.lasting(at, |lasts| Action::Firewall {
                 target: Target::Leader,
                 peer: None,
-                lasts: lasts / 20,
+                lasts: Duration::from_micros(u64::try_from(lasts.as_micros() / 20).unwrap_or_default()),
             }),
             other => self.fault(at, target, [Unreachable, Unreachable, SlowLinks, ForeignServer][other - 3]),
         }
