@@ -42,8 +42,12 @@ pub(crate) fn run(
         return Err(Failure::Wrong);
     }
     let Some(into) = into else {
-        return output
-            .line("\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY");
+        let next = if plan.is_needless() {
+            ""
+        } else {
+            "; to create a new cluster from these data, add --into DIRECTORY"
+        };
+        return output.line(format_args!("\nnothing was changed{next}"));
     };
     if plan.is_needless() {
         return Err(Failure::Failed(

@@ -139,14 +139,15 @@ impl RawNode {
     /// such a node while its [`membership`](Self::membership) is still empty, because no other node would accept it.
     ///
     /// # Errors
-    /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no crash can
-    /// explain.
+    /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no crash explains.
     pub fn new(config: Config, storage: impl Storage + 'static, logger: Logger) -> Result<Self, NewError> {
+        // The first `Ready` writes commits that only the state machine knows, because the next start may be without it.
+        let commit = storage.initial_state()?.hard_state.commit.max(storage.first_index()?.previous());
         let raft = Raft::new(config, Box::new(storage), logger)?;
         if cfg!(debug_assertions) {
             check_state(&raft);
         }
-        let (hard_state, leadership) = (raft.hard_state(), raft.leadership());
+        let (hard_state, leadership) = (HardState { commit, ..raft.hard_state() }, raft.leadership());
         let (spare, tracers) = (SpareReady::default(), Tracers::default());
         Ok(Self { may_have_ready: true, spare, hard_state, raft, leadership, tracers })
     }

@@ -9,6 +9,7 @@ use crate::{
     consensus::{NodeId, StorageError},
     data_dir::RestoredClusterError,
     error::ServerError,
+    group::GroupId,
     storage::OpenError,
 };
 
@@ -55,6 +56,22 @@ pub enum RecoveryError {
         /// One directory.
         one: PathBuf,
         /// The other one.
+        other: PathBuf,
+    },
+    /// Two servers have committed different entries. That is only possible if a server has voted after it had lost entries
+    /// without noticing, for example because its directory was replaced by an older copy.
+    #[error(
+        "{} and {} have committed different entries at index {index} of {group}, so no cluster can keep both: leave out the \
+         directories with the history that you give up", one.display(), other.display()
+    )]
+    Diverged {
+        /// The group.
+        group: GroupId,
+        /// An index at which the logs differ.
+        index: u64,
+        /// One directory.
+        one: PathBuf,
+        /// A directory with another entry.
         other: PathBuf,
     },
     /// The main group cannot be recovered, without which no cluster can run.

@@ -167,7 +167,7 @@ fn term_ends(log: &LogSummary) -> impl Iterator<Item = (u64, u64)> {
 }
 
 /// Returns the term at `index`. That of the entry before a part may be unknown.
-fn known_term(log: &LogSummary, index: u64) -> Option<u64> {
+pub(super) fn known_term(log: &LogSummary, index: u64) -> Option<u64> {
     log.term(index).filter(|term| *term > 0)
 }
 

@@ -8,7 +8,7 @@ use std::{
 use super::{
     error::RecoveryError,
     inspect::{DataDirReport, GroupDataReport, ServerIdentity},
-    merge::MergedLog,
+    merge::{MergedLog, known_term},
 };
 use crate::{
     consensus::{EntryId, LogIndex, Membership, NodeId},
@@ -92,6 +92,7 @@ impl Plan {
     /// which no cluster can run.
     pub fn of(reports: Vec<DataDirReport>) -> Result<Self, RecoveryError> {
         let server = check(&reports)?.clone();
+        check_histories(&reports)?;
         let main = Survivors::of(GroupId::MAIN, &reports, &ClusterMetadata::default());
         let log = main.merge().map_err(RecoveryError::MainGroupLost)?;
         let [metadata, latest] =
@@ -228,6 +229,28 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
         RecoveryError::MainGroupLost("the identity of the server is missing in all directories".to_owned())
     };
     first.map(|(_, server)| server).ok_or_else(nothing)
+}
+
+/// Checks that no two servers have committed different entries.
+fn check_histories(reports: &[DataDirReport]) -> Result<(), RecoveryError> {
+    let pairs =
+        reports.iter().enumerate().flat_map(|(at, one)| reports[..at].iter().map(move |other| (other, one)));
+    for (one, other) in pairs {
+        for (&group, held) in &one.groups {
+            let others = other.groups.get(&group).into_iter().flat_map(|held| &held.parts);
+            for (theirs, own) in others.flat_map(|theirs| held.parts.iter().map(move |own| (theirs, own))) {
+                let index = own.commit.min(theirs.commit);
+                if known_term(own, index)
+                    .zip(known_term(theirs, index))
+                    .is_some_and(|(own, theirs)| own != theirs)
+                {
+                    let [one, other] = [one, other].map(|report| report.directory.clone());
+                    return Err(RecoveryError::Diverged { group, index, one, other });
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// What is left of one group.

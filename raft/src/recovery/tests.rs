@@ -198,3 +198,9 @@ fn a_recovery_is_needless_only_if_a_majority_can_run() {
     let waiting = plan([whole().damaged(5), log(1, &[(1, 4)])]);
     assert!(waiting.has_loss() && !waiting.is_repairable(), "only n3 knows whether 5 is committed");
 }
+
+#[test]
+fn survivors_that_have_committed_different_entries_are_not_merged() {
+    let reports = vec![report(1, [log(32, &[(1, 30), (2, 33)])]), report(2, [log(36, &[(1, 37)])])];
+    assert!(matches!(Plan::of(reports), Err(RecoveryError::Diverged { index: 32, .. })));
+}

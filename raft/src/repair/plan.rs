@@ -61,7 +61,7 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
         let step =
             if is_running { Some(Step::MakeSnapshot(own.snapshot + 1)) } else { with_state(own.base.max(1)) };
         return step.or_else(|| (own.base == 0).then_some(Step::RemoveSnapshot)).or_else(|| {
-            Some(Step::Wait(format!("its snapshot is damaged, and {}", nobody("its state", others))))
+            Some(Step::Wait(format!("its snapshot is damaged, and {}. Start the other servers. If they have no copy either, {RECOVER}", nobody("its state", others))))
         });
     }
     let (Some(first), Some(last)) = (own.damaged.first(), own.damaged.last()) else {

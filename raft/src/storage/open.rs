@@ -171,7 +171,7 @@ fn recover(
         return Err(Damage::new(&directory, 0, "the segments of the log are missing").into());
     };
     log_damage(conditions.logger(), &segment, &tail, &damage);
-    repair_headers(&segments, &damage)?;
+    repair_headers(&segments, &damage, conditions.logger())?;
     repair_tail(&segment, &tail)?;
     remove_leftovers(&*files, &directory, listing, &unneeded, &groups)?;
     files.sync_directory(&directory).context("flush directory", &directory)?;
@@ -249,10 +249,15 @@ fn log_damage(logger: &Logger, last: &Segment, tail: &Tail, damage: &[Damage]) {
 }
 
 /// Writes the damaged headers again.
-fn repair_headers(segments: &VecDeque<Arc<Segment>>, damage: &[Damage]) -> Result<(), OpenError> {
+fn repair_headers(
+    segments: &VecDeque<Arc<Segment>>,
+    damage: &[Damage],
+    logger: &Logger,
+) -> Result<(), OpenError> {
     let is_damaged =
         |segment: &&Arc<Segment>| damage.iter().any(|place| place.offset == 0 && place.path == segment.path);
     segments.iter().filter(is_damaged).try_for_each(|segment| {
+        warn!(logger, "the header of {} was damaged, and is restored from a copy; if this happens again, replace the disk", segment.path.display());
         let written = segment.file.write_all_at(&segment.header.encode(), 0);
         written.and_then(|()| segment.file.sync_data()).context("write to", &segment.path)
     })
