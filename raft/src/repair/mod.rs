@@ -164,7 +164,8 @@ impl Repairer {
                 }
                 Step::FetchSnapshot { from, least } => {
                     let copy = peers.snapshot(from, group, least);
-                    (from, copy.and_then(|copy| self.store_snapshot(log, &reader, least, copy)))
+                    let fetch = |first| peers.entries(from, group, first, own.base);
+                    (from, copy.and_then(|copy| self.store_snapshot(log, &reader, least, copy, fetch)))
                 }
             };
             match fetched {
@@ -210,18 +211,30 @@ impl Repairer {
         Ok(format!("{} {}", describe_entries(first, last.0), if first == last.0 { "was" } else { "were" }))
     }
 
+    /// Stores `copy` as the snapshot. If it ends before the log begins, `fetch` returns entries in between, from an index on.
     fn store_snapshot(
         &self,
         log: &DiskLog,
         reader: &DiskReader,
         least: u64,
         copy: Export,
+        fetch: impl Fn(u64) -> io::Result<Vec<Entry>>,
     ) -> io::Result<String> {
         let Export { last, membership, write } = copy;
         if last.index.0 < least {
             return Err(io::Error::other("its state is too old"));
         }
-        log.replace_snapshot(reader, last, membership, write).map_err(io::Error::other)?;
+        let (mut entries, base) = (Vec::new(), reader.summary().base);
+        while let next = last.index.0 + 1 + entries.len() as u64
+            && next <= base
+        {
+            let fetched = fetch(next)?;
+            if fetched.is_empty() {
+                return Err(io::Error::other("its log has changed"));
+            }
+            entries.extend(fetched);
+        }
+        log.replace_snapshot(reader, last, membership, write, entries).map_err(io::Error::other)?;
         self.metrics.snapshots_repaired.add(1);
         Ok(format!("a snapshot up to entry {} was", last.index))
     }

@@ -49,19 +49,14 @@ pub(super) enum Evidence {
 /// Returns a step that needs only one other server, or none. Returns `None` if the replica is not running, and the
 /// answers of all voters must decide.
 pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) -> Option<Step> {
-    let with_state = |least: u64| {
-        let from = others.iter().find(|(_, other)| other.state >= least);
-        from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
-    };
     if let Some(fetch) = fetch_entries(own, others) {
         return Some(fetch);
     }
     if own.is_snapshot_damaged {
-        // The snapshot must reach the beginning of the log. A newer one is just as good.
-        let step =
-            if is_running { Some(Step::MakeSnapshot(own.snapshot + 1)) } else { with_state(own.base.max(1)) };
-        return step.or_else(|| (own.base == 0).then_some(Step::RemoveSnapshot)).or_else(|| {
-            Some(Step::Wait(format!("its snapshot is damaged, and {}. Start the other servers. If they have no copy either, {RECOVER}", nobody("its state", others))))
+        return Some(if is_running {
+            Step::MakeSnapshot(own.snapshot + 1)
+        } else {
+            replace_snapshot(own, others)
         });
     }
     let (Some(first), Some(last)) = (own.damaged.first(), own.damaged.last()) else {
@@ -82,7 +77,37 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     let replaced = others.iter().find(|(_, other)| has_replaced(&other.log) && index > own.commit);
     replaced
         .map(|(server, _)| Step::Discard(index, term, Evidence::Replaced(*server)))
-        .or_else(|| with_state(index))
+        .or_else(|| fetch_state(index, others))
+}
+
+/// Returns a step that fetches a state with the entries up to `least`.
+fn fetch_state(least: u64, others: &Summaries) -> Option<Step> {
+    let from = others.iter().find(|(_, other)| other.state >= least);
+    from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
+}
+
+/// Decides on the damaged snapshot of a replica that is not running. Any state helps that reaches the beginning of the log,
+/// by itself or with the entries that follow it on its server.
+fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
+    let reaches_log = |ReplicaSummary { log, state, .. }: &ReplicaSummary| {
+        let is_intact = log.damaged.iter().all(|run| run.last <= *state || run.first > own.base);
+        *state >= log.base.max(1)
+            && is_intact
+            && own.term(own.base).is_some_and(|term| log.contains(own.base, term))
+    };
+    let older = others.iter().find(|(_, other)| own.damaged.is_empty() && reaches_log(other));
+    if let Some(fetch) = fetch_state(own.base.max(1), others) {
+        fetch
+    } else if own.base == 0 {
+        Step::RemoveSnapshot
+    } else if let Some((from, other)) = older {
+        Step::FetchSnapshot { from: *from, least: other.state }
+    } else {
+        let nobody = nobody("its state", others);
+        Step::Wait(format!(
+            "its snapshot is damaged, and {nobody}. Start the other servers. If they have no copy either, {RECOVER}"
+        ))
+    }
 }
 
 /// Returns a step that fetches the first of the damaged entries that another server has intact.

@@ -17,7 +17,9 @@ use super::{
     writer::open_log::Writing,
 };
 use crate::{
-    consensus::{Entry, EntryId, HardState, LogIndex, Membership, SnapshotWriter, StorageError},
+    consensus::{
+        Entry, EntryId, HardState, LogIndex, Membership, SnapshotWriter, Storage as _, StorageError,
+    },
     group::GroupId,
 };
 
@@ -85,15 +87,35 @@ impl DiskLog {
     }
 
     /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the later entries
-    /// stay if the log has its `last` one (§7). The group must not be open.
+    /// stay if the log has its `last` one (§7). If the copy ends before the log begins, `entries` are those in between, up
+    /// to the base. The group must not be open.
     pub(crate) fn replace_snapshot(
         &self,
         group: &DiskReader,
         last: EntryId,
         membership: Membership,
         write: SnapshotWriter,
+        mut entries: Vec<Entry>,
     ) -> Result<(), StorageError> {
         let (shared, log) = (&self.open.shared, &group.group);
+        let (base, end) = {
+            let state = log.state.read();
+            (state.base(), state.last_id())
+        };
+        if last.index < base.index {
+            // Two logs with the same entry also have the same earlier ones (§5.3).
+            require(
+                entries.last().is_some_and(|entry| entry.id == base),
+                "the entries do not reach the log",
+            )?;
+            if base != end {
+                entries.extend(group.entries(base.index.next(), end.index, usize::MAX)?.iter().cloned());
+            }
+            let is_next = |before: EntryId, entry: &Entry| {
+                Some(entry.id).filter(|id| id.index == before.index.next() && id.term >= before.term)
+            };
+            require(entries.iter().try_fold(last, is_next) == Some(end), "an entry is missing")?;
+        }
         snapshot::save(shared, log, last, &membership, write).map_err(OpenError::into_retryable)?;
         let mut writer = self.writer_of(log)?;
         let (before, replica, old, is_contained) = {
@@ -102,7 +124,7 @@ impl DiskLog {
             (state.hard_state, state.description.replica, state.mark.snapshot, is_contained)
         };
         require(
-            !log.is_open() && (is_contained || last.index > before.commit),
+            !log.is_open() && (is_contained || last.index > before.commit || last.index < base.index),
             "the snapshot does not fit the log",
         )?;
         let (term, vote) =
@@ -113,7 +135,7 @@ impl DiskLog {
         if is_contained {
             writer.write_compaction(log, hard_state, metadata, mark)?;
         } else {
-            writer.write_single_frame(log.id, hard_state, Some(metadata), &[], |writer| {
+            writer.write_single_frame(log.id, hard_state, Some(metadata), &entries, |writer| {
                 let first_segment = writer.groups.first_needed_with(log, writer.staged.segment().sequence);
                 FramePurpose::Install(Mark { first_segment, ..mark })
             })?;

@@ -167,7 +167,7 @@ fn a_snapshot_replaces_entries_that_the_others_have_compacted() {
 fn a_damaged_snapshot_is_fetched_if_the_copy_reaches_the_log() {
     let mut own = Server::open(&compacted(1, 6, 5, 2).damaged("state 5"));
     assert!(
-        own.repair(&others([&Server::open(&compacted(2, 6, 2, 0))]))
+        own.repair(&others([&Server::open(&compacted(2, 2, 2, 0))]))
             .unwrap()
             .contains("its snapshot is damaged")
     );
@@ -176,6 +176,18 @@ fn a_damaged_snapshot_is_fetched_if_the_copy_reaches_the_log() {
     assert_eq!((&*own.held(), &*state(&own)), ("5@1 6@1", "<state 4>"));
     compact(&mut storage, 5, 0);
     assert_eq!(state(&Server::open(&own.image())), "<state 5>");
+}
+
+/// The other server does not know that the entries after its snapshot are committed.
+#[test]
+fn an_older_snapshot_is_fetched_together_with_the_entries_up_to_the_log() {
+    let mut own = Server::open(&compacted(1, 6, 5, 0).damaged("state 5"));
+    assert_eq!(own.repair(&others([&Server::open(&compacted(2, 5, 2, 0))])), None);
+    let again = Server::open(&own.image());
+    assert_eq!(
+        (&*again.held(), &*state(&again), again.summary().commit),
+        ("3@1 4@1 5@1 6@1", "<state 2>", 5)
+    );
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn hazard_07_damage_to_what_was_acknowledged_is_refused() {
     assert_eq!((&damage.path, damage.offset), (&path, offsets[2]));
     let message = OpenError::from(damage).to_string();
     assert!(message.contains("segment-0000000000000001 is damaged at offset"), "{message}");
-    assert!(message.contains("remove this node from the cluster"), "it says what to do: {message}");
+    assert!(message.contains("remove it from the cluster"), "it says what to do: {message}");
 }
 
 #[test]

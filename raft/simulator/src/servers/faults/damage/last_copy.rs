@@ -146,7 +146,8 @@ impl ServerCluster {
                 return Ok(());
             }
             if self.wanted().into_iter().any(|at| self.hosts[at].status().is_none()) {
-                // A write to a bad block has stopped a server, so its memory is gone.
+                // A write to a bad block has stopped a server, so its memory is gone, and the last copy with it.
+                self.check_copies();
                 return Ok(());
             }
         }
