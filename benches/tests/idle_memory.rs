@@ -23,7 +23,7 @@ const REPLICAS: usize = 3;
 
 /// The most heap memory that a quiesced replica may need, without the allocator's own data. These nodes run without a
 /// `Server`, so each has its own registry of conditions and its own queue for the log.
-const BYTES_MAX: usize = 8_700;
+const BYTES_MAX: usize = 9_400;
 
 /// On a busy machine, buffers that all groups share may grow during a measurement. That only ever adds to the result.
 const ATTEMPTS: usize = 5;

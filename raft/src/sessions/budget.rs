@@ -17,7 +17,6 @@ use super::{
     response::{SessionRefusal, StoredResponse},
     table::Decision,
 };
-use crate::util::push_exact::PushExact as _;
 
 // Changing one of the next four numbers changes the results of commands that are already in logs.
 
@@ -72,21 +71,6 @@ impl<R: StoredResponse> Stored<R> {
 /// begin with an age.
 pub(super) struct Shares<K> {
     bytes: u64,
-    items: Items<K>,
-}
-
-/// Most groups have very few sessions, and a server may have thousands of groups. An [`Index`] would cost each of them
-/// more than a kilobyte.
-enum Items<K> {
-    /// The client, the key and the bytes of each item.
-    Few(Vec<(u64, K, u64)>),
-    Many(Box<Index<K>>),
-}
-
-/// With more items than this, [`Shares`] keeps an index.
-const FEW_ITEMS: usize = 8;
-
-struct Index<K> {
     clients: BTreeMap<u64, Share<K>>,
     /// The class of each client, with its first item.
     order: BTreeSet<(Class, K)>,
@@ -106,7 +90,7 @@ fn class(bytes: u64) -> Class {
 
 impl<K: Ord + Clone> Shares<K> {
     pub(super) const fn new() -> Self {
-        Self { bytes: 0, items: Items::Few(Vec::new()) }
+        Self { bytes: 0, clients: BTreeMap::new(), order: BTreeSet::new() }
     }
 
     pub(super) const fn bytes(&self) -> u64 {
@@ -114,11 +98,7 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     pub(super) fn next_to_evict(&self) -> Option<K> {
-        let first = |index: &Index<K>| index.order.first().map(|(_, key)| key.clone());
-        match &self.items {
-            Items::Few(items) => first(&Index::of(items)),
-            Items::Many(index) => first(index),
-        }
+        self.order.first().map(|(_, key)| key.clone())
     }
 
     /// Removes the item `old` of a client, and adds `new`. Each is a key and a number of bytes.
@@ -128,38 +108,6 @@ impl<K: Ord + Clone> Shares<K> {
         }
         let size = |item: &Option<(K, u64)>| item.as_ref().map_or(0, |(_, bytes)| *bytes);
         self.bytes = self.bytes - size(&old) + size(&new);
-        match &mut self.items {
-            Items::Many(index) => index.update(client, old, new),
-            Items::Few(items) => {
-                if let Some((key, bytes)) = old {
-                    let (old, before) = ((client, key, bytes), items.len());
-                    items.retain(|item| *item != old);
-                    assert!(
-                        items.len() < before,
-                        "client {client} releases {bytes} bytes that it was not charged"
-                    );
-                }
-                if let Some((key, bytes)) = new {
-                    items.push_exact((client, key, bytes));
-                }
-                if items.len() > FEW_ITEMS {
-                    self.items = Items::Many(Box::new(Index::of(items)));
-                }
-            }
-        }
-    }
-}
-
-impl<K: Ord + Clone> Index<K> {
-    fn of(items: &[(u64, K, u64)]) -> Self {
-        let mut index = Self { clients: BTreeMap::new(), order: BTreeSet::new() };
-        for (client, key, bytes) in items {
-            index.update(*client, None, Some((key.clone(), *bytes)));
-        }
-        index
-    }
-
-    fn update(&mut self, client: u64, old: Option<(K, u64)>, new: Option<(K, u64)>) {
         let share = self.clients.entry(client).or_insert(Share { bytes: 0, items: BTreeSet::new() });
         let before = share.rank();
         if let Some((key, bytes)) = old {
@@ -197,20 +145,15 @@ mod tests {
         // The client, the age, and the bytes of each item.
         let items = [(1, 1, 100), (2, 2, 9_000), (3, 3, 100), (3, 4, 40_000), (4, 5, 10)];
         let many = (6..10).map(|age| (5, age, 20_000));
-        let items: Vec<_> = items.into_iter().chain(many).collect();
-        let evictions = |items: &[(u64, usize, u64)]| {
-            let mut shares = Shares::new();
-            items.iter().for_each(|&(client, age, bytes)| shares.update(client, None, Some((age, bytes))));
-            let evict = || {
-                let (client, age, bytes) = items[shares.next_to_evict()? - 1];
-                shares.update(client, Some((age, bytes)), None);
-                Some(age)
-            };
-            let ages = Vec::from_iter(std::iter::from_fn(evict));
-            assert_eq!(shares.bytes(), 0);
-            ages
+        let items: Vec<(u64, usize, u64)> = items.into_iter().chain(many).collect();
+        let mut shares = Shares::new();
+        items.iter().for_each(|&(client, age, bytes)| shares.update(client, None, Some((age, bytes))));
+        let evict = || {
+            let (client, age, bytes) = items[shares.next_to_evict()? - 1];
+            shares.update(client, Some((age, bytes)), None);
+            Some(age)
         };
-        assert_eq!(evictions(&items), [6, 4, 7, 8, 9, 1, 2, 3, 5]);
-        assert_eq!(evictions(&items[..5]), [4, 1, 2, 3, 5], "without an index");
+        assert_eq!(Vec::from_iter(std::iter::from_fn(evict)), [6, 4, 7, 8, 9, 1, 2, 3, 5]);
+        assert_eq!(shares.bytes(), 0);
     }
 }

@@ -426,7 +426,7 @@ fn stopped_with(hang: impl Fn(&Parts) -> &Gate, parts: &Parts) -> (StopReason, [
     hang(parts).has_stopped_somebody();
     let second = handle.propose("x");
     let reason = node.stop().unwrap_err();
-    let outcomes = [first, second].map(|ticket| ticket.wait(Duration::ZERO).unwrap());
+    let outcomes = [first, second].map(outcome);
     hang(parts).open();
     (reason, outcomes)
 }

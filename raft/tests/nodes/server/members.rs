@@ -176,11 +176,16 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups_and_may_be_lost_meanwhil
     first.add(&addresses[2]).wait(PATIENCE).unwrap();
     first.remove(&addresses[1]).wait(PATIENCE).unwrap();
     assert!(
+        first.groups().iter().all(|group| !group.servers.contains(&addresses[1])),
+        "{:?}",
+        first.groups()
+    );
+    wait_until("the groups are on the two remaining servers", || {
         first
             .groups()
             .iter()
             .all(|group| group.servers == [&*addresses[0], &addresses[2]] && !group.is_moving)
-    );
+    });
 }
 
 #[test]
