@@ -39,7 +39,9 @@ fn main() -> Result<(), Box<dyn Error>> {
             prompt(CLUSTER)?;
             Ok(servers.iter().try_for_each(Server::stop)?)
         }
-        ["server", directory, address, cluster] => Ok(start(directory, address, cluster)?.run_until_signal()?),
+        ["server", directory, address, cluster] => {
+            Ok(start(directory, address, cluster)?.run_until_signal()?)
+        }
         ["prompt", cluster] => prompt(cluster),
         _ => {
             eprintln!("{USAGE}");
