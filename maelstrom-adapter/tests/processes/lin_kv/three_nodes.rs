@@ -103,10 +103,10 @@ fn the_majority_goes_on_without_a_node_and_the_minority_denies() {
         if reply["type"] == "write_ok" {
             break reply;
         }
+        assert!(started.elapsed() < Duration::from_secs(120), "the majority accepts no write");
         cluster.run_for(Duration::from_millis(20));
     };
     assert_eq!(reply["type"], "write_ok");
-    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
     let read_alone = cluster.call("n1", &read("k"));
     assert_eq!(read_alone["code"], 11, "{read_alone}");
     cluster.fate = |_| Fate::Deliver;

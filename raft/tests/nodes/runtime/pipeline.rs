@@ -434,7 +434,8 @@ fn stopped_with(hang: impl Fn(&Parts) -> &Gate, parts: &Parts) -> (StopReason, [
 #[test]
 fn i6_a_state_machine_or_disk_that_hangs_does_not_hang_the_stop_and_leaves_nobody_waiting() {
     let mut parts = Parts::new(NodeId(1));
-    parts.options.stop_timeout = Duration::from_millis(50);
+    // On a busy machine, the main loop must not seem to hang too.
+    parts.options.stop_timeout = Duration::from_secs(2);
     parts.options.stop_transfer_ticks = 0;
     let unknown = Outcome::Unknown(UnknownReason::Stopped);
     let (reason, outcomes) = stopped_with(|parts| &parts.machine.gate, &parts);

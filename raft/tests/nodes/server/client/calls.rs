@@ -95,6 +95,8 @@ fn a_sequential_read_never_goes_back() {
     let count = |client: &Client<Words>, consistency| {
         client.with_consistency(consistency).query(Command::Count("a".into()))
     };
+    // On a busy machine, the first election may take longer than the writer waits.
+    servers[0].read(|_| ()).unwrap();
     for written in 1..=20 {
         assert_eq!(writer.call(add("a")).unwrap(), written);
         // A client always sees its own writes, even if a follower answers.
