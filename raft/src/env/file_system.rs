@@ -358,14 +358,32 @@ impl File for fs::File {
     }
 
     fn is_gone_from(&self, path: &Path) -> bool {
-        use std::os::unix::fs::MetadataExt as _;
-
         use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
-        match self.metadata().and_then(|own| Ok((own, fs::metadata(path)?))) {
-            Ok((own, named)) => (own.dev(), own.ino()) != (named.dev(), named.ino()),
+        match has_name(self, path) {
+            Ok(has_name) => !has_name,
             Err(error) => matches!(error.kind(), NotFound | NotADirectory | StaleNetworkFileHandle),
         }
     }
+}
+
+/// Returns whether `path` leads to this file.
+fn has_name(file: &fs::File, path: &Path) -> io::Result<bool> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    // Ask only for the inode numbers. Since Linux 6.13, the first write after somebody has read a file's times must
+    // update them, which makes a small commit a tenth slower.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
+
+        let inode = |of: Statx| (of.stx_dev_major, of.stx_dev_minor, of.stx_ino);
+        // Old kernels and some sandboxes do not have this call.
+        if let Ok(own) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::INO) {
+            return Ok(inode(own) == inode(statx(CWD, path, AtFlags::empty(), StatxFlags::INO)?));
+        }
+    }
+    let (own, named) = (file.metadata()?, fs::metadata(path)?);
+    Ok((own.dev(), own.ino()) == (named.dev(), named.ino()))
 }
 
 #[cfg(test)]
