@@ -36,13 +36,24 @@ pub(crate) fn run(directory: &Path, json: bool, output: &mut Output) -> Result<(
             directory.display()
         )));
     }
-    let states = states(directory);
+    let (states, beside) = (states(directory), damage_beside_log(directory, &inspection));
     if json {
-        output.json(&to_json(&inspection, &states))?;
+        output.json(&to_json(&inspection, &states, beside.as_deref()))?;
     } else {
         print(&inspection, &states, output)?;
+        if let Some(damage) = &beside {
+            output.line(format_args!(
+                "\nDAMAGED: {damage}. The server does not start; `quorate recover` can still use its log"
+            ))?;
+        }
     }
-    if inspection.is_damaged() { Err(Failure::Wrong) } else { Ok(()) }
+    if inspection.is_damaged() || beside.is_some() { Err(Failure::Wrong) } else { Ok(()) }
+}
+
+/// Returns why a server would not start although its log can be opened, for example because its `identity` is lost.
+fn damage_beside_log(directory: &Path, inspection: &Inspection) -> Option<String> {
+    let report = inspection.log.as_ref().ok().and_then(|_| quorate::recovery::inspect(directory).ok())?;
+    report.damage().map(str::to_owned)
 }
 
 /// Returns the directories of states that are durable by themselves. The log only has checkpoint markers instead of their
@@ -137,7 +148,7 @@ fn name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-fn to_json(inspection: &Inspection, states: &[String]) -> Value {
+fn to_json(inspection: &Inspection, states: &[String], beside: Option<&str>) -> Value {
     let segment = |segment: &SegmentReport| {
         let damage = if let SegmentCondition::Damaged(error) = &segment.condition {
             Some(error.to_string())
@@ -176,8 +187,8 @@ fn to_json(inspection: &Inspection, states: &[String]) -> Value {
     json!({
         "log": log.map(|log| format!("{:016x}", log.incarnation)),
         "is_closed": log.map(|log| log.is_closed),
-        "error": inspection.log.as_ref().err().map(ToString::to_string),
-        "is_damaged": inspection.is_damaged(),
+        "error": inspection.log.as_ref().err().map(ToString::to_string).or(beside.map(str::to_owned)),
+        "is_damaged": inspection.is_damaged() || beside.is_some(),
         "damage": inspection.damage.iter().map(place).collect::<Vec<_>>(),
         "groups": log.iter().flat_map(|log| &log.groups).map(group).collect::<Vec<_>>(),
         "segments": inspection.segments.iter().map(segment).collect::<Vec<_>>(),

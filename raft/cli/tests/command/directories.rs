@@ -26,6 +26,16 @@ fn damage_command(directory: &std::path::Path) {
 }
 
 #[test]
+fn inspect_reports_a_lost_identity_beside_a_good_log() {
+    let mut cluster = Cluster::of(1);
+    let directory = cluster.directory(&cluster.addresses[0]);
+    cluster.servers.clear();
+    std::fs::write(directory.join("identity"), [0; 8192]).unwrap();
+    let ran = run(Command::new(COMMAND).arg("inspect").arg(&directory));
+    assert!(ran.code != 0 && ran.output.contains("identity"), "{ran:?}");
+}
+
+#[test]
 fn inspect_tells_a_good_log_from_a_damaged_one() {
     let mut cluster = Cluster::of(1);
     cluster.servers[0].call(()).unwrap();
