@@ -80,6 +80,15 @@ pub fn repository() -> PathBuf {
     here.ancestors().nth(2).map_or(here.clone(), PathBuf::from)
 }
 
+/// Returns `target/compare`, the directory for results and temporary data.
+///
+/// # Errors
+/// Fails if it cannot be created.
+pub fn directory() -> io::Result<PathBuf> {
+    let directory = repository().join("target/compare");
+    fs::create_dir_all(&directory).map(|()| directory)
+}
+
 /// The type of the file system that a directory is on; `unknown` if it cannot be found out.
 #[must_use]
 pub fn file_system_of(directory: &Path) -> String {

@@ -1,7 +1,7 @@
 //! `cargo compare`: this library beside others, doing the same work.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Write},
     path::Path,
     process::ExitCode,
@@ -10,8 +10,14 @@ use std::{
 
 use clap::{Parser, Subcommand};
 use peers::{
-    COMPARISONS, Entry, Failure, Omitted, Options, end_to_end::ServerProcess, in_process::IdleNodes,
-    log_replication::Workload, machine, machine::Machine, plot, report::Comparison,
+    COMPARISONS, Entry, Failure, Omitted, Options,
+    end_to_end::{FullLoad, ServerProcess},
+    in_process::IdleNodes,
+    log_replication::Workload,
+    machine,
+    machine::Machine,
+    plot,
+    report::Comparison,
 };
 use serde::Serialize;
 
@@ -44,9 +50,11 @@ struct Arguments {
     part: Option<Part>,
 }
 
-/// What this program does when it runs itself.
+/// What this program does instead of a comparison. It runs the hidden ones itself.
 #[derive(Subcommand)]
 enum Part {
+    /// Puts as many values as three of our servers can take, and fails if there is an election.
+    FullLoad(FullLoad),
     /// Does the work of one library, to be counted.
     #[command(hide = true)]
     Work(Workload),
@@ -69,6 +77,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match &arguments.part {
         None => run(&arguments),
+        Some(Part::FullLoad(load)) => load.run(),
         Some(Part::Work(workload)) => workload.run(),
         Some(Part::IdleNodes(idle)) => idle.run(),
         Some(Part::Server(server)) => server.run(),
@@ -93,9 +102,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         turn: arguments.milliseconds.map(|milliseconds| Duration::from_millis(milliseconds.into())),
         instructions: arguments.instructions,
         words: words().filter(|word| !is_name(word)).map(str::to_owned).collect(),
-        directory: machine::repository().join("target/compare"),
+        directory: machine::directory()?,
     };
-    fs::create_dir_all(&options.directory)?;
     let (machine, mut out) = (Machine::of_this_moment(), io::stdout());
     machine.write(&mut out)?;
     writeln!(out, "{} rounds", options.rounds)?;

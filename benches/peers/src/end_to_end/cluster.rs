@@ -1,86 +1,164 @@
-//! Three servers of one kind, under a load.
+//! The three server processes of a store.
 
 use std::{
+    ffi::OsString,
+    fs::File,
+    io,
+    net::TcpListener,
+    path::Path,
+    process::{Child, Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
+use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
+
 use super::{
+    client::Client,
     failure::{EndToEndError, LoadError},
-    load::{Load, Measured},
+    load::{Data, Extent, Load, Measured, Operation},
 };
-use crate::machine::processor_seconds;
+use crate::machine::{file_system_of, processor_seconds};
 
-/// How long servers may take until one of them leads.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const SERVERS: usize = 3;
 
-/// How often a load is tried, if the leader changes under it.
-const ATTEMPTS: usize = 3;
+/// How long servers may take until they agree on a leader.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Three servers of one kind.
-pub(super) trait Cluster {
-    /// Whose they are.
+/// How the servers of one kind are started and reached. They have numbers from 0.
+pub(super) trait Store {
     fn name(&self) -> &'static str;
 
-    /// Where clients reach the server that leads, if one says so of itself.
-    fn leader(&mut self) -> Option<String>;
+    /// Returns the program of a server, followed by its arguments.
+    fn command_line(&self, server: usize) -> Vec<OsString>;
 
-    /// Has clients execute the load at that server.
-    fn load(&mut self, address: &str, load: &Load) -> Result<Measured, LoadError>;
+    /// Returns the leader, if all servers answer and agree on it.
+    fn leader(&self, runtime: &Runtime) -> Option<Leader>;
 
-    /// The servers' processes.
-    fn process_ids(&self) -> Vec<u32>;
+    /// Returns a client that begins with this server.
+    fn client(&self, runtime: &Runtime, server: usize) -> Result<Client, LoadError>;
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Leader {
+    pub(super) server: usize,
+    pub(super) term: u64,
+}
+
+/// The processes, which are killed when this is dropped.
+pub(super) struct Cluster {
+    pub(super) store: Box<dyn Store>,
+    /// The single thread of the clients.
+    pub(super) runtime: Runtime,
+    pub(super) processes: Vec<Child>,
+    directory: TempDir,
 }
 
 /// What one load has cost.
 pub(super) struct Cost {
     pub(super) measured: Measured,
-    /// Processor time of the three servers, for each answer, in microseconds.
+    /// The processor time of the three servers for each answer, in microseconds.
     pub(super) servers: f64,
-    /// Of the clients.
-    pub(super) clients: f64,
+    /// The same for the client.
+    pub(super) client: f64,
+    /// The number of terms that have begun during the load.
+    pub(super) elections: u64,
 }
 
-/// Has the load executed at the leader; again, if the leader changes meanwhile.
-pub(super) fn measure(cluster: &mut dyn Cluster, load: &Load) -> Result<Cost, EndToEndError> {
-    let mut attempt = 1;
-    loop {
-        match attempt_load(cluster, load) {
-            Ok(cost) => return Ok(cost),
-            Err(error) if attempt == ATTEMPTS => return Err(error),
-            Err(_) => attempt += 1,
+impl Cluster {
+    /// Starts the servers of a store, with their data in a new folder of `parent`.
+    pub(super) fn start<S: Store + 'static>(
+        parent: &Path,
+        store: impl FnOnce(&Path) -> io::Result<S>,
+    ) -> Result<Self, EndToEndError> {
+        if file_system_of(parent) == "tmpfs" {
+            return Err(EndToEndError::InMemory { path: parent.to_owned() });
+        }
+        let directory = TempDir::with_prefix_in("end_to_end-", parent)?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let store = Box::new(store(directory.path())?);
+        let mut cluster = Self { store, runtime, processes: Vec::new(), directory };
+        for server in 0..SERVERS {
+            cluster.processes.push(cluster.spawn(server)?);
+        }
+        Ok(cluster)
+    }
+
+    /// Kills a server if it is still running, and starts it again.
+    pub(super) fn restart(&mut self, server: usize) -> io::Result<()> {
+        self.processes[server].kill()?;
+        self.processes[server].wait()?;
+        self.processes[server] = self.spawn(server)?;
+        Ok(())
+    }
+
+    fn spawn(&self, server: usize) -> io::Result<Child> {
+        let log = self.directory.path().join(format!("n{server}.log"));
+        // With `setpriv`, a server ends with this program, however that ends.
+        Command::new("setpriv")
+            .args(["--pdeathsig", "KILL"])
+            .args(self.store.command_line(server))
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(File::options().create(true).append(true).open(log)?)
+            .spawn()
+    }
+
+    /// Writes every key and reads it, so that a load finds all keys, and warm servers.
+    pub(super) fn fill(&mut self, data: Data) -> Result<(), EndToEndError> {
+        [Operation::Put, Operation::Read].into_iter().try_for_each(|operation| {
+            self.measure(&Load { operation, data, in_flight: 64, extent: Extent::EachKey, seed: 0 }).map(drop)
+        })
+    }
+
+    /// Runs a load with a client of the leader.
+    pub(super) fn measure(&mut self, load: &Load) -> Result<Cost, EndToEndError> {
+        let leader = self.wait_for_leader()?;
+        let client = self.store.client(&self.runtime, leader.server).map_err(|error| self.failed(error))?;
+        let before = self.processor_seconds()?;
+        let measured = self.runtime.block_on(load.run(&client)).map_err(|error| self.failed(error))?;
+        let after = self.processor_seconds()?;
+        let elections = self.wait_for_leader()?.term - leader.term;
+        let [servers, client] = [0, 1].map(|side| (after[side] - before[side]) * 1e6 / measured.answers());
+        Ok(Cost { measured, servers, client, elections })
+    }
+
+    pub(super) fn wait_for_leader(&self) -> Result<Leader, EndToEndError> {
+        let begin = Instant::now();
+        while begin.elapsed() < TIMEOUT {
+            if let Some(leader) = self.store.leader(&self.runtime) {
+                return Ok(leader);
+            }
+            thread::sleep(Duration::from_millis(50));
+        }
+        Err(EndToEndError::NoLeader { name: self.store.name() })
+    }
+
+    pub(super) fn failed(&self, source: LoadError) -> EndToEndError {
+        EndToEndError::Load { name: self.store.name(), source }
+    }
+
+    /// Returns the processor time of the servers together, and that of this process.
+    fn processor_seconds(&self) -> Result<[f64; 2], EndToEndError> {
+        let servers = self.processes.iter().map(|process| processor_seconds(&process.id().to_string()));
+        let both = servers.sum::<Option<f64>>().zip(processor_seconds("self"));
+        both.map(Into::into).ok_or(EndToEndError::Died { name: self.store.name() })
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // This fails only for a process that is gone.
+            let _ended = process.kill().and_then(|()| process.wait());
         }
     }
 }
 
-fn attempt_load(cluster: &mut dyn Cluster, load: &Load) -> Result<Cost, EndToEndError> {
-    let name = cluster.name();
-    let leader = wait_for_leader(cluster)?;
-    let used =
-        |cluster: &dyn Cluster| Some((used_by_all(&cluster.process_ids())?, processor_seconds("self")?));
-    let before = used(cluster);
-    let measured = cluster.load(&leader, load).map_err(|source| EndToEndError::Load { name, source })?;
-    let after = used(cluster);
-    if wait_for_leader(cluster)? != leader {
-        return Err(EndToEndError::LeaderChanged { name });
-    }
-    let (Some(before), Some(after)) = (before, after) else { return Err(EndToEndError::Died { name }) };
-    let each = |seconds: f64| seconds * 1e6 / measured.answers();
-    Ok(Cost { servers: each(after.0 - before.0), clients: each(after.1 - before.1), measured })
-}
-
-fn wait_for_leader(cluster: &mut dyn Cluster) -> Result<String, EndToEndError> {
-    let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
-        if let Some(leader) = cluster.leader() {
-            return Ok(leader);
-        }
-        thread::sleep(Duration::from_millis(50));
-    }
-    Err(EndToEndError::NoLeader { name: cluster.name() })
-}
-
-/// The processor time of these processes together, in seconds; nothing if one is gone.
-fn used_by_all(process_ids: &[u32]) -> Option<f64> {
-    process_ids.iter().map(|id| processor_seconds(&id.to_string())).sum()
+/// Returns addresses on the loopback interface at which nobody listens now.
+pub(super) fn free_addresses(count: usize) -> io::Result<Vec<String>> {
+    // All of them are held until the last one is known, so that none comes twice.
+    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
+    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
 }

@@ -1,100 +1,84 @@
-//! Three servers of etcd.
+//! The servers of etcd.
 
 use std::{
     env,
-    fs::File,
+    ffi::OsString,
     io,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
+    time::Duration,
 };
 
-use tokio::runtime::Runtime;
+use tokio::{runtime::Runtime, time::timeout};
 
 use super::{
-    cluster::Cluster,
-    etcd_api::Client,
-    etcd_clients,
-    failure::{EndToEndError, LoadError},
-    free_addresses,
-    load::{Load, Measured},
+    client::Client,
+    cluster::{Leader, SERVERS, Store, free_addresses},
+    etcd_api,
+    failure::LoadError,
 };
 use crate::{Failure, Omitted};
 
-const SERVERS: usize = 3;
+/// How long a server may take to tell its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Three processes of etcd, as it is when no flags are given but those that it must have. Killed when this is dropped.
-pub(super) struct EtcdServers {
-    servers: Vec<Child>,
-    /// Where clients reach them.
-    addresses: Vec<String>,
-    /// What etcd's clients need.
-    runtime: Runtime,
+/// Three processes of etcd. The only setting is a larger quota, because nothing compacts the old versions of keys.
+pub(super) struct Etcd {
+    program: PathBuf,
+    directory: PathBuf,
+    /// The addresses at which the servers reach each other.
+    peers: Vec<String>,
+    /// The addresses at which clients reach them.
+    clients: Vec<String>,
 }
 
-/// Where a server listens.
-#[derive(Clone)]
-struct Addresses {
-    peers: String,
-    clients: String,
-}
-
-impl EtcdServers {
-    /// Starts them, with new data in this directory.
-    pub(super) fn start(binary: &Path, directory: &Path) -> Result<Self, EndToEndError> {
-        let free = free_addresses(2 * SERVERS).map_err(EndToEndError::Etcd)?;
-        let pairs = free.chunks_exact(2);
-        let servers: Vec<_> =
-            pairs.map(|pair| Addresses { peers: pair[0].clone(), clients: pair[1].clone() }).collect();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(EndToEndError::Etcd)?;
-        let addresses = servers.iter().map(|server| server.clients.clone()).collect();
-        // From here on each server that runs is ended with this, also if the next cannot be started.
-        let mut cluster = Self { servers: Vec::new(), addresses, runtime };
-        for number in 0..servers.len() {
-            let server = start(binary, directory, &servers, number).map_err(EndToEndError::Etcd)?;
-            cluster.servers.push(server);
-        }
-        Ok(cluster)
+impl Etcd {
+    pub(super) fn new(program: &Path, directory: &Path) -> io::Result<Self> {
+        let mut peers = free_addresses(2 * SERVERS)?;
+        let clients = peers.split_off(SERVERS);
+        Ok(Self { program: program.to_owned(), directory: directory.to_owned(), peers, clients })
     }
 }
 
-impl Cluster for EtcdServers {
+impl Store for Etcd {
     fn name(&self) -> &'static str {
         "etcd"
     }
 
-    fn leader(&mut self) -> Option<String> {
-        let leads = |address: &&String| {
-            self.runtime.block_on(async {
-                match Client::connect(address).await {
-                    Ok(mut client) => client.leads().await.unwrap_or(false),
-                    Err(_) => false,
-                }
-            })
+    fn command_line(&self, server: usize) -> Vec<OsString> {
+        let [peer, client] = [&self.peers, &self.clients].map(|all| format!("http://{}", all[server]));
+        let members: Vec<_> =
+            (0..SERVERS).map(|other| format!("n{other}=http://{}", self.peers[other])).collect();
+        let flags = [
+            format!("--name=n{server}"),
+            format!("--data-dir={}", self.directory.join(format!("n{server}")).display()),
+            format!("--listen-client-urls={client}"),
+            format!("--advertise-client-urls={client}"),
+            format!("--listen-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={peer}"),
+            format!("--initial-cluster={}", members.join(",")),
+            format!("--quota-backend-bytes={}", 8_u64 << 30),
+        ];
+        [self.program.clone().into()].into_iter().chain(flags.map(Into::into)).collect()
+    }
+
+    fn leader(&self, runtime: &Runtime) -> Option<Leader> {
+        let status = |address: &String| {
+            let ask = async { etcd_api::Client::connect(address).await.ok()?.status().await.ok() };
+            runtime.block_on(async { timeout(STATUS_TIMEOUT, ask).await.ok()? })
         };
-        self.addresses.iter().find(leads).cloned()
+        let all = self.clients.iter().map(status).collect::<Option<Vec<_>>>()?;
+        let server = all.iter().position(etcd_api::StatusResponse::leads)?;
+        let is_agreed = all.iter().all(|status| status.leader == all[server].leader);
+        is_agreed.then_some(Leader { server, term: all[server].term })
     }
 
-    fn load(&mut self, address: &str, load: &Load) -> Result<Measured, LoadError> {
-        self.runtime.block_on(etcd_clients::run(address, load))
-    }
-
-    fn process_ids(&self) -> Vec<u32> {
-        self.servers.iter().map(Child::id).collect()
-    }
-}
-
-impl Drop for EtcdServers {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            // Both fail only for a process that is gone.
-            let _gone = server.kill();
-            let _status = server.wait();
-        }
+    fn client(&self, runtime: &Runtime, server: usize) -> Result<Client, LoadError> {
+        Ok(Client::Etcd(runtime.block_on(etcd_api::Client::connect(&self.clients[server]))?))
     }
 }
 
-/// Where etcd is, and its version.
+/// Returns the path of etcd, and its version.
 pub(super) fn find() -> Result<(PathBuf, String), Failure> {
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = env::split_paths(&path).chain([PathBuf::from("/usr/bin")]);
@@ -103,32 +87,8 @@ pub(super) fn find() -> Result<(PathBuf, String), Failure> {
         program: "etcd",
         remedy: "on Debian: apt-get install etcd-server, or put etcd 3 from its own releases into PATH",
     })?;
-    let output = Command::new(&binary).arg("--version").output().map_err(EndToEndError::Etcd)?;
+    let output = Command::new(&binary).arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
     Ok((binary, version.unwrap_or("of an unknown version").to_owned()))
-}
-
-fn start(binary: &Path, directory: &Path, servers: &[Addresses], number: usize) -> io::Result<Child> {
-    let url = |address: &str| format!("http://{address}");
-    let name = |number: usize| format!("n{}", number + 1);
-    let members =
-        servers.iter().enumerate().map(|(at, server)| format!("{}={}", name(at), url(&server.peers)));
-    let members: Vec<_> = members.collect();
-    let Some(own) = servers.get(number) else { return Err(io::ErrorKind::AddrNotAvailable.into()) };
-    let log = File::create(directory.join(format!("{}.log", name(number))))?;
-    // A server ends with whoever started it, however that ends.
-    Command::new("setpriv")
-        .args(["--pdeathsig", "KILL"])
-        .arg(binary)
-        .args(["--name", &name(number)])
-        .arg("--data-dir")
-        .arg(directory.join(name(number)))
-        .args(["--listen-client-urls", &url(&own.clients), "--advertise-client-urls", &url(&own.clients)])
-        .args(["--listen-peer-urls", &url(&own.peers), "--initial-advertise-peer-urls", &url(&own.peers)])
-        .args(["--initial-cluster", &members.join(",")])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn()
 }

@@ -47,11 +47,20 @@ struct KeyValue {
 struct StatusRequest {}
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct StatusResponse {
+pub(super) struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<ResponseHeader>,
     #[prost(uint64, tag = "4")]
-    leader: u64,
+    pub(super) leader: u64,
+    #[prost(uint64, tag = "6")]
+    pub(super) term: u64,
+}
+
+impl StatusResponse {
+    pub(super) fn leads(&self) -> bool {
+        // 0 stands for nobody.
+        self.leader != 0 && self.header.as_ref().is_some_and(|header| header.member_id == self.leader)
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -81,11 +90,9 @@ impl Client {
         Ok(response.pairs.into_iter().next().map(|pair| pair.value))
     }
 
-    /// Whether the server leads.
-    pub(super) async fn leads(&mut self) -> Result<bool, Status> {
-        let status: StatusResponse = self.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
-        // 0 stands for nobody.
-        Ok(status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader))
+    /// Asks the server for its leader and its term.
+    pub(super) async fn status(&mut self) -> Result<StatusResponse, Status> {
+        self.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await
     }
 
     async fn call<M, A>(&mut self, path: &'static str, message: M) -> Result<A, Status>

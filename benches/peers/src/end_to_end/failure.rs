@@ -5,10 +5,13 @@ use std::{io, path::PathBuf};
 /// Why a load was not executed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LoadError {
-    /// The connection failed.
-    #[error("a connection of a client is lost: {0}")]
-    Connection(#[from] io::Error),
-    /// It could not be made.
+    /// A call of the operating system has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// Our client has given up.
+    #[error(transparent)]
+    Call(#[from] quorate::typed::CallError),
+    /// There is no connection to etcd.
     #[error("etcd cannot be reached: {0}")]
     Channel(#[from] tonic::transport::Error),
     /// etcd says no.
@@ -19,26 +22,17 @@ pub(super) enum LoadError {
     Unserved(String),
     /// No client hears anything.
     #[error("the store has fallen silent")]
-    Silent,
+    Silent(#[from] tokio::time::error::Elapsed),
 }
 
 /// Why the stores cannot be compared.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EndToEndError {
-    /// The peer does not start.
-    #[error("etcd cannot be run: see that `etcd` and `setpriv` (util-linux) can be started ({0})")]
-    Etcd(#[source] io::Error),
-    /// Ours does not.
-    #[error("our own servers cannot be run: see that the disk has room ({0})")]
-    Quorate(#[source] io::Error),
-    /// There is no place for their data.
-    #[error("{} cannot be made: see that it can be written ({source})", path.display())]
-    Directory {
-        /// Which.
-        path: PathBuf,
-        /// What the system says.
-        source: io::Error,
-    },
+    /// A server cannot be started.
+    #[error(
+        "servers cannot be started: see that `setpriv` (util-linux) is installed, and that the disk has room ({0})"
+    )]
+    Start(#[from] io::Error),
     /// Their data would not be on a disk.
     #[error("{} is in memory: build on a disk", path.display())]
     InMemory {
@@ -51,12 +45,6 @@ pub(super) enum EndToEndError {
         /// Whose.
         name: &'static str,
     },
-    /// What is measured would be the election.
-    #[error("the leader of {name} has changed again and again: try again on a machine with less to do")]
-    LeaderChanged {
-        /// Whose.
-        name: &'static str,
-    },
     /// A process has ended.
     #[error("a server of {name} has died: see that the disk has room")]
     Died {
@@ -64,13 +52,11 @@ pub(super) enum EndToEndError {
         name: &'static str,
     },
     /// The load was not executed.
-    #[error(
-        "clients of {name} failed again and again: see that the machine has room for six servers ({source})"
-    )]
+    #[error("the client of {name} has failed: see that the machine has room for six servers ({source})")]
     Load {
         /// Whose.
         name: &'static str,
-        /// Why, in the end.
+        /// Why.
         source: LoadError,
     },
 }

@@ -1,17 +1,37 @@
-//! What clients do to a store, and what came of it: the same for both.
+//! What a client does to a store, and how long it took: the same for both stores.
 
-use std::time::{Duration, Instant};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
+use tokio::{task::JoinSet, time::timeout};
 
-/// How many keys there are. All are written before anything is measured.
-pub(super) const KEYS: u32 = 10_000;
+use super::{client::Client, failure::LoadError};
 
-/// How large a value is.
-pub(super) const VALUE_BYTES: usize = 256;
+/// How much longer than planned a load may take.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What one client asks for, again and again, each time when it has its answer.
+/// The keys and values of a store. All keys are written before anything is measured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Data {
+    keys: u32,
+    pub(super) value_bytes: usize,
+}
+
+impl Data {
+    pub(super) const SMALL: Self = Self { keys: 10_000, value_bytes: 256 };
+    pub(super) const LARGE: Self = Self { keys: 500, value_bytes: 64 << 10 };
+
+    pub(super) fn value(self) -> String {
+        "v".repeat(self.value_bytes)
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Operation {
     /// Sets a key.
@@ -20,103 +40,101 @@ pub(super) enum Operation {
     Read,
 }
 
-/// How long clients go on.
+/// How long a load goes on.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Extent {
     /// Until every key was used once, in order.
     EachKey,
-    /// For so long, with keys drawn at random.
+    /// For this time, with random keys.
     Time(Duration),
 }
 
-/// What clients do.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Load {
     pub(super) operation: Operation,
-    /// How many clients; each waits for its answer before it asks again.
-    pub(super) clients: usize,
-    /// How many connections they share; at least one, and no more than there are clients.
-    pub(super) connections: usize,
+    pub(super) data: Data,
+    /// The number of requests that wait for their answers. Each answer is followed by a new request.
+    pub(super) in_flight: usize,
     pub(super) extent: Extent,
     /// For the keys.
     pub(super) seed: u64,
 }
 
-/// Under way: says which key is next, and notes how long answers took.
-pub(super) struct Run {
-    extent: Extent,
-    chance: Pcg64,
-    begin: Instant,
-    asked: u32,
-    latencies: Vec<Duration>,
+/// What the tasks of a load share.
+struct Keys {
+    random: Pcg64,
+    used: u32,
 }
 
-/// What came of a load.
+/// The result of a load.
 pub(super) struct Measured {
-    /// From the first question to the last answer.
-    pub(super) elapsed: Duration,
-    /// How long each answer took, in their order of size.
+    /// The time from the first request to the last answer.
+    elapsed: Duration,
+    /// How long each answer took, the shortest first.
     latencies: Vec<Duration>,
 }
 
 impl Load {
-    /// Begins now.
-    pub(super) fn begin(&self) -> Run {
-        Run {
-            extent: self.extent,
-            chance: Pcg64::seed_from_u64(self.seed),
-            begin: Instant::now(),
-            asked: 0,
-            latencies: Vec::new(),
+    pub(super) async fn run(&self, client: &Client) -> Result<Measured, LoadError> {
+        let keys = Arc::new(Mutex::new(Keys { random: Pcg64::seed_from_u64(self.seed), used: 0 }));
+        let (begin, mut latencies) = (Instant::now(), Vec::new());
+        let mut tasks: JoinSet<_> =
+            (0..self.in_flight).map(|_| self.repeat(client.clone(), Arc::clone(&keys), begin)).collect();
+        let limit = if let Extent::Time(time) = self.extent { time + TIMEOUT } else { TIMEOUT };
+        while let Some(ended) = timeout(limit, tasks.join_next()).await? {
+            latencies.extend(ended.map_err(io::Error::from)??);
         }
+        let elapsed = begin.elapsed();
+        latencies.sort_unstable();
+        Ok(Measured { elapsed, latencies })
     }
-}
 
-impl Run {
-    /// The key that is asked for next; none when it is over.
-    pub(super) fn next_key(&mut self) -> Option<String> {
+    /// Sends one request after another, until the load is over. Returns how long each took.
+    async fn repeat(
+        self,
+        mut client: Client,
+        keys: Arc<Mutex<Keys>>,
+        begin: Instant,
+    ) -> Result<Vec<Duration>, LoadError> {
+        let mut latencies = Vec::new();
+        while let Some(key) = self.next_key(&keys, begin) {
+            let sent = Instant::now();
+            match self.operation {
+                Operation::Put => client.put(key, self.data.value()).await?,
+                Operation::Read if client.read(key).await? == Some(self.data.value_bytes) => {}
+                Operation::Read => return Err(LoadError::Unserved("a key has lost its value".to_owned())),
+            }
+            latencies.push(sent.elapsed());
+        }
+        Ok(latencies)
+    }
+
+    fn next_key(&self, keys: &Mutex<Keys>, begin: Instant) -> Option<String> {
+        let (mut keys, count) = (keys.lock(), self.data.keys);
         let key = match self.extent {
-            Extent::EachKey => (self.asked < KEYS).then_some(self.asked)?,
-            Extent::Time(time) => (self.begin.elapsed() < time).then(|| self.chance.random_range(0..KEYS))?,
+            Extent::EachKey => (keys.used < count).then_some(keys.used)?,
+            Extent::Time(time) => (begin.elapsed() < time).then(|| keys.random.random_range(0..count))?,
         };
-        self.asked += 1;
+        keys.used += 1;
         Some(format!("key-{key:08}"))
-    }
-
-    /// A question that was asked then is answered now.
-    pub(super) fn on_answer(&mut self, asked: Instant) {
-        self.latencies.push(asked.elapsed());
-    }
-
-    /// All have their answers.
-    pub(super) fn end(mut self) -> Measured {
-        let elapsed = self.begin.elapsed();
-        self.latencies.sort_unstable();
-        Measured { elapsed, latencies: self.latencies }
     }
 }
 
 impl Measured {
-    /// How many questions were answered.
     #[expect(clippy::cast_precision_loss, reason = "counts are far below 2⁵²")]
     pub(super) fn answers(&self) -> f64 {
         self.latencies.len() as f64
     }
 
-    /// How many each second.
+    /// Returns the number of answers per second.
     pub(super) fn rate(&self) -> f64 {
         self.answers() / self.elapsed.as_secs_f64()
     }
 
-    /// Below which so many of a hundred answers took, in microseconds.
-    pub(super) fn percentile(&self, percent: usize) -> f64 {
+    /// Returns the time within which this number of 1,000 requests were answered, in microseconds.
+    pub(super) fn latency(&self, per_mille: usize) -> f64 {
         let last = self.latencies.len().saturating_sub(1);
-        let at = (self.latencies.len() * percent / 100).min(last);
+        let at = (self.latencies.len() * per_mille / 1_000).min(last);
         self.latencies.get(at).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e6)
     }
-}
-
-/// What every key is set to.
-pub(super) fn value() -> String {
-    "v".repeat(VALUE_BYTES)
 }

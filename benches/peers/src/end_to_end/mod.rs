@@ -1,175 +1,123 @@
-//! A whole store, end to end: three of our servers beside three of etcd, under the same clients.
+//! A whole store as it is deployed: three of our servers beside three of etcd.
 //!
-//! - **The same work.** Each client asks, waits for its answer, and asks again: puts of 256 bytes, or linearizable
-//!   reads (etcd's default), of keys drawn from one seed. Every answer is looked at.
-//! - **The same machine.** Each store is three processes on this machine, with the flags that they must have and no
-//!   others: so all is on disk before it is acknowledged. Their directories lie side by side. Both stores run all the
-//!   time, and one at a time is under load; who begins, changes with each round.
-//! - **The same way in.** Clients talk to the server that leads, over as many connections on either side: one for each
-//!   client, or one that all share, which is what etcd is best at. All clients are in one thread of this process, for
-//!   etcd as tasks of tokio. A load whose leader has changed is measured again.
-//! - **What differs.** etcd's clients speak gRPC, ours the protocol of `docs/wire-format.md`. etcd keeps old versions of each
-//!   key on disk, in a B-tree beside its log; our servers have the store of the example `kv_server`, which keeps the keys in
-//!   memory, and make a snapshot of them for each 64 MiB of log.
+//! - **The same work.** Puts and linearizable reads (etcd's default) of keys that are drawn from one seed. A fixed number
+//!   of requests is in flight, and every answer is checked.
+//! - **The same machine.** Each store is three processes with their default settings, so everything is on disk before it is
+//!   acknowledged. Both stores run all the time, but only one is under load. Which one begins changes with each round.
+//! - **The same kind of client.** There is one client with one connection to the leader, which is what etcd is best at.
+//!   Each request in flight is a task of tokio, all in one thread. Ours is the public [`Client`](::quorate::Client).
+//! - **What differs.** Our connections are encrypted, and our commands take effect exactly once. etcd has neither here.
+//!   It keeps old versions of each key in a B-tree on disk, beside its log. Our servers have the store of the example
+//!   `kv_server`, which keeps the keys in memory, and write a snapshot of them for each 64 MiB of log.
 
+mod client;
 mod cluster;
+mod etcd;
 mod etcd_api;
-mod etcd_clients;
-mod etcd_servers;
+mod failover;
 mod failure;
+mod full_load;
 mod load;
-mod quorate_clients;
-mod quorate_servers;
+mod quorate;
 mod results;
 
-use std::{
-    fmt, fs, io,
-    net::TcpListener,
-    path::{Path, PathBuf},
-    thread,
-    time::Duration,
-};
+use std::{fmt, thread, time::Duration};
 
-use tempfile::TempDir;
-
-pub use self::quorate_servers::ServerProcess;
 use self::{
-    cluster::{Cluster, measure},
-    etcd_servers::EtcdServers,
+    cluster::Cluster,
+    failover::Signal,
     failure::EndToEndError,
-    load::{Extent, KEYS, Load, Operation, VALUE_BYTES},
-    quorate_servers::QuorateServers,
-    results::Results,
+    load::{Data, Extent, Load, Operation},
 };
-use crate::{Failure, Options, machine, report::Comparison};
+pub use self::{full_load::FullLoad, quorate::ServerProcess};
+use crate::{
+    Failure, Options,
+    report::{Better, Comparison, Row},
+};
 
-/// How long one store is under load in a round, for each case.
-const TURN: Duration = Duration::from_millis(1_500);
+/// How long one store is under load in a round. Large values get twice as long, because there are few of them.
+const TURN: Duration = Duration::from_secs(2);
 
-/// After it both rest, so that what a store has put off does not fall on the other.
+/// The pause before each turn, so that work which one store has postponed does not slow down the other.
 const REST: Duration = Duration::from_millis(300);
 
-/// For the keys; each round has the next one.
-const SEED: u64 = 1;
-
-/// How many clients there are, and over how many connections.
-const CLIENTS: [(usize, usize); 5] = [(1, 1), (64, 64), (64, 1), (256, 256), (256, 1)];
-
-/// So many clients do that.
 #[derive(Clone, Copy)]
-struct Case {
-    operation: Operation,
-    clients: usize,
-    connections: usize,
+enum Case {
+    Load { operation: Operation, data: Data, in_flight: usize },
+    Failover(Signal),
 }
 
-/// Measures puts and linearizable reads, by one client and by many.
+/// Measures puts, linearizable reads and failovers.
 ///
 /// # Errors
-/// If etcd is not installed, no case is selected, or servers do not serve.
+/// Fails if etcd is not installed, if no case is selected, or if servers do not serve.
 pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let cases = options.select(Case::all())?;
-    let (etcd, version) = etcd_servers::find()?;
-    if machine::file_system_of(&options.directory) == "tmpfs" {
-        return Err(EndToEndError::InMemory { path: options.directory.clone() }.into());
-    }
-    let directory = TempDir::with_prefix_in("end_to_end-", &options.directory)?;
-    let mut ours = QuorateServers::start(&folder(directory.path(), "quorate")?)?;
-    let mut theirs = EtcdServers::start(&etcd, &folder(directory.path(), "etcd")?)?;
-    fill(&mut ours)?;
-    fill(&mut theirs)?;
-    let mut results: Vec<_> = cases.into_iter().map(Results::new).collect();
-    for round in 0..options.rounds {
-        for results in &mut results {
-            let load = results.case.load(options.turn(TURN), round);
-            measure_both(&load, round, results, &mut ours, &mut theirs)?;
+    let (program, version) = etcd::find()?;
+    let (mut rows, mut notes) = (Vec::new(), Vec::new());
+    for case in cases {
+        // Each case has new clusters, so that it does not depend on the data of the others.
+        let mut clusters = [
+            Cluster::start(&options.directory, quorate::Quorate::new)?,
+            Cluster::start(&options.directory, |directory| etcd::Etcd::new(&program, directory))?,
+        ];
+        match case {
+            Case::Load { operation, data, in_flight } => {
+                clusters.iter_mut().try_for_each(|cluster| cluster.fill(data))?;
+                let extent = Extent::Time(options.turn(if data == Data::LARGE { 2 * TURN } else { TURN }));
+                let costs = in_turns(&mut clusters, options.rounds, |cluster, seed| {
+                    cluster.measure(&Load { operation, data, in_flight, extent, seed })
+                })?;
+                rows.extend(results::rows(&case.to_string(), &costs));
+                notes.push(format!("{case}: {}", results::note(&costs)));
+            }
+            Case::Failover(signal) => {
+                let [ours, theirs] = in_turns(&mut clusters, options.rounds, |cluster, seed| {
+                    Ok(failover::longest_gap(cluster, signal, seed)?.as_secs_f64() * 1e3)
+                })?;
+                rows.push(Row { case: case.to_string(), unit: "ms", better: Better::Lower, ours, theirs });
+            }
         }
     }
-    Ok(Comparison {
-        name: "end_to_end",
-        peer: format!("etcd {version}"),
-        rows: results.iter().flat_map(Results::rows).collect(),
-        notes: notes(&results, options.rounds),
-    })
+    notes.push("cpu: the processor time of the three servers together, for each operation".to_owned());
+    notes.push("failover: the longest time without a write; the seed of a round is its number".to_owned());
+    Ok(Comparison { name: "end_to_end", peer: format!("etcd {version}"), rows, notes })
 }
 
-/// Writes every key, and reads every key, so that a load finds them all, and warm servers.
-fn fill(cluster: &mut dyn Cluster) -> Result<(), EndToEndError> {
-    for operation in [Operation::Put, Operation::Read] {
-        let load = Load { operation, clients: 64, connections: 1, extent: Extent::EachKey, seed: SEED };
-        measure(cluster, &load)?;
+/// Measures both clusters once in each round. Passes the number of the round as a seed.
+fn in_turns<T>(
+    clusters: &mut [Cluster; 2],
+    rounds: usize,
+    mut measure: impl FnMut(&mut Cluster, u64) -> Result<T, EndToEndError>,
+) -> Result<[Vec<T>; 2], EndToEndError> {
+    let mut results = [Vec::new(), Vec::new()];
+    for round in 0..rounds {
+        for side in [round % 2, 1 - round % 2] {
+            thread::sleep(REST);
+            results[side].push(measure(&mut clusters[side], round as u64 + 1)?);
+        }
     }
-    Ok(())
-}
-
-fn measure_both(
-    load: &Load,
-    round: usize,
-    results: &mut Results,
-    ours: &mut dyn Cluster,
-    theirs: &mut dyn Cluster,
-) -> Result<(), EndToEndError> {
-    let rested = |cluster| {
-        thread::sleep(REST);
-        measure(cluster, load)
-    };
-    let (our_cost, their_cost) = if round.is_multiple_of(2) {
-        let our_cost = rested(ours)?;
-        (our_cost, rested(theirs)?)
-    } else {
-        let their_cost = rested(theirs)?;
-        (rested(ours)?, their_cost)
-    };
-    results.ours.push(our_cost);
-    results.theirs.push(their_cost);
-    Ok(())
-}
-
-fn notes(results: &[Results], rounds: usize) -> Vec<String> {
-    let [ours, theirs] = results::clients_of(results);
-    vec![
-        format!(
-            "values of {VALUE_BYTES} bytes; {KEYS} keys, drawn with the seeds {SEED} to {rounds}, one for each round"
-        ),
-        "cpu: processor time of the three servers together, for each operation".to_owned(),
-        format!("the clients' own, not in it: {ours} µs for quorate, {theirs} µs for etcd, by case"),
-    ]
-}
-
-/// Addresses on the loopback interface at which nobody listens now.
-fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    // All of them are held until the last one is known, so that none comes twice.
-    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
-}
-
-fn folder(directory: &Path, name: &str) -> Result<PathBuf, EndToEndError> {
-    let path = directory.join(name);
-    match fs::create_dir_all(&path) {
-        Ok(()) => Ok(path),
-        Err(source) => Err(EndToEndError::Directory { path, source }),
-    }
+    Ok(results)
 }
 
 impl Case {
     fn all() -> impl Iterator<Item = Self> {
-        let of = |operation| CLIENTS.map(|(clients, connections)| Self { operation, clients, connections });
-        [Operation::Put, Operation::Read].into_iter().flat_map(of)
-    }
-
-    fn load(&self, time: Duration, round: usize) -> Load {
-        let Self { operation, clients, connections } = *self;
-        Load { operation, clients, connections, extent: Extent::Time(time), seed: SEED + round as u64 }
+        let small =
+            |operation| [1, 64, 256].map(|in_flight| Self::Load { operation, data: Data::SMALL, in_flight });
+        let large = Self::Load { operation: Operation::Put, data: Data::LARGE, in_flight: 16 };
+        let failovers = [Signal::Kill, Signal::Term, Signal::Stop].map(Self::Failover);
+        small(Operation::Put).into_iter().chain([large]).chain(small(Operation::Read)).chain(failovers)
     }
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { operation, clients, connections } = self;
-        let operation = match operation {
-            Operation::Put => "put",
-            Operation::Read => "read",
-        };
-        write!(f, "{operation} clients={clients} connections={connections}")
+        let lowercase = |value: &dyn fmt::Debug| format!("{value:?}").to_lowercase();
+        match self {
+            Self::Load { operation, data, in_flight } => {
+                write!(f, "{} size={} in_flight={in_flight}", lowercase(operation), data.value_bytes)
+            }
+            Self::Failover(signal) => write!(f, "failover signal={}", lowercase(signal)),
+        }
     }
 }

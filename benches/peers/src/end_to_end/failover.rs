@@ -1,0 +1,102 @@
+//! The time without a write after the leader has got a signal.
+//!
+//! One client writes one value after another. Ours has its default settings, and no call may fail. That of etcd talks to
+//! a follower, and tries again every 100 ms, because it would otherwise wait for seconds for a put that the old leader has
+//! dropped. Unlike ours, it may then write a value twice.
+
+use std::{
+    io, thread,
+    time::{Duration, Instant},
+};
+
+use rand::{Rng as _, SeedableRng as _};
+use rand_pcg::Pcg64;
+use rustix::process::{self, Pid, kill_process};
+use tokio::time::{sleep_until, timeout, timeout_at};
+
+use super::{
+    client::Client,
+    cluster::{Cluster, SERVERS},
+    failure::{EndToEndError, LoadError},
+    load::Data,
+};
+
+/// The client writes at least for this time before the signal, and for twice this time after it.
+const CALM: Duration = Duration::from_millis(500);
+
+/// The interval at which the client of etcd tries again.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// How long a put may take with all its attempts.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Signal {
+    Kill,
+    Term,
+    Stop,
+}
+
+/// Sends the signal to the leader, and returns the longest time between two writes after that. Then restarts that server.
+pub(super) fn longest_gap(
+    cluster: &mut Cluster,
+    signal: Signal,
+    seed: u64,
+) -> Result<Duration, EndToEndError> {
+    let leader = cluster.wait_for_leader()?.server;
+    let process = Pid::from_child(&cluster.processes[leader]);
+    let signal = match signal {
+        Signal::Kill => process::Signal::KILL,
+        Signal::Term => process::Signal::TERM,
+        Signal::Stop => process::Signal::STOP,
+    };
+    // Another thread sends the signal, so that it comes at any point of a write, and of the servers' timers.
+    let delay = CALM.mul_f64(Pcg64::seed_from_u64(seed).random_range(1.0..2.0));
+    let send = move || {
+        thread::sleep(delay);
+        kill_process(process, signal).map(|()| Instant::now()).map_err(io::Error::from)
+    };
+    let measure = || {
+        let mut client = cluster.store.client(&cluster.runtime, (leader + 1) % SERVERS)?;
+        cluster.runtime.block_on(write_until_calm(&mut client, thread::spawn(send)))
+    };
+    let gap = measure().map_err(|error| cluster.failed(error))?;
+    cluster.restart(leader)?;
+    Ok(gap)
+}
+
+async fn write_until_calm(
+    client: &mut Client,
+    signal: thread::JoinHandle<io::Result<Instant>>,
+) -> Result<Duration, LoadError> {
+    let mut times = vec![Instant::now()];
+    while !signal.is_finished() {
+        times.push(write(client).await?);
+    }
+    let sent = signal.join().map_err(|_| io::Error::other("a thread has panicked"))??;
+    // The old leader may still answer for a moment. So stop only after many writes that came long after the signal.
+    while times.iter().rev().take_while(|time| **time > sent + 2 * CALM).nth(100).is_none() {
+        times.push(write(client).await?);
+    }
+    let gaps = times.windows(2).filter(|pair| pair[1] > sent).map(|pair| pair[1] - pair[0]);
+    Ok(gaps.max().unwrap_or_default())
+}
+
+/// Writes a value, and returns when that was acknowledged.
+async fn write(client: &mut Client) -> Result<Instant, LoadError> {
+    let retries = matches!(client, Client::Etcd(_));
+    let attempts = async {
+        loop {
+            let (put, next) = (client.put("key".to_owned(), Data::SMALL.value()), Instant::now() + RETRY);
+            if !retries {
+                return put.await;
+            }
+            match timeout_at(next.into(), put).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(_)) | Err(_) => sleep_until(next.into()).await,
+            }
+        }
+    };
+    timeout(TIMEOUT, attempts).await??;
+    Ok(Instant::now())
+}
