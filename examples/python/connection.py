@@ -1,0 +1,156 @@
+"""An encrypted connection to one server: the handshake, the hello, and frames. See `docs/wire-format.md`."""
+
+import socket
+import struct
+import time
+import zlib
+from pathlib import Path
+from typing import NamedTuple
+
+from cryptography.exceptions import InvalidTag
+from noise.connection import Keypair, NoiseConnection
+from noise.exceptions import NoiseInvalidMessage
+
+VERSION = 1
+CLIENT_ROLE, CLIENT_PURPOSE = 0, 4
+REQUEST_FRAME, RESPONSE_FRAME = 11, 12
+# Magic, version, purpose or refusal, cluster, three ids of nodes, maximum size, idle time, random number.
+HELLO = struct.Struct(">8sHBxQ24xI12x")
+MAX_RECORD_DATA = 65_535 - 16
+# A server that owes a response sends pongs. If it is silent for this many seconds, the connection is broken.
+SILENCE_TIMEOUT = 3
+# Another attempt does not help against these refusals of a connection.
+PERMANENT_REFUSALS = {
+    6: "the server has another version of the protocol",
+    13: "the server has another secret",
+    14: "the server does not use a secret",
+}
+
+
+class Error(Exception):
+    """An error that another attempt does not cure."""
+
+
+class Secret(NamedTuple):
+    """The secret of a client, as `quorate secret derive --role client` writes it."""
+
+    pre_shared_key: bytes
+    server_key: bytes
+
+    @classmethod
+    def from_file(cls, path):
+        lines = (line.strip() for line in Path(path).read_text().splitlines())
+        first = next((line for line in lines if line and not line.startswith("#")), "")
+        text, _, checksum = first.rpartition("-")
+        if not text.startswith("quorate-client-1-") or checksum != f"{zlib.crc32(text.encode()):08x}":
+            raise Error(f"{path} is not a client's secret: create one with `quorate secret derive --role client`")
+        keys = bytes.fromhex(text.rpartition("-")[2])
+        return cls(keys[:32], keys[32:])
+
+
+class Connection:
+    """Sends one request at a time. After an `OSError`, the caller must close the connection."""
+
+    def __init__(self, address, secret, cluster):
+        """Connects to `host:port`. The server must belong to `cluster`, unless that is 0."""
+        host, _, port = address.rpartition(":")
+        self.socket = socket.create_connection((host.strip("[]"), int(port)), SILENCE_TIMEOUT)
+        self.decrypted = bytearray()
+        self.request_id = 0
+        try:
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._handshake(secret)
+            self._exchange_hellos(cluster)
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self):
+        self.socket.close()
+
+    def request(self, request, deadline):
+        """Sends an encoded request, and returns the encoded response."""
+        self.request_id += 1
+        request_id = struct.pack(">Q", self.request_id)
+        body = request_id + request
+        if len(body) > self.max_bytes:
+            raise Error(f"the request has {len(body)} bytes, and the server accepts {self.max_bytes}")
+        frame = struct.pack(">IB", len(body), REQUEST_FRAME) + body
+        self._write(checksum_of(frame) + frame)
+        while time.monotonic() < deadline:
+            kind, body = self._read_frame()
+            # Skip pongs, and the lists of addresses that the server sends by itself.
+            if kind == RESPONSE_FRAME and body[:8] == request_id:
+                return body[8:]
+        raise TimeoutError("the server has not responded in time")
+
+    def _handshake(self, secret):
+        header = struct.pack(">8sHxB4x", b"quorate+", VERSION, CLIENT_ROLE)
+        self.noise = NoiseConnection.from_name(b"Noise_NKpsk0_25519_ChaChaPoly_BLAKE2s")
+        self.noise.set_as_initiator()
+        self.noise.set_prologue(header)
+        self.noise.set_psks(secret.pre_shared_key)
+        self.noise.set_keypair_from_public_bytes(Keypair.REMOTE_STATIC, secret.server_key)
+        self.noise.start_handshake()
+        self.socket.sendall(header + self.noise.write_message())
+        answer = self._receive(64)
+        check_refusal(answer[10])
+        try:
+            self.noise.read_message(answer[16:])
+        except (InvalidTag, ValueError):
+            raise ConnectionError("the other side cannot prove that it is a server of this cluster") from None
+
+    def _exchange_hellos(self, cluster):
+        hello = HELLO.pack(b"quorate\n", VERSION, CLIENT_PURPOSE, cluster, 0)
+        self._write(hello + checksum_of(hello))
+        answer, checksum = self._read(HELLO.size), self._read(4)
+        _, _, refusal, self.cluster, self.max_bytes = HELLO.unpack(answer)
+        check_refusal(refusal)
+        if checksum != checksum_of(answer):
+            raise ConnectionError("the hello is damaged")
+
+    def _read_frame(self):
+        checksum, header = self._read(4), self._read(5)
+        length, kind = struct.unpack(">IB", header)
+        if length > self.max_bytes:
+            raise ConnectionError("a frame is too large")
+        body = self._read(length)
+        if checksum != checksum_of(header + body):
+            raise ConnectionError("a frame is damaged")
+        return kind, body
+
+    def _write(self, data):
+        for start in range(0, len(data), MAX_RECORD_DATA):
+            record = self.noise.encrypt(data[start : start + MAX_RECORD_DATA])
+            self.socket.sendall(struct.pack(">H", len(record)) + record)
+
+    def _read(self, count):
+        while len(self.decrypted) < count:
+            (length,) = struct.unpack(">H", self._receive(2))
+            try:
+                self.decrypted += self.noise.decrypt(self._receive(length))
+            except NoiseInvalidMessage:
+                raise ConnectionError("a record was changed on the way") from None
+        data = bytes(self.decrypted[:count])
+        del self.decrypted[:count]
+        return data
+
+    def _receive(self, count):
+        data = b""
+        while len(data) < count:
+            more = self.socket.recv(count - len(data))
+            if not more:
+                raise ConnectionError("the server has closed the connection")
+            data += more
+        return data
+
+
+def checksum_of(data):
+    return struct.pack(">I", zlib.crc32(data))
+
+
+def check_refusal(reason):
+    if reason in PERMANENT_REFUSALS:
+        raise Error(PERMANENT_REFUSALS[reason])
+    if reason != 0:
+        raise ConnectionError(f"the server has refused the connection with reason {reason}")
