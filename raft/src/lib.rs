@@ -150,5 +150,6 @@ pub use typed::Replicated;
 
 /// Compiles the program in the README as a test.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
+// The README is in another place in the published package, and Cargo knows where.
+#[doc = include_str!(concat!("../", env!("CARGO_PKG_README")))]
 struct Readme;
