@@ -55,13 +55,13 @@
 //! one machine fails, the other two continue. In `Cargo.toml`:
 //!
 //! ```toml
-//! quorate = { git = "https://github.com/quorate/quorate" } # there is no release yet
+//! quorate = { path = "../quorate/raft" } # in your clone; there is no release yet
 //! serde = { version = "1", features = ["derive"] }
 //! ```
 //!
 //! **New here? [Get started](guide::getting_started)**: it leads from an empty folder to three machines. The [guide]
-//! also explains the rules for state machines, what errors mean, how to operate servers, and how to migrate from
-//! raft-rs. It has a [list of questions](guide::faq).
+//! also lists [every guarantee](guide::guarantees), and explains the rules for state machines, what errors mean, how to
+//! operate servers, and how to migrate from raft-rs. It has a [list of questions](guide::faq).
 //!
 //! # Layers
 //!

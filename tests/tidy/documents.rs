@@ -7,10 +7,6 @@ use std::{
 
 use super::{expect_none, source::repository};
 
-/// The beginning of links to files of the repository, in documents that are also read elsewhere, such as on docs.rs.
-const ONLINE: [&str; 2] =
-    ["https://github.com/quorate/quorate/blob/main/", "https://github.com/quorate/quorate/tree/main/"];
-
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(repository().join(path)).unwrap()
 }
@@ -67,9 +63,6 @@ fn anchors(text: &str) -> Vec<String> {
 
 /// Returns the file that a link leads to, if it is in the repository.
 fn target(from: &Path, link: &str) -> Option<PathBuf> {
-    if let Some(path) = ONLINE.iter().find_map(|address| link.strip_prefix(address)) {
-        return Some(path.into());
-    }
     // This is a page of the guide.
     if let Some(page) = link.strip_prefix("super::") {
         return Some(from.with_file_name(page).with_extension("md"));
@@ -109,6 +102,22 @@ fn links_between_documents_lead_somewhere() {
         }
     }
     expect_none(&offences, "these links lead nowhere");
+}
+
+/// Rustdoc cannot link to the files of the repository, so the guide names them by their paths.
+#[test]
+fn files_that_the_guide_names_exist() {
+    let folders = ["docs/", "examples/", "maelstrom-adapter/", "raft/", "tests/"];
+    let mut offences = Vec::new();
+    for page in documents().iter().filter(|path| path.starts_with("raft/src/guide")) {
+        for quoted in read(page).split('`').filter(|text| folders.iter().any(|f| text.starts_with(f))) {
+            let file = quoted.split_once("::").map_or(quoted, |(file, _)| file);
+            if !repository().join(file).exists() {
+                offences.push(format!("{}: {file}", page.display()));
+            }
+        }
+    }
+    expect_none(&offences, "these files do not exist");
 }
 
 /// Returns the text from the line `first` to the line `last`, without comment markers.

@@ -10,6 +10,7 @@
 
 mod documents;
 mod environment;
+mod guarantees;
 mod known_bugs;
 mod layers;
 mod limits;

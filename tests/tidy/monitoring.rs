@@ -38,11 +38,12 @@ fn alerts_and_dashboards_ask_for_metrics_that_exist() {
     texts(&dashboard, "expr", &mut queries);
     texts(&dashboard, "title", &mut titles);
     assert!(queries.len() > 20 && titles.len() > 10, "the dashboard has another form");
-    let operations = read("raft/src/guide/operations.md");
+    let pages = ["determinism", "failures", "health", "limits", "operations", "security", "warnings"];
+    let guide = pages.map(|page| read(&format!("raft/src/guide/{page}.md"))).concat();
     for (file, text) in [
         ("grafana.json", queries.join("\n")),
         ("alerts.yml", read("docs/monitoring/alerts.yml")),
-        ("operations.md", operations),
+        ("the guide", guide),
     ] {
         let asked = metrics(&text);
         assert!(asked.len() > 5, "{file} asks for nothing");

@@ -3,6 +3,7 @@
 //! | page | what it is about |
 //! |---|---|
 //! | [`getting_started`] | A first program: one server, then three on one machine, then three machines. **Start here.** |
+//! | [`guarantees`] | Every guarantee, with its assumptions and the tests that check it |
 //! | [`state_machines`] | What you can replicate, what `apply` must not do, snapshots, and how a new version of your program changes the types |
 //! | [`patterns`] | Common uses of consensus, each with a short example to copy: locks, ids, workers, events and more. Also when not to use it |
 //! | [`clients`] | Calling the cluster from its servers and from other programs, and what each error means for your command |
@@ -30,6 +31,10 @@
 
 pub mod getting_started {
     #![doc = include_str!("getting_started.md")]
+}
+
+pub mod guarantees {
+    #![doc = include_str!("guarantees.md")]
 }
 
 pub mod state_machines {

@@ -89,7 +89,7 @@ pub fn to_stderr(least: Level) -> Logger {
 /// event on to `log`:
 ///
 /// ```toml
-/// quorate = { version = "0.1", features = ["tracing"] }
+/// quorate = { path = "../quorate/raft", features = ["tracing"] }
 /// tracing = { version = "0.1", features = ["log"] } # only for programs that use `log`
 /// ```
 #[cfg(feature = "tracing")]

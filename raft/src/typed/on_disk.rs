@@ -23,8 +23,7 @@ pub type DatabaseError = Box<dyn Error + Send + Sync>;
 ///
 /// Use this for states that do not fit into memory, or that are too large to be written to a snapshot again and again.
 /// For all others, a [`Replicated`](super::Replicated) type is simpler. The [guide](crate::guide::state_machines)
-/// explains when to use which, and
-/// [`examples/ledger`](https://github.com/quorate/quorate/blob/main/examples/ledger/ledger.rs) is a complete program.
+/// explains when to use which, and `examples/ledger/ledger.rs` is a complete program.
 ///
 /// To start a server with such a state, pass it an [`OnDisk`], which knows how to open the state.
 ///
