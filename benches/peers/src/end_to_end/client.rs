@@ -6,7 +6,6 @@ use super::{etcd_api, failure::LoadError};
 
 /// A client. Clones share its connections.
 #[derive(Clone)]
-#[expect(clippy::large_enum_variant, reason = "there are few of them")]
 pub(super) enum Client {
     Quorate(quorate::Client<Store>),
     Etcd(etcd_api::Client),
