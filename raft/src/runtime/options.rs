@@ -107,8 +107,15 @@ pub struct Options {
     /// [`Config::seed`](crate::Config::seed). So the nodes of a cluster make their snapshots at different times.
     ///
     /// If this is too small, the node writes the whole state too often. If it is too large, the log takes much room on
-    /// the disk, and a node needs longer to start. A multiple of the size of a snapshot is a good value.
+    /// the disk, and a node needs longer to start.
     pub compact_after_bytes: usize,
+
+    /// After a snapshot of more than 1 MiB, the next one also waits until the applied entries are this many times as large
+    /// (thesis, §5.1.3). So a large state is written less often, and snapshots take a fixed share of the disk's bandwidth.
+    /// Default: 4. With 0, only [`compact_after_bytes`](Self::compact_after_bytes) counts.
+    ///
+    /// The log needs up to five quarters of this multiple on the disk, and a node applies it again when it starts.
+    pub snapshot_expansion_factor: u32,
 
     /// The number of entries that stay in the log although the snapshot contains them. They are kept for followers that
     /// are a little behind. Default: 4,096.
@@ -160,6 +167,7 @@ impl Default for Options {
             catch_up_rounds: 10,
             catch_up_ticks: 12_000,
             compact_after_bytes: 64 << 20,
+            snapshot_expansion_factor: 4,
             keep_entries: 4_096,
             catch_up_log_bytes: 1 << 30,
             sync_state_after: Duration::from_secs(1),

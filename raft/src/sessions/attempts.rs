@@ -19,6 +19,8 @@ use crate::{
 
 /// The pause after the first attempt. It is shorter than an election, and long enough for a short overload to pass.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
+/// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few messages.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(2);
 /// The longest pause. A pause for want of a leader ends earlier if the route reports that one was elected.
 const LAST_PAUSE: Duration = Duration::from_millis(200);
 /// If there is no time left for a pause of this length, no further attempt is made.
@@ -131,7 +133,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             // another attempt only if there is enough time for it, judging by how long this one took. If the
             // outcome is unknown already, there is nothing to lose.
             let took = if self.is_in_doubt { Duration::ZERO } else { clock.now().saturating_sub(begin) };
-            if pause < PAUSE_MIN || pause + took > remaining() {
+            if remaining() / 2 < PAUSE_MIN || pause + took > remaining() {
                 return Err(self.timeout_error());
             }
             block_on_timeout(poll_fn(|context| poll_leader(&mut self.leader, context)), pause);
@@ -186,7 +188,14 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             Outcome::Applied(SessionResponse::Refused(refusal)) => self.classify_refusal(refusal).map(Err),
             Outcome::Applied(response) => Some(Ok(response)),
             Outcome::NotAccepted(refusal) if self.command.is_retryable(refusal.reason) => {
-                self.refusal = Some(refusal);
+                // A follower does not learn why its leader has refused a command.
+                let may_transfer = matches!(
+                    refusal.reason,
+                    RefusalReason::TransferringLeadership | RefusalReason::RefusedByLeader
+                );
+                if self.refusal.replace(refusal).is_none() && may_transfer {
+                    self.backoff.restart_at(TRANSFER_PAUSE);
+                }
                 None
             }
             Outcome::NotAccepted(refusal) if self.is_in_doubt => {
@@ -385,6 +394,20 @@ mod tests {
             elected.complete(Outcome::Applied(()));
             assert_eq!(attempts.poll(&mut context).is_ready(), ends);
         }
+    }
+
+    #[test]
+    fn only_the_first_pause_during_a_transfer_of_leadership_is_short() {
+        let pauses = |reason| {
+            let mut attempts = Attempts::begin(|| Completion::ticket().1, 1);
+            [(); 4].map(|()| {
+                assert_eq!(attempts.classify(refused(reason)), None);
+                attempts.backoff.next()
+            })
+        };
+        let [first, .., last] = pauses(RefusalReason::TransferringLeadership);
+        assert!(first <= TRANSFER_PAUSE && last > 2 * TRANSFER_PAUSE, "{first:?}, then {last:?}");
+        assert!(pauses(RefusalReason::Busy)[0] > TRANSFER_PAUSE);
     }
 
     #[test]

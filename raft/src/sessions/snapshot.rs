@@ -19,10 +19,12 @@
 //! Numbers have a variable length, with seven bits in each byte. Sessions are in the order of their ids, responses in
 //! the order of their sequence numbers, and keys in the order of their bytes.
 
-use std::io::{self, Read, Write};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read, Write},
+};
 
 use bytes::Bytes;
-use rpds::RedBlackTreeMapSync;
 
 use super::{
     budget::Stored,
@@ -71,7 +73,7 @@ fn write_session<R: StoredResponse>(
     output: &mut dyn Write,
 ) -> io::Result<()> {
     let SessionState { client, timeout_ms, window, used_ms, used, first_outstanding, responses } = state;
-    let count = responses.size() as u64;
+    let count = responses.len() as u64;
     for number in
         [id.index.0, id.nonce, *client, *timeout_ms, *window, *used_ms, used.0, *first_outstanding, count]
     {
@@ -149,15 +151,15 @@ fn read_session<R: StoredResponse>(
         used_ms: number()?,
         used: LogIndex(number()?),
         first_outstanding: number()?,
-        responses: RedBlackTreeMapSync::new_sync(),
+        responses: BTreeMap::new(),
     };
     for _ in 0..number()? {
         let sequence = read_number(input)?;
-        let is_next = state.responses.last().is_none_or(|(last, _)| *last < sequence);
+        let is_next = state.responses.last_key_value().is_none_or(|(last, _)| *last < sequence);
         if !is_next || sequence < state.first_outstanding {
             return Err(RestoreError::new(FormatError::Contradiction));
         }
-        state.responses.insert_mut(sequence, Stored::new(read_response(input)?));
+        state.responses.insert(sequence, Stored::new(read_response(input)?));
     }
     Ok((id, state))
 }

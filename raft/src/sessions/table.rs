@@ -1,6 +1,9 @@
 //! The table of open sessions with their responses. Its [records](super::budget) are the same on every node.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
@@ -74,8 +77,9 @@ pub(super) struct SessionState<R> {
     pub(super) used: LogIndex,
     /// The client has acknowledged all sequence numbers below this one, and does not wait for their responses.
     pub(super) first_outstanding: u64,
-    /// The responses that the client may still need, by sequence number.
-    pub(super) responses: RedBlackTreeMapSync<u64, Stored<R>>,
+    /// The responses that the client may still need, by sequence number. They change with every command, and the window
+    /// limits their number. So copying them once for each snapshot costs less than a persistent map.
+    pub(super) responses: BTreeMap<u64, Stored<R>>,
 }
 
 /// The parts of a session's command that identify it.
@@ -195,7 +199,7 @@ impl<R: StoredResponse> Table<R> {
             used_ms: self.time.now_ms,
             used: index,
             first_outstanding: 0,
-            responses: RedBlackTreeMapSync::new_sync(),
+            responses: BTreeMap::new(),
         };
         self.ends.insert((state.end_ms(), id));
         self.records.update(client, None, Some(state.charge(id)));
@@ -275,7 +279,7 @@ impl<R: StoredResponse> Table<R> {
         let (before, response) = (state.charge(id), Stored::new(response));
         let old = state.responses.get(&sequence).map(|old| old.charge(|| (id, sequence)));
         self.large_responses.update(state.client, old.flatten(), response.charge(|| (id, sequence)));
-        state.responses.insert_mut(sequence, response);
+        state.responses.insert(sequence, response);
         self.records.update(state.client, Some(before), Some(state.charge(id)));
         old.is_none()
     }
@@ -305,7 +309,7 @@ impl<R: StoredResponse> Table<R> {
 impl<R: StoredResponse> SessionState<R> {
     /// Returns the session's entry in the [`Shares`] of records.
     fn charge(&self, id: SessionId) -> ((LogIndex, SessionId), u64) {
-        ((self.used, id), SESSION_BYTES + COMMAND_BYTES * self.responses.size() as u64)
+        ((self.used, id), SESSION_BYTES + COMMAND_BYTES * self.responses.len() as u64)
     }
 
     /// Returns the log's time after which the session ends.
@@ -318,11 +322,11 @@ impl<R: StoredResponse> SessionState<R> {
     fn acknowledge(&mut self, id: SessionId, first_outstanding: u64, large_responses: &mut LargeResponses) {
         if first_outstanding > self.first_outstanding {
             self.first_outstanding = first_outstanding;
-            while let Some((&sequence, response)) = self.responses.first()
-                && sequence < first_outstanding
+            while let Some(first) = self.responses.first_entry()
+                && *first.key() < first_outstanding
             {
+                let (sequence, response) = first.remove_entry();
                 large_responses.update(self.client, response.charge(|| (id, sequence)), None);
-                self.responses.remove_mut(&sequence);
             }
         }
     }

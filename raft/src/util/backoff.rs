@@ -30,7 +30,12 @@ impl Backoff {
 
     /// Begins again with the shortest pause. Call this when an attempt has succeeded.
     pub(crate) fn reset(&mut self) {
-        self.next = self.min;
+        self.restart_at(self.min);
+    }
+
+    /// Begins again with a pause of up to `pause`.
+    pub(crate) fn restart_at(&mut self, pause: Duration) {
+        self.next = pause;
     }
 }
 

@@ -17,6 +17,9 @@ use crate::{
     runtime::options::Options,
 };
 
+/// [`Options::snapshot_expansion_factor`] does not apply to a snapshot of up to this size, because it is cheap to write.
+const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
+
 /// Decides when the next snapshot of the state machine is due. Only one is made at a time.
 pub(crate) struct Compaction {
     after_bytes: u64,
@@ -70,17 +73,25 @@ impl Compaction {
             discarded: LogIndex::ZERO,
             saver: Arc::new(Mutex::new(saver)),
         };
-        compaction.draw_due_after();
+        compaction.draw_due_after(compaction.after_bytes);
         compaction
     }
 
     /// Draws when the next snapshot is due, at random between three and five quarters of `after_bytes`. All nodes apply
     /// the same entries. With the same limit, they would all make their snapshots at the same time, and clients would
     /// notice the load.
-    fn draw_due_after(&mut self) {
-        let quarter = self.after_bytes / 4;
-        let least = self.after_bytes - quarter;
+    fn draw_due_after(&mut self, after_bytes: u64) {
+        let quarter = after_bytes / 4;
+        let least = after_bytes - quarter;
         self.due_after = least.saturating_add(self.chance.random_range(0..=2 * quarter));
+    }
+
+    /// Postpones the next snapshot if the latest one is large: see [`Options::snapshot_expansion_factor`].
+    pub(crate) fn on_snapshot_size(&mut self, bytes: u64, expansion_factor: u32) {
+        let after_bytes = bytes.saturating_mul(expansion_factor.into());
+        if bytes > SMALL_SNAPSHOT_BYTES && after_bytes > self.after_bytes {
+            self.draw_due_after(after_bytes);
+        }
     }
 
     /// Adds the size of entries that the applier was given.
@@ -118,7 +129,7 @@ impl Compaction {
                 "cuts are ordered by their indexes"
             );
             self.cuts.push_back(Cut { index: handed_out, handed_out_bytes: self.handed_out_bytes });
-            self.draw_due_after();
+            self.draw_due_after(self.after_bytes);
         }
         is_due
     }
@@ -254,6 +265,21 @@ mod tests {
         assert!(!compaction.take_due(LogIndex(12)));
         compaction.on_ended();
         assert!(compaction.take_due(LogIndex(12)));
+    }
+
+    #[test]
+    fn a_large_snapshot_postpones_the_next_one() {
+        let mebibytes_until_due = |snapshot_bytes, factor| {
+            let mut compaction = compaction(1_000, LogIndex::ZERO);
+            compaction.on_snapshot_size(snapshot_bytes, factor);
+            (1..).find(|_| {
+                compaction.on_handed_out(1 << 20);
+                compaction.take_due(LogIndex(1))
+            })
+        };
+        assert!((Some(300)..=Some(501)).contains(&mebibytes_until_due(100 << 20, 4)));
+        assert_eq!(mebibytes_until_due(100 << 20, 0), Some(1));
+        assert_eq!(mebibytes_until_due(SMALL_SNAPSHOT_BYTES, 4), Some(1));
     }
 
     #[test]

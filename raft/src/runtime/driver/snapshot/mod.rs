@@ -119,6 +119,7 @@ impl Driver {
             debug!(self.logger, "the leader's snapshot is newer than snapshot {last} -> drop it");
             return;
         }
+        self.compaction.on_snapshot_size(snapshot.data.size(), self.options.snapshot_expansion_factor);
         let followers = self.raw.status().progress;
         let (keep, outrun) = self.compaction.entries_to_keep(&snapshot, &followers, &self.options);
         if let Some(follower) = outrun {
