@@ -66,7 +66,7 @@
 //! - [`plan`] describes as data what happens in a simulation. [`trace`] is a readable record of what has happened.
 //! - [`os`] is a simulated operating system, on which real servers and clients run from a seed.
 //! - [`conformance`] checks whether your own storage fulfills its contract.
-//! - The crate [`linearizability`] checks histories, also those of your own tests.
+//! - The crate `linearizability` checks histories, also those of your own tests.
 //! - [`disk`] is the in-memory file system of the simulated machines. It loses unsynced data, tears writes and returns
 //!   errors when a test tells it to. You can also use it alone, for any code that uses
 //!   [`FileSystem`](quorate::storage::FileSystem).

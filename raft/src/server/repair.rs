@@ -92,6 +92,8 @@ impl Admitted {
                     return Ok(());
                 }
             };
+            // A log that has failed takes no repair until it is opened again.
+            log.damaged_groups().map_err(|error| ServerError::Stopped(error.into()))?;
             if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
                 return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });
             }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::files;
 
 /// The oldest first.
-const FILES: [&str; 1] = ["typed-1"];
+const FILES: [&str; 1] = ["typed-2"];
 
 /// Has a variant of each kind that serde knows.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

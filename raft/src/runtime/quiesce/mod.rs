@@ -279,12 +279,6 @@ impl FailureDetector {
         self.server(server).is_dead()
     }
 
-    /// Returns the number of quiesced nodes.
-    #[must_use]
-    pub fn quiesced_count(&self) -> usize {
-        self.groups.values().filter(|group| group.quiesced.is_some()).count()
-    }
-
     /// Returns the other server. If it is new, the two servers exchange server heartbeats from now on.
     fn server(&mut self, id: NodeId) -> &mut Peer {
         self.servers.entry(id).or_insert_with(|| Peer::new(self.now))

@@ -49,7 +49,15 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/announced_address_is_deleted.json"), ANNOUNCED_ADDRESS_IS_DELETED),
     (include_str!("plans/hung_leader_finds_no_successor.json"), HUNG_LEADER_FINDS_NO_SUCCESSOR),
     (include_str!("plans/damaged_server_misses_new_addresses.json"), DAMAGED_SERVER_MISSES_ADDRESSES),
+    (include_str!("plans/failed_log_waits_for_repair.json"), FAILED_LOG_WAITS_FOR_REPAIR),
+    (include_str!("plans/restart_loses_the_last_copy.json"), RESTART_LOSES_THE_LAST_COPY),
 ];
+
+/// A write failed while a server repaired its main group. It tried again until its timeout, although only a restart helps.
+const FAILED_LOG_WAITS_FOR_REPAIR: &str = "a server whose log had failed went on waiting for a repair";
+
+/// A bad block stopped the only server of a group, which was running again when the checker looked.
+const RESTART_LOSES_THE_LAST_COPY: &str = "the checker expected a state that a restart had taken from memory";
 
 /// All servers had damaged entries and new addresses, and only one was given the list. The others asked only at the old
 /// addresses, because a server began to look for its peers after its repair.

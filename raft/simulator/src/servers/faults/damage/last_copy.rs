@@ -139,13 +139,16 @@ impl ServerCluster {
 
     /// Waits until no running server needs a damaged entry any more.
     fn await_replacement(&mut self, group: GroupId, entry: EntryId) -> Step {
+        let bad_blocks = |cluster: &Self| cluster.hosts.iter().filter(|host| host.has_bad_block).count();
+        let bad_blocks_before = bad_blocks(self);
         for _ in 0..30 {
             self.run_for(Duration::from_secs(1))?;
             if self.copies().lost().iter().all(|(_, item)| *item != Item::Entry(group, entry)) {
                 self.context.count(Count::AllCopiesReplaced);
                 return Ok(());
             }
-            if self.wanted().into_iter().any(|at| self.hosts[at].status().is_none()) {
+            let has_restarted = bad_blocks(self) < bad_blocks_before;
+            if has_restarted || self.wanted().into_iter().any(|at| self.hosts[at].status().is_none()) {
                 // A write to a bad block has stopped a server, so its memory is gone, and the last copy with it.
                 self.check_copies();
                 return Ok(());
