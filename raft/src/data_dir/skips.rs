@@ -90,7 +90,7 @@ impl Skips {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{env, metadata::Method};
+    use crate::{env, metadata::Method, server::format_tests};
 
     const GROUP: GroupId = GroupId(3);
     const CALL: Call = Call { index: 7, method: Method::Apply };
@@ -107,5 +107,11 @@ mod tests {
         open().learn(GROUP, 10, [CALL]);
         assert_eq!(open().of(GROUP), GroupSkips { decided: [CALL].into(), promise: None });
         assert_eq!(open().of(GroupId::MAIN), GroupSkips::default());
+    }
+
+    #[test]
+    fn files_of_every_version_can_be_read() {
+        let skips = GroupSkips { decided: [CALL].into(), promise: Some(Skip { call: CALL, at: 10 }) };
+        format_tests::check(&["server-skips-1"], &[BTreeMap::from([(GROUP, skips)])]);
     }
 }

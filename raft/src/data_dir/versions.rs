@@ -154,7 +154,7 @@ impl Versions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::LocalFileSystem;
+    use crate::{server::format_tests, storage::LocalFileSystem};
 
     const GROUP: GroupId = GroupId(7);
 
@@ -185,5 +185,10 @@ mod tests {
         versions.activate(GROUP, 3);
         assert_eq!((versions.active(GROUP), versions.outdated()), (3, vec![]));
         assert_eq!(versions.require(GROUP, 4), Err(ProgramTooOld { needed: 4, known: 3 }));
+    }
+
+    #[test]
+    fn files_of_every_version_can_be_read() {
+        format_tests::check(&["server-versions-1"], &[BTreeMap::from([(GROUP, 2_u32)])]);
     }
 }

@@ -51,3 +51,15 @@ impl System {
         Ok(outers)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::format_tests;
+
+    #[test]
+    fn records_of_every_version_can_be_read() {
+        let record: Record = (SystemState::new(7), None, vec!["command".into()], "outer".into());
+        format_tests::check(&["server-commits-1"], &[record]);
+    }
+}

@@ -1,8 +1,8 @@
 //! Tests that all versions of requests, responses, system commands and the file `identity` can be read: see `raft/tests/formats`. They are
-//! unit tests because the types are private.
+//! unit tests because the types are private. Other modules use [`check`] for their own formats.
 
 #[path = "../../tests/formats/files.rs"]
-mod files;
+pub(crate) mod files;
 
 use std::{collections::BTreeSet, fmt::Debug};
 
@@ -357,7 +357,7 @@ fn system_commands() -> Vec<SystemCommand> {
 
 /// Checks that the values can be read from the files of all versions, and that they are written as in the latest
 /// version. Values are identified by their position in the list, so add new ones at the end.
-fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(versions: &[&str], values: &[T]) {
+pub(crate) fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(versions: &[&str], values: &[T]) {
     let names: Vec<_> = (1..=values.len()).map(|number| number.to_string()).collect();
     let bytes = values.iter().map(|value| encode(value).to_vec());
     let today: Vec<_> = names.iter().map(String::as_str).zip(bytes).collect();

@@ -74,7 +74,7 @@ mod builder;
 #[cfg(feature = "dashboard")]
 mod dashboard;
 #[cfg(test)]
-mod format_tests;
+pub(crate) mod format_tests;
 mod group_builder;
 mod log_addresses;
 mod repair;

@@ -8,7 +8,7 @@
 //!   Each request in flight is a task of tokio, all in one thread. Ours is the public [`Client`](::quorate::Client).
 //! - **What differs.** Our connections are encrypted, and our commands take effect exactly once. etcd has neither here.
 //!   It keeps old versions of each key in a B-tree on disk, beside its log. Our servers have the store of the example
-//!   `kv_server`, which keeps the keys in memory, and write a snapshot of them for each 64 MiB of log.
+//!   `kv_server`, which keeps the keys in memory, and write a snapshot of them from time to time.
 
 mod client;
 mod cluster;

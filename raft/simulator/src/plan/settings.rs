@@ -124,6 +124,7 @@ settings! {
         catch_up_rounds: u32,
         catch_up_ticks: u32,
         compact_after_bytes: usize,
+        snapshot_expansion_factor: u32,
         keep_entries: u64,
         catch_up_log_bytes: u64,
         #[serde(with = "serde_micros")]

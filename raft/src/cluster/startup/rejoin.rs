@@ -53,7 +53,7 @@ const DAMAGES_MAX: u32 = 3;
 const ASIDE: &str = "damaged-";
 
 /// The content of the file `rejoining`: the decision of a member to rejoin its cluster.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Decision {
     /// The number of the folder into which the damaged files are being moved. `None` when all of them were moved.
     aside: Option<u32>,

@@ -134,3 +134,19 @@ impl<R: StoredResponse> StateMachine for Recorded<R> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{server::format_tests::files, sessions::SessionOptions};
+
+    #[test]
+    fn changes_of_every_version_can_be_replayed() {
+        let open = SessionCommand::Open { nonce: 9, client: 3, options: SessionOptions::default() };
+        let (mut journal, mut bytes) = (Journal::<Bytes>::after(&[]), Vec::new());
+        journal.push(LogIndex(5), &open.encode(), 0, None);
+        journal.write(&mut bytes).unwrap();
+        files::expect_today("session-changes-6", &[("open", bytes.clone())]);
+        assert_eq!(replay::<Bytes>(&[bytes]).unwrap().0.usage().sessions, 1);
+    }
+}

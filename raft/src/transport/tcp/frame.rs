@@ -275,6 +275,7 @@ pub(crate) fn put_with(buffer: &mut Vec<u8>, kind: Kind, append_body: impl FnOnc
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::format_tests::files;
 
     fn framed(kind: Kind, body: &[u8]) -> BytesMut {
         let mut buffer = BytesMut::new();
@@ -285,6 +286,7 @@ mod tests {
     #[test]
     fn frames_come_out_as_they_went_in() {
         let mut buffer = framed(Kind::Ping, b"12345678");
+        files::expect_today("frames-1", &[("ping", buffer.to_vec())]);
         put(&mut buffer, Kind::Message, &vec![7; 300_000]);
         put(&mut buffer, Kind::SnapshotReceived, b"");
         let mut reader = FrameReader::new(&buffer[..], 300_000);

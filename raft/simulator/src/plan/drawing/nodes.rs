@@ -59,6 +59,7 @@ pub(super) fn draw(profile: Profile, random: &mut Random, voters: u64) -> NodeSe
         catch_up_rounds: one_of(random, &[2, 4, usual.catch_up_rounds]),
         catch_up_ticks: one_of(random, &[1_000, usual.catch_up_ticks]),
         compact_after_bytes: one_of(random, &[2_000, 10_000, 50_000]),
+        snapshot_expansion_factor: [usual.snapshot_expansion_factor, 0, 1][election_ticks as usize % 3],
         keep_entries: one_of(random, &[0, 5, 100, usual.keep_entries]),
         catch_up_log_bytes: one_of(random, &[2_000, 50_000, usual.catch_up_log_bytes]),
         sync_state_after: [Duration::from_millis(200), usual.sync_state_after, Duration::from_secs(30)]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::{logging, storage::LocalFileSystem, transport::TcpOptions};
+use crate::{logging, server::format_tests, storage::LocalFileSystem, transport::TcpOptions};
 
 #[test]
 fn a_start_goes_on_where_the_last_one_was_interrupted() {
@@ -50,4 +50,11 @@ fn a_damaged_decision_is_made_again() {
     let error = rejoin.prepare(true).unwrap_err().to_string();
     assert!(error.contains("waited for 127.0.0.1:1"), "{error}");
     assert!(path.join("identity").exists(), "the others have not confirmed anything");
+}
+
+#[test]
+fn files_of_every_version_can_be_read() {
+    let former = Some(FormerIdentity { cluster: 7, node: 3 });
+    let decision = Decision { aside: Some(1), members: vec!["b:1".to_owned()], former };
+    format_tests::check(&["server-rejoining-1"], &[decision]);
 }

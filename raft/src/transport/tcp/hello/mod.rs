@@ -185,6 +185,7 @@ pub(super) fn read_first_bytes(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::format_tests::files;
 
     fn hello() -> Hello {
         let own = Identity { cluster: 0x0102_0304_0506_0708, node: NodeId(9), incarnation: u64::MAX };
@@ -202,6 +203,7 @@ mod tests {
 
     #[test]
     fn a_hello_survives_its_way() {
+        files::expect_today("hellos-1", &[("hello", hello().to_bytes().to_vec())]);
         assert_eq!(Hello::from_bytes(&hello().to_bytes()), Ok(hello()));
     }
 
