@@ -92,7 +92,8 @@ fn read(path: &Path) -> io::Result<BTreeMap<NodeId, u64>> {
 fn parse(text: &str) -> Option<BTreeMap<NodeId, u64>> {
     let (body, checksum) = text.strip_suffix('\n')?.rsplit_once('\n')?;
     let mut lines = body.lines();
-    let is_whole = u32::from_str_radix(checksum, 16).ok()? == crc32fast::hash(body.as_bytes());
+    // Compare the text, because a parser would overlook the bit that turns a digit into a capital letter.
+    let is_whole = checksum == format!("{:08x}", crc32fast::hash(body.as_bytes()));
     if !is_whole || lines.next()? != FORMAT {
         return None;
     }
@@ -173,9 +174,9 @@ mod tests {
     fn a_damaged_file_is_told_wherever_a_bit_flipped() {
         let text = render(&BTreeMap::from([(NODE, 7), (NodeId(3), 8)]));
         assert!(parse(&text).is_some());
-        for at in 0..text.len() {
+        for (at, bit) in (0..text.len()).flat_map(|at| (0..7).map(move |bit| (at, bit))) {
             let mut damaged = text.clone().into_bytes();
-            damaged[at] ^= 1;
+            damaged[at] ^= 1 << bit;
             let damaged = String::from_utf8(damaged).unwrap();
             assert!(parse(&damaged).is_none(), "{damaged:?}");
             assert!(parse(&text[..at]).is_none(), "cut to {at}");
