@@ -26,6 +26,10 @@ const LAST_PAUSE: Duration = Duration::from_millis(200);
 /// If there is no time left for a pause of this length, no further attempt is made.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 
+/// How many pauses of a command may end early. A server that has just started refuses commands although it knows a leader,
+/// so without a limit, the attempts would follow each other without any pause.
+const SHORT_PAUSES_MAX: u8 = 3;
+
 /// A command that may be in the log more than once.
 pub(crate) trait Repeatable<R> {
     /// Proposes it, for the first time or again.
@@ -56,6 +60,8 @@ pub(crate) struct Attempts<R, C> {
     pause: Option<Sleep>,
     /// Ends the pause early, if the last attempt has failed for want of a leader.
     leader: Option<Ticket<()>>,
+    /// How many pauses have ended early.
+    short_pauses: u8,
     /// Whether the outcome of an earlier attempt is unknown, so that the command may have been applied.
     is_in_doubt: bool,
     /// The reason why the last attempt was refused, if the reason is temporary.
@@ -75,6 +81,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             ticket,
             pause: None,
             leader: None,
+            short_pauses: 0,
             is_in_doubt: false,
             refusal: None,
             backoff,
@@ -136,7 +143,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             if remaining() / 2 < PAUSE_MIN || pause + took > remaining() {
                 return Err(self.timeout_error());
             }
-            block_on_timeout(poll_fn(|context| poll_leader(&mut self.leader, context)), pause);
+            block_on_timeout(poll_fn(|context| self.poll_leader(context)), pause);
         }
     }
 
@@ -157,12 +164,13 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             if self.ticket.is_none() && !self.may_retry {
                 return Poll::Ready(Err(self.timeout_error()));
             }
-            if let Some(pause) = &mut self.pause {
-                if poll_leader(&mut self.leader, context).is_pending() {
-                    ready!(Pin::new(pause).poll(context));
-                }
-                self.pause = None;
+            if self.pause.is_some()
+                && self.poll_leader(context).is_pending()
+                && let Some(pause) = &mut self.pause
+            {
+                ready!(Pin::new(pause).poll(context));
             }
+            self.pause = None;
             let ticket = self.ticket.get_or_insert_with(|| self.command.propose());
             let outcome = ready!(Pin::new(ticket).poll(context));
             self.ticket = None;
@@ -173,6 +181,15 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         }
     }
 
+    /// Is ready when the ticket in `leader` reports a leader. Removes a ticket that is done.
+    fn poll_leader(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(ticket) = &mut self.leader else { return Poll::Pending };
+        let elected = ready!(Pin::new(ticket).poll(context)).applied();
+        self.leader = None;
+        self.short_pauses += u8::from(elected.is_some());
+        elected.map_or(Poll::Pending, Poll::Ready)
+    }
+
     /// Evaluates the outcome of an attempt. Returns a response, or an error that another attempt would not change.
     /// Returns `None` if another attempt should be made.
     fn classify(
@@ -181,7 +198,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
     ) -> Option<Result<SessionResponse<R>, SessionError>> {
         if !self.lacks_leader(&outcome) {
             self.leader = None;
-        } else if self.leader.is_none() {
+        } else if self.leader.is_none() && self.short_pauses < SHORT_PAUSES_MAX {
             self.leader = self.command.await_leader();
         }
         match outcome {
@@ -241,14 +258,6 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             SessionRefusal::NotUnderstood => Some(SessionError::NotUnderstood),
         }
     }
-}
-
-/// Is ready when the ticket in `leader` reports a leader. Removes a ticket that is done.
-fn poll_leader(leader: &mut Option<Ticket<()>>, context: &mut Context<'_>) -> Poll<()> {
-    let Some(ticket) = leader else { return Poll::Pending };
-    let outcome = ready!(Pin::new(ticket).poll(context));
-    *leader = None;
-    outcome.applied().map_or(Poll::Pending, Poll::Ready)
 }
 
 #[cfg(test)]

@@ -51,7 +51,12 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/damaged_server_misses_new_addresses.json"), DAMAGED_SERVER_MISSES_ADDRESSES),
     (include_str!("plans/failed_log_waits_for_repair.json"), FAILED_LOG_WAITS_FOR_REPAIR),
     (include_str!("plans/restart_loses_the_last_copy.json"), RESTART_LOSES_THE_LAST_COPY),
+    (include_str!("plans/attempts_never_pause.json"), ATTEMPTS_NEVER_PAUSE),
 ];
+
+/// A leader that had just started refused a command until it knew the programs of the others. Each pause ended at once,
+/// because there was a leader.
+const ATTEMPTS_NEVER_PAUSE: &str = "the attempts of a command kept a thread busy";
 
 /// A write failed while a server repaired its main group. It tried again until its timeout, although only a restart helps.
 const FAILED_LOG_WAITS_FOR_REPAIR: &str = "a server whose log had failed went on waiting for a repair";
