@@ -168,7 +168,7 @@ impl Checker {
     pub(super) fn on_stopped(&mut self, id: NodeId) -> Option<FencingToken> {
         let node = self.node(id);
         node.disk.stop();
-        (node.role, node.leader, node.applied) = (None, None, None);
+        (node.role, node.leader, node.applied_at_stop) = (None, None, node.applied.take());
         self.forget_what_is_not_durable(id);
         self.forget_guard_of(id)
     }

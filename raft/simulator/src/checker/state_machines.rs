@@ -117,7 +117,7 @@ impl Checker {
 
     /// Checks the answer to a linearizable read. Everything up to `committed` was committed when the read began.
     pub(crate) fn on_answered(&self, id: NodeId, committed: LogIndex) -> Result<(), BrokenGuarantee> {
-        let applied = self.applied(id);
+        let applied = self.nodes.get(&id).and_then(|node| node.applied.or(node.applied_at_stop));
         ensure(applied >= Some(committed), READS, || {
             format!(
                 "the answer contains the log up to {applied:?}, but {committed} was committed when the read began"

@@ -52,7 +52,11 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/failed_log_waits_for_repair.json"), FAILED_LOG_WAITS_FOR_REPAIR),
     (include_str!("plans/restart_loses_the_last_copy.json"), RESTART_LOSES_THE_LAST_COPY),
     (include_str!("plans/attempts_never_pause.json"), ATTEMPTS_NEVER_PAUSE),
+    (include_str!("plans/answered_before_it_stopped.json"), ANSWERED_BEFORE_IT_STOPPED),
 ];
+
+/// A node answered a read in the last turn of a planned stop.
+const ANSWERED_BEFORE_IT_STOPPED: &str = "the checker forgot what a node had applied when it stopped";
 
 /// A leader that had just started refused a command until it knew the programs of the others. Each pause ended at once,
 /// because there was a leader.

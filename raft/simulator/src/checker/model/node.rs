@@ -26,6 +26,8 @@ pub(crate) struct Observed {
     pub(crate) handed_out: EntryId,
     /// The last entry that its state machine has applied, or `None` if the node has no process.
     pub(crate) applied: Option<LogIndex>,
+    /// What it had applied when its last process ended. A node that stops answers reads in its last turn.
+    pub(crate) applied_at_stop: Option<LogIndex>,
     /// The batches that are not applied yet, each with its last entry and its size in bytes.
     pub(crate) applying: VecDeque<(LogIndex, usize)>,
     /// The node was created without a membership, and no snapshot has brought one yet.
