@@ -370,8 +370,8 @@ impl File for fs::File {
 fn has_name(file: &fs::File, path: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt as _;
 
-    // Ask only for the inode numbers. Since Linux 6.13, the first write after somebody has read a file's times must
-    // update them, which makes a small commit a tenth slower.
+    // Request only the inode numbers, and not the timestamps. Since Linux 6.13, reading a file's timestamps makes the next
+    // write update them, which slows a small commit by about 10 %.
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};

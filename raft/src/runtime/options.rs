@@ -115,6 +115,7 @@ pub struct Options {
     /// Default: 4. With 0, only [`compact_after_bytes`](Self::compact_after_bytes) counts.
     ///
     /// The log needs up to five quarters of this multiple on the disk, and a node applies it again when it starts.
+    /// Only snapshots that the node has made itself since its start count.
     pub snapshot_expansion_factor: u32,
 
     /// The number of entries that stay in the log although the snapshot contains them. They are kept for followers that

@@ -299,11 +299,8 @@ impl Caller {
                 history.on_linearizable(view, before.latest + 1)?;
                 history.on_acknowledged(command.number().unwrap_or_default(), view)?;
                 if self.context.plan.has_true_clocks() {
-                    history.on_time_sample(TimeSample {
-                        time: view.time,
-                        sent: before.time,
-                        answered: now,
-                    })?;
+                    let sample = TimeSample { time: view.time, sent: before.time, answered: now };
+                    history.on_time_sample(sample)?;
                 }
             }
             Request::CallOnce(number) => {
