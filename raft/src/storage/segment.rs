@@ -52,8 +52,14 @@ impl Segment {
     }
 }
 
-/// Reads the header of a segment, whose file has this size.
-pub(super) fn read_header(file: &dyn File, path: &Path, size: u64) -> Result<Header, OpenError> {
+/// Returns the offset of the header's copy in a file of this size. It stays there until the segment is nearly full, and
+/// by then each index has a copy.
+pub(super) const fn header_copy_offset(size: u64) -> u64 {
+    (size / PAGE as u64).saturating_sub(1) * PAGE as u64
+}
+
+/// Reads the header at `offset` of a segment, whose file has this size.
+pub(super) fn read_header(file: &dyn File, path: &Path, size: u64, offset: u64) -> Result<Header, OpenError> {
     let explain = |error| match error {
         HeaderError::Version(found) => OpenError::Version { path: path.to_owned(), found, known: VERSION },
         HeaderError::Damaged => Damage::new(path, 0, "the header does not match its checksum").into(),
@@ -63,13 +69,13 @@ pub(super) fn read_header(file: &dyn File, path: &Path, size: u64) -> Result<Hea
     if size < prefix.len() as u64 {
         return Err(cut_short());
     }
-    file.read_exact_at(&mut prefix, 0).context("read", path)?;
+    file.read_exact_at(&mut prefix, offset).context("read", path)?;
     let length = Header::length(&prefix).map_err(explain)?;
     if frames_start(length) > size {
         return Err(cut_short());
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or_default()];
-    file.read_exact_at(&mut bytes, 0).context("read", path)?;
+    file.read_exact_at(&mut bytes, offset).context("read", path)?;
     Header::decode(&bytes).map_err(explain)
 }
 
@@ -107,9 +113,10 @@ impl SpareFile {
     // directory. So a segment never has an incomplete header, and the file's earlier contents can never be read as a
     // segment. Before the rename, the log has not changed, because the header of a spare file has no meaning.
 
-    /// Writes the header of the future segment.
+    /// Writes the header of the future segment, and its copy.
     pub(super) fn write_header(&self, header: &Header) -> Result<(), OpenError> {
-        self.file.write_all_at(&header.encode(), 0).context("write to", &self.path)
+        let (page, offsets) = (header.encode(), [0, header_copy_offset(self.size)]);
+        offsets.iter().try_for_each(|at| self.file.write_all_at(&page, *at)).context("write to", &self.path)
     }
 
     /// Makes the header durable.

@@ -97,15 +97,45 @@ fn an_idle_log_confirms_its_last_write() {
     }
 }
 
-#[test]
-fn a_confirmed_log_that_has_lost_all_its_last_pages_does_not_open() {
+/// Returns whether a log notices that all its frames and the trailer are zeros.
+fn notices_lost_pages(image: Image) -> bool {
     let directory = tempfile::tempdir().unwrap();
-    for (name, mut bytes) in Image::with_terms(1, true, &[1; 30], 1).0 {
-        bytes.iter_mut().skip(2 * PAGE).for_each(|byte| *byte = 0);
+    for (name, mut bytes) in image.0 {
+        bytes.iter_mut().skip(PAGE).for_each(|byte| *byte = 0);
         fs::write(directory.path().join(name), bytes).unwrap();
     }
-    let error = crate::storage::inspect(directory.path()).unwrap().log.unwrap_err().to_string();
-    assert!(error.contains("acknowledged data up to offset"), "{error}");
+    let log = crate::storage::inspect(directory.path()).unwrap().log;
+    log.is_err_and(|error| error.to_string().contains("acknowledged data up to offset"))
+}
+
+#[test]
+fn a_closed_log_that_has_lost_all_its_last_pages_does_not_open() {
+    assert!(notices_lost_pages(Image::with_terms(1, true, &[1; 30], 1)));
+}
+
+#[test]
+fn a_log_that_was_never_idle_and_has_lost_all_its_last_pages_does_not_open() {
+    let server = Server::open(&Image::written(1, false, |_, _| {}));
+    let mut storage = server.log.group(MAIN, NodeId(1), members()).unwrap();
+    // These writes fit into one segment, and take more than five seconds.
+    let is_noticed = (1..=50).any(|index| {
+        append(&mut storage, [(index, 1)], 0);
+        std::thread::sleep(Duration::from_millis(100));
+        notices_lost_pages(server.image())
+    });
+    assert!(is_noticed);
+}
+
+#[test]
+fn the_header_of_a_segment_without_frames_has_a_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = Arc::new(Observed::default());
+    let _open = DiskLog::open_in(files, directory.path(), options(), logging::discard()).unwrap();
+    let mut image = Image::of(directory.path());
+    let (_, segment) = image.0.iter_mut().find(|(_, bytes)| !bytes.is_empty()).unwrap();
+    // The first write may have been cut off, so the page after the header does not count either.
+    segment[..3 * PAGE].fill(0);
+    assert_eq!(Server::open(&image).log.damaged_groups().unwrap(), []);
 }
 
 #[test]

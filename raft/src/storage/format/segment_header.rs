@@ -1,7 +1,7 @@
 //! The header of a segment, which identifies the log and the segment's place in it.
 //!
 //! The header is written and flushed before the file gets its name as a segment, so every segment has a valid header.
-//! Each [index](super::index) repeats it.
+//! The last page of a new segment has a copy, and each [index](super::index) repeats it.
 
 use std::ops::Range;
 

@@ -25,7 +25,7 @@ use super::{
     format::{file_names::FileName, frame::FramePurpose},
     groups::{GroupLog, Groups},
     options::OnDamage,
-    segment::{Segment, read_header},
+    segment::{Segment, header_copy_offset, read_header},
     snapshot::file::{Owner, SnapshotFile},
 };
 use crate::{
@@ -193,8 +193,9 @@ fn open_any_size(
     let path = FileName::Segment(sequence).path(directory);
     let file = files.open(&path, mode).context("open", &path)?;
     let size = file.size().context("read the size of", &path)?;
-    let header = read_header(&*file, &path, size).or_else(|error| {
-        let copy = Scan::find_header(&*file, size, sequence).ok().flatten().ok_or(error)?;
+    let header = read_header(&*file, &path, size, 0).or_else(|error| {
+        let copy = read_header(&*file, &path, size, header_copy_offset(size)).ok();
+        let copy = copy.or_else(|| Scan::find_header(&*file, size, sequence).ok()?).ok_or(error)?;
         damage.push(Damage::new(&path, 0, "the header cannot be read, but its copy can"));
         Ok::<_, OpenError>(copy)
     })?;

@@ -202,6 +202,7 @@ fn hazard_04_a_segment_has_its_name_only_when_it_is_whole() {
         "sync spare-0000000000000000.tmp",
         "rename to spare-0000000000000000",
         "write spare-0000000000000000", // The header.
+        "write spare-0000000000000000", // Its copy.
         "sync spare-0000000000000000",
         "rename to segment-0000000000000001",
         "sync directory .",

@@ -3,6 +3,9 @@
 //! Each write records that the ones before it are durable. Until that has happened to a write, recovery cannot tell damage
 //! to it from a crash that has cut it off. So if no further write comes, this thread writes the trailer again, with the
 //! same information.
+//!
+//! That information is at the end of the log, and would be lost with it. So this thread also repeats it in the segment's
+//! header, whether the log is idle or not.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -32,10 +35,13 @@ impl Confirmer {
             while !stopped.wait(INTERVAL) {
                 let mut writer = writer.lock();
                 let end = Some((writer.staged.segment().sequence, writer.staged.end()));
-                if std::mem::replace(&mut before, end) == end && !writer.shared.has_failed() {
-                    // After a shortage, the next interval tries again. Any other error has failed the log.
-                    let _confirmed = writer.confirm();
-                }
+                // After a shortage, the next interval tries again. Any other error has failed the log.
+                let _confirmed = match std::mem::replace(&mut before, end) {
+                    _ if writer.shared.has_failed() => Ok(()),
+                    None => Ok(()),
+                    before if before == end => writer.confirm(),
+                    Some(_) => writer.confirm_in_header(),
+                };
             }
         };
         let thread = thread::Builder::new().name("log-confirmer".to_owned()).spawn(run)?;

@@ -184,6 +184,11 @@ impl LogWriter {
         self.staged.confirm_all();
         self.staged.write().map_err(|error| self.shared.postpone_or_fail(error))?;
         self.staged.sync().map_err(|error| self.shared.fail(error))?;
+        self.confirm_in_header()
+    }
+
+    /// Records in the segment's header how far the log is durable. The next flush makes that durable too.
+    fn confirm_in_header(&self) -> Result<(), StorageError> {
         self.staged.confirm_in_header().map_err(|error| self.shared.postpone_or_fail(error))
     }
 
