@@ -44,6 +44,9 @@ pub(crate) trait Peers {
     /// Returns the members with which a group began, if this server knows them.
     fn initial_members(&self, group: GroupId) -> Option<Membership>;
 
+    /// Returns whether the data of a server are lost, and a new server has taken its place.
+    fn is_lost(&self, server: NodeId) -> bool;
+
     /// Returns what each server that answers has of each of these groups.
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries>;
 
@@ -127,7 +130,10 @@ impl Repairer {
             let own = reader.summary();
             let step = match plan::copy_step(&own, &others, reader.is_open()) {
                 Some(step) => step,
-                None => plan::last_step(group, &own, &others, self.electorate(group, &reader, &own)?),
+                None => {
+                    let electorate = self.electorate(group, &reader, &own)?;
+                    plan::last_step(group, &own, &others, electorate, |server| peers.is_lost(server))
+                }
             };
             let (from, fetched) = match step {
                 Step::Done => return Ok(Progress::Repaired),

@@ -127,6 +127,7 @@ pub(super) fn last_step(
     own: &LogSummary,
     others: &Summaries,
     electorate: &Electorate,
+    is_lost: impl Fn(NodeId) -> bool,
 ) -> Step {
     let Some((first, term)) = own.damaged.first().and_then(|first| Some((first, own.term(first.first)?)))
     else {
@@ -139,15 +140,9 @@ pub(super) fn last_step(
             nobody("it intact", others)
         ))
     };
-    // A server that has lost entries, or that has another replica now, does not know what the voter has acknowledged.
-    let answer = |node: NodeId| {
-        let is_voter =
-            |log: &LogSummary| !log.has_lost_entries && log.replica.is_none_or(|replica| replica == node.0);
-        others.get(&group.server_of(node)).map(|other| &other.log).filter(|log| is_voter(log))
-    };
-    let absent =
-        electorate.nodes.iter().filter(|node| Some(node.0) != own.replica && answer(**node).is_none());
-    let absent: BTreeSet<_> = absent.map(|node| group.server_of(*node)).collect();
+    let servers = electorate.nodes.iter().filter(|node| Some(node.0) != own.replica);
+    let mut absent: BTreeSet<_> = servers.map(|node| group.server_of(*node)).collect();
+    absent.retain(|server| !others.contains_key(server) && !is_lost(*server));
     if !absent.is_empty() {
         return wait(format!(
             ". Start {}, which may have it. If that is impossible, {RECOVER}",
@@ -164,7 +159,15 @@ pub(super) fn last_step(
     if electorate.nodes.is_empty() || others.values().any(may_commit) {
         return wait(". It waits for the next leader".to_owned());
     }
-    if electorate.voters.is_quorum(|node| answer(node).is_some_and(|log| !log.contains(index, term))) {
+    // A server that has lost entries, or that has another replica now, does not know what the voter has acknowledged.
+    let never_had = |node: NodeId| {
+        others.get(&group.server_of(node)).is_some_and(|ReplicaSummary { log, .. }| {
+            !log.has_lost_entries
+                && log.replica.is_none_or(|replica| replica == node.0)
+                && !log.contains(index, term)
+        })
+    };
+    if electorate.voters.is_quorum(never_had) {
         Step::Discard(index, term, Evidence::Minority)
     } else if first.is_unconfirmed {
         Step::Discard(index, term, Evidence::Unconfirmed)

@@ -61,6 +61,10 @@ impl Peers for RemotePeers<'_> {
         self.context.initial_members_of(group)
     }
 
+    fn is_lost(&self, server: NodeId) -> bool {
+        self.context.metadata.read().members.get(server).is_some_and(|member| member.is_lost)
+    }
+
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
         let request = &Request::Repair(RepairRequest::Summaries(groups.to_vec()));
         let ask = |address: String| async move {

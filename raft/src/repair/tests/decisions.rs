@@ -81,6 +81,16 @@ fn an_unconfirmed_write_waits_for_the_voter_that_may_have_it() {
 }
 
 #[test]
+fn a_torn_write_does_not_wait_for_a_voter_whose_data_are_lost() {
+    let third = Server::open(&Image::with_terms(3, true, &[1], 1));
+    let peers = Others(vec![&third], Cell::new(0), Some(NodeId(1)));
+    let damaged = |is_closed| Server::open(&Image::with_terms(2, is_closed, &[1, 1], 1).damaged("2@1"));
+    assert!(damaged(true).repair(&peers).unwrap().contains("It may be committed"));
+    let mut torn = damaged(false);
+    assert_eq!((torn.repair(&peers), torn.held()), (None, "1@1".to_owned()));
+}
+
+#[test]
 fn a_power_cut_on_all_servers_needs_no_operator_even_if_another_one_follows() {
     let torn = |node| {
         let server = Server::open(&Image::with_terms(node, false, &[1, 1], 1).damaged("2@1"));

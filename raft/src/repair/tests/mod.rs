@@ -154,11 +154,11 @@ impl Server {
     }
 }
 
-/// The servers that answer, and the number of entries that they have sent.
-struct Others<'a>(Vec<&'a Server>, Cell<usize>);
+/// The servers that answer, the number of entries that they have sent, and a server whose data are lost.
+struct Others<'a>(Vec<&'a Server>, Cell<usize>, Option<NodeId>);
 
 fn others<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Others<'a> {
-    Others(servers.into_iter().collect(), Cell::new(0))
+    Others(servers.into_iter().collect(), Cell::new(0), None)
 }
 
 impl Others<'_> {
@@ -171,6 +171,10 @@ impl Others<'_> {
 impl Peers for Others<'_> {
     fn initial_members(&self, _group: GroupId) -> Option<Membership> {
         Some(members())
+    }
+
+    fn is_lost(&self, server: NodeId) -> bool {
+        self.2 == Some(server)
     }
 
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {

@@ -53,7 +53,11 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/restart_loses_the_last_copy.json"), RESTART_LOSES_THE_LAST_COPY),
     (include_str!("plans/attempts_never_pause.json"), ATTEMPTS_NEVER_PAUSE),
     (include_str!("plans/answered_before_it_stopped.json"), ANSWERED_BEFORE_IT_STOPPED),
+    (include_str!("plans/torn_write_waits_for_lost_voter.json"), TORN_WRITE_WAITS_FOR_LOST_VOTER),
 ];
+
+/// One server lost its directory and rejoined. Meanwhile a power failure cut off a write on another one.
+const TORN_WRITE_WAITS_FOR_LOST_VOTER: &str = "a replica waited for the answer of a voter that was replaced";
 
 /// A node answered a read in the last turn of a planned stop.
 const ANSWERED_BEFORE_IT_STOPPED: &str = "the checker forgot what a node had applied when it stopped";
