@@ -8,6 +8,7 @@ use std::{
     fs, io,
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
+    sync::OnceLock,
     thread,
     time::Duration,
 };
@@ -277,7 +278,7 @@ impl FileSystem for LocalFileSystem {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(mode != OpenMode::Read).create_new(mode == OpenMode::CreateNew);
-        Ok(Box::new(options.mode(FILE_MODE).open(path)?))
+        Ok(Box::new(OsFile::new(options.mode(FILE_MODE).open(path)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -324,66 +325,83 @@ impl FileSystem for LocalFileSystem {
     }
 }
 
-impl File for fs::File {
+/// A file of the operating system.
+pub(super) struct OsFile {
+    file: fs::File,
+    inode: OnceLock<Option<Inode>>,
+}
+
+/// The numbers of a device and of a file on it.
+type Inode = (u64, u64);
+
+impl OsFile {
+    pub(super) const fn new(file: fs::File) -> Self {
+        Self { file, inode: OnceLock::new() }
+    }
+}
+
+impl File for OsFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        std::os::unix::fs::FileExt::read_at(self, buffer, offset)
+        std::os::unix::fs::FileExt::read_at(&self.file, buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        std::os::unix::fs::FileExt::write_at(self, bytes, offset)
+        std::os::unix::fs::FileExt::write_at(&self.file, bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        fs::File::sync_data(self)
+        self.file.sync_data()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        fs::File::sync_all(self)
+        self.file.sync_all()
     }
 
     fn size(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {
-        self.set_len(size)
+        self.file.set_len(size)
     }
 
     #[cfg(target_os = "linux")]
     fn evict(&self, offset: u64, length: u64) {
         if let Some(length) = std::num::NonZeroU64::new(length) {
             // This is only advice.
-            let _taken = rustix::fs::fadvise(self, offset, Some(length), rustix::fs::Advice::DontNeed);
+            let _taken = rustix::fs::fadvise(&self.file, offset, Some(length), rustix::fs::Advice::DontNeed);
         }
     }
 
     fn is_gone_from(&self, path: &Path) -> bool {
         use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
-        match has_name(self, path) {
-            Ok(has_name) => !has_name,
+        let own = self.inode.get_or_init(|| self.file.metadata().ok().as_ref().map(inode_of));
+        match inode_at(path) {
+            Ok(named) => own.is_some_and(|own| own != named),
             Err(error) => matches!(error.kind(), NotFound | NotADirectory | StaleNetworkFileHandle),
         }
     }
 }
 
-/// Returns whether `path` leads to this file.
-fn has_name(file: &fs::File, path: &Path) -> io::Result<bool> {
+fn inode_of(metadata: &fs::Metadata) -> Inode {
     use std::os::unix::fs::MetadataExt as _;
 
-    // Request only the inode numbers, and not the timestamps. Since Linux 6.13, reading a file's timestamps makes the next
+    (metadata.dev(), metadata.ino())
+}
+
+fn inode_at(path: &Path) -> io::Result<Inode> {
+    // Request only the inode number, and not the timestamps. Since Linux 6.13, reading a file's timestamps makes the next
     // write update them, which slows a small commit by about 10 %.
     #[cfg(target_os = "linux")]
     {
-        use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
+        use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
-        let inode = |of: Statx| (of.stx_dev_major, of.stx_dev_minor, of.stx_ino);
         // Old kernels and some sandboxes do not have this call.
-        if let Ok(own) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::INO) {
-            return Ok(inode(own) == inode(statx(CWD, path, AtFlags::empty(), StatxFlags::INO)?));
+        if let Ok(named) = statx(CWD, path, AtFlags::empty(), StatxFlags::INO) {
+            return Ok((makedev(named.stx_dev_major, named.stx_dev_minor), named.stx_ino));
         }
     }
-    let (own, named) = (file.metadata()?, fs::metadata(path)?);
-    Ok((own.dev(), own.ino()) == (named.dev(), named.ino()))
+    Ok(inode_of(&fs::metadata(path)?))
 }
 
 #[cfg(test)]

@@ -10,7 +10,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{OpenMode, file_system, file_system::FILE_MODE, simulated};
+use super::{
+    OpenMode, file_system,
+    file_system::{FILE_MODE, OsFile},
+    simulated,
+};
 
 /// An open file that is read or written in order.
 pub struct File {
@@ -41,7 +45,7 @@ impl File {
     /// Creates an empty file, and locks it while it is open. Returns `None` if another process has locked it.
     pub fn create_locked(path: &Path) -> io::Result<Option<Self>> {
         let Some(env) = simulated() else {
-            return Ok(create_locked(path)?.map(|file| Self::new(Box::new(file))));
+            return Ok(create_locked(path)?.map(|file| Self::new(Box::new(OsFile::new(file)))));
         };
         let files = env.file_system();
         let lock = match files.lock(path) {

@@ -244,14 +244,14 @@ fn check_commit(commit: LogIndex, last: EntryId) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Checks that the entries are contiguous and begin after `base`.
+/// Checks that the runs follow each other and begin after `base`. No run has a gap in itself.
 fn check_contiguous(runs: &[Entries], base: EntryId) -> Result<(), StorageError> {
     let mut previous = base;
-    for entry in runs.iter().flat_map(|run| run.iter()) {
-        if entry.id.index != previous.index.next() || entry.id.term < previous.term {
-            return Err(invalid(format!("entry {} cannot follow entry {previous}", entry.id)));
+    for (first, last) in runs.iter().filter_map(|run| run.first_id().zip(run.last_id())) {
+        if first.index != previous.index.next() || first.term < previous.term {
+            return Err(invalid(format!("entry {first} cannot follow entry {previous}")));
         }
-        previous = entry.id;
+        previous = last;
     }
     Ok(())
 }
