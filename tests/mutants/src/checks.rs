@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    hash::{DefaultHasher, Hash, Hasher},
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -14,6 +13,7 @@ use crate::{
     Error,
     copy::WorkingCopy,
     process::{Ended, run_bounded},
+    switches,
 };
 
 /// A test suite: a program, or a module of one.
@@ -97,21 +97,27 @@ pub(crate) enum CheckResult {
 }
 
 impl Check {
-    /// Runs the check.
+    /// Runs the check, or only one of its tests. `mutant` is the name of the mutant to switch on.
     pub(crate) fn run(
         &self,
+        copy: &WorkingCopy,
         program: &Program,
+        (mutant, test): (Option<&str>, Option<&str>),
         budget: &Budget,
         limit: Duration,
     ) -> Result<(CheckResult, Ended), Error> {
+        copy.clear_temporary()?;
         let mut command = Command::new(&program.executable);
-        command.args(self.module).current_dir(&program.package).env("RUST_BACKTRACE", "0");
+        command.args(test.or(self.module)).current_dir(&program.package);
+        command.env("RUST_BACKTRACE", "0").env("TMPDIR", &copy.temporary);
+        command.env(switches::VARIABLE, mutant.map(switches::key).unwrap_or_default());
         // By default, the check `durability` tries only some of them.
         command.env("QUORATE_OPERATION", "all");
         if let Some(seeds) = budget.seeds.or((self.name == "servers").then_some(SERVER_SEEDS)) {
             command.env("QUORATE_SEEDS", seeds.to_string());
         }
-        let ended = run_bounded(&mut command, limit).map_err(Error::Cargo)?;
+        let is_enough = |line: &str| mutant.is_some() && !budget.goes_on && failed_test(line).is_some();
+        let ended = run_bounded(&mut command, limit, is_enough).map_err(Error::Cargo)?;
         let result = match ended.status {
             None => CheckResult::Hung,
             Some(status) if status.success() => CheckResult::Passed,
@@ -130,14 +136,20 @@ impl Check {
             .env("CARGO_TARGET_DIR", &copy.target)
             // Without debug information, a mutant builds in a third of the time.
             .env("CARGO_PROFILE_DEV_DEBUG", "0");
-        let built = run_bounded(&mut command, BUILD_MAX).map_err(Error::Cargo)?;
+        if self.target.contains(&"simulate") {
+            // Simulations spend most of their time in the library.
+            command.args(["--config", "profile.dev.package.quorate.opt-level=1"]);
+        }
+        let built = run_bounded(&mut command, BUILD_MAX, |_| false).map_err(Error::Cargo)?;
         let is_done = built.status.is_some_and(|status| status.success());
         let program = is_done.then(|| built.output.lines().find_map(Program::parse)).flatten();
-        Ok(program.ok_or(built.output))
+        let for_people = built.output.lines().filter(|line| !line.starts_with('{'));
+        Ok(program.ok_or_else(|| for_people.collect::<Vec<_>>().join("\n")))
     }
 }
 
 /// A test suite that cargo has built.
+#[derive(Clone)]
 pub(crate) struct Program {
     executable: PathBuf,
     package: PathBuf,
@@ -161,21 +173,23 @@ impl Program {
         artifact.profile.test.then_some(Self { executable: artifact.executable, package })
     }
 
-    /// Returns a hash of the program's code.
-    pub(crate) fn hash(&self) -> Result<u64, Error> {
-        let path = &self.executable;
-        let code =
-            fs::read(path).map_err(|source| Error::File { path: path.display().to_string(), source })?;
-        let mut hasher = DefaultHasher::new();
-        code.hash(&mut hasher);
-        Ok(hasher.finish())
+    /// Copies the program, so that later builds leave it alone. Returns the copy, and its code.
+    pub(crate) fn keep(self, name: &str) -> Result<(Self, Vec<u8>), Error> {
+        let executable = self.executable.with_file_name(format!("check-{name}"));
+        let code = fs::copy(&self.executable, &executable).and_then(|_| fs::read(&executable));
+        let code = code.map_err(Error::at(&executable))?;
+        Ok((Self { executable, ..self }, code))
     }
+}
+
+/// Returns the name of the test whose failure this line reports.
+fn failed_test(line: &str) -> Option<&str> {
+    line.strip_prefix("test ")?.strip_suffix(" ... FAILED").and_then(|name| name.split(' ').next())
 }
 
 /// Returns the names of the failed tests or scripts, with the seed if one was printed.
 fn failed_tests(output: &str) -> Vec<String> {
-    let by_libtest =
-        output.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+    let by_libtest = output.lines().filter_map(failed_test);
     let by_scripts = output.lines().filter_map(|line| line.strip_prefix("Replay it:")?.rsplit(' ').next());
     let seed = output.lines().find_map(|line| {
         let (_, after) = line.split_once("QUORATE_SEED=")?;

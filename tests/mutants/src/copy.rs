@@ -1,33 +1,39 @@
 //! The copy of the repository in which the mutants are created.
 
 use std::{
-    collections::BTreeSet,
-    fs, io,
+    collections::{BTreeMap, BTreeSet},
+    fs,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use crate::{Error, catalogue::Mutant};
+use crate::{Error, catalogue::Mutant, switches};
 
 /// A copy of all files that git tracks, with its own target directory.
 pub(crate) struct WorkingCopy {
-    pub(crate) folder: PathBuf,
     pub(crate) repository: PathBuf,
     pub(crate) target: PathBuf,
+    /// The folder for the temporary files of tests. A test that is killed cannot remove them.
+    pub(crate) temporary: PathBuf,
+    /// The text of each file with mutants, by its path in the repository.
+    originals: BTreeMap<String, String>,
+    /// The names of the mutants that are in the copy, with a switch.
+    switched: BTreeSet<String>,
 }
 
 impl WorkingCopy {
     /// Creates the copy, or updates an earlier one. Equal files are not written, so that cargo does not rebuild them.
-    pub(crate) fn of(root: &Path) -> Result<Self, Error> {
-        let folder = root.join("target/mutants");
-        let (repository, target) = (folder.join("repository"), folder.join("target"));
-        let copy = Self { folder, repository, target };
+    pub(crate) fn of(root: &Path, mutants: &[Mutant]) -> Result<Self, Error> {
+        let [repository, target, temporary] =
+            ["repository", "target", "tmp"].map(|name| root.join("target/mutants").join(name));
+        let mut copy =
+            Self { repository, target, temporary, originals: BTreeMap::new(), switched: BTreeSet::new() };
         let mut wanted = BTreeSet::new();
         for path in tracked_files(root)? {
             // A tracked file may have been deleted without a commit.
             if let Ok(contents) = fs::read(root.join(&path)) {
-                let to = copy.repository.join(path);
-                write_if_other(&to, &contents)?;
+                let to = copy.repository.join(&path);
+                write_if_other(&to, &copy.with_switches(path, contents, mutants)?)?;
                 wanted.insert(to);
             }
         }
@@ -35,13 +41,44 @@ impl WorkingCopy {
         Ok(copy)
     }
 
-    /// Makes the change. It is undone when the returned value is dropped.
+    /// Returns the contents of a file with all its mutants that can have a switch.
+    fn with_switches(
+        &mut self,
+        path: String,
+        contents: Vec<u8>,
+        mutants: &[Mutant],
+    ) -> Result<Vec<u8>, Error> {
+        let own: Vec<_> = mutants.iter().filter(|mutant| mutant.file == path).collect();
+        if own.is_empty() {
+            return Ok(contents);
+        }
+        let original = String::from_utf8_lossy(&contents).into_owned();
+        let changed = own.iter().map(|mutant| Ok((mutant.name.as_str(), mutant.change(&original)?)));
+        let (text, names) = switches::insert(&original, &changed.collect::<Result<Vec<_>, Error>>()?);
+        self.switched.extend(names.into_iter().map(str::to_owned));
+        self.originals.insert(path, original);
+        Ok(text.into_bytes())
+    }
+
+    /// Returns whether the copy contains this mutant already.
+    pub(crate) fn has_switch(&self, mutant: &Mutant) -> bool {
+        self.switched.contains(&mutant.name)
+    }
+
+    /// Makes the change of a mutant without a switch. It is undone when the returned value is dropped.
     pub(crate) fn change(&self, mutant: &Mutant) -> Result<Changed, Error> {
         let path = self.repository.join(&mutant.file);
-        let original = fs::read_to_string(&path).map_err(failed_at(&path))?;
-        let changed = mutant.change(&original)?;
+        let original = fs::read_to_string(&path).map_err(Error::at(&path))?;
+        let changed = mutant.change(self.originals.get(&mutant.file).unwrap_or(&original))?;
         write_if_other(&path, changed.as_bytes())?;
         Ok(Changed { path, original })
+    }
+
+    /// Empties the folder for temporary files.
+    pub(crate) fn clear_temporary(&self) -> Result<(), Error> {
+        // The folder may not exist yet, or a program that a test has started may still write to it.
+        let _ = fs::remove_dir_all(&self.temporary);
+        fs::create_dir_all(&self.temporary).map_err(Error::at(&self.temporary))
     }
 }
 
@@ -68,20 +105,15 @@ fn tracked_files(root: &Path) -> Result<Vec<String>, Error> {
 
 /// Removes files that an earlier copy had, so that deleted tests do not run.
 fn remove_others(folder: &Path, wanted: &BTreeSet<PathBuf>) -> Result<(), Error> {
-    for entry in fs::read_dir(folder).map_err(failed_at(folder))? {
-        let path = entry.map_err(failed_at(folder))?.path();
+    for entry in fs::read_dir(folder).map_err(Error::at(folder))? {
+        let path = entry.map_err(Error::at(folder))?.path();
         if path.is_dir() {
             remove_others(&path, wanted)?;
         } else if !wanted.contains(&path) {
-            fs::remove_file(&path).map_err(failed_at(&path))?;
+            fs::remove_file(&path).map_err(Error::at(&path))?;
         }
     }
     Ok(())
-}
-
-fn failed_at(path: &Path) -> impl FnOnce(io::Error) -> Error {
-    let path = path.display().to_string();
-    move |source| Error::File { path, source }
 }
 
 fn write_if_other(path: &Path, contents: &[u8]) -> Result<(), Error> {
@@ -89,7 +121,7 @@ fn write_if_other(path: &Path, contents: &[u8]) -> Result<(), Error> {
         return Ok(());
     }
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(failed_at(folder))?;
+        fs::create_dir_all(folder).map_err(Error::at(folder))?;
     }
-    fs::write(path, contents).map_err(failed_at(path))
+    fs::write(path, contents).map_err(Error::at(path))
 }

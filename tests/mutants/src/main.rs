@@ -2,8 +2,8 @@
 //! notices it.
 //!
 //! The changes are data (`catalogue/`). The repository is copied once to `target/mutants/`, which has its own target
-//! directory. So each mutant is an incremental build, and the working tree is never changed. `tests/README.md` explains
-//! how to run this and how to add mutants.
+//! directory. Most mutants are compiled into that copy together, each with a [switch](switches). `tests/README.md`
+//! explains how to run this and how to add mutants.
 
 mod catalogue;
 mod checks;
@@ -11,9 +11,11 @@ mod copy;
 mod history;
 mod process;
 mod report;
+mod switches;
 mod trial;
 
 use std::{
+    cmp::Reverse,
     io::{self, Write},
     path::Path,
     process::ExitCode,
@@ -24,6 +26,7 @@ use clap::Parser;
 use catalogue::Mutant;
 use checks::Budget;
 use copy::WorkingCopy;
+use history::History;
 use report::Report;
 use trial::Trials;
 
@@ -65,25 +68,25 @@ fn main() -> ExitCode {
 /// Runs the program. Returns whether every mutant was caught.
 fn run(arguments: &Arguments) -> Result<bool, Error> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut mutants = catalogue::load(&root)?;
+    let all = catalogue::load(&root)?;
+    let mut mutants: Vec<_> = all.iter().collect();
     mutants.retain(|mutant| arguments.filters.is_empty() || mutant.is_meant_by(&arguments.filters));
     let mut out = io::stdout();
     if arguments.list {
         report::list(&mutants, &mut out)?;
         return Ok(true);
     }
-    // Mutants of the same package run one after another, because each change of the package builds more code again. Those
-    // of the core come first: they take the least time.
-    mutants.sort_by(|one, other| other.package().cmp(one.package()));
     let budget = Budget { seeds: arguments.seeds, goes_on: arguments.all };
     let checks = checks::named(&arguments.checks)?;
-    let copy = WorkingCopy::of(&root)?;
-    try_all(&mutants, Trials::new(&copy, &checks, &budget), &mut out)
+    let copy = WorkingCopy::of(&root, &all)?;
+    // Those that need a build of their own come last. They are sorted by package, because each change of the package builds
+    // more code again. Those of the core come first: they take the least time.
+    mutants.sort_by_key(|mutant| (!copy.has_switch(mutant), Reverse(mutant.package())));
+    let history = History::open(root.join(history::FILE));
+    try_all(&mutants, Trials::new(&copy, &checks, &budget, history, &all), &mut out)
 }
 
-fn try_all(mutants: &[Mutant], mut trials: Trials<'_>, out: &mut impl Write) -> Result<bool, Error> {
-    writeln!(out, "first without any change: all checks must pass")?;
-    report::unchanged(&trials.unchanged()?, out)?;
+fn try_all(mutants: &[&Mutant], mut trials: Trials<'_>, out: &mut impl Write) -> Result<bool, Error> {
     let mut report = Report::new(mutants);
     for mutant in mutants {
         report.mutant(mutant, &trials.of(mutant)?, out)?;
@@ -101,6 +104,8 @@ enum Error {
     NoSuchCheck { name: String, known: String },
     #[error("without any change, the check `{check}` fails: mend that first\n{output}")]
     FailsUnchanged { check: &'static str, output: String },
+    #[error("the check `{check}` does not compile. If the error is in a mutant, mend its text\n{output}")]
+    NotBuilt { check: &'static str, output: String },
     #[error("`git ls-files` fails in {path}: this needs a checkout, and git")]
     NoCheckout { path: String },
     #[error("{path}: {source}")]
@@ -109,4 +114,12 @@ enum Error {
     Cargo(io::Error),
     #[error("standard output: {0}")]
     Output(#[from] io::Error),
+}
+
+impl Error {
+    /// Returns a function that adds a path to an error.
+    fn at(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.display().to_string();
+        move |source| Self::File { path, source }
+    }
 }

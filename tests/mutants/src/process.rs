@@ -1,8 +1,9 @@
 //! Runs a program that may never end, or may use all memory.
 
 use std::{
-    io::{self, Read},
+    io::{self, BufRead as _, BufReader, Read},
     process::{Child, Command, ExitStatus, Stdio},
+    sync::mpsc::{self, RecvTimeoutError, Sender},
     thread,
     time::{Duration, Instant},
 };
@@ -21,40 +22,45 @@ pub(crate) struct Ended {
 #[cfg(target_os = "linux")]
 const MEMORY_BYTES: u64 = 4 << 30;
 
-/// How often to check whether a program has ended.
-const GLANCE: Duration = Duration::from_millis(20);
-
-/// Runs `command` until it ends, or until the time limit.
-pub(crate) fn run_bounded(command: &mut Command, limit: Duration) -> io::Result<Ended> {
+/// Runs `command` until it ends, until the time limit, or until it has printed a line for which `is_enough` is true.
+pub(crate) fn run_bounded(
+    command: &mut Command,
+    limit: Duration,
+    is_enough: impl Fn(&str) -> bool,
+) -> io::Result<Ended> {
     let begin = Instant::now();
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     bound_memory(&child);
-    // These threads are necessary because a program blocks if nobody reads its output.
-    let outputs = [collect(child.stdout.take()), collect(child.stderr.take())];
-    let status = loop {
-        if let Some(status) = child.try_wait()? {
-            break Some(status);
+    let (sender, lines) = mpsc::channel();
+    forward_lines(child.stdout.take(), sender.clone());
+    forward_lines(child.stderr.take(), sender);
+    let mut output = String::new();
+    let is_in_time = loop {
+        match lines.recv_timeout(limit.saturating_sub(begin.elapsed())) {
+            Ok(_) if begin.elapsed() > limit => break false,
+            Ok(line) => {
+                output.extend([&line, "\n"]);
+                if is_enough(&line) {
+                    child.kill()?;
+                    break true;
+                }
+            }
+            Err(error) => break error == RecvTimeoutError::Disconnected,
         }
-        if begin.elapsed() > limit {
-            child.kill()?;
-            child.wait()?;
-            break None;
-        }
-        thread::sleep(GLANCE);
     };
-    let output = outputs.map(|output| output.join().unwrap_or_default()).concat();
-    Ok(Ended { status, output, took: begin.elapsed() })
+    if !is_in_time {
+        child.kill()?;
+    }
+    Ok(Ended { status: Some(child.wait()?).filter(|_| is_in_time), output, took: begin.elapsed() })
 }
 
-fn collect(source: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String> {
+/// Reads on a thread of its own, because a program blocks if nobody reads one of its outputs.
+fn forward_lines(source: Option<impl Read + Send + 'static>, lines: Sender<String>) {
     thread::spawn(move || {
-        let mut bytes = Vec::new();
-        if let Some(mut source) = source {
-            // If there is an error, the output up to then is kept.
-            let _ = source.read_to_end(&mut bytes);
-        }
-        String::from_utf8_lossy(&bytes).into_owned()
-    })
+        let read = source.into_iter().flat_map(|source| BufReader::new(source).split(b'\n'));
+        read.map_while(Result::ok)
+            .try_for_each(|line| lines.send(String::from_utf8_lossy(&line).into_owned()))
+    });
 }
 
 #[cfg(target_os = "linux")]
@@ -74,17 +80,30 @@ mod tests {
 
     #[test]
     fn program_that_never_ends_is_ended() {
-        let ended = run_bounded(Command::new("sleep").arg("1000"), Duration::from_millis(50)).unwrap();
+        let ended =
+            run_bounded(Command::new("sleep").arg("1000"), Duration::from_millis(50), |_| false).unwrap();
         assert!(ended.status.is_none());
     }
 
     #[test]
     fn program_that_ends_is_told_by_its_status_and_both_outputs() {
         let mut command = Command::new("sh");
-        let ended =
-            run_bounded(command.args(["-c", "echo one; echo two >&2; exit 3"]), Duration::from_secs(60));
+        let ended = run_bounded(
+            command.args(["-c", "echo one; echo two >&2; exit 3"]),
+            Duration::from_secs(60),
+            |_| false,
+        );
         let ended = ended.unwrap();
         assert_eq!(ended.status.and_then(|status| status.code()), Some(3));
+        assert!(ended.output.contains("one\n") && ended.output.contains("two\n"));
+    }
+
+    #[test]
+    fn program_is_ended_when_it_has_printed_enough() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo one; echo two; exec sleep 1000"]);
+        let ended = run_bounded(&mut command, Duration::from_secs(500), |line| line == "two").unwrap();
+        assert!(ended.status.is_some_and(|status| !status.success()));
         assert_eq!(ended.output, "one\ntwo\n");
     }
 }

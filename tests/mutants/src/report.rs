@@ -20,7 +20,7 @@ pub(crate) struct Report {
 }
 
 /// Lists the mutants.
-pub(crate) fn list(mutants: &[Mutant], out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn list(mutants: &[&Mutant], out: &mut impl Write) -> io::Result<()> {
     let mut topic = "";
     for mutant in mutants {
         if mutant.topic != topic {
@@ -33,16 +33,8 @@ pub(crate) fn list(mutants: &[Mutant], out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "\nmutants={}", mutants.len())
 }
 
-/// Prints the results of the checks for the unchanged code.
-pub(crate) fn unchanged(trial: &Trial, out: &mut impl Write) -> io::Result<()> {
-    for finding in &trial.findings {
-        writeln!(out, "  {} passes in {:.1} s", finding.check, finding.ran.as_secs_f64())?;
-    }
-    writeln!(out)
-}
-
 impl Report {
-    pub(crate) fn new(mutants: &[Mutant]) -> Self {
+    pub(crate) fn new(mutants: &[&Mutant]) -> Self {
         let name_width = mutants.iter().map(|mutant| mutant.name.len()).max().unwrap_or_default();
         Self { name_width, caught: 0, survived: Vec::new(), not_built: Vec::new() }
     }

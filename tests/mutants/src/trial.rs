@@ -1,16 +1,18 @@
 //! Runs all checks for one mutant.
 
 use std::{
-    collections::BTreeMap,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
 use crate::{
     Error,
     catalogue::Mutant,
-    checks::{Budget, Check, CheckResult},
+    checks::{Budget, Check, CheckResult, Program},
     copy::WorkingCopy,
     history::History,
+    switches,
 };
 
 /// What all trials share.
@@ -18,16 +20,20 @@ pub(crate) struct Trials<'a> {
     copy: &'a WorkingCopy,
     checks: &'a [&'static Check],
     budget: &'a Budget,
-    /// What is known of each check from its run without any change.
-    unchanged: BTreeMap<&'static str, Unchanged>,
     history: History,
+    /// The whole catalogue.
+    mutants: &'a [Mutant],
+    /// The programs with all switches, by the names of their checks. Each is built when it is first needed.
+    programs: BTreeMap<&'static str, Switched>,
+    /// How long each check, or a single test of it, takes to pass without any mutant.
+    passed: BTreeMap<(&'static str, Option<String>), Duration>,
 }
 
-/// A check of the unchanged code.
-struct Unchanged {
-    /// The hash of the program.
-    program: u64,
-    ran: Duration,
+/// A program with switches.
+struct Switched {
+    program: Program,
+    /// The names of the mutants that are in its code.
+    mutants: BTreeSet<String>,
 }
 
 /// A check counts as hung when it runs this many times as long as for the unchanged code.
@@ -68,80 +74,126 @@ impl Trial {
 }
 
 impl<'a> Trials<'a> {
-    pub(crate) fn new(copy: &'a WorkingCopy, checks: &'a [&'static Check], budget: &'a Budget) -> Self {
-        let history = History::open(copy.folder.join("caught.json"));
-        Self { copy, checks, budget, unchanged: BTreeMap::new(), history }
-    }
-
-    /// Runs the checks for the unchanged code. This also builds everything that the builds of the mutants begin with.
-    ///
-    /// # Errors
-    /// Returns [`Error::FailsUnchanged`] if a check fails, because it would then seem to catch every mutant.
-    pub(crate) fn unchanged(&mut self) -> Result<Trial, Error> {
-        let begin = Instant::now();
-        let mut findings = Vec::new();
-        for check in self.checks {
-            let fails = |output| Error::FailsUnchanged { check: check.name, output };
-            let program = check.build(self.copy)?.map_err(fails)?;
-            let (result, ended) = check.run(&program, self.budget, LIMIT_UNCHANGED)?;
-            if !matches!(result, CheckResult::Passed) {
-                return Err(fails(ended.output));
-            }
-            let unchanged = Unchanged { program: program.hash()?, ran: ended.took };
-            self.unchanged.insert(check.name, unchanged);
-            findings.push(Finding { check: check.name, result, ran: ended.took });
-        }
-        Ok(Trial { findings, took: begin.elapsed() })
+    pub(crate) const fn new(
+        copy: &'a WorkingCopy,
+        checks: &'a [&'static Check],
+        budget: &'a Budget,
+        history: History,
+        mutants: &'a [Mutant],
+    ) -> Self {
+        Self { copy, checks, budget, history, mutants, programs: BTreeMap::new(), passed: BTreeMap::new() }
     }
 
     /// Runs the checks for one mutant.
+    ///
+    /// # Errors
+    /// Returns [`Error::FailsUnchanged`] if a check fails without the mutant too, because it would seem to catch every one.
     pub(crate) fn of(&mut self, mutant: &Mutant) -> Result<Trial, Error> {
         let begin = Instant::now();
-        let _changed = self.copy.change(mutant)?;
         let mut findings = Vec::new();
-        for check in self.checks_for(mutant) {
-            let Some(finding) = self.check(check)? else { continue };
-            let is_built = !matches!(finding.result, CheckResult::NotBuilt { .. });
-            let has_failed = !matches!(finding.result, CheckResult::Passed);
-            if is_built && has_failed {
-                self.history.note(&mutant.name, check.name)?;
-            }
+        for (check, test) in self.runs_for(mutant) {
+            let Some(finding) = self.run(mutant, check, test.as_deref())? else { continue };
+            let is_last = match &finding.result {
+                CheckResult::Passed => false,
+                CheckResult::NotBuilt { .. } => true,
+                CheckResult::Failed { .. } | CheckResult::Hung if self.budget.goes_on => false,
+                CheckResult::Failed { tests } => {
+                    let test = tests.first().and_then(|test| test.split(' ').next());
+                    self.history.note(&mutant.name, check.name, test).map(|()| true)?
+                }
+                CheckResult::Hung => self.history.note(&mutant.name, check.name, None).map(|()| true)?,
+            };
             findings.push(finding);
-            if !is_built || has_failed && !self.budget.goes_on {
+            if is_last {
                 break;
             }
         }
         Ok(Trial { findings, took: begin.elapsed() })
     }
 
-    /// Returns the checks for a mutant in the order in which they run. The one that has caught it in an earlier run
-    /// comes first.
-    fn checks_for(&self, mutant: &Mutant) -> Vec<&'static Check> {
-        if let Some(meant) = self.checks.iter().find(|check| mutant.check.as_deref() == Some(check.name)) {
-            return vec![meant];
-        }
+    /// Returns what to run for a mutant. The test that has caught it in an earlier run comes first. Then come the checks that
+    /// have caught most mutants in the same file.
+    fn runs_for(&self, mutant: &Mutant) -> Vec<(&'static Check, Option<String>)> {
         let mut checks = self.checks.to_vec();
-        checks.sort_by_key(|check| self.history.of(&mutant.name) != Some(check.name));
-        checks
+        if let Some(meant) = self.checks.iter().find(|check| mutant.check.as_deref() == Some(check.name)) {
+            checks = vec![meant];
+        }
+        let has_caught = |check: &Check, mutant: &Mutant| {
+            self.history.of(&mutant.name).is_some_and(|(name, _)| name == check.name)
+        };
+        let neighbours =
+            self.mutants.iter().filter(|other| other.file == mutant.file && other.check.is_none());
+        checks.sort_by_cached_key(|check| {
+            Reverse((
+                has_caught(check, mutant),
+                neighbours.clone().filter(|other| has_caught(check, other)).count(),
+            ))
+        });
+        let test = self.history.of(&mutant.name).and_then(|(_, test)| test).filter(|_| !self.budget.goes_on);
+        let single = checks.first().filter(|check| has_caught(check, mutant)).zip(test);
+        let single = single.map(|(check, test)| (*check, Some(test.to_owned())));
+        single.into_iter().chain(checks.iter().map(|check| (*check, None))).collect()
     }
 
-    /// Runs a check for the changed code. Returns `None` if its program does not contain the change, because it would
-    /// pass again.
-    fn check(&self, check: &Check) -> Result<Option<Finding>, Error> {
-        let program = match check.build(self.copy)? {
-            Ok(program) => program,
-            Err(output) => {
-                let error = output.lines().find(|line| line.starts_with("error")).unwrap_or_default();
-                let result = CheckResult::NotBuilt { error: error.to_owned() };
-                return Ok(Some(Finding { check: check.name, result, ran: Duration::ZERO }));
-            }
+    /// Runs a check, or one of its tests, with a mutant. Returns `None` if its program does not contain the mutant.
+    fn run(
+        &mut self,
+        mutant: &Mutant,
+        check: &'static Check,
+        test: Option<&str>,
+    ) -> Result<Option<Finding>, Error> {
+        let has_switch = self.copy.has_switch(mutant);
+        // Without a switch, the other mutants of the package show whether the program is built from it.
+        let is_like = |other: &&Mutant| {
+            if has_switch { other.name == mutant.name } else { other.package() == mutant.package() }
         };
-        let unchanged = self.unchanged.get(check.name);
-        if unchanged.is_some_and(|unchanged| program.hash().is_ok_and(|hash| hash == unchanged.program)) {
+        let mut like = self.mutants.iter().filter(is_like);
+        let switched = self.switched(check)?;
+        if !like.any(|other| switched.mutants.contains(&other.name)) {
             return Ok(None);
         }
-        let limit = unchanged.map_or(LIMIT_MIN, |unchanged| LIMIT_MIN.max(PATIENCE * unchanged.ran));
-        let (result, ended) = check.run(&program, self.budget, limit)?;
+        let mut program = switched.program.clone();
+        let limit = LIMIT_MIN.max(PATIENCE * self.run_unchanged(check, test)?);
+        let changed = (!has_switch).then(|| self.copy.change(mutant)).transpose()?;
+        if changed.is_some() {
+            program = match check.build(self.copy)? {
+                Ok(program) => program,
+                Err(output) => {
+                    let error = output.lines().find(|line| line.starts_with("error")).unwrap_or_default();
+                    let result = CheckResult::NotBuilt { error: error.to_owned() };
+                    return Ok(Some(Finding { check: check.name, result, ran: Duration::ZERO }));
+                }
+            };
+        }
+        let (result, ended) =
+            check.run(self.copy, &program, (Some(&mutant.name), test), self.budget, limit)?;
         Ok(Some(Finding { check: check.name, result, ran: ended.took }))
+    }
+
+    /// Returns the program of a check with all switches.
+    fn switched(&mut self, check: &'static Check) -> Result<&Switched, Error> {
+        if !self.programs.contains_key(check.name) {
+            let built =
+                check.build(self.copy)?.map_err(|output| Error::NotBuilt { check: check.name, output })?;
+            // The build of a mutant without a switch would overwrite it.
+            let (program, code) = built.keep(check.name)?;
+            self.programs.insert(check.name, Switched { program, mutants: switches::names_in(&code) });
+        }
+        Ok(&self.programs[check.name])
+    }
+
+    /// Makes sure that a check, or one of its tests, passes without any mutant. Returns how long that takes.
+    fn run_unchanged(&mut self, check: &'static Check, test: Option<&str>) -> Result<Duration, Error> {
+        let key = (check.name, test.map(str::to_owned));
+        if let Some(took) = self.passed.get(&key) {
+            return Ok(*took);
+        }
+        let program = self.switched(check)?.program.clone();
+        let (result, ended) = check.run(self.copy, &program, (None, test), self.budget, LIMIT_UNCHANGED)?;
+        if !matches!(result, CheckResult::Passed) {
+            return Err(Error::FailsUnchanged { check: check.name, output: ended.output });
+        }
+        self.passed.insert(key, ended.took);
+        Ok(ended.took)
     }
 }

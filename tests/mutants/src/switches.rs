@@ -1,0 +1,115 @@
+//! Puts many mutants into one program, so that it is built only once. An environment variable switches one of them on.
+//!
+//! The body of a function with a mutant is there twice, with and without the change. This technique is known as mutant
+//! schemata (Untch, Offutt and Harrold, ISSTA 1993). It does not work outside of functions, in a `const fn`, or with
+//! `-> impl Trait`. Such a mutant gets a build of its own.
+
+use std::{collections::BTreeSet, fmt::Write as _, ops::Range};
+
+use syn::{Block, ImplItemFn, ItemFn, ReturnType, Signature, TraitItemFn, TypeImplTrait, visit::Visit};
+
+/// The environment variable with the [`key`] of the mutant that is on.
+pub(crate) const VARIABLE: &str = "QUORATE_MUTANT";
+
+/// Returns the text that switches a mutant on. A program contains it only if it contains the mutant.
+pub(crate) fn key(name: &str) -> String {
+    format!("<mutant {name}>")
+}
+
+/// Returns the names of the mutants whose keys are in the code of a program.
+pub(crate) fn names_in(code: &[u8]) -> BTreeSet<String> {
+    let code = String::from_utf8_lossy(code);
+    code.split("<mutant ").skip(1).filter_map(|rest| Some(rest.split_once('>')?.0.to_owned())).collect()
+}
+
+/// Adds mutants to a file. Each is given by its name, and by the whole file with its change. Returns the new text, and
+/// the names of the mutants that it contains.
+pub(crate) fn insert<'a>(original: &str, mutants: &[(&'a str, String)]) -> (String, Vec<&'a str>) {
+    let mut bodies = Bodies::default();
+    syn::parse_file(original).iter().for_each(|file| bodies.visit_file(file));
+    let (mut text, mut names) = (original.to_owned(), Vec::new());
+    // From the end, so that the offsets of the other bodies stay valid.
+    for body in bodies.0.into_iter().rev() {
+        let (before, after) = (&original[..body.start], &original[body.end..]);
+        let mut branches = String::new();
+        for (name, changed) in mutants {
+            if let Some(block) = changed.strip_prefix(before).and_then(|rest| rest.strip_suffix(after))
+                && syn::parse_str::<Block>(block).is_ok()
+            {
+                let _ = write!(branches, "if {} {block} else ", is_on(name));
+                names.push(*name);
+            }
+        }
+        if !branches.is_empty() {
+            text.replace_range(body.clone(), &format!("{{ {branches}{} }}", &original[body]));
+        }
+    }
+    (text, names)
+}
+
+/// Returns an expression that says whether a mutant is on.
+fn is_on(name: &str) -> String {
+    let read = format!(
+        "|| ::std::env::var({VARIABLE:?}).is_ok_and(|key| key == ::std::hint::black_box({:?}))",
+        key(name)
+    );
+    format!("{{ static IS_ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new({read}); *IS_ON }}")
+}
+
+/// The offsets of the bodies that can be repeated, including their braces. Functions within functions are left out.
+#[derive(Default)]
+struct Bodies(Vec<Range<usize>>);
+
+impl Bodies {
+    fn add(&mut self, signature: &Signature, body: &Block) {
+        if signature.constness.is_none() && !is_opaque(&signature.output) {
+            self.0.push(body.brace_token.span.join().byte_range());
+        }
+    }
+}
+
+impl Visit<'_> for Bodies {
+    fn visit_item_fn(&mut self, function: &ItemFn) {
+        self.add(&function.sig, &function.block);
+    }
+
+    fn visit_impl_item_fn(&mut self, function: &ImplItemFn) {
+        self.add(&function.sig, &function.block);
+    }
+
+    fn visit_trait_item_fn(&mut self, function: &TraitItemFn) {
+        function.default.iter().for_each(|body| self.add(&function.sig, body));
+    }
+}
+
+/// Returns whether a return type contains `impl Trait`. Two bodies would then return different types.
+fn is_opaque(output: &ReturnType) -> bool {
+    struct Search(bool);
+
+    impl Visit<'_> for Search {
+        fn visit_type_impl_trait(&mut self, _: &TypeImplTrait) {
+            self.0 = true;
+        }
+    }
+
+    let mut search = Search(false);
+    search.visit_return_type(output);
+    search.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changes_in_ordinary_functions_get_a_switch() {
+        let original = "// §\nconst A: u8 = 1;\nconst fn b() -> u8 { 2 }\nfn c() -> impl Copy { 3 }\nimpl D { fn e() -> u8 { 4 + 5 } }";
+        let mutants = ["1", "2", "3", "4", "5"].map(|digit| (digit, original.replace(digit, "0")));
+        let (text, names) = insert(original, &mutants);
+        assert_eq!(names, ["4", "5"]);
+        assert_eq!(names_in(text.as_bytes()), ["4", "5"].map(str::to_owned).into());
+        let body =
+            format!("if {} {{ 0 + 5 }} else if {} {{ 4 + 0 }} else {{ 4 + 5 }}", is_on("4"), is_on("5"));
+        assert_eq!(text, original.replace("4 + 5", &body));
+    }
+}
