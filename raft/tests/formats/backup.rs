@@ -2,25 +2,12 @@
 
 use std::fs;
 
-use quorate::{Replicated, Server, ServerBuilder, backup, logging};
+use quorate::{Server, ServerBuilder, backup, logging};
 
-use crate::files;
+use crate::{files, server::Counter};
 
 /// The oldest first. Each is of a server that was alone, and has counted to seven, in its own state and in the group `more`.
 const FILES: [&str; 1] = ["backup-1"];
-
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Counter(u64);
-
-impl Replicated for Counter {
-    type Command = u64;
-    type Reply = u64;
-
-    fn apply(&mut self, more: u64) -> u64 {
-        self.0 += more;
-        self.0
-    }
-}
 
 fn server(directory: &std::path::Path) -> ServerBuilder<Counter> {
     Server::open(directory).logger(logging::discard()).configure(|config| config.disk.segment_bytes = 1 << 20)

@@ -8,7 +8,7 @@ use quorate::{
     Term, logging, storage::OpenError,
 };
 
-use crate::files;
+use crate::{files, server::copy};
 
 /// The oldest first. Each holds the log that [`write`] makes.
 const DIRECTORIES: [&str; 1] = ["log-3"];
@@ -93,11 +93,6 @@ fn contents(directory: &Path) -> BTreeMap<OsString, Vec<u8>> {
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap());
     let files = files.map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()));
     files.filter(|(name, _)| name != "lock" && !name.to_string_lossy().starts_with("spare")).collect()
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    contents(from).into_iter().for_each(|(name, bytes)| fs::write(to.join(name), bytes).unwrap());
 }
 
 /// Of three groups, the second was removed. The first one has filled so many segments that the others were written again.

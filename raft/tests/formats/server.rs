@@ -10,7 +10,7 @@ use crate::files;
 const DIRECTORIES: [&str; 1] = ["server-1"];
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Counter(u64);
+pub(crate) struct Counter(pub(crate) u64);
 
 impl Replicated for Counter {
     type Command = u64;
@@ -35,7 +35,8 @@ fn server(directory: &Path) -> ServerBuilder<Counter> {
     })
 }
 
-fn copy(from: &Path, to: &Path) {
+/// Copies a directory, without its lock and its spare files.
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
         let (name, path) = (entry.file_name(), entry.path());

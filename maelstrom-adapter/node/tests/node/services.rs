@@ -15,14 +15,17 @@ enum Request {
     Create,
     Update,
     Timestamp,
+    WriteLww,
 }
 
 fn answer(node: &Node, request: Request) -> Result<Value> {
     // On a busy machine, the tests may be too slow for the default timeout.
-    let store = node.seq_kv().with_timeout(std::time::Duration::from_secs(3600));
+    let timeout = std::time::Duration::from_secs(3600);
+    let store = node.seq_kv().with_timeout(timeout);
     match request {
         Request::Read => return Ok(json!({ "value": store.read::<u32>(["a", "b"])? })),
         Request::Write => store.write("key", 1)?,
+        Request::WriteLww => node.lww_kv().with_timeout(timeout).write("key", 1)?,
         Request::Cas => store.cas("key", 1, 2)?,
         Request::Create => store.cas_or_create("key", 1, 2)?,
         Request::Update => return Ok(json!({ "new": store.update("key", |old| old.unwrap_or(10) + 1)? })),
@@ -63,6 +66,14 @@ fn requests_are_those_of_the_services() {
         serve(&mut node, "seq-kv", &request, &reply);
         assert_eq!(node.answer_to(id)["type"], format!("{kind}_ok"));
     }
+    let id = node.ask(json!({"type": "write_lww"}));
+    serve(
+        &mut node,
+        "lww-kv",
+        &json!({"type": "write", "key": "key", "value": 1}),
+        &json!({"type": "write_ok"}),
+    );
+    assert_eq!(node.answer_to(id)["type"], "write_lww_ok");
     let id = node.ask(json!({"type": "timestamp"}));
     serve(&mut node, "lin-tso", &json!({"type": "ts"}), &json!({"type": "ts_ok", "ts": 7}));
     assert_eq!(node.answer_to(id)["timestamp"], 7);

@@ -7,7 +7,7 @@ use quorate_consensus::{
 };
 use slog::{Discard, Logger, o};
 
-fn disk(terms: &[u64], term: u64, commit: u64) -> MemStorage {
+pub(crate) fn disk(terms: &[u64], term: u64, commit: u64) -> MemStorage {
     let disk = MemStorage::with_voters((1..=3).map(NodeId));
     disk.append(&log_of(terms)).unwrap();
     disk.set_hard_state(HardState {

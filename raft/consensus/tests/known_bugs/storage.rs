@@ -16,6 +16,8 @@ use quorate_consensus::{
 };
 use slog::{Discard, Logger, o};
 
+use crate::persistence::disk;
+
 /// The size of two entries of [`log_of`].
 const PAGE_BYTES: usize = 40;
 
@@ -25,18 +27,6 @@ fn config() -> Config {
     (config.pre_vote, config.max_log_bytes_in_memory) = (false, 0);
     (config.max_message_bytes, config.max_committed_bytes_per_ready) = (PAGE_BYTES, PAGE_BYTES);
     config
-}
-
-fn disk(terms: &[u64], term: u64, commit: u64) -> MemStorage {
-    let disk = MemStorage::with_voters((1..=3).map(NodeId));
-    disk.append(&log_of(terms)).unwrap();
-    disk.set_hard_state(HardState {
-        term: Term(term),
-        vote: None,
-        commit: LogIndex(commit),
-        ..HardState::default()
-    });
-    disk
 }
 
 fn logger() -> Logger {

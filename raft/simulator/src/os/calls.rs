@@ -56,7 +56,7 @@ impl Env for Calls {
     }
 
     fn processors(&self) -> usize {
-        kernel::with(|kernel| kernel.current_machine().processors)
+        2
     }
 
     fn file_system(&self) -> Arc<dyn FileSystem> {

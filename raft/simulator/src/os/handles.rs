@@ -59,11 +59,6 @@ impl Os {
         Machine(kernel::with(|kernel| kernel.add_machine(name, host)))
     }
 
-    /// Sets the addresses to which a host name resolves.
-    pub fn set_name(&self, name: &str, hosts: &[IpAddr]) {
-        kernel::with(|kernel| kernel.tcp.names.insert(name.to_owned(), hosts.to_vec()));
-    }
-
     /// Sets the properties of all links that have none of their own.
     pub fn set_default_link(&self, link: Link) {
         kernel::with(|kernel| kernel.tcp.default_link = link);
@@ -174,11 +169,6 @@ impl Machine {
     /// Sets how far the wall clock is ahead, or behind if the number is negative.
     pub fn set_wall_clock_offset(&self, millis: i64) {
         self.with(|machine| machine.wall_clock_offset_ms = millis);
-    }
-
-    /// Sets the number of processors that programs see. The default is 2.
-    pub fn set_processors(&self, count: usize) {
-        self.with(|machine| machine.processors = count);
     }
 
     /// Starts a process without threads. If the machine is off, it is powered on first.

@@ -67,7 +67,6 @@ pub(super) struct MachineState {
     pub(super) is_on: bool,
     pub(super) disk: SimulatedFileSystem,
     pub(super) sync_time: (Duration, Duration),
-    pub(super) processors: usize,
     pub(super) wall_clock_offset_ms: i64,
     pub(super) clock: Clock,
     pub(super) is_disk_stalled: bool,
@@ -189,14 +188,13 @@ impl Kernel {
     }
 
     pub(super) fn add_machine(&mut self, name: &str, host: IpAddr) -> usize {
-        self.tcp.names.insert(name.to_owned(), vec![host]);
+        self.tcp.names.insert(name.to_owned(), host);
         self.machines.push(MachineState {
             name: name.to_owned(),
             host,
             is_on: false,
             disk: SimulatedFileSystem::new(self.random.number()),
             sync_time: (Duration::from_micros(200), Duration::from_millis(2)),
-            processors: 2,
             wall_clock_offset_ms: 0,
             clock: Clock::new(0),
             is_disk_stalled: false,

@@ -45,7 +45,7 @@ pub(super) type Route = (IpAddr, IpAddr);
 
 #[derive(Default)]
 pub(super) struct Tcp {
-    pub(super) names: BTreeMap<String, Vec<IpAddr>>,
+    pub(super) names: BTreeMap<String, IpAddr>,
     pub(super) default_link: Link,
     pub(super) links: BTreeMap<Route, Link>,
     pub(super) blocked: BTreeSet<Route>,

@@ -23,7 +23,7 @@ pub(crate) struct Node {
     storage: Option<DiskStorage>,
 }
 
-/// Why a node could not finish its actions.
+/// Why a node or a server could not finish its actions.
 #[derive(Debug)]
 #[expect(dead_code, reason = "printed")]
 pub(crate) enum Failure {
@@ -32,6 +32,12 @@ pub(crate) enum Failure {
     /// The power has failed, and the log did not notice it, because the interrupted operation was a preparation for
     /// later.
     Down,
+}
+
+impl From<OpenError> for Failure {
+    fn from(error: OpenError) -> Self {
+        Self::Open(error)
+    }
 }
 
 impl From<StorageError> for Failure {

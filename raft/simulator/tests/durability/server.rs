@@ -10,7 +10,7 @@ use slog::{Discard, Logger, o};
 
 use crate::{
     model::{Action, Model, State, initial_members},
-    node::{DIRECTORY, options, save},
+    node::{DIRECTORY, Failure, options, save},
     workload::Workload,
 };
 
@@ -41,27 +41,6 @@ pub(crate) struct Server {
     groups: Vec<Group>,
     /// The storage of each group, while the log is open.
     storages: Vec<DiskStorage>,
-}
-
-/// Why a server could not finish its actions.
-#[derive(Debug)]
-#[expect(dead_code, reason = "printed")]
-pub(crate) enum Failure {
-    Open(OpenError),
-    Storage(StorageError),
-    Down,
-}
-
-impl From<StorageError> for Failure {
-    fn from(error: StorageError) -> Self {
-        Self::Storage(error)
-    }
-}
-
-impl From<OpenError> for Failure {
-    fn from(error: OpenError) -> Self {
-        Self::Open(error)
-    }
 }
 
 fn id(group: usize) -> GroupId {
