@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 use harness::{envelope, log_of};
 use quorate_consensus::{
-    Config, Entries, EntryId, Envelope, HardState, InitialState, LogIndex, MemStorage, Message, NewError,
-    NodeId, RawNode, Snapshot, StepError, Storage, StorageError, StorageWriter, Term,
+    Config, Entries, EntryId, Envelope, InitialState, LogIndex, MemStorage, Message, NewError, NodeId,
+    RawNode, Snapshot, StepError, Storage, StorageError, StorageWriter, Term,
 };
 use slog::{Discard, Logger, o};
 
