@@ -17,10 +17,10 @@ pub(crate) struct Ended {
     pub(crate) took: Duration,
 }
 
-/// The memory limit. A mutant that needs more is as bad as one that crashes. On operating systems that do not support
-/// this, there is no limit.
+/// The limit of the address space, in bytes. A mutant that needs more is as bad as one that crashes. The check `servers`
+/// needs more than 4 GiB, mostly for stacks. On operating systems that do not support this, there is no limit.
 #[cfg(target_os = "linux")]
-const MEMORY_BYTES: u64 = 4 << 30;
+const MEMORY_BYTES: u64 = 12 << 30;
 
 /// Runs `command` until it ends, until the time limit, or until it has printed a line for which `is_enough` is true.
 pub(crate) fn run_bounded(
