@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate::{DiskLog, DiskStorage, GroupId, NodeId, StorageError, StorageWriter as _, storage::OpenError};
+use quorate::{DiskLog, DiskStorage, GroupId, NodeId, StorageWriter as _, storage::OpenError};
 use quorate_simulator::disk::SimulatedFileSystem;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
