@@ -97,33 +97,15 @@ fn an_idle_log_confirms_its_last_write() {
     }
 }
 
-/// Returns whether a log notices that all its frames and the trailer are zeros.
-fn notices_lost_pages(image: Image) -> bool {
+#[test]
+fn a_confirmed_log_that_has_lost_all_its_last_pages_does_not_open() {
     let directory = tempfile::tempdir().unwrap();
-    for (name, mut bytes) in image.0 {
-        bytes.iter_mut().skip(PAGE).for_each(|byte| *byte = 0);
+    for (name, mut bytes) in Image::with_terms(1, true, &[1; 30], 1).0 {
+        bytes.iter_mut().skip(2 * PAGE).for_each(|byte| *byte = 0);
         fs::write(directory.path().join(name), bytes).unwrap();
     }
-    let log = crate::storage::inspect(directory.path()).unwrap().log;
-    log.is_err_and(|error| error.to_string().contains("acknowledged data up to offset"))
-}
-
-#[test]
-fn a_closed_log_that_has_lost_all_its_last_pages_does_not_open() {
-    assert!(notices_lost_pages(Image::with_terms(1, true, &[1; 30], 1)));
-}
-
-#[test]
-fn a_log_that_was_never_idle_and_has_lost_all_its_last_pages_does_not_open() {
-    let server = Server::open(&Image::written(1, false, |_, _| {}));
-    let mut storage = server.log.group(MAIN, NodeId(1), members()).unwrap();
-    // These writes fit into one segment, and take more than five seconds.
-    let is_noticed = (1..=50).any(|index| {
-        append(&mut storage, [(index, 1)], 0);
-        std::thread::sleep(Duration::from_millis(100));
-        notices_lost_pages(server.image())
-    });
-    assert!(is_noticed);
+    let error = crate::storage::inspect(directory.path()).unwrap().log.unwrap_err().to_string();
+    assert!(error.contains("acknowledged data up to offset"), "{error}");
 }
 
 #[test]

@@ -120,6 +120,11 @@ fn whatever_byte_of_both_copies_of_its_identity_is_damaged_a_server_says_so_and_
         fs::write(&path, bytes).unwrap();
     }
     assert_eq!(own(start().unwrap()), before);
+    // A link to itself cannot be read, like a file in a bad block.
+    let path = directory(data.path(), &addresses[0]).join("incarnations");
+    fs::remove_file(&path).unwrap();
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    assert_eq!(own(start().unwrap()), before);
 }
 
 #[test]
