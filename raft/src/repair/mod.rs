@@ -68,8 +68,14 @@ pub(crate) enum Progress {
     Underway,
     /// Nothing can be done now. The text tells an operator what is missing.
     Waiting(String),
-    /// The running node must make a snapshot that contains the entry with this index.
-    NeedsSnapshot(LogIndex),
+    /// The running node must make a snapshot.
+    NeedsSnapshot {
+        /// The entry that it must contain.
+        index: LogIndex,
+        /// The last damaged entry that is in the state of another server, or zero. Only a replica that is not running
+        /// can fetch such a state.
+        in_other_state: LogIndex,
+    },
 }
 
 /// Repairs the log of one server.
@@ -138,7 +144,10 @@ impl Repairer {
             let (from, fetched) = match step {
                 Step::Done => return Ok(Progress::Repaired),
                 Step::Wait(reason) => return Ok(Progress::Waiting(reason)),
-                Step::MakeSnapshot(index) => return Ok(Progress::NeedsSnapshot(LogIndex(index))),
+                Step::MakeSnapshot(index) => {
+                    let in_other_state = LogIndex(plan::last_in_other_state(&own, &others));
+                    return Ok(Progress::NeedsSnapshot { index: LogIndex(index), in_other_state });
+                }
                 Step::Compact(last) => {
                     log.compact_entries(&reader, LogIndex(last))?;
                     self.record(

@@ -86,7 +86,7 @@ impl Admitted {
             let peers = RemotePeers::new(pool, context, &addresses);
             let reason = match repairer.round(log, &[GroupId::MAIN], &peers).pop() {
                 Some((_, Progress::Waiting(reason))) => reason,
-                Some((_, Progress::Underway | Progress::NeedsSnapshot(_))) => continue,
+                Some((_, Progress::Underway | Progress::NeedsSnapshot { .. })) => continue,
                 Some((_, Progress::Repaired)) | None => {
                     context.conditions.clear(Kind::DataDamaged);
                     return Ok(());

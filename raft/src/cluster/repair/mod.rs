@@ -35,8 +35,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The number of groups that one request asks about.
 const GROUPS_PER_ROUND: usize = 256;
 
-/// A leader stops if it could not read an uncommitted entry for this time.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A replica stops if it has been held up for this time by a damaged entry that only a restart can repair.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The thread that repairs the log of a running server.
 pub(crate) struct RepairThread {
@@ -110,8 +110,8 @@ impl Repairs {
                     Progress::Repaired => self.finish(group),
                     Progress::Underway => is_underway = true,
                     Progress::Waiting(reason) => waiting.push((group, reason)),
-                    Progress::NeedsSnapshot(index) => {
-                        waiting.push((group, self.request_snapshot(group, index)));
+                    Progress::NeedsSnapshot { index, in_other_state } => {
+                        waiting.push((group, self.request_snapshot(group, index, in_other_state)));
                     }
                 }
             }
@@ -133,7 +133,7 @@ impl Repairs {
     }
 
     /// Has the running node replace the damaged data with a snapshot of the state in its memory. Returns what it waits for.
-    fn request_snapshot(&mut self, group: GroupId, index: LogIndex) -> String {
+    fn request_snapshot(&mut self, group: GroupId, index: LogIndex, in_other_state: LogIndex) -> String {
         let Some(replica) = self.cluster.running_replica(group) else {
             return "its replica is starting or stopping".to_owned();
         };
@@ -143,15 +143,16 @@ impl Repairs {
             return "it is making a snapshot to replace them".to_owned();
         }
         let status = replica.node.status().core;
+        // No follower can get this entry, so nothing is committed any more. A replica that is not running can discard it.
+        let blocks_commit = replica.leads() && index > status.hard_state.commit;
+        // The leader sends no snapshot, because this log matches its own.
+        let blocks_apply = replica.node.reached() < in_other_state;
         if index > status.last_index {
             self.cluster.extend_log(&replica);
-        } else if replica.leads()
-            && index > status.hard_state.commit
-            && self.damaged[&group].elapsed() >= LEADER_TIMEOUT
-        {
-            // No follower can get the entry, so nothing is committed any more. A replica that is not running can discard it.
+        } else if (blocks_commit || blocks_apply) && self.damaged[&group].elapsed() >= STUCK_TIMEOUT {
+            let index = if blocks_apply { in_other_state } else { index };
             let reason = format!(
-                "entry {index} is damaged, and no other server has it; start this server again to repair it"
+                "entry {index} is damaged, and is in the log of no other server; start this server again to repair it"
             );
             replica.node.fail(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
         }

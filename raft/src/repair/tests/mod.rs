@@ -148,7 +148,7 @@ impl Server {
                 Progress::Repaired => return None,
                 Progress::Underway => {}
                 Progress::Waiting(reason) => return Some(reason),
-                Progress::NeedsSnapshot(index) => return Some(format!("a snapshot with {index}")),
+                Progress::NeedsSnapshot { index, .. } => return Some(format!("a snapshot with {index}")),
             }
         }
     }

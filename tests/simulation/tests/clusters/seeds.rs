@@ -54,7 +54,12 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/attempts_never_pause.json"), ATTEMPTS_NEVER_PAUSE),
     (include_str!("plans/answered_before_it_stopped.json"), ANSWERED_BEFORE_IT_STOPPED),
     (include_str!("plans/torn_write_waits_for_lost_voter.json"), TORN_WRITE_WAITS_FOR_LOST_VOTER),
+    (include_str!("plans/unapplied_entry_is_compacted_elsewhere.json"), COMPACTED_ELSEWHERE),
 ];
+
+/// The last entry of a follower was damaged just after its start. The others had compacted their logs exactly up to it, so
+/// the leader sent the later entries, and no snapshot.
+const COMPACTED_ELSEWHERE: &str = "a running replica waited for an entry that was only in snapshots";
 
 /// One server lost its directory and rejoined. Meanwhile a power failure cut off a write on another one.
 const TORN_WRITE_WAITS_FOR_LOST_VOTER: &str = "a replica waited for the answer of a voter that was replaced";
