@@ -238,7 +238,7 @@ fn log_damage(logger: &Logger, last: &Segment, tail: &Tail, damage: &[Damage]) {
             "recovery has got past {count} invalid places in the log; the last one is at offset {offset} of {path}: {what}"
         );
     }
-    if let Rest::Torn(..) = tail.rest {
+    if let Rest::Torn(..) | Rest::TornAndKept = tail.rest {
         warn!(
             logger,
             "discarding the incomplete write at offset {} of {}, which is normal after a power failure; otherwise check the disk",

@@ -137,6 +137,34 @@ fn a_torn_write_after_an_unreadable_page_does_not_keep_the_log_from_opening() {
 }
 
 #[test]
+fn a_crash_while_changing_segments_and_a_bad_last_page_lose_no_record() {
+    let peer = Server::open(&Image::with_terms(2, true, &[1; 200], 0));
+    // The first frame has another size each time, so that the segment ends at another place.
+    for first in 1..=20 {
+        let mut before = None;
+        Image::written(1, false, |log, storage| {
+            append(storage, (1..=first).map(|index| (index, 1)), 0);
+            for index in first + 1.. {
+                append(storage, [(index, 1)], 0);
+                let image = Image::of(log.directory());
+                if segments(&image).count() > 1 {
+                    before = Some(image);
+                    break;
+                }
+            }
+        });
+        let mut image = before.unwrap();
+        image.0.retain(|name, _| name == "segment-0000000000000001");
+        image.0.values_mut().for_each(|bytes| bytes[6 * PAGE..7 * PAGE].fill(0));
+        let mut own = Server::open(&image);
+        assert_eq!(own.repair(&others([&peer])), None);
+        let next = own.summary().last + 1;
+        append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(next, 1)], 0);
+        assert_eq!(Server::open(&own.image()).held(), own.held());
+    }
+}
+
+#[test]
 fn a_torn_copy_of_a_group_loses_none_of_its_entries() {
     let mut torn = None;
     Image::written(1, false, |log, storage| {

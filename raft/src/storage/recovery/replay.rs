@@ -45,6 +45,8 @@ pub(crate) enum Rest {
     Torn(u64, u64),
     /// It must leave them alone up to this offset. The last page is damaged, and only the trailer says what it held.
     Kept(u64),
+    /// Both are true: a write was cut off, and the trailer is needed. It must continue in the next segment.
+    TornAndKept,
 }
 
 /// The replay of one segment.
@@ -137,13 +139,16 @@ impl<'a> Replay<'a> {
     fn rest(&self, remains: Remains) -> Rest {
         let (end, page) = (self.scan.offset(), PAGE as u64);
         let used = round_up(remains.frames_end.max(remains.trailer_end), page).min(self.segment.size);
-        if remains.frames_end > 0 || remains.described > end {
+        let is_torn = remains.frames_end > 0 || remains.described > end;
+        let needs_trailer = self.invalid_end > self.confirmed.min(end / page * page) && used > end;
+        match (is_torn, needs_trailer) {
+            (false, false) => Rest::Free,
             // A page that cannot be read can only be written as a whole.
-            Rest::Torn(if self.scan.is_unreadable(end) { end / page * page } else { end }, used)
-        } else if self.invalid_end > self.confirmed.min(end / page * page) && used > end {
-            Rest::Kept(used)
-        } else {
-            Rest::Free
+            (true, false) => {
+                Rest::Torn(if self.scan.is_unreadable(end) { end / page * page } else { end }, used)
+            }
+            (false, true) => Rest::Kept(used),
+            (true, true) => Rest::TornAndKept,
         }
     }
 

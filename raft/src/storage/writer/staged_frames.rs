@@ -65,7 +65,7 @@ impl StagedFrames {
                 unindexed.push(kept, &without_group(FramePurpose::Trailer, None), std::iter::empty());
                 end = kept;
             }
-            Rest::Kept(_) => limit = end,
+            Rest::Kept(_) | Rest::TornAndKept => limit = end,
             Rest::Free | Rest::Torn(..) => {}
         }
         let (buffer, sums, frames, entries) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());

@@ -55,7 +55,12 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/answered_before_it_stopped.json"), ANSWERED_BEFORE_IT_STOPPED),
     (include_str!("plans/torn_write_waits_for_lost_voter.json"), TORN_WRITE_WAITS_FOR_LOST_VOTER),
     (include_str!("plans/unapplied_entry_is_compacted_elsewhere.json"), COMPACTED_ELSEWHERE),
+    (include_str!("plans/seal_overwrites_the_only_record.json"), SEAL_OVERWRITES_THE_ONLY_RECORD),
 ];
+
+/// A bad page took the seal of a segment and its last frames. When the segment was sealed again, an index took the place of
+/// the trailer.
+const SEAL_OVERWRITES_THE_ONLY_RECORD: &str = "a log did not open any more after it had been repaired";
 
 /// The last entry of a follower was damaged just after its start. The others had compacted their logs exactly up to it, so
 /// the leader sent the later entries, and no snapshot.
