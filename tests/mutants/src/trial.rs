@@ -191,7 +191,8 @@ impl<'a> Trials<'a> {
         let program = self.switched(check)?.program.clone();
         let (result, ended) = check.run(self.copy, &program, (None, test), self.budget, LIMIT_UNCHANGED)?;
         if !matches!(result, CheckResult::Passed) {
-            return Err(Error::FailsUnchanged { check: check.name, output: ended.output });
+            let lines: Vec<_> = ended.output.lines().filter(|line| !line.ends_with(" ... ok")).collect();
+            return Err(Error::FailsUnchanged { check: check.name, output: lines.join("\n") });
         }
         self.passed.insert(key, ended.took);
         Ok(ended.took)

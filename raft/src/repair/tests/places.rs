@@ -133,7 +133,7 @@ fn a_torn_write_after_an_unreadable_page_does_not_keep_the_log_from_opening() {
     let (name, bytes) = image.0.iter_mut().find(|(_, bytes)| !bytes.is_empty()).unwrap();
     bytes.copy_within(PAGE..PAGE + 32, 3 * PAGE);
     files.make_unreadable(name, 1);
-    assert_eq!(Server::open(&Server::open_in(&files, &image).image()).held(), "!1@1 !2@1");
+    assert_eq!(Server::open_in(&files, &Server::open_in(&files, &image).image()).held(), "!1@1 !2@1");
 }
 
 #[test]
