@@ -57,8 +57,7 @@ kinds! {
     DiskFailed: "disk_failed", Critical, Level, 0 s, "this server can store its data again";
     DiskFull: "disk_full", Critical, Level, 0 s, "the disk has free space again, and commands are accepted";
     DiskAlmostFull: "disk_almost_full", Warning, Level, 0 s, "the disk has enough free space again";
-    // The first reason for waiting is often gone in a moment, for example because another server was still starting.
-    DataDamaged: "data_damaged", Warning, Level, 1 s, "the damaged data are repaired";
+    DataDamaged: "data_damaged", Warning, Level, 0 s, "the damaged data are repaired";
     DataRepaired: "data_repaired", Notice, Edge, 0 s, "no damage had to be repaired for a minute";
     DirectoryUnwritable: "directory_unwritable", Warning, Level, 0 s, "this server can write to its directory again";
     LogNotExtended: "log_not_extended", Warning, Level, 0 s, "the log has its next file now";

@@ -21,7 +21,11 @@ mod scrubber;
 mod tests;
 mod voters;
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use slog::{info, warn};
 
@@ -84,6 +88,8 @@ pub(crate) struct Repairer {
     discardable: BTreeMap<GroupId, (u64, u64)>,
     /// The voters before the first damaged entry, which has this index. Finding them needs all earlier entries.
     electorates: BTreeMap<GroupId, (u64, Electorate)>,
+    /// The groups whose last round has ended with an error.
+    failed: BTreeSet<GroupId>,
     pub(crate) metrics: Arc<RepairMetrics>,
     conditions: Conditions,
 }
@@ -93,6 +99,7 @@ impl Repairer {
         Self {
             discardable: BTreeMap::new(),
             electorates: BTreeMap::new(),
+            failed: BTreeSet::new(),
             metrics: Arc::default(),
             conditions,
         }
@@ -109,7 +116,13 @@ impl Repairer {
         let mut repair = |group| {
             let others = summaries.remove(&group).unwrap_or_default();
             let progress = self.repair(log, group, others, peers);
+            let has_failed_before = self.failed.remove(&group);
             let progress = progress.unwrap_or_else(|error| {
+                self.failed.insert(group);
+                // The other server has probably changed its log since it answered. That is no reason for a warning.
+                if !has_failed_before {
+                    return Progress::Underway;
+                }
                 let cause =
                     if let StorageError::Io(cause) = &error { cause.to_string() } else { error.to_string() };
                 Progress::Waiting(format!("the last attempt to repair them has failed ({cause})"))
