@@ -1,6 +1,9 @@
 //! What a log knows about a damaged place, and how it finds one.
 
-use std::time::{Duration, Instant};
+use std::{
+    ffi::OsStr,
+    time::{Duration, Instant},
+};
 
 use super::*;
 use crate::{consensus::Term, repair::Scrubber};
@@ -108,16 +111,45 @@ fn a_confirmed_log_that_has_lost_all_its_last_pages_does_not_open() {
     assert!(error.contains("acknowledged data up to offset"), "{error}");
 }
 
+/// Returns a log before and after the write that has begun its second segment. Its first frame has `first` entries.
+fn around_rotation(first: u64) -> [Image; 2] {
+    let mut images = Vec::new();
+    Image::written(1, false, |log, storage| {
+        append(storage, (1..=first).map(|index| (index, 1)), 0);
+        let mut next = first;
+        while images.last().is_none_or(|image| segments(image).count() == 1) {
+            next += 1;
+            append(storage, [(next, 1)], 0);
+            images.push(Image::of(log.directory()));
+        }
+    });
+    images.last_chunk().unwrap().clone()
+}
+
 #[test]
-fn the_header_of_a_segment_without_frames_has_a_copy() {
-    let directory = tempfile::tempdir().unwrap();
-    let files = Arc::new(Observed::default());
-    let _open = DiskLog::open_in(files, directory.path(), options(), logging::discard()).unwrap();
-    let mut image = Image::of(directory.path());
-    let (_, segment) = image.0.iter_mut().find(|(_, bytes)| !bytes.is_empty()).unwrap();
-    // The first write may have been cut off, so the page after the header does not count either.
-    segment[..3 * PAGE].fill(0);
-    assert_eq!(Server::open(&image).log.damaged_groups().unwrap(), []);
+fn a_lost_header_is_no_obstacle_in_a_segment_that_was_not_begun() {
+    let [before, mut after] = around_rotation(1);
+    let mut image = before.clone();
+    let (name, mut bytes) = after.0.remove_entry(OsStr::new("segment-0000000000000002")).unwrap();
+    bytes[..3 * PAGE].fill(0);
+    image.0.insert(name, bytes);
+    assert_eq!(Server::open(&image).held(), Server::open(&before).held());
+}
+
+#[test]
+fn a_log_that_has_lost_its_header_and_its_last_pages_does_not_open() {
+    // The header's copy is in an index in the first case, and in the last page in the second.
+    for lost in [3..8, 1..7] {
+        let directory = tempfile::tempdir().unwrap();
+        let image = Image::with_terms(1, true, &[1; 50], 1);
+        for (name, bytes) in segments(&image) {
+            let mut bytes = bytes.clone();
+            lost.clone().chain([0]).for_each(|page| bytes[page * PAGE..][..PAGE].fill(0));
+            fs::write(directory.path().join(name), bytes).unwrap();
+        }
+        let error = crate::storage::inspect(directory.path()).unwrap().log.unwrap_err().to_string();
+        assert!(error.contains("nothing else shows that the log ends here"), "{error}");
+    }
 }
 
 #[test]
@@ -141,19 +173,7 @@ fn a_crash_while_changing_segments_and_a_bad_last_page_lose_no_record() {
     let peer = Server::open(&Image::with_terms(2, true, &[1; 200], 0));
     // The first frame has another size each time, so that the segment ends at another place.
     for first in 1..=20 {
-        let mut before = None;
-        Image::written(1, false, |log, storage| {
-            append(storage, (1..=first).map(|index| (index, 1)), 0);
-            for index in first + 1.. {
-                append(storage, [(index, 1)], 0);
-                let image = Image::of(log.directory());
-                if segments(&image).count() > 1 {
-                    before = Some(image);
-                    break;
-                }
-            }
-        });
-        let mut image = before.unwrap();
+        let [_, mut image] = around_rotation(first);
         image.0.retain(|name, _| name == "segment-0000000000000001");
         image.0.values_mut().for_each(|bytes| bytes[6 * PAGE..7 * PAGE].fill(0));
         let mut own = Server::open(&image);

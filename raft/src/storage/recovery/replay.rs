@@ -128,6 +128,13 @@ impl<'a> Replay<'a> {
             remains = self.scan.remains().context("read", path)?;
         }
         let (end, rest) = (self.scan.offset(), self.rest(remains));
+        // The header has the only confirmation that outlasts the end of the log.
+        if remains.trailer_end == 0
+            && self.damage.iter().any(|place| place.offset == 0 && place.path == *path)
+        {
+            let what = "the header is damaged, and nothing else shows that the log ends here";
+            return Err(Damage::new(path, end, what).into());
+        }
         let confirmed = self.confirmed.clamp(segment.start, end);
         let is_described = remains.described == end || end == segment.start;
         let is_confirmed = confirmed == end && is_described && !matches!(rest, Rest::Torn(..));
