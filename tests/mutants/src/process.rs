@@ -17,8 +17,8 @@ pub(crate) struct Ended {
     pub(crate) took: Duration,
 }
 
-/// The limit of the address space, in bytes. A mutant that needs more is as bad as one that crashes. The check `servers`
-/// needs more than 4 GiB, mostly for stacks. On operating systems that do not support this, there is no limit.
+/// The limit of a program's address space, in bytes. It ends a mutant that allocates without end. It must be well above
+/// 4 GiB, which the check `servers` uses without any mutant. Only Linux has this limit.
 #[cfg(target_os = "linux")]
 const MEMORY_BYTES: u64 = 12 << 30;
 

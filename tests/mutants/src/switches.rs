@@ -25,7 +25,7 @@ pub(crate) fn names_in(code: &[u8]) -> BTreeSet<String> {
 /// Adds mutants to a file. Each is given by its name, and by the whole file with its change. Returns the new text, and
 /// the names of the mutants that it contains.
 pub(crate) fn insert<'a>(original: &str, mutants: &[(&'a str, String)]) -> (String, Vec<&'a str>) {
-    let mut bodies = Bodies::default();
+    let mut bodies = FunctionBodies::default();
     syn::parse_file(original).iter().for_each(|file| bodies.visit_file(file));
     let (mut text, mut names) = (original.to_owned(), Vec::new());
     // From the end, so that the offsets of the other bodies stay valid.
@@ -58,9 +58,9 @@ fn is_on(name: &str) -> String {
 
 /// The offsets of the bodies that can be repeated, including their braces. Functions within functions are left out.
 #[derive(Default)]
-struct Bodies(Vec<Range<usize>>);
+struct FunctionBodies(Vec<Range<usize>>);
 
-impl Bodies {
+impl FunctionBodies {
     fn add(&mut self, signature: &Signature, body: &Block) {
         if signature.constness.is_none() && !is_opaque(&signature.output) {
             self.0.push(body.brace_token.span.join().byte_range());
@@ -68,7 +68,7 @@ impl Bodies {
     }
 }
 
-impl Visit<'_> for Bodies {
+impl Visit<'_> for FunctionBodies {
     fn visit_item_fn(&mut self, function: &ItemFn) {
         self.add(&function.sig, &function.block);
     }
@@ -84,17 +84,17 @@ impl Visit<'_> for Bodies {
 
 /// Returns whether a return type contains `impl Trait`. Two bodies would then return different types.
 fn is_opaque(output: &ReturnType) -> bool {
-    struct Search(bool);
+    struct ImplTraitFinder(bool);
 
-    impl Visit<'_> for Search {
+    impl Visit<'_> for ImplTraitFinder {
         fn visit_type_impl_trait(&mut self, _: &TypeImplTrait) {
             self.0 = true;
         }
     }
 
-    let mut search = Search(false);
-    search.visit_return_type(output);
-    search.0
+    let mut finder = ImplTraitFinder(false);
+    finder.visit_return_type(output);
+    finder.0
 }
 
 #[cfg(test)]

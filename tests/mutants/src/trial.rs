@@ -24,13 +24,13 @@ pub(crate) struct Trials<'a> {
     /// The whole catalogue.
     mutants: &'a [Mutant],
     /// The programs with all switches, by the names of their checks. Each is built when it is first needed.
-    programs: BTreeMap<&'static str, Switched>,
+    programs: BTreeMap<&'static str, SwitchedProgram>,
     /// How long each check, or a single test of it, takes to pass without any mutant.
     passed: BTreeMap<(&'static str, Option<String>), Duration>,
 }
 
-/// A program with switches.
-struct Switched {
+/// A test program that contains mutants, each behind a switch.
+struct SwitchedProgram {
     program: Program,
     /// The names of the mutants that are in its code.
     mutants: BTreeSet<String>,
@@ -171,13 +171,13 @@ impl<'a> Trials<'a> {
     }
 
     /// Returns the program of a check with all switches.
-    fn switched(&mut self, check: &'static Check) -> Result<&Switched, Error> {
+    fn switched(&mut self, check: &'static Check) -> Result<&SwitchedProgram, Error> {
         if !self.programs.contains_key(check.name) {
             let built =
                 check.build(self.copy)?.map_err(|output| Error::NotBuilt { check: check.name, output })?;
             // The build of a mutant without a switch would overwrite it.
             let (program, code) = built.keep(check.name)?;
-            self.programs.insert(check.name, Switched { program, mutants: switches::names_in(&code) });
+            self.programs.insert(check.name, SwitchedProgram { program, mutants: switches::names_in(&code) });
         }
         Ok(&self.programs[check.name])
     }

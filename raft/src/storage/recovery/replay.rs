@@ -45,7 +45,7 @@ pub(crate) enum Rest {
     Torn(u64, u64),
     /// It must leave them alone up to this offset. The last page is damaged, and only the trailer says what it held.
     Kept(u64),
-    /// Both are true: a write was cut off, and the trailer is needed. It must continue in the next segment.
+    /// It must continue in the next segment. A write was cut off, but overwriting its rest would erase a trailer that is needed.
     TornAndKept,
 }
 
