@@ -106,7 +106,13 @@ impl DiskLog {
                 path,
                 source,
             })?;
-            create(&*files, &directory, options)?;
+            let first = FileName::Segment(FIRST_SEQUENCE).path(&directory);
+            if listing.unfinished.contains(&unfinished(&first)) {
+                // A crash has interrupted `rename_again`. The log is empty, but a server may have recorded its id.
+                files.rename(&unfinished(&first), &first).context("rename to", &first)?;
+            } else {
+                create(&*files, &directory, options)?;
+            }
             listing = Listing::read(&*files, &directory)?;
         }
         let writer = recover(files, directory, &listing, options, on_damage, conditions)?;
@@ -175,8 +181,6 @@ fn recover(
     repair_tail(&segment, &tail)?;
     remove_leftovers(&*files, &directory, listing, &unneeded, &groups)?;
     files.sync_directory(&directory).context("flush directory", &directory)?;
-    // Renaming the only segment is safe here. If the server crashes between the two renames, the directory contains no
-    // segment, and the next opening creates a new log.
     if segment.sequence == FIRST_SEQUENCE && tail.end == segment.start {
         rename_again(&*files, &segment.path)?;
         files.sync_directory(&directory).context("flush directory", &directory)?;
@@ -298,8 +302,7 @@ fn create(files: &dyn FileSystem, directory: &Path, options: DiskOptions) -> Res
 /// Renames a file and then renames it back. If an earlier process failed to make the name durable, a flush of the
 /// directory alone might report success without writing it. After the renames, the flush really has to write the name.
 fn rename_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
-    // The file contains no frame yet. If the server crashes before it has its name again, the file is removed at the
-    // next opening, and a new log is created.
+    // After a crash between the two renames, the next opening does the second one.
     let other = unfinished(path);
     files.rename(path, &other).context("rename", path)?;
     files.rename(&other, path).context("rename", &other)

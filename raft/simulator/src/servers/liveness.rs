@@ -19,7 +19,7 @@ use crate::{plan::ClientRoute, violation::Violation};
 /// The guarantee that clients are served while a majority of their group is reachable.
 pub(super) const PROGRESS: &str = "progress of clients";
 
-/// The time in which all clients must complete a probe.
+/// The time in which all clients must complete a probe, if they have no earlier commands in progress.
 const PROBE_MAX: Duration = Duration::from_secs(60);
 
 /// How long an action waits for the cluster to settle before it is skipped.
@@ -183,10 +183,14 @@ impl ServerCluster {
             shared.probe = Some(Probe { number: self.probes, kind, groups });
             shared.probe_results.clear();
         }
-        self.run_until(PROBE_MAX, |cluster| cluster.unserved().is_none())?;
+        // With the smallest limits, a server executes one command of a connection at a time, and reads no later request
+        // before the queue is short. Each of them may take two round trips.
+        let earlier_commands = self.context.lock().commands_in_bursts;
+        let limit = PROBE_MAX + 4 * self.context.plan.network.delay_max * earlier_commands;
+        self.run_until(limit, |cluster| cluster.unserved().is_none())?;
         let unserved = self.unserved();
         self.context.lock().probe = None;
-        unserved.map_or(Ok(()), |text| Err(self.violate(0, PROGRESS, format!("after {PROBE_MAX:?}, {text}"))))
+        unserved.map_or(Ok(()), |text| Err(self.violate(0, PROGRESS, format!("after {limit:?}, {text}"))))
     }
 
     /// Describes a client that has not completed the probe, if there is one.

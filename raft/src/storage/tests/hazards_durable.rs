@@ -5,6 +5,19 @@ use std::fs;
 use super::{files::*, *};
 
 #[test]
+fn an_empty_log_keeps_its_id_after_a_crash_while_it_is_opened() {
+    let directory = directory();
+    let id_after_opening = |seed| {
+        let options = DiskOptions { seed: Some(seed), ..options() };
+        DiskLog::open(directory.path(), options, logger()).unwrap().open.shared.log
+    };
+    assert_eq!(id_after_opening(1), 1);
+    let segment = segments_of(directory.path()).remove(0);
+    fs::rename(&segment, segment.with_extension("tmp")).unwrap();
+    assert_eq!(id_after_opening(2), 1);
+}
+
+#[test]
 fn hazard_09_a_vote_alone_is_durable_and_survives_its_segment() {
     let directory = directory();
     let mut storage = open(directory.path());

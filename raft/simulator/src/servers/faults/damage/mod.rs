@@ -181,7 +181,11 @@ impl ServerCluster {
     fn check_copies(&mut self) {
         let copies = self.copies();
         let (damaged, lost) = (copies.damaged(), copies.lost());
-        for (_, item) in damaged.difference(&self.repairs.damaged) {
+        for (at, item) in self.repairs.damaged.difference(&damaged) {
+            self.context.note(format!("m{} no longer has damage in {item:?}", at + 1));
+        }
+        for (at, item) in damaged.difference(&self.repairs.damaged) {
+            self.context.note(format!("m{} has damage in {item:?}", at + 1));
             let is_entry = matches!(item, Item::Entry(..));
             self.context.count(if is_entry { Count::EntriesDamaged } else { Count::SnapshotsDamaged });
         }
