@@ -185,8 +185,8 @@ impl ServerCluster {
         }
         // With the smallest limits, a server executes one command of a connection at a time, and reads no later request
         // before the queue is short. Each of them may take two round trips.
-        let earlier_commands = self.context.lock().commands_in_bursts;
-        let limit = PROBE_MAX + 4 * self.context.plan.network.delay_max * earlier_commands;
+        let abandoned = self.context.lock().abandoned_commands;
+        let limit = PROBE_MAX + 4 * self.context.plan.network.delay_max * abandoned;
         self.run_until(limit, |cluster| cluster.unserved().is_none())?;
         let unserved = self.unserved();
         self.context.lock().probe = None;

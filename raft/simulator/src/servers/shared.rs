@@ -38,8 +38,8 @@ pub(super) struct Shared {
     pub(super) violation: Option<Violation>,
     /// The number of requests that clients have begun. It is also the number of the latest command.
     pub(super) requests: u64,
-    /// How many commands clients have sent in bursts, without waiting for them.
-    pub(super) commands_in_bursts: u32,
+    /// How many commands clients have sent without waiting for them.
+    pub(super) abandoned_commands: u32,
     /// The main group, and then the named groups of the plan.
     pub(super) groups: Vec<GroupState>,
     /// The id of the cluster, once a server has started.

@@ -52,7 +52,7 @@ const POLL: Duration = Duration::from_millis(100);
 const HEALTH_CHECK: Duration = Duration::from_millis(100);
 
 /// More commands than a client keeps in flight.
-const BURST: u32 = 1_100;
+const BURST: usize = 1_100;
 
 /// Returns the programs of all clients of a plan, with their numbers.
 pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgram)> {
@@ -220,12 +220,8 @@ impl Client {
                 }
             }
             ClientBehavior::Forgetful if self.random.per_mille(500) => {
-                let count = if self.random.per_mille(5) {
-                    self.context.lock().commands_in_bursts += BURST;
-                    BURST.into()
-                } else {
-                    1 + self.random.below(4)
-                };
+                let count = if self.random.per_mille(5) { BURST } else { 1 + self.random.index(4) };
+                self.context.lock().abandoned_commands += u32::try_from(count).unwrap_or_default();
                 let calls: Vec<_> = (0..count).map(|_| caller.call_async()).collect();
                 if self.random.per_mille(700) {
                     self.uncollected.extend(calls);
