@@ -184,26 +184,53 @@ fn a_crash_while_changing_segments_and_a_bad_last_page_lose_no_record() {
     }
 }
 
+/// Writes to another group until the main group has been moved to the end of the log. Returns the files at that time, with
+/// the new copy of entry 2 damaged.
+fn with_torn_copy(log: &DiskLog) -> Image {
+    let newest_copy = |image: &Image| {
+        segments(image).filter(|(_, bytes)| last_position(bytes, "<2@1>").is_some()).last().unwrap().0.clone()
+    };
+    let before = newest_copy(&Image::of(log.directory()));
+    let mut busy = log.group(OTHER, NodeId(1), members()).unwrap();
+    for index in (busy.reader().summary().last + 1..5_000).step_by(60) {
+        append(&mut busy, (index..index + 60).map(|index| (index, 5)), index);
+        let image = Image::of(log.directory());
+        if newest_copy(&image) != before {
+            return image.damaged("2@1");
+        }
+        let last = EntryId::new(5, index);
+        busy.compact(Snapshot { last, membership: members(), data: Vec::new().into() }, 0).unwrap();
+    }
+    panic!("the main group was not moved");
+}
+
 #[test]
 fn a_torn_copy_of_a_group_loses_none_of_its_entries() {
     let mut torn = None;
     Image::written(1, false, |log, storage| {
         append(storage, [(1, 1), (2, 1)], 2);
-        let mut busy = log.group(OTHER, NodeId(1), members()).unwrap();
-        let copies =
-            |image: &Image| image.0.values().filter(|bytes| last_position(bytes, "<2@1>").is_some()).count();
-        for index in (1..5_000).step_by(60) {
-            append(&mut busy, (index..index + 60).map(|index| (index, 5)), index);
-            let image = Image::of(log.directory());
-            if copies(&image) > 1 {
-                torn = Some(image.damaged("2@1"));
-                break;
-            }
-            let last = EntryId::new(5, index);
-            busy.compact(Snapshot { last, membership: members(), data: Vec::new().into() }, 0).unwrap();
-        }
+        torn = Some(with_torn_copy(log));
     });
     assert_eq!(Server::open(&torn.unwrap()).held(), "1@1 2@1");
+}
+
+#[test]
+fn a_torn_copy_of_a_group_keeps_the_segments_of_a_repaired_entry() {
+    let damaged = Image::written(1, true, |log, storage| {
+        append(storage, [(1, 1), (2, 1)], 2);
+        // The repair is written to a later segment than the entry.
+        let mut busy = log.group(OTHER, NodeId(1), members()).unwrap();
+        (1..=5)
+            .for_each(|batch| append(&mut busy, (batch * 60 - 59..=batch * 60).map(|index| (index, 5)), 0));
+    });
+    let mut own = Server::open(&damaged.damaged("2@1"));
+    assert_eq!(own.repair(&others([&Server::open(&Image::with_terms(2, true, &[1, 1], 2))])), None);
+    let own = Server::open(&with_torn_copy(&own.log));
+    // Each write deletes the segments that are no longer needed.
+    let mut busy = own.log.group(OTHER, NodeId(1), members()).unwrap();
+    let last = busy.reader().summary().last;
+    (last + 1..last + 4).for_each(|index| append(&mut busy, [(index, 5)], last));
+    assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
 }
 
 #[test]

@@ -17,9 +17,17 @@ pub(super) struct GroupDamage {
     /// The entries that cannot be read, and for each whether it is [unconfirmed](LogState::mark_unconfirmed).
     entries: BTreeMap<LogIndex, bool>,
     /// The entries that must be read at another place than that of their frame.
-    copies: BTreeMap<LogIndex, (Arc<Segment>, Position)>,
+    copies: BTreeMap<LogIndex, EntryCopy>,
     /// The last entry of a snapshot that cannot be read.
     snapshot: Option<EntryId>,
+}
+
+/// An intact copy of an entry.
+pub(super) struct EntryCopy {
+    segment: Arc<Segment>,
+    position: Position,
+    /// The oldest segment that a replay needs to find this copy.
+    first_segment: u64,
 }
 
 impl GroupDamage {
@@ -35,9 +43,9 @@ impl GroupDamage {
         self.copies = self.copies.split_off(&base.next());
     }
 
-    /// Returns the oldest segment with a copy of an entry after `base`.
+    /// Returns the oldest segment that is needed for a copy of an entry after `base`.
     pub(super) fn first_segment(&self, base: LogIndex) -> Option<u64> {
-        self.copies.range(base.next()..).map(|(_, (segment, _))| segment.sequence).min()
+        self.copies.range(base.next()..).map(|(_, copy)| copy.first_segment).min()
     }
 }
 
@@ -82,9 +90,8 @@ impl LogState {
 
     /// Returns where the entry at `index` was found last, even if it could not be read there.
     pub(crate) fn place(&self, index: LogIndex) -> Option<(&Arc<Segment>, Position)> {
-        let copy = self.damage.as_ref().and_then(|damage| damage.copies.get(&index));
         let original = || self.original_positions(index).map(|(segment, positions)| (segment, positions[0]));
-        let place = copy.map(|(segment, position)| (segment, *position)).or_else(original);
+        let place = self.copy(index).map(|copy| (&copy.segment, copy.position)).or_else(original);
         place.filter(|(_, position)| index > self.base.index && *position != Position::DAMAGED)
     }
 
@@ -95,8 +102,8 @@ impl LogState {
         if damage.entries.contains_key(&index) {
             return None;
         }
-        if let Some((segment, position)) = damage.copies.get(&index) {
-            return Some((segment, std::slice::from_ref(position)));
+        if let Some(copy) = damage.copies.get(&index) {
+            return Some((&copy.segment, std::slice::from_ref(&copy.position)));
         }
         let (segment, positions) = self.original_positions(index)?;
         let damaged = damage.entries.range(index..).next().map(|(next, _)| next);
@@ -117,27 +124,36 @@ impl LogState {
                 let damaged = self.damage.as_mut().and_then(|damage| damage.entries.get_mut(&id.index));
                 damaged.into_iter().for_each(|is_unconfirmed| *is_unconfirmed = false);
             } else {
-                self.use_copy(id.index, Arc::clone(segment), position);
+                let (segment, first_segment) = (Arc::clone(segment), segment.sequence);
+                self.use_copy(id.index, EntryCopy { segment, position, first_segment });
             }
         }
     }
 
-    pub(super) fn use_copy(&mut self, index: LogIndex, segment: Arc<Segment>, position: Position) {
+    pub(super) fn use_copy(&mut self, index: LogIndex, copy: EntryCopy) {
         let damage = self.damage.get_or_insert_default();
         damage.entries.remove(&index);
-        damage.copies.insert(index, (segment, position));
+        damage.copies.insert(index, copy);
     }
 
     /// Returns the intact copies that the log has now of the damaged ones among `entries`. A frame that only moves a
     /// group to the end of the log must not lose entries if a crash cuts it off.
-    pub(super) fn copies_of(&self, entries: &[EntryLocation]) -> Vec<(LogIndex, Arc<Segment>, Position)> {
+    pub(super) fn copies_of(&self, entries: &[EntryLocation]) -> Vec<(LogIndex, EntryCopy)> {
         let damaged =
             entries.iter().filter(|entry| entry.position == Position::DAMAGED && self.contains(entry.id));
         let copy = |entry: &EntryLocation| {
-            let (segment, positions) = self.positions(entry.id.index)?;
-            Some((entry.id.index, Arc::clone(segment), positions[0]))
+            let index = entry.id.index;
+            let (segment, positions) = self.positions(index)?;
+            // A replay ignores the repair of an entry that it has not seen, so the entry's first frame is needed too.
+            let original = self.original_positions(index)?.0.sequence;
+            let first_segment = self.copy(index).map_or(original, |copy| copy.first_segment.min(original));
+            Some((index, EntryCopy { segment: Arc::clone(segment), position: positions[0], first_segment }))
         };
         damaged.filter_map(copy).collect()
+    }
+
+    fn copy(&self, index: LogIndex) -> Option<&EntryCopy> {
+        self.damage.as_ref()?.copies.get(&index)
     }
 
     fn contains(&self, id: EntryId) -> bool {

@@ -164,8 +164,8 @@ impl LogState {
             self.description = description;
         }
         self.append(contents.entries, segment)?;
-        for (index, segment, position) in copies {
-            self.use_copy(index, segment, position);
+        for (index, copy) in copies {
+            self.use_copy(index, copy);
         }
         self.hard_state = contents.hard_state;
         if contents.purpose.mark().is_some() {

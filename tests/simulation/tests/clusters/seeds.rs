@@ -56,7 +56,16 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/torn_write_waits_for_lost_voter.json"), TORN_WRITE_WAITS_FOR_LOST_VOTER),
     (include_str!("plans/unapplied_entry_is_compacted_elsewhere.json"), COMPACTED_ELSEWHERE),
     (include_str!("plans/seal_overwrites_the_only_record.json"), SEAL_OVERWRITES_THE_ONLY_RECORD),
+    (include_str!("plans/empty_log_is_created_again.json"), EMPTY_LOG_IS_CREATED_AGAIN),
+    (include_str!("plans/repair_outlives_its_entry.json"), REPAIR_OUTLIVES_ITS_ENTRY),
 ];
+
+/// A repaired group was moved to the end of the log, and that frame was damaged. The segment with the entry's first frame
+/// was then deleted.
+const REPAIR_OUTLIVES_ITS_ENTRY: &str = "a restart would have found a repaired entry damaged again";
+
+/// A server that had just joined crashed while it opened its log.
+const EMPTY_LOG_IS_CREATED_AGAIN: &str = "a server replaced its own log, and then refused the new one";
 
 /// A bad page took the seal of a segment and its last frames. When the segment was sealed again, an index took the place of
 /// the trailer.
