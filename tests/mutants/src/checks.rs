@@ -97,7 +97,7 @@ pub(crate) enum CheckResult {
 }
 
 impl Check {
-    /// Runs the check, or only one of its tests. `mutant` is the name of the mutant to switch on.
+    /// Runs the check, or only one of its tests, or one case of that (`test@case`). `mutant` is the mutant to switch on.
     pub(crate) fn run(
         &self,
         copy: &WorkingCopy,
@@ -108,7 +108,9 @@ impl Check {
     ) -> Result<(CheckResult, Ended), Error> {
         copy.clear_temporary()?;
         let mut command = Command::new(&program.executable);
-        command.args(test.or(self.module)).current_dir(&program.package);
+        let mut parts = test.into_iter().flat_map(|test| test.split('@'));
+        command.args(parts.next().or(self.module)).current_dir(&program.package);
+        command.envs(parts.next().map(|case| ("QUORATE_CASE", case)));
         command.env("RUST_BACKTRACE", "0").env("TMPDIR", &copy.temporary);
         command.env(switches::VARIABLE, mutant.map(switches::key).unwrap_or_default());
         // By default, the check `durability` tries only some of them.
@@ -187,7 +189,7 @@ fn failed_test(line: &str) -> Option<&str> {
     line.strip_prefix("test ")?.strip_suffix(" ... FAILED").and_then(|name| name.split(' ').next())
 }
 
-/// Returns the names of the failed tests or scripts, with the seed if one was printed.
+/// Returns the names of the failed tests or scripts, with the case or the seed if one was printed.
 fn failed_tests(output: &str) -> Vec<String> {
     let by_libtest = output.lines().filter_map(failed_test);
     let by_scripts = output.lines().filter_map(|line| line.strip_prefix("Replay it:")?.rsplit(' ').next());
@@ -199,7 +201,8 @@ fn failed_tests(output: &str) -> Vec<String> {
         let (_, after) = line.split_once("violations in ")?;
         after.split_once(" seeds").map(|(how_many, _)| format!(" (in {how_many} seeds)"))
     });
-    let seed = seed.or(seeds).unwrap_or_default();
+    let case = output.lines().find_map(|line| Some(format!("@{}", line.split_once("QUORATE_CASE=")?.1)));
+    let seed = case.or(seed).or(seeds).unwrap_or_default();
     by_libtest.map(|test| format!("{test}{seed}")).chain(by_scripts.map(str::to_owned)).collect()
 }
 
@@ -213,6 +216,8 @@ mod tests {
         assert_eq!(failed_tests(libtest), ["a::c (seed 7)"]);
         let simulation = "violations in 7 of 198 seeds, each 12s long\ntest all ... FAILED\n";
         assert_eq!(failed_tests(simulation), ["all (in 7 of 198 seeds)"]);
+        let servers = "to run only this: QUORATE_CASE=clients:7\ntest all ... FAILED\n";
+        assert_eq!(failed_tests(servers), ["all@clients:7"]);
         let scripts = "Replay it:  cargo test -p quorate-consensus --test scripts election/behind\n";
         assert_eq!(failed_tests(scripts), ["election/behind"]);
     }

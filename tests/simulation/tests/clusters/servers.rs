@@ -1,7 +1,9 @@
 //! Tests that there are no violations with seeds of the profiles for whole servers, and that the same seed always gives
-//! the same result.
+//! the same result. `QUORATE_CASE=clients:7` runs only that seed of that profile.
 
 use std::{
+    env,
+    io::{self, Write as _},
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
@@ -10,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use quorate_simulator::plan::{Action, GroupSettings, LeaderLoss, Planned, Profile, ServerAction, Via};
+use quorate_simulator::{
+    Report,
+    plan::{Action, GroupSettings, LeaderLoss, Planned, Profile, ServerAction, Via},
+};
 use simulations::{
     attempt::{Times, attempt},
     cases::Case,
@@ -26,6 +31,20 @@ const SEEDS: u64 = 2;
 /// With at least this number of seeds, the test also checks that each profile exercises what it is for.
 const THOROUGH_SEEDS: u64 = 10;
 
+fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
+    let plan = case.plan();
+    // The first seed is run twice, and both runs must be identical.
+    let times = if case.seed == 1 { Times::Twice } else { Times::Once };
+    let report = attempt(simulate, &plan, times, false);
+    if let Some(violation) = &report.violation {
+        has_failed.store(true, Ordering::Relaxed);
+        // Unlike `eprintln!`, this is shown at once. `cargo mutants-check` records it.
+        writeln!(io::stderr(), "to run only this: QUORATE_CASE={}:{}", case.profile, case.seed).unwrap();
+        panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
+    }
+    report
+}
+
 /// Runs the seeds of a profile, until a seed of any profile has failed. A thorough run takes further seeds while the
 /// profile has not exercised everything, until the summary reports that.
 fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
@@ -35,14 +54,7 @@ fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBo
             break;
         }
         let case = Case { seed, profile, voters: None };
-        let plan = case.plan();
-        // The first seed is run twice, and both runs must be identical.
-        let times = if seed == 1 { Times::Twice } else { Times::Once };
-        let report = attempt(simulate, &plan, times, false);
-        if let Some(violation) = &report.violation {
-            has_failed.store(true, Ordering::Relaxed);
-            panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
-        }
+        let report = attempt_one(case, has_failed);
         missing.retain(|count| report.counts.of(*count) == 0);
         summary.lock().expect("it is only locked to add a report").add(case, &report);
     }
@@ -51,6 +63,12 @@ fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBo
 #[test]
 fn servers_keep_their_promises() {
     let (summary, has_failed) = (Mutex::new(Summary::new()), AtomicBool::new(false));
+    if let Ok(case) = env::var("QUORATE_CASE") {
+        let (profile, seed) = case.split_once(':').expect("QUORATE_CASE is `profile:seed`");
+        let case = Case { seed: seed.parse().unwrap(), profile: profile.parse().unwrap(), voters: None };
+        attempt_one(case, &has_failed);
+        return;
+    }
     // Each simulation uses one core.
     thread::scope(|scope| {
         for profile in Profile::SERVERS {
