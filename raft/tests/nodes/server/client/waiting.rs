@@ -13,9 +13,6 @@ use quorate::{runtime::RefusalReason, typed::CallError};
 use super::*;
 use crate::executor::block_on;
 
-/// A change must be told in less than this. After two seconds, it would be found also if nobody told of it.
-const AT_ONCE: Duration = Duration::from_millis(1_500);
-
 /// How often a word was added, if that is more than `seen`.
 fn more_than(seen: u64, word: &'static str) -> impl Fn(&Words) -> Option<u64> + Send + Sync + 'static {
     move |words| words.0.get(word).copied().filter(|count| *count > seen)
@@ -25,36 +22,29 @@ fn count(word: &str) -> Command {
     Command::Count(word.to_owned())
 }
 
+/// The simulator checks how soon they are told ("prompt notification").
 #[test]
-fn a_change_is_told_at_once_on_every_server_and_to_clients() {
+fn a_change_is_told_on_every_server_and_to_clients() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let servers = cluster(data.path(), &addresses);
     let client = client(addresses);
     // The first call connects, which may take a while.
     assert_eq!(client.watch(count("a"), &7).unwrap(), 0);
-    let mut soonest = Duration::MAX;
-    for seen in 0..5 {
+    for seen in 0..2 {
         let mut waiting: Vec<_> =
             servers.iter().map(|server| server.wait_until_async(more_than(seen, "a"))).collect();
         thread::scope(|scope| {
-            let told = |end: Result<u64, CallError>| (end.unwrap(), Instant::now());
             let mut threads: Vec<_> =
-                waiting.drain(..).map(|mut wait| scope.spawn(move || told(wait.wait(PATIENCE)))).collect();
+                waiting.drain(..).map(|mut wait| scope.spawn(move || wait.wait(PATIENCE))).collect();
             let client = client.clone();
-            threads.push(scope.spawn(move || told(client.watch(count("a"), &seen))));
+            threads.push(scope.spawn(move || client.watch(count("a"), &seen)));
             // By now, all of them have found nothing.
             thread::sleep(Duration::from_millis(300));
             assert!(threads.iter().all(|thread| !thread.is_finished()), "somebody was told of nothing");
-            let changed = Instant::now();
             assert_eq!(servers[0].call(add("a")).unwrap(), seen + 1);
-            let told: Vec<_> = threads.into_iter().map(|thread| thread.join().unwrap()).collect();
-            assert!(told.iter().all(|(count, _)| *count == seen + 1), "{told:?}");
-            let last = told.iter().map(|(_, at)| at.duration_since(changed)).max();
-            soonest = soonest.min(last.unwrap());
+            threads.into_iter().for_each(|thread| assert_eq!(thread.join().unwrap(), Ok(seen + 1)));
         });
     }
-    // On a busy machine, it may take longer, but not each time.
-    assert!(soonest < AT_ONCE, "it always took {soonest:?} or longer until all were told");
 }
 
 #[test]
@@ -104,15 +94,17 @@ fn who_waits_misses_no_change_while_leaders_change_and_servers_stop() {
 fn who_waits_in_vain_is_told_in_time_and_may_wait_again() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let short = Duration::from_millis(400);
-    let server = server(data.path(), &address).start(Words::default()).unwrap();
+    let server = server(data.path(), &address).start(Words::default()).unwrap().with_timeout(PATIENCE);
     server.call(add("a")).unwrap();
-    let server = server.with_timeout(short);
-    let client = Client::<Words>::builder([address]).secret(secret()).timeout(short).connect();
-    wait_until("the client is connected, and hears that nothing has changed", || {
-        let error = client.watch(count("a"), &1).unwrap_err();
-        error == CallError::WaitTimedOut
+    let client = client([address]);
+    // On a busy machine, the timeout may pass before the state was read at all.
+    let [impatient_server, impatient_client] = [&*server, &*client].map(|group| group.with_timeout(short));
+    wait_until("the client hears that nothing has changed", || {
+        impatient_client.watch(count("a"), &1).unwrap_err() == CallError::WaitTimedOut
     });
-    assert_eq!(server.wait_until(more_than(1, "a")), Err(CallError::WaitTimedOut));
+    wait_until("the server says so too", || {
+        impatient_server.wait_until(more_than(1, "a")).unwrap_err() == CallError::WaitTimedOut
+    });
     assert_eq!(server.wait_until(more_than(0, "a")), Ok(1));
     // A command that changes something is not looked up.
     assert_eq!(client.watch(add("a"), &1), Err(CallError::NotReadOnly));
@@ -127,7 +119,7 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
         // The node itself refuses a read much sooner than the caller does.
         server.configure(|config| config.node.read_timeout_ticks = 2)
     });
-    let [first, second] = start(servers).map(Result::unwrap);
+    let [first, second] = start(servers).map(|server| server.unwrap().with_timeout(PATIENCE));
     first.call(add("a")).unwrap();
     drop(second);
     wait_until("the server has lost its leader", || first.status().core.leader.is_none());
