@@ -36,8 +36,8 @@ pub(crate) struct Budget {
 /// The time limit for a build. Builds always end by themselves, but the first one can take long.
 const BUILD_MAX: Duration = Duration::from_secs(3600);
 
-/// The seeds of each profile for the check `servers`. Its test runs too few by itself to find a rare fault.
-const SERVER_SEEDS: u64 = 70;
+/// The numbers of seeds for the checks whose tests run too few by themselves to find a rare fault.
+const SEEDS: [(&str, u64); 2] = [("simulation", 198), ("servers", 70)];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
 const CHECKS: [Check; 20] = [
@@ -115,7 +115,8 @@ impl Check {
         command.env(switches::VARIABLE, mutant.map(switches::key).unwrap_or_default());
         // By default, the check `durability` tries only some of them.
         command.env("QUORATE_OPERATION", "all");
-        if let Some(seeds) = budget.seeds.or((self.name == "servers").then_some(SERVER_SEEDS)) {
+        let usual = SEEDS.iter().find(|(name, _)| *name == self.name).map(|(_, seeds)| *seeds);
+        if let Some(seeds) = budget.seeds.or(usual) {
             command.env("QUORATE_SEEDS", seeds.to_string());
         }
         let is_enough = |line: &str| mutant.is_some() && !budget.goes_on && failed_test(line).is_some();

@@ -48,7 +48,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',')]
     checks: Vec<String>,
 
-    /// The number of seeds for checks that use random numbers [default: as in `cargo test`]
+    /// The number of seeds for checks that use random numbers [default: as in `cargo test`, but more for simulations]
     #[arg(long)]
     seeds: Option<u64>,
 }
