@@ -40,7 +40,7 @@ const BUILD_MAX: Duration = Duration::from_secs(3600);
 const SEEDS: [(&str, u64); 2] = [("simulation", 198), ("servers", 70)];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 20] = [
+const CHECKS: [Check; 22] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
@@ -49,6 +49,12 @@ const CHECKS: [Check; 20] = [
     Check { name: "sessions", target: &["-p", "quorate", "--test", "nodes"], module: Some("sessions::") },
     Check { name: "runtime", target: &["-p", "quorate", "--test", "nodes"], module: Some("runtime::") },
     Check { name: "typed", target: &["-p", "quorate", "--test", "nodes"], module: Some("typed::") },
+    Check { name: "failures", target: &["-p", "quorate", "--test", "nodes"], module: Some("failures::") },
+    Check {
+        name: "versions",
+        target: &["-p", "quorate", "--test", "nodes"],
+        module: Some("program_versions::"),
+    },
     Check { name: "real_servers", target: &["-p", "quorate", "--test", "nodes"], module: Some("server::") },
     Check { name: "roles", target: &["-p", "quorate", "--test", "nodes"], module: Some("roles::") },
     Check { name: "tcp", target: &["-p", "quorate", "--test", "nodes"], module: Some("tcp::") },

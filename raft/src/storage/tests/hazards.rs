@@ -61,7 +61,7 @@ fn hazard_01_nothing_behind_a_hole_is_taken() {
     assert_eq!(held(&open(directory.path())), "1@1 2@2");
 }
 
-/// Each write fills its last page with zeros. So only frames that begin with a page can be left from an earlier write.
+/// A write covers the rest of its last page. So only frames that begin with a page can be left from an earlier write.
 #[test]
 fn hazard_01_an_old_frame_at_the_beginning_of_a_page_is_not_taken() {
     let write_three = |bytes| {
@@ -81,10 +81,14 @@ fn hazard_01_an_old_frame_at_the_beginning_of_a_page_is_not_taken() {
     let (directory, offsets) = write_three(bytes);
     assert_eq!(place(&offsets), 0, "the third frame begins with a page");
     // The second write is torn, and is then repeated without its last frame.
-    overwrite(&segment(directory.path(), 1), offsets[1], &[0; 8]);
+    let path = segment(directory.path(), 1);
+    overwrite(&path, offsets[1], &[0; 8]);
     let mut storage = open(directory.path());
+    let later_pages = fs::read(&path).unwrap().split_off(usize::try_from(offsets[2]).unwrap());
     storage.write(&ready_of(run_of_bytes(2, 2, 2, bytes))).unwrap();
     kill(storage);
+    // The page with the new trailer has not reached the disk.
+    overwrite(&path, offsets[2], &later_pages);
     assert_eq!(held(&open(directory.path())), "1@1 2@2");
 }
 
@@ -323,6 +327,16 @@ fn hazard_08_a_full_disk_refuses_entries_and_still_takes_votes() {
     let storage = open(directory.path());
     assert_eq!(storage.reader().last_index().unwrap(), LogIndex(index + 1));
     assert_eq!(storage.reader().hard_state(), hard_state(11, 2, 1));
+}
+
+#[test]
+fn hazard_08_votes_at_the_very_end_of_a_segment_are_found_again() {
+    let (directory, files) = (directory(), Observed::default());
+    let mut storage = open_in(&files, directory.path()).unwrap();
+    files.fail_always("create spare", io::ErrorKind::StorageFull);
+    let last = (1..).take_while(|term| storage.write(&vote(hard_state(*term, 2, 0))).is_ok()).last().unwrap();
+    kill(storage);
+    assert_eq!(open(directory.path()).reader().hard_state(), hard_state(last, 2, 0));
 }
 
 #[test]

@@ -36,19 +36,19 @@ mod stalls;
 
 /// A clock that the test moves.
 #[derive(Default)]
-struct FailureDetector {
+struct ManualClock {
     now: Cell<Duration>,
     /// A pause of the process that begins after the next call of `now`.
     pause: Cell<Duration>,
 }
 
-impl FailureDetector {
+impl ManualClock {
     fn pass(&self, time: Duration) {
         self.now.set(self.now.get() + time);
     }
 }
 
-impl Clock for FailureDetector {
+impl Clock for ManualClock {
     fn now(&self) -> Duration {
         let now = self.now.get();
         self.pass(self.pause.take());
@@ -72,7 +72,7 @@ impl Transport for Sent {
 }
 
 struct Bench {
-    node: Parts<MemStorage, FailureDetector>,
+    node: Parts<MemStorage, ManualClock>,
     senders: Senders,
     sent: Sent,
 }
@@ -105,7 +105,7 @@ impl Bench {
             writer: WriteExecutor::InLine(Box::new(writer)),
             applier: ApplyExecutor::InLine(Box::new(applier)),
             to_control: senders.control.clone(),
-            clock: FailureDetector::default(),
+            clock: ManualClock::default(),
             metrics: Arc::clone(&senders.shared.metrics),
             stall_detector: StallDetector::new(TICK, crate::health::Conditions::new(logger)),
             snapshots: BlockingPool::new("test".to_owned(), 1),
@@ -241,12 +241,11 @@ fn what_waits_in_one_turn_goes_through_the_log_as_one_batch() {
     }
     let before = bench.status();
     bench.propose(10);
-    // The command is written in one turn and applied in the next.
-    bench.turn();
-    bench.turn();
-    let after = bench.status();
-    assert_eq!(after.counters.entries_applied - before.counters.entries_applied, 10);
-    assert!(after.counters.readys - before.counters.readys <= 2, "one to write, one to apply");
+    // Applying takes several turns if this thread loses its processor for a whole time slice.
+    while bench.status().counters.entries_applied < before.counters.entries_applied + 10 {
+        bench.turn();
+    }
+    assert!(bench.status().counters.readys - before.counters.readys <= 2, "one to write, one to apply");
 }
 
 #[test]
