@@ -183,14 +183,17 @@ impl ServerCluster {
             shared.probe = Some(Probe { number: self.probes, kind, groups });
             shared.probe_results.clear();
         }
-        // With the smallest limits, a server executes one command of a connection at a time, and reads no later request
-        // before the queue is short. Each of them may take two round trips.
-        let abandoned = self.context.lock().abandoned_commands;
-        let limit = PROBE_MAX + 4 * self.context.plan.network.delay_max * abandoned;
+        let limit = PROBE_MAX + self.backlog_time();
         self.run_until(limit, |cluster| cluster.unserved().is_none())?;
         let unserved = self.unserved();
         self.context.lock().probe = None;
         unserved.map_or(Ok(()), |text| Err(self.violate(0, PROGRESS, format!("after {limit:?}, {text}"))))
+    }
+
+    /// Returns how long the commands may take that clients have abandoned. With the smallest limits, a server executes one
+    /// command of a connection at a time, in up to two round trips, and reads no later request before its queue is short.
+    pub(super) fn backlog_time(&self) -> Duration {
+        4 * self.context.plan.network.delay_max * self.context.lock().abandoned_commands
     }
 
     /// Describes a client that has not completed the probe, if there is one.

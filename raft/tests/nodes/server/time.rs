@@ -240,9 +240,10 @@ fn a_value_on_disk_expires_although_nobody_calls_and_also_after_a_restart() {
     };
     let server = start();
     expires(|keep| server.call(keep).unwrap(), || held(&server), || ());
+    let kept = Instant::now();
     server.call(Keep("token".to_owned(), LIFETIME)).unwrap();
     server.stop().unwrap();
     let server = start();
-    let found = |_| assert_eq!(server.read(|stored| stored.tokens.len()).unwrap(), 1);
-    expires(found, || held(&server), || ());
+    wait_until("the token has expired", || server.read(|stored| stored.tokens.is_empty()).unwrap());
+    assert!(kept.elapsed() >= LIFETIME, "it was gone after {:?}", kept.elapsed());
 }

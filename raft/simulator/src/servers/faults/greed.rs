@@ -52,6 +52,8 @@ impl ServerCluster {
     pub(super) fn greedy_client(&mut self) -> Step {
         require(!workload::exists(), "the budget is not small")?;
         self.heal()?;
+        // The budget has room for only one client that is not modest.
+        self.run_for(self.backlog_time())?;
         self.complete_operations(0, &[AdminOp::SetSessionBudget], Via::Admin)?;
         let modest = self.lose_reply()?;
         let (before, addresses) = (self.open_sessions(), self.contact_addresses());
