@@ -135,9 +135,15 @@ impl Cluster {
             {
                 return Some(Err(OperationError::Aborted));
             }
-            block_on(node.discard_log(last, std::mem::take(&mut is_first))).applied()?.then_some(Ok(()))
+            match block_on(node.discard_log(last, std::mem::take(&mut is_first))) {
+                Outcome::Applied(is_stored) => is_stored.then_some(Ok(Ok(()))),
+                Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::Busy => {
+                    Some(Ok(Err("it is being rebuilt itself: wait for that, or choose another server")))
+                }
+                Outcome::NotAccepted(_) | Outcome::Unknown(_) => None,
+            }
         });
-        stored.map_err(|_| "it cannot make a snapshot: see its log".to_owned())
+        stored.unwrap_or(Err("it cannot make a snapshot: see its log")).map_err(str::to_owned)
     }
 
     /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.

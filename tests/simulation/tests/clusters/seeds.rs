@@ -58,7 +58,11 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/seal_overwrites_the_only_record.json"), SEAL_OVERWRITES_THE_ONLY_RECORD),
     (include_str!("plans/empty_log_is_created_again.json"), EMPTY_LOG_IS_CREATED_AGAIN),
     (include_str!("plans/repair_outlives_its_entry.json"), REPAIR_OUTLIVES_ITS_ENTRY),
+    (include_str!("plans/rebuilds_wait_for_each_other.json"), REBUILDS_WAIT_FOR_EACH_OTHER),
 ];
+
+/// Two replicas were rebuilt from each other at the same time.
+const REBUILDS_WAIT_FOR_EACH_OTHER: &str = "two replicas applied nothing for half an hour";
 
 /// A repaired group was moved to the end of the log, and that frame was damaged. The segment with the entry's first frame
 /// was then deleted.

@@ -72,6 +72,7 @@ pub struct RebuildJob {
 
 impl RebuildRequest {
     /// Asks whether the stored snapshot contains the entries up to `last`. The first request has such a snapshot made.
+    /// The node refuses this as busy while it is rebuilt itself.
     pub(crate) fn discard(last: LogIndex, is_first: bool, completion: Completion<bool>) -> Self {
         Self(Box::new(Step::Discard { last, is_first, completion }))
     }
@@ -95,6 +96,10 @@ impl RebuildRequest {
 impl Driver {
     pub(crate) fn on_rebuild_request(&mut self, request: RebuildRequest) {
         match *request.0 {
+            // No snapshot begins during a rebuild. Two nodes that are rebuilt from each other would both wait for one.
+            Step::Discard { completion, .. } if self.rebuild.is_some() => {
+                completion.complete(Outcome::refused(RefusalReason::Busy, None));
+            }
             Step::Discard { last, is_first, completion } => {
                 let is_stored = self.compaction.discard_through(last);
                 if is_first && !is_stored {
