@@ -39,7 +39,7 @@ fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
     if let Some(violation) = &report.violation {
         has_failed.store(true, Ordering::Relaxed);
         // Unlike `eprintln!`, this is shown at once. `cargo mutants-check` records it.
-        writeln!(io::stderr(), "to run only this: QUORATE_CASE={}:{}", case.profile, case.seed).unwrap();
+        let _ = writeln!(io::stderr(), "to run only this: QUORATE_CASE={}:{}", case.profile, case.seed);
         panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
     }
     report
