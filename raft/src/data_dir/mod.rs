@@ -194,6 +194,19 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::storage::tests::Observed;
+
+    /// An earlier process may have created the directory, and crashed before it was durable.
+    #[test]
+    fn each_start_of_a_new_server_syncs_all_directories_above_its_own() {
+        let (directory, files) = (tempfile::tempdir().unwrap(), Observed::default());
+        let path = directory.path().join("data/1");
+        for _ in 0..2 {
+            DataDir::open(Arc::new(files.clone()), &path).unwrap();
+            let syncs = files.take_calls().iter().filter(|call| call.starts_with("sync directory")).count();
+            assert!(syncs >= path.ancestors().skip(1).count(), "only {syncs} syncs");
+        }
+    }
 
     #[test]
     fn a_directory_keeps_what_the_server_is_and_belongs_to_one_process() {

@@ -69,8 +69,8 @@ pub(crate) enum Request {
     Bootstrap { from: String, state: BootstrapState, clock_ms: u64 },
     /// Registers the sender in the table of members. Answered by [`Response::Admitted`].
     ///
-    /// A member sends this too, with the id of its `cluster`, if it has moved or may have been removed.
-    Join { cluster: Option<u64>, new_member: NewMember, clock_ms: u64 },
+    /// A member sends this too, if it has moved or may have been removed.
+    Join { new_member: NewMember, clock_ms: u64 },
     /// Tells a waiting server that this cluster has registered it. Answered by [`Response::Done`].
     Invite(Admission),
     /// Asks which versions of these groups' states the server supports and needs. Answered by [`Response::Versions`].

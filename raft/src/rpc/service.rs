@@ -92,10 +92,7 @@ impl Service for RpcService {
                 let state = BootstrapState::Created(cluster.context.initial_members.clone());
                 Response::Bootstrap { state, clock_ms: env::unix_millis() }
             }
-            Request::Join { cluster: Some(id), .. } if id != cluster.context.initial_members.cluster() => {
-                Response::Failed("this server belongs to another cluster".to_owned())
-            }
-            Request::Join { new_member, clock_ms, .. } => {
+            Request::Join { new_member, clock_ms } => {
                 let cluster = shared();
                 return Serving::later(async move { cluster.serve_join(new_member, clock_ms).await });
             }

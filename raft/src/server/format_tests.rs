@@ -106,7 +106,7 @@ fn requests() -> Vec<Request> {
         Request::Export(vec![GROUP]),
         Request::EndDownload(7),
         Request::FetchChunk { download: 7, chunk: 300 },
-        Request::Join { cluster: Some(7), new_member: new_member(), clock_ms: CLOCK_MS },
+        Request::Join { new_member: new_member(), clock_ms: CLOCK_MS },
         Request::Invite(admission()),
         Request::Versions(vec![GROUP]),
         Request::PromiseVersions(vec![(GROUP, 2)]),

@@ -306,3 +306,21 @@ impl Drop for Connection {
         self.state.get_mut().stream.iter().for_each(|stream| stream.retire());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Server, task::block_on};
+
+    #[test]
+    fn the_server_at_the_address_of_another_one_is_not_taken_for_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let server = Server::open(directory.path()).listen("127.0.0.1:0").start(()).unwrap();
+        let (node, address) = server.addresses().remove(0);
+        let pool = ConnectionPool::new(TcpOptions::default(), ClusterPin::of_server(None), Vec::new);
+        let ask = |node| block_on(pool.to_node(node, &address).call(&Request::Report, WRITE_TIMEOUT));
+        ask(node).unwrap();
+        let error = ask(NodeId(9)).unwrap_err().to_string();
+        assert!(error.contains("n1 is there where n9 was expected"), "{error}");
+    }
+}

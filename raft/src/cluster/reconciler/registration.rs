@@ -130,8 +130,7 @@ impl Registration {
         self.turn += 1;
         let Some(other) = reached.get(self.turn % reached.len().max(1)) else { return };
         let connection = cluster.pool.to(other);
-        let id = cluster.context.initial_members.cluster();
-        let request = Request::Join { cluster: Some(id), new_member, clock_ms: env::unix_millis() };
+        let request = Request::Join { new_member, clock_ms: env::unix_millis() };
         self.register.start(async move {
             matches!(connection.call(&request, PROBE_TIMEOUT).await, Ok(Response::Removed))
         });

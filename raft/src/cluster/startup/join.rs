@@ -239,9 +239,7 @@ impl Join<'_> {
         };
         let needed = versions.first().map_or(1, |version| version.needed);
         ProgramTooOld::check(VersionSupport { known: self.service.known, needed })?;
-        match self
-            .call(address, &Request::Join { cluster: None, new_member, clock_ms: env::unix_millis() })?
-        {
+        match self.call(address, &Request::Join { new_member, clock_ms: env::unix_millis() })? {
             Some(Response::Admitted(admission)) => Ok(Some(admission)),
             Some(Response::Failed(reason)) => {
                 Err(JoinError::Refused { address: address.to_owned(), reason }.into())

@@ -104,6 +104,15 @@ fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() 
 }
 
 #[test]
+fn a_removal_is_refused_if_the_voters_have_changed_since_it_was_checked() {
+    let mut table = table();
+    let late = MemberChange::Dismiss { node: 2, voters: table.voters(), down: BTreeSet::new() };
+    assert_eq!(dismiss(&mut table, 1), MemberReply::Done);
+    assert_eq!(table.apply(late), MemberReply::VotersChanged);
+    assert_eq!(in_state(&table, MemberState::Leaving), [1]);
+}
+
+#[test]
 fn the_last_member_cannot_leave() {
     let mut table = table();
     assert_eq!(dismiss(&mut table, 9), MemberReply::NotListed);

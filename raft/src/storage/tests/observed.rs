@@ -42,7 +42,7 @@ struct Failure {
 
 impl Observed {
     /// Returns the changes since the last call of this method, as `verb file`.
-    pub(super) fn take_calls(&self) -> Vec<String> {
+    pub(crate) fn take_calls(&self) -> Vec<String> {
         std::mem::take(&mut self.inner.lock().calls)
     }
 

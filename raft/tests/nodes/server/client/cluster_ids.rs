@@ -82,22 +82,24 @@ fn a_server_of_another_cluster_does_not_keep_a_client_from_its_own() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let (foreign, own) =
         (alone(data.path(), "foreign", &addresses[0]), alone(data.path(), "own", &addresses[1]));
-    let builder = Client::<Words>::builder(&addresses).secret(secret()).cluster_id(own.cluster_id());
-    let client = builder.timeout(PATIENCE).connect();
+    let builder = || Client::<Words>::builder(&addresses).secret(secret()).cluster_id(own.cluster_id());
+    let [client, unused] = [(); 2].map(|()| builder().timeout(PATIENCE).connect());
     assert_eq!(client.call(add("a")), Ok(1));
     assert_eq!(client.group::<Words>("orders").call(add("a")), Ok(1));
     assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(1));
 
-    // The client does not give up while its own server is down.
+    // A client does not give up while its own server is down, whichever server it tries first.
     own.stop().unwrap();
-    let mut query = client.query_async(count("a"));
-    wait_until("the client has tried both", || {
-        let error = query.wait(Duration::from_millis(100)).unwrap_err();
-        assert!(matches!(error, CallError::Unreachable(_)), "{error}");
-        error.to_string().contains(&format!("{:016x}", foreign.cluster_id()))
-    });
+    let mut queries = [&client, &unused].map(|client| client.query_async(count("a")));
+    for query in &mut queries {
+        wait_until("the client has tried both", || {
+            let error = query.wait(Duration::from_millis(100)).unwrap_err();
+            assert!(matches!(error, CallError::Unreachable(_)), "{error}");
+            error.to_string().contains(&format!("{:016x}", foreign.cluster_id()))
+        });
+    }
     let _own = alone(data.path(), "own", &addresses[1]);
-    assert_eq!(query.wait(PATIENCE), Ok(1));
+    assert_eq!(queries.map(|mut query| query.wait(PATIENCE)), [Ok(1), Ok(1)]);
     assert_eq!(foreign.read(|words| words.0.len()), Ok(0));
 }
 
