@@ -36,10 +36,10 @@ struct SwitchedProgram {
     mutants: BTreeSet<String>,
 }
 
-/// A check counts as hung when it runs this many times as long as for the unchanged code.
-const PATIENCE: u32 = 20;
-/// The shortest time limit, because the time of a short check depends on how busy the machine is.
-const LIMIT_MIN: Duration = Duration::from_secs(30);
+/// A check counts as hung when it runs this many times as long as for the unchanged code, and [`LIMIT_MARGIN`] more.
+const PATIENCE: u32 = 5;
+/// Is added to each time limit, because the time of a short check depends on how busy the machine is.
+const LIMIT_MARGIN: Duration = Duration::from_secs(30);
 /// The time limit for the unchanged code, which always ends.
 const LIMIT_UNCHANGED: Duration = Duration::from_secs(1800);
 
@@ -98,10 +98,13 @@ impl<'a> Trials<'a> {
                 CheckResult::NotBuilt { .. } => true,
                 CheckResult::Failed { .. } | CheckResult::Hung if self.budget.goes_on => false,
                 CheckResult::Failed { tests } => {
-                    let test = tests.first().and_then(|test| test.split(' ').next());
-                    self.history.note(&mutant.name, check.name, test).map(|()| true)?
+                    // A test that crashes is not named in the output.
+                    let failed = tests.first().and_then(|test| test.split(' ').next()).or(test.as_deref());
+                    self.history.note(&mutant.name, check.name, failed).map(|()| true)?
                 }
-                CheckResult::Hung => self.history.note(&mutant.name, check.name, None).map(|()| true)?,
+                CheckResult::Hung => {
+                    self.history.note(&mutant.name, check.name, test.as_deref()).map(|()| true)?
+                }
             };
             findings.push(finding);
             if is_last {
@@ -153,7 +156,7 @@ impl<'a> Trials<'a> {
             return Ok(None);
         }
         let mut program = switched.program.clone();
-        let limit = LIMIT_MIN.max(PATIENCE * self.run_unchanged(check, test)?);
+        let limit = LIMIT_MARGIN + PATIENCE * self.run_unchanged(check, test)?;
         let changed = (!has_switch).then(|| self.copy.change(mutant)).transpose()?;
         if changed.is_some() {
             program = match check.build(self.copy)? {
