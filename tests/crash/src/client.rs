@@ -64,7 +64,7 @@ impl Worker {
     }
 
     /// Writes and reads these registers until it is told to stop. `now` returns the time of a clock that all clients
-    /// share.
+    /// share. Sets `has_written` when a write is acknowledged.
     ///
     /// # Errors
     /// Returns a [`Finding`], and stops.
@@ -72,6 +72,7 @@ impl Worker {
         &mut self,
         registers: &[u64],
         now: impl Fn() -> Duration,
+        has_written: &AtomicBool,
         stop: &AtomicBool,
     ) -> Result<Record, Finding> {
         let mut record = Record::new();
@@ -90,6 +91,7 @@ impl Worker {
                 match self.write(register, value)? {
                     Some(Ok(old)) => {
                         self.acknowledged += 1;
+                        has_written.store(true, Ordering::Relaxed);
                         let action = Action::Swap { value, old: Some(old) };
                         Some(Operation::answered(client, call, now(), action))
                     }

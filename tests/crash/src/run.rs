@@ -134,6 +134,8 @@ impl Test<'_> {
 
     /// Lets clients write and read these registers until `meanwhile` has returned. Returns its result, and the
     /// operations of all clients, whose times are counted from `start`.
+    ///
+    /// `meanwhile` is called after the first write, so that there is something to lose even on a busy machine.
     pub(crate) fn while_clients_work<T>(
         &mut self,
         workers: &mut [Worker],
@@ -141,10 +143,16 @@ impl Test<'_> {
         start: Instant,
         meanwhile: impl FnOnce(&mut Self) -> T,
     ) -> (T, Record) {
-        let stop = AtomicBool::new(false);
+        let (has_written, stop) = (AtomicBool::new(false), AtomicBool::new(false));
+        let deadline = Instant::now() + self.timeout();
         let (result, records) = thread::scope(|scope| {
-            let work = |worker| scope.spawn(|| Worker::work(worker, registers, || start.elapsed(), &stop));
+            let work = |worker| {
+                scope.spawn(|| Worker::work(worker, registers, || start.elapsed(), &has_written, &stop))
+            };
             let working: Vec<_> = workers.iter_mut().map(work).collect();
+            while !has_written.load(Ordering::Relaxed) && Instant::now() < deadline {
+                thread::sleep(Duration::from_millis(1));
+            }
             let result = meanwhile(self);
             stop.store(true, Ordering::Relaxed);
             (result, working.into_iter().map(thread::ScopedJoinHandle::join).collect::<Vec<_>>())

@@ -178,7 +178,9 @@ fn start_group(server: &Server<Registers>, name: &str) -> String {
 /// Panics on the thread that reads the state.
 #[expect(clippy::panic, reason = "the test asks for it")]
 fn panic_in_read(server: &Server<Registers>, message: String) -> &'static str {
-    let read = || server.with_consistency(Consistency::Local).read::<()>(move |_| panic!("{message}"));
+    // The panic may print a backtrace, which takes seconds on a busy machine.
+    let server = server.with_consistency(Consistency::Local).with_timeout(TIMEOUT);
+    let read = || server.read::<()>(move |_| panic!("{message}"));
     if catch_unwind(AssertUnwindSafe(read)).is_err() { "done" } else { "the read has not run" }
 }
 

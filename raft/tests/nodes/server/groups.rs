@@ -257,15 +257,13 @@ fn a_program_sees_where_groups_are_and_can_spread_their_leaders() {
     let names = ["a", "b", "c", "d", "e", "f"];
     for name in names {
         let groups = start_group(&servers, name);
+        wait_until("it has caught up", || servers[0].groups().iter().all(|group| group.applied > Some(0)));
         groups[0].transfer(&addresses[0]).wait(PATIENCE).unwrap();
         groups[0].call(add("a")).unwrap();
     }
     let overview = servers[0].groups();
     assert!(overview.iter().map(|group| &group.name[..]).eq(names));
     assert!(overview.iter().all(|group| group.servers == addresses && !group.is_moving));
-    wait_until("the replicas tell what they have applied", || {
-        servers[0].groups().iter().all(|group| group.applied > Some(0))
-    });
     let leads = |server: &Server<Words>| {
         let loads = server.loads();
         assert!(loads.iter().all(|load| load.replicas == names.len()));
