@@ -84,9 +84,11 @@ fn the_budget_of_keys_warns_early_and_is_raised_while_the_server_runs() {
     (1..=3).for_each(|order| assert_eq!(pay(&server, order), Ok(order.into())));
     wait_until("the server warns", || log.count("uses 75 % of the budget") > 0);
     wait_until("the status warns", || server.status().to_string().contains("75 % of the budget"));
-    let metrics = server.metrics().render();
-    let value = |name| metrics.lines().find(|line| line.starts_with(name))?.split(' ').next_back();
-    assert_eq!((value("quorate_keys"), value("quorate_key_bytes")), (Some("3"), Some("1155")));
+    wait_until("the metrics show the keys", || {
+        let metrics = server.metrics().render();
+        let value = |name| metrics.lines().find(|line| line.starts_with(name))?.split(' ').next_back();
+        (value("quorate_keys"), value("quorate_key_bytes")) == (Some("3"), Some("1155"))
+    });
 
     assert_eq!(pay(&server, 4), Ok(4));
     server.stop().unwrap();
