@@ -87,7 +87,14 @@ impl<W: Workload> NodeCluster<W> {
         let goal = *self.group.goal.get_or_insert(status.hard_state.commit);
         let behind =
             |member: &NodeId| self.group.checker.applied(*member).is_none_or(|applied| applied < goal);
-        let member = status.membership.members().find(behind)?;
+        // The leader keeps entries for a follower according to the real size of its snapshot. If the snapshot is larger
+        // on the link, these may be too few, and the follower can catch up only after the clients have stopped.
+        let is_late = self.now > self.plan.fault_phase + self.plan.liveness_phase / 2;
+        let is_outrun = |member: &NodeId| {
+            let mut receiving = status.progress.iter().filter(|(_, progress)| progress.snapshot.is_some());
+            is_late && self.plan.machines.snapshot_bytes > 0 && receiving.any(|(node, _)| node == member)
+        };
+        let member = status.membership.members().find(|member| behind(member) && !is_outrun(member))?;
         let applied = self.group.checker.applied(member);
         Some(format!(
             "{member} has applied its log up to {applied:?}, but {goal} was committed when the liveness phase began"

@@ -59,6 +59,9 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/empty_log_is_created_again.json"), EMPTY_LOG_IS_CREATED_AGAIN),
     (include_str!("plans/repair_outlives_its_entry.json"), REPAIR_OUTLIVES_ITS_ENTRY),
     (include_str!("plans/rebuilds_wait_for_each_other.json"), REBUILDS_WAIT_FOR_EACH_OTHER),
+    (include_str!("plans/lost_node_is_damaged_again.json"), "the checker waited for a second replacement"),
+    (include_str!("plans/disks_are_swapped_back.json"), "the checker overlooked a leader that was lost"),
+    (include_str!("plans/large_snapshot_never_suffices.json"), "clients outran a slow snapshot for ever"),
 ];
 
 /// Two replicas were rebuilt from each other at the same time.

@@ -21,6 +21,10 @@ impl<W: Workload> NodeCluster<W> {
         if self.network.is_degraded() {
             return None;
         }
+        // If a lost node gets its own disk back in a second swap, it may be elected. Then the others do not lead.
+        if self.leader().is_some_and(|at| self.group.nodes[at].is_lost) {
+            return None;
+        }
         let voters = |group: &Vec<usize>| group.iter().filter(|at| self.is_voter(**at)).count();
         let group = self.parts()?.into_iter().max_by_key(voters)?;
         if !group.iter().all(|at| self.is_healthy(*at)) {

@@ -64,7 +64,10 @@ impl<W: Workload> NodeCluster<W> {
             corruption::Effect::Refused => {
                 let id = self.group.nodes[at].id;
                 self.group.checker.on_damaged(id);
-                self.group.damaged = Some(at);
+                // A node that is lost already is replaced in any case.
+                if !self.group.nodes[at].is_lost {
+                    self.group.damaged = Some(at);
+                }
                 self.wake_operators();
             }
             corruption::Effect::Forgetful => {
