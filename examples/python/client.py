@@ -38,6 +38,10 @@ class Client:
     def __init__(self, addresses, secret, timeout=10):
         """`addresses` must contain a running server. Each call gives up after `timeout` seconds."""
         self.addresses, self.secret, self.timeout = list(addresses), secret, timeout
+        for address in self.addresses:
+            host, _, port = address.rpartition(":")
+            if not (host and port.isdecimal() and int(port) < 65536):
+                raise Error(f"{address!r} is not an address: write it as host:port")
         self.connection = None
         self.cluster = 0
         self.client_id = secrets.randbits(64)

@@ -147,6 +147,10 @@ class ClientTest(unittest.TestCase):
         other.session = client.session
         other.close()
 
+    def test_address_without_a_port_is_refused(self):
+        with self.assertRaisesRegex(Error, "host:port"):
+            Client(["localhost"], self.store.client.secret)
+
     def test_ended_session_is_replaced_unless_a_reply_was_lost(self):
         self.end_session(self.store.client)
         self.assertTrue(self.store.swap("lock", "taken", old="free"))

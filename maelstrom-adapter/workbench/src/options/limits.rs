@@ -37,7 +37,10 @@ impl TestOptions {
                 (1..=CLIENT_COUNT_MAX).contains(&self.client_count()),
                 "--concurrency: give 1 to 10000 clients, such as 10 or 4n",
             ),
-            ((0.0..=1e6).contains(&self.rate), "--rate: give requests a second, from 0 to 1000000"),
+            (
+                self.rate == 0.0 || (1e-6..=1e6).contains(&self.rate),
+                "--rate: give requests a second, from 0.000001 to 1000000, or 0 for none",
+            ),
             (
                 self.time_limit > 0.0 && self.time_limit <= 1e6,
                 "--time-limit: give a positive number of seconds",

@@ -251,6 +251,7 @@ mod tests {
             ("--concurrency 0", "4n"),
             ("--concurrency x", "4n"),
             ("--rate=-1", "--rate"),
+            ("--rate 1e-20", "--rate"),
             ("--node-count 1 --nemesis partition", "2 or more"),
             ("--nodes a,b,a", "different"),
             ("--nodes c1", "c1"),
