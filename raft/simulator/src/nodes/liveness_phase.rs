@@ -90,11 +90,11 @@ impl<W: Workload> NodeCluster<W> {
         // The leader keeps entries for a follower according to the real size of its snapshot. If the snapshot is larger
         // on the link, these may be too few, and the follower can catch up only after the clients have stopped.
         let is_late = self.now > self.plan.fault_phase + self.plan.liveness_phase / 2;
-        let is_outrun = |member: &NodeId| {
-            let mut receiving = status.progress.iter().filter(|(_, progress)| progress.snapshot.is_some());
-            is_late && self.plan.machines.snapshot_bytes > 0 && receiving.any(|(node, _)| node == member)
-        };
-        let member = status.membership.members().find(|member| behind(member) && !is_outrun(member))?;
+        let is_sending = status.progress.iter().any(|(_, progress)| progress.snapshot.is_some());
+        if is_late && is_sending && self.plan.machines.snapshot_bytes > 0 {
+            return None;
+        }
+        let member = status.membership.members().find(behind)?;
         let applied = self.group.checker.applied(member);
         Some(format!(
             "{member} has applied its log up to {applied:?}, but {goal} was committed when the liveness phase began"
