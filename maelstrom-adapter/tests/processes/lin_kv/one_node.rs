@@ -156,11 +156,18 @@ fn names_are_any_strings() {
     let name = "ein \"Knoten\" → 😀\n";
     let body = json!({"type": "init", "msg_id": 1, "node_id": name, "node_ids": ["zwei", name]});
     node.process.send(&json!({"src": "c\\1", "dest": name, "body": body}));
-    let line = node.line();
-    assert_eq!((&line["src"], &line["dest"]), (&json!(name), &json!("c\\1")));
-    assert_eq!(line["body"], json!({"type": "init_ok", "in_reply_to": 1}));
-    let asking = node.line();
-    assert_eq!((&asking["src"], &asking["dest"]), (&json!(name), &json!("zwei")), "it asks for votes");
+    // Raft has its own thread, so the node may ask for votes before it answers `init`.
+    let (mut answer, mut has_asked) = (None, false);
+    while answer.is_none() || !has_asked {
+        let mut line = node.line();
+        assert_eq!(line["src"], name);
+        match line["dest"].as_str() {
+            Some("c\\1") => answer = Some(line["body"].take()),
+            Some("zwei") => has_asked = true,
+            _ => panic!("no such receiver: {line}"),
+        }
+    }
+    assert_eq!(answer, Some(json!({"type": "init_ok", "in_reply_to": 1})));
 }
 
 #[test]
