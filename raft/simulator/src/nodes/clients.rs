@@ -259,7 +259,10 @@ impl<W: Workload> NodeCluster<W> {
             End::Query(outcome) => learn(outcome, node),
         };
         state.leader = leader;
-        state.is_served |= self.is_liveness_phase && is_served;
+        // Such a plan allows no better outcome. All members must still apply the whole log.
+        let is_given_up =
+            matches!(end, End::Command(Outcome::Unknown(_))) && self.plan.gives_up_on_commands();
+        state.is_served |= self.is_liveness_phase && (is_served || is_given_up);
         self.count_end(&end, consistency, node);
         let workload = &self.group.clients.workload;
         let text = if self.trace.keeps_records() { describe_end(workload, &end) } else { String::new() };

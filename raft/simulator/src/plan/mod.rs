@@ -104,6 +104,12 @@ impl Plan {
         self.clock_rates.is_empty() && !self.actions.iter().any(|planned| is_of_clock(&planned.action))
     }
 
+    /// Returns whether nodes may give up on every command before a majority can have written it, even without faults.
+    pub(crate) fn gives_up_on_commands(&self) -> bool {
+        let exchange = (self.network.delay_max + self.disks.sync_max) * 2;
+        self.nodes.tick * self.nodes.unknown_after_ticks <= exchange
+    }
+
     /// Adds a backup in the second quarter of the fault phase, and its restore in the third.
     pub(crate) fn add_restore(&mut self) {
         let (mut random, quarter) = (Random::new(self.seed, "restore"), self.fault_phase / 4);

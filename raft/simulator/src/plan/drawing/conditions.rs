@@ -132,8 +132,6 @@ fn raise_timeouts(nodes: &mut NodeSettings, clients: &mut ClientSettings, exchan
     let ticks = |time: Duration| whole_ticks(nodes, time);
     let heartbeat_ticks = nodes.heartbeat_ticks.max(ticks(exchange / 4));
     let election_ticks = nodes.election_ticks.max(ticks(exchange * 4) + heartbeat_ticks + 1);
-    // If a node gives up before one exchange is over, it cannot answer any command.
-    nodes.unknown_after_ticks = nodes.unknown_after_ticks.max(ticks(exchange) + 1);
     (nodes.heartbeat_ticks, nodes.election_ticks) = (heartbeat_ticks, election_ticks);
     // A command or a read may be forwarded to the leader, wait for the batch before it, and then be sent to a majority.
     clients.timeout = clients.timeout.max(exchange * 4);
