@@ -133,6 +133,9 @@ pub struct Options {
     /// its snapshot, or twice [`compact_after_bytes`](Self::compact_after_bytes) if that is more. Set this to at least
     /// the size of a snapshot. If it is too small, a follower on a slow link receives one snapshot after another while
     /// clients go on writing, and never catches up. If it is too large, one slow follower can fill the leader's disk.
+    ///
+    /// The entries may be spread over files that hold little else of use, such as old entries of other groups. While a
+    /// follower catches up, these files stay too, up to this size.
     pub catch_up_log_bytes: u64,
 
     /// The time after a commit at which a state [on disk](crate::typed::OnDiskStateMachine) is made durable. Default:

@@ -214,6 +214,10 @@ impl StorageWriter for DiskStorage {
         self.group.set_asks_for_snapshot(Some(call));
     }
 
+    fn retain_kept_entries(&mut self, max_bytes: u64) {
+        self.group.set_retention_bytes(max_bytes);
+    }
+
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.sync()?;
         let mark = self.new_mark(snapshot.last, keep)?;
@@ -231,6 +235,7 @@ impl StorageWriter for DiskStorage {
 impl Drop for DiskStorage {
     fn drop(&mut self) {
         self.group.set_asks_for_snapshot(None);
+        self.group.set_retention_bytes(0);
         debug_assert!(self.group.is_open(), "a group is open while it has a storage");
         self.group.set_open(false);
     }

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -33,6 +33,8 @@ pub(super) struct GroupLog {
     is_open: AtomicBool,
     /// Called to ask for a snapshot, when that would free much disk space.
     asks_for_snapshot: Mutex<Option<Call>>,
+    /// How much the log may grow beyond its usual size, so that the entries before this group's snapshot can stay.
+    retention_bytes: AtomicU64,
 }
 
 type Call = Box<dyn Fn() + Send + Sync>;
@@ -40,7 +42,8 @@ type Call = Box<dyn Fn() + Send + Sync>;
 impl GroupLog {
     pub(super) fn new(id: GroupId, state: LogState) -> Arc<Self> {
         let (state, snapshots, is_open) = (RwLock::new(state), Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { id, state, snapshots, is_open, asks_for_snapshot: Mutex::default() })
+        let (asks_for_snapshot, retention_bytes) = (Mutex::default(), AtomicU64::new(0));
+        Arc::new(Self { id, state, snapshots, is_open, asks_for_snapshot, retention_bytes })
     }
 
     pub(super) fn set_open(&self, is_open: bool) {
@@ -60,6 +63,14 @@ impl GroupLog {
         if let Some(call) = &*self.asks_for_snapshot.lock() {
             call();
         }
+    }
+
+    pub(super) fn set_retention_bytes(&self, bytes: u64) {
+        self.retention_bytes.store(bytes, Ordering::Release);
+    }
+
+    pub(super) fn retention_bytes(&self) -> u64 {
+        self.retention_bytes.load(Ordering::Acquire)
     }
 
     /// Adds a snapshot whose file is complete.

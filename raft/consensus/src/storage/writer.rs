@@ -87,6 +87,11 @@ pub trait StorageWriter: Send {
     /// snapshot soon, even if it has nothing else to do. `call` returns at once. This method does nothing by default.
     fn on_compaction_needed(&mut self, _call: Box<dyn Fn() + Send + Sync>) {}
 
+    /// For storage that frees room by deleting entries which [`compact`](Self::compact) has kept. From now on, it must
+    /// leave them alone unless they cost more than `max_bytes` of the disk, because a follower is catching up with
+    /// them. This is called before each compaction, with 0 if there is no such follower. It does nothing by default.
+    fn retain_kept_entries(&mut self, _max_bytes: u64) {}
+
     /// Replaces a part of the log by `snapshot`, which was [saved](SnapshotSaver::save) before. The last `keep` entries
     /// that the snapshot contains stay in the log, for followers that are a little behind.
     ///

@@ -222,7 +222,8 @@ impl<W: Workload> NodeCluster<W> {
         if let Some(process) = &mut self.group.nodes[at].process
             && let Some(task) = process.snapshot.take()
         {
-            process.control(Control::SnapshotMade(Box::new(task.run())));
+            let made = task.run().with_transfer_bytes(self.plan.machines.snapshot_bytes);
+            process.control(Control::SnapshotMade(Box::new(made)));
             self.counts.count(Count::SnapshotsMade);
             self.wake_soon(at);
         }

@@ -87,13 +87,6 @@ impl<W: Workload> NodeCluster<W> {
         let goal = *self.group.goal.get_or_insert(status.hard_state.commit);
         let behind =
             |member: &NodeId| self.group.checker.applied(*member).is_none_or(|applied| applied < goal);
-        // The leader keeps entries for a follower according to the real size of its snapshot. If the snapshot is larger
-        // on the link, these may be too few, and the follower can catch up only after the clients have stopped.
-        let is_late = self.now > self.plan.fault_phase + self.plan.liveness_phase / 2;
-        let is_sending = status.progress.iter().any(|(_, progress)| progress.snapshot.is_some());
-        if is_late && is_sending && self.plan.machines.snapshot_bytes > 0 {
-            return None;
-        }
         let member = status.membership.members().find(behind)?;
         let applied = self.group.checker.applied(member);
         Some(format!(

@@ -33,6 +33,8 @@ pub enum WriteJob {
         snapshot: Box<Snapshot>,
         /// The number of entries that stay in the log although the snapshot contains them.
         keep: u64,
+        /// See [`StorageWriter::retain_kept_entries`](crate::StorageWriter::retain_kept_entries).
+        retention_bytes: u64,
     },
     /// Storage was [full](StorageError::Full). Try the waiting writes again.
     ReclaimSpace,

@@ -273,3 +273,20 @@ fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
     assert!(segments_of(directory.path())[0] > segment(directory.path(), 6), "{:?}", names(directory.path()));
     assert_eq!(held(&long), "nothing after 20");
 }
+
+#[test]
+fn entries_with_which_a_follower_catches_up_stay_until_they_cost_too_much() {
+    let directory = directory();
+    let log = open_log(directory.path());
+    let (mut busy, mut long) = (group(&log, 1), group(&log, 2));
+    long.write(&ready_of(run_of_bytes(1, 1, 20, 300))).unwrap();
+    long.retain_kept_entries(40 * (16 << 10));
+    long.compact(snapshot_at(1, 20), 19).unwrap();
+    let mut count = 0;
+    while held(&long) != "nothing after 20" {
+        count = segments(directory.path());
+        assert!(count < 50, "{:?}", names(directory.path()));
+        fill_segments(&mut busy, 1);
+    }
+    assert!(count > 30, "they were dropped when the log had {count} segments");
+}

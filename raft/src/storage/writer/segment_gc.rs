@@ -4,7 +4,9 @@
 //! When the log changes to a new segment and less than a quarter of its data is still needed, it looks for the groups
 //! that need the older half of the segments. If such a group has little data, its data is written again at the end of
 //! the log, together with other writes and a few groups at a time. If it has much data, it is asked for a snapshot.
-//! When a group is written again, entries that its snapshot contains are kept only if they are small.
+//! When a group is written again, entries that its snapshot contains are kept only if they are small. If a follower
+//! is catching up with them, they stay where they are instead, and the log grows up to a limit: see
+//! [`StorageWriter::retain_kept_entries`](crate::StorageWriter::retain_kept_entries).
 
 use std::sync::Arc;
 
@@ -52,6 +54,8 @@ pub(crate) struct SegmentGc {
     segment: u64,
     /// If a group has more data than this, only the entries after its snapshot are written again.
     group_bytes_max: u64,
+    /// By how much the log is larger than [`BYTES_PER_NEEDED_BYTE`] allows.
+    excess_bytes: u64,
     /// Whether the list of removed replicas has to be written again too.
     has_removals: bool,
 }
@@ -122,6 +126,9 @@ impl LogWriter {
                 return Ok(Some(0));
             }
             let (snapshot, base) = (state.mark.snapshot, new_base(&state, self.segment_gc.group_bytes_max));
+            if base != state.base() && self.segment_gc.excess_bytes < log.retention_bytes() {
+                return Ok(Some(0));
+            }
             (state.hard_state, snapshot, base, state.description.clone(), state.last_id().index)
         };
         debug_assert!(!self.staged.has(log.id), "a group is copied only if all of its frames are durable");
@@ -160,9 +167,9 @@ impl LogWriter {
                 old.push((Arc::clone(log), least));
             }
         }
-        if size / BYTES_PER_NEEDED_BYTE < needed {
+        let Some(excess_bytes) = size.checked_sub(needed.saturating_mul(BYTES_PER_NEEDED_BYTE)) else {
             return;
-        }
+        };
         let group_bytes_max = (size / count as u64 / GROUPS_PER_SEGMENT).max(GROUP_BYTES_MIN);
         let (small, large): (Vec<_>, Vec<_>) =
             old.into_iter().partition(|(_, bytes)| *bytes <= group_bytes_max);
@@ -175,12 +182,12 @@ impl LogWriter {
         }
         let (groups, has_removals) =
             (small.into_iter().map(|(log, _)| log).collect(), self.groups.has_removals_before(middle));
-        self.segment_gc = SegmentGc { groups, segment: middle, group_bytes_max, has_removals };
+        self.segment_gc = SegmentGc { groups, segment: middle, group_bytes_max, excess_bytes, has_removals };
     }
 }
 
 /// Returns the entry after which a group's log begins when it is written again. Entries that the snapshot contains are
-/// only useful to followers that are a little behind, so they are dropped if they are large.
+/// only useful to followers that are behind, so they are dropped if they are large.
 fn new_base(state: &LogState, bytes_max: u64) -> EntryId {
     let (base, snapshot) = (state.base(), state.mark.snapshot);
     if snapshot.index > base.index && state.bytes_after(base.index) > bytes_max { snapshot } else { base }

@@ -62,6 +62,8 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/lost_node_is_damaged_again.json"), "the checker waited for a second replacement"),
     (include_str!("plans/disks_are_swapped_back.json"), "the checker overlooked a leader that was lost"),
     (include_str!("plans/large_snapshot_never_suffices.json"), "clients outran a slow snapshot for ever"),
+    (include_str!("plans/kept_entries_are_collected.json"), "the log deleted what a follower needed next"),
+    (include_str!("plans/commands_are_given_up_early.json"), "the checker asked more than the plan allowed"),
 ];
 
 /// Two replicas were rebuilt from each other at the same time.

@@ -101,7 +101,7 @@ fn recovery_a_snapshot_that_failed_to_come_into_force_may_be_in_force() {
         cluster.commit(1, 2).unwrap();
         cluster.on_apply_job(1, &[entries(BOTH)]).unwrap();
         let made = snapshot((1, 2), &cluster.membership);
-        let compact = WriteJob::Compact { snapshot: Box::new(made.clone()), keep: 0 };
+        let compact = WriteJob::Compact { snapshot: Box::new(made.clone()), keep: 0, retention_bytes: 0 };
         cluster.stage(1, compact).unwrap();
         cluster.checker.on_begun(NodeId(1));
         cluster.checker.on_written(NodeId(1), 0, false);

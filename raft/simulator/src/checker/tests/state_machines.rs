@@ -126,14 +126,19 @@ fn snapshots_one_says_that_others_belong_to_the_cluster() {
     let mut cluster = committed();
     let others = Membership::of_voters([NodeId(1), NodeId(2)]);
     assert_eq!(guarantee_broken_by(cluster.stage(4, install(&others))), SNAPSHOTS);
-    let made = WriteJob::Compact { snapshot: Box::new(snapshot((1, 2), &others)), keep: 0 };
+    let made =
+        WriteJob::Compact { snapshot: Box::new(snapshot((1, 2), &others)), keep: 0, retention_bytes: 0 };
     assert_eq!(guarantee_broken_by(cluster.stage(1, made)), SNAPSHOTS);
 }
 
 #[test]
 fn snapshots_one_is_made_of_more_than_was_given_out() {
     let mut cluster = committed();
-    let made = WriteJob::Compact { snapshot: Box::new(snapshot((1, 2), &cluster.membership)), keep: 0 };
+    let made = WriteJob::Compact {
+        snapshot: Box::new(snapshot((1, 2), &cluster.membership)),
+        keep: 0,
+        retention_bytes: 0,
+    };
     assert_eq!(guarantee_broken_by(cluster.stage(1, made)), SNAPSHOTS);
 }
 

@@ -12,9 +12,9 @@ use rand_pcg::Pcg64;
 
 use super::{SharedSaver, SnapshotPlan};
 use crate::{
-    consensus::{EntryId, LogIndex, Membership, NodeId, Progress, Snapshot, SnapshotSaver},
+    consensus::{EntryId, LogIndex, Membership, NodeId, Progress, ProgressState, Snapshot, SnapshotSaver},
     env::sync::Mutex,
-    runtime::options::Options,
+    runtime::{driver::jobs::WriteJob, options::Options},
 };
 
 /// [`Options::snapshot_expansion_factor`] does not apply to a snapshot of up to this size, because it is cheap to write.
@@ -157,19 +157,19 @@ impl Compaction {
         self.is_urgent && self.discarded > self.kept
     }
 
-    /// Returns how many of the entries in `snapshot` stay in the log: at least [`Options::keep_entries`], and those
-    /// that the followers still need, within the limits. Also returns a follower that receives its snapshot more slowly
-    /// than the log grows, if there is one. It will need another snapshot.
+    /// Returns how many entries stay in the log before a snapshot of `bytes` that ends at `last`: at least
+    /// [`Options::keep_entries`], and those that the followers still need, within the limits. Also returns a follower
+    /// that receives its snapshot more slowly than the log grows, if there is one. It will need another snapshot.
     pub(crate) fn entries_to_keep(
         &mut self,
-        snapshot: &Snapshot,
+        last: LogIndex,
+        bytes: u64,
         followers: &[(NodeId, Progress)],
         options: &Options,
     ) -> (u64, Option<NodeId>) {
-        let last = snapshot.last.index;
         // The snapshot may only be a small checkpoint marker. So also consider the sizes of the snapshots that were sent.
         let sent = followers.iter().filter_map(|(_, progress)| progress.snapshot.as_ref());
-        let largest = sent.map(|sent| sent.data.size()).fold(snapshot.data.size(), u64::max);
+        let largest = sent.map(|sent| sent.data.size()).fold(bytes, u64::max);
         // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than clients
         // write, the entries that it lacks after a snapshot are never more than the size of that snapshot. The factor
         // of 2 leaves time to install it.
@@ -194,6 +194,28 @@ impl Compaction {
             self.cuts.pop_front();
         }
         (last.0 - base.0, outrun)
+    }
+
+    /// Returns the job that installs `snapshot`, and keeps `keep` of its entries. If a follower is catching up with
+    /// these, the storage must not delete them later to save room. Otherwise the follower would need another snapshot,
+    /// and the same could happen again during each transfer.
+    pub(crate) fn job(
+        &self,
+        snapshot: Snapshot,
+        keep: u64,
+        followers: &[(NodeId, Progress)],
+        options: &Options,
+    ) -> WriteJob {
+        let base = LogIndex(snapshot.last.index.0.saturating_sub(keep));
+        let is_catching_up = |(_, progress): &(NodeId, Progress)| {
+            // It has not even reached the previous snapshot. A follower that is only a moment behind does not count.
+            let is_far_behind =
+                matches!(progress.state, ProgressState::Replicate { .. }) && progress.matched < self.kept;
+            progress.covered() >= base && (progress.snapshot.is_some() || is_far_behind)
+        };
+        let retention_bytes =
+            if followers.iter().any(is_catching_up) { options.catch_up_log_bytes } else { 0 };
+        WriteJob::Compact { snapshot: Box::new(snapshot), keep, retention_bytes }
     }
 
     /// Plans a snapshot up to `last`. `membership` is the cluster's membership as of that entry.
@@ -335,14 +357,9 @@ mod tests {
 
     /// Returns how many entries stay in the log before a snapshot of 1,000 bytes that ends at 100.
     fn entries_to_keep(matched: &[u64], catch_up_log_bytes: u64) -> u64 {
-        let snapshot = Snapshot {
-            last: EntryId::new(1, 100),
-            membership: Membership::default(),
-            data: vec![0; 1000].into(),
-        };
         let followers: Vec<_> = matched.iter().map(|index| follower(*index)).collect();
         let options = Options { keep_entries: 5, catch_up_log_bytes, ..Options::default() };
-        with_cuts().entries_to_keep(&snapshot, &followers, &options).0
+        with_cuts().entries_to_keep(LogIndex(100), 1000, &followers, &options).0
     }
 
     #[test]
@@ -360,14 +377,9 @@ mod tests {
     fn the_log_keeps_no_more_than_a_new_snapshot_is_worth() {
         let mut compaction = with_cuts();
         compaction.on_handed_out(1500);
-        let snapshot = |bytes: usize| Snapshot {
-            last: EntryId::new(1, 100),
-            membership: Membership::default(),
-            data: vec![0; bytes].into(),
-        };
         let follower = [follower(80)];
         let options = Options { keep_entries: 0, ..Options::default() };
-        assert_eq!(compaction.entries_to_keep(&snapshot(900), &follower, &options), (20, None));
-        assert_eq!(compaction.entries_to_keep(&snapshot(800), &follower, &options), (0, None));
+        assert_eq!(compaction.entries_to_keep(LogIndex(100), 900, &follower, &options), (20, None));
+        assert_eq!(compaction.entries_to_keep(LogIndex(100), 800, &follower, &options), (0, None));
     }
 }

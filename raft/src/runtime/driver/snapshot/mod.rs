@@ -13,7 +13,7 @@ use std::{
 
 use slog::debug;
 
-use super::{Driver, jobs::WriteJob};
+use super::Driver;
 use crate::{
     consensus::{EntryId, LogIndex, Membership, Snapshot, SnapshotSaver, SnapshotWriter, StorageError},
     env::sync::Mutex,
@@ -45,6 +45,8 @@ pub struct SnapshotMade {
     pub(crate) result: Result<Snapshot, String>,
     /// Whether the snapshot was not saved, but is to be sent to a follower.
     pub(crate) is_copy: bool,
+    /// The bytes that it takes to send the snapshot, if these are more than its size.
+    transfer_bytes: u64,
 }
 
 impl SnapshotPlan {
@@ -81,14 +83,21 @@ impl SnapshotTask {
         };
         let result = catch_unwind(AssertUnwindSafe(make))
             .unwrap_or_else(|payload| Err(format!("it panicked: {}", panic_message(&*payload))));
-        SnapshotMade { result, is_copy }
+        SnapshotMade { result, is_copy, transfer_bytes: 0 }
     }
 }
 
 impl SnapshotMade {
     /// Returns the result of a snapshot that could not be begun.
     pub(crate) fn failed(why: String) -> Self {
-        Self { result: Err(why), is_copy: false }
+        Self { result: Err(why), is_copy: false, transfer_bytes: 0 }
+    }
+
+    /// Has the leader keep as many entries for its followers as if sending the snapshot took so many bytes. The
+    /// simulator uses this to test long transfers with a small state.
+    #[must_use]
+    pub fn with_transfer_bytes(self, transfer_bytes: u64) -> Self {
+        Self { transfer_bytes, ..self }
     }
 }
 
@@ -121,12 +130,13 @@ impl Driver {
         }
         self.compaction.on_snapshot_size(snapshot.data.size(), self.options.snapshot_expansion_factor);
         let followers = self.raw.status().progress;
-        let (keep, outrun) = self.compaction.entries_to_keep(&snapshot, &followers, &self.options);
+        let bytes = snapshot.data.size().max(made.transfer_bytes);
+        let (keep, outrun) = self.compaction.entries_to_keep(last.index, bytes, &followers, &self.options);
         if let Some(follower) = outrun {
             self.warn_of_slow_snapshot(follower);
         }
         self.write_unwritten();
-        self.write_jobs.push(WriteJob::Compact { snapshot: Box::new(snapshot), keep });
+        self.write_jobs.push(self.compaction.job(snapshot, keep, &followers, &self.options));
     }
 
     pub(super) fn on_compacted(&mut self, compacted: Result<LogIndex, StorageError>) {

@@ -22,11 +22,7 @@ use super::SnapshotTask;
 use crate::{
     consensus::{LogIndex, Snapshot},
     runtime::{
-        driver::{
-            Driver,
-            jobs::{ApplyJob, WriteJob},
-            requests::exports::Export,
-        },
+        driver::{Driver, jobs::ApplyJob, requests::exports::Export},
         request::{
             completion::Completion,
             consistency::Consistency,
@@ -155,11 +151,12 @@ impl Driver {
             }
             Rebuild::Saved(snapshot, completion) if self.has_committed(snapshot.last.index) => {
                 let followers = self.raw.status().progress;
-                let (keep, _) = self.compaction.entries_to_keep(&snapshot, &followers, &self.options);
+                let (last, bytes) = (snapshot.last.index, snapshot.data.size());
+                let (keep, _) = self.compaction.entries_to_keep(last, bytes, &followers, &self.options);
                 // The consensus algorithm still reads the entries that it has not handed out.
                 let keep = keep.max(snapshot.last.index.0.saturating_sub(self.handed_out.index.0));
                 self.write_unwritten();
-                self.write_jobs.push(WriteJob::Compact { snapshot: Box::new(snapshot.clone()), keep });
+                self.write_jobs.push(self.compaction.job(snapshot.clone(), keep, &followers, &self.options));
                 self.rebuild = Some(Box::new(Rebuild::Installing(snapshot, completion)));
             }
             Rebuild::Paused(_) | Rebuild::Saving(_) | Rebuild::Saved(..) | Rebuild::Installing(..) => {

@@ -194,3 +194,38 @@ fn j19_slow_restore_under_steady_writes() {
     cluster.settle();
     assert_eq!(cluster.lines(3), cluster.lines(1));
 }
+
+impl Cluster {
+    /// Applies commands until node 1 compacts its log. Returns how much room its storage may then spend on kept entries.
+    fn retention_bytes(&mut self) -> u64 {
+        let task = loop {
+            self.propose(1, LONG).on_done(drop);
+            self.settle();
+            if let Some(task) = self.node(1).take_snapshot_task() {
+                break task;
+            }
+        };
+        let Member { driver, writer, .. } = &mut self.nodes[0];
+        driver.on_snapshot_made(task.run());
+        let jobs: Vec<_> = driver.take_write_jobs().collect();
+        let Some(&WriteJob::Compact { retention_bytes, .. }) = jobs.last() else { panic!("no compaction") };
+        driver.on_written(writer.run(jobs).unwrap(), &mut Outgoing::default());
+        retention_bytes
+    }
+}
+
+#[test]
+fn the_storage_retains_kept_entries_only_for_a_follower_that_catches_up() {
+    const LIMIT: u64 = 1 << 20;
+    let (mut receiving, _) = Cluster::with_a_snapshot_on_its_way(LIMIT);
+    assert_eq!(receiving.retention_bytes(), LIMIT);
+
+    let options = Options { keep_entries: 1000, catch_up_log_bytes: LIMIT, ..short_log() };
+    let mut cluster = Cluster::new(3, &options);
+    assert_eq!(cluster.retention_bytes(), 0);
+    cluster.cut_off.insert(3);
+    assert_eq!(cluster.retention_bytes(), 0, "it is only a little behind");
+    assert_eq!(cluster.retention_bytes(), LIMIT, "it has not reached the previous snapshot");
+    cluster.node(1).report_unreachable(NodeId(3));
+    assert_eq!(cluster.retention_bytes(), 0, "it is down");
+}

@@ -158,10 +158,10 @@ impl<W: StorageWriter> Writer<W> {
                     self.staged.add(&ready);
                 }
             }
-            WriteJob::Compact { snapshot, keep } => {
+            WriteJob::Compact { snapshot, keep, retention_bytes } => {
                 // The entries that the snapshot contains must be durable before the log is compacted.
                 self.make_durable()?;
-                self.compact(*snapshot, keep);
+                self.compact(*snapshot, keep, retention_bytes);
             }
             WriteJob::ReclaimSpace => self.storage.reclaim_space(),
         }
@@ -174,8 +174,8 @@ impl<W: StorageWriter> Writer<W> {
         for job in jobs {
             match job {
                 WriteJob::Write(_) => self.waiting.push(job),
-                WriteJob::Compact { snapshot, keep } => {
-                    is_worth_while |= self.compact(*snapshot, keep);
+                WriteJob::Compact { snapshot, keep, retention_bytes } => {
+                    is_worth_while |= self.compact(*snapshot, keep, retention_bytes);
                 }
                 WriteJob::ReclaimSpace => is_worth_while = true,
             }
@@ -184,8 +184,9 @@ impl<W: StorageWriter> Writer<W> {
     }
 
     /// Installs a snapshot. Returns whether this has succeeded.
-    fn compact(&mut self, snapshot: Snapshot, keep: u64) -> bool {
+    fn compact(&mut self, snapshot: Snapshot, keep: u64, retention_bytes: u64) -> bool {
         let last = snapshot.last.index;
+        self.storage.retain_kept_entries(retention_bytes);
         let compacted = self.storage.compact(snapshot, keep);
         self.report.compacted.insert(compacted.map(|()| last)).is_ok()
     }

@@ -77,7 +77,7 @@ fn write(number: u64, must_sync: bool) -> WriteJob {
 fn compact() -> WriteJob {
     let membership = Membership::of_voters([NodeId(1)]);
     let snapshot = Snapshot { last: EntryId::new(1, 1), membership, data: "".into() };
-    WriteJob::Compact { snapshot: Box::new(snapshot), keep: 0 }
+    WriteJob::Compact { snapshot: Box::new(snapshot), keep: 0, retention_bytes: 0 }
 }
 
 #[test]
