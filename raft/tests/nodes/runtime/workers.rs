@@ -174,7 +174,9 @@ fn clients_with_one_command_each_are_served_alike() {
     const CLIENTS: usize = 64;
     const COMMANDS: usize = 300;
     for apply_on in [ApplyOn::AnyThread, ApplyOn::Worker] {
-        let nodes = start(&Workers::shared().unwrap(), &[1, 2, 3], &Options { apply_on, ..options() });
+        // With so many busy threads, a worker may not run for longer than the usual election timeout.
+        let options = Options { apply_on, tick: Duration::from_millis(200), ..options() };
+        let nodes = start(&Workers::shared().unwrap(), &[1, 2, 3], &options);
         let leading = leader(&nodes);
         let begin = Barrier::new(CLIENTS);
         let served: Vec<_> = (0..CLIENTS).map(|_| AtomicUsize::new(0)).collect();
