@@ -106,7 +106,7 @@ impl Operators {
         Some(format!("{:?} in group {} has not finished in {} attempts", job.goal, job.group, job.attempts))
     }
 
-    pub(super) fn is_removing(&self, at: usize) -> bool {
+    pub(in crate::servers) fn is_removing(&self, at: usize) -> bool {
         self.jobs
             .iter()
             .any(|job| matches!(job.goal, Goal::Remove(old) | Goal::Replace { old, .. } if old == at))

@@ -42,6 +42,8 @@ pub(super) struct Copies {
     pub(super) logs: BTreeMap<usize, LogContents>,
     /// The hosts of the voters. Empty if they may be changing.
     pub(super) voters: Vec<usize>,
+    /// The hosts that a member has removed from the cluster already. Nobody may ask them for a copy any more.
+    pub(super) removed: BTreeSet<usize>,
 }
 
 impl Copies {
@@ -61,7 +63,7 @@ impl Copies {
 
     /// Returns what is damaged, may be committed, and is intact on no server.
     pub(super) fn lost(&self) -> BTreeSet<(usize, Item)> {
-        self.damaged().into_iter().filter(|(_, item)| !self.can_repair(*item)).collect()
+        self.damaged().into_iter().filter(|(at, item)| !self.can_repair(*at, *item)).collect()
     }
 
     /// Returns the replicas of a group, with their hosts.
@@ -69,11 +71,12 @@ impl Copies {
         self.logs.iter().filter_map(move |(at, log)| Some((*at, log.groups.get(&group)?)))
     }
 
-    fn can_repair(&self, item: Item) -> bool {
+    fn can_repair(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item;
-        let intact = self.replicas(group).filter(|(_, replica)| !replica.is_snapshot_damaged);
+        let sources = || self.replicas(group).filter(|(at, _)| *at == owner || !self.removed.contains(at));
+        let intact = sources().filter(|(_, replica)| !replica.is_snapshot_damaged);
         let snapshot = intact.map(|(_, replica)| replica.snapshot.index).max().unwrap_or_default();
-        let mut copies = self.replicas(group).filter_map(|(_, replica)| Some((replica, find(replica, id)?)));
+        let mut copies = sources().filter_map(|(_, replica)| Some((replica, find(replica, id)?)));
         id.index <= snapshot
             || match item {
                 // If the entries in between are damaged, they are items of their own.

@@ -29,6 +29,7 @@ use crate::{
     servers::{
         ServerCluster, Step,
         hosts::{Directory, Host, RESTART_AFTER},
+        program::Status,
         require,
     },
 };
@@ -53,6 +54,8 @@ pub(in crate::servers) struct Repairs {
     damaged: BTreeSet<(usize, Item)>,
     /// The last time at which a server was down, or may have been unable to reach another one.
     incomplete_at: Duration,
+    /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
+    removed: BTreeSet<usize>,
     /// Whether a scenario has damaged the last copy of an entry on purpose.
     is_loss_intended: bool,
 }
@@ -164,7 +167,8 @@ impl ServerCluster {
         let is_member = |at: &usize| matches!(self.hosts[*at].directory, Directory::Of(_));
         let log = |at: usize| Some((at, read_log(&disk(&self.hosts[at].machine.disk())).ok()?));
         let logs = self.wanted().into_iter().filter(is_member).filter_map(log).collect();
-        Copies { logs, voters: if self.is_reconfiguring { Vec::new() } else { self.voters() } }
+        let voters = if self.is_reconfiguring { Vec::new() } else { self.voters() };
+        Copies { logs, voters, removed: self.repairs.removed.clone() }
     }
 
     pub(in crate::servers) fn tick_repairs(&mut self) {
@@ -172,6 +176,15 @@ impl ServerCluster {
         if self.hosts.iter().any(is_down) || !self.is_without_faults() || self.network.has_foreign_servers() {
             self.repairs.incomplete_at = self.now();
         }
+        let is_removed = |at: &usize| {
+            let Directory::Of(node) = self.hosts[*at].directory else { return false };
+            let is_listed =
+                |status: &Status| status.voters.contains(&node) || status.learners.contains(&node);
+            self.operators.is_removing(*at)
+                && (self.repairs.removed.contains(at)
+                    || self.statuses().any(|status| status.is_voter() && !is_listed(&status)))
+        };
+        self.repairs.removed = (0..self.hosts.len()).filter(is_removed).collect();
         if self.repairs.check_at.is_some_and(|at| at <= self.now()) {
             self.check_copies();
         }
