@@ -170,6 +170,13 @@ impl Groups {
         self.first_segment
     }
 
+    /// Takes back the release of segments that turn out to be needed. Must be called after all frames were replayed.
+    ///
+    /// If a crash has left such segments, they may have the only intact copies of entries that were written again.
+    pub(super) fn keep_needed_segments(&mut self) {
+        self.first_segment = self.first_segment.min(self.first_needed());
+    }
+
     /// Adds a group.
     pub(super) fn insert(&mut self, group: GroupId, state: LogState) -> Arc<GroupLog> {
         self.record_need(None, state.first_segment());

@@ -234,6 +234,26 @@ fn a_torn_copy_of_a_group_keeps_the_segments_of_a_repaired_entry() {
 }
 
 #[test]
+fn a_damaged_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
+    let mut before = None;
+    let mut image = Image::written(1, false, |log, storage| {
+        append(storage, [(1, 1), (2, 1)], 2);
+        before = Some(with_torn_copy(log));
+        let mut busy = log.group(OTHER, NodeId(1), members()).unwrap();
+        let last = busy.reader().summary().last;
+        (last + 1..last + 4).for_each(|index| append(&mut busy, [(index, 5)], last));
+    });
+    // The log has recorded that it no longer needs its first segments, and has crashed before it deleted them.
+    image.0.retain(|name, _| !name.to_string_lossy().starts_with("spare"));
+    for (name, bytes) in segments(&before.unwrap()) {
+        image.0.entry(name.clone()).or_insert_with(|| bytes.clone());
+    }
+    let own = Server::open(&image.damaged("2@1"));
+    assert_eq!(own.held(), "1@1 2@1");
+    assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
+}
+
+#[test]
 fn the_scrubber_finds_damage_in_a_log_that_is_in_use() {
     let image = |node| {
         Image::written(node, true, |_, storage| {

@@ -123,6 +123,7 @@ pub(super) fn recover(
             Ok(()) | Err(_) => {}
         }
     }
+    groups.keep_needed_segments();
     let first = groups.first_segment();
     let mut unneeded = listing.segments.clone();
     unneeded.retain(|sequence| *sequence < first);

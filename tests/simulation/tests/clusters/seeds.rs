@@ -64,6 +64,8 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/large_snapshot_never_suffices.json"), "clients outran a slow snapshot for ever"),
     (include_str!("plans/kept_entries_are_collected.json"), "the log deleted what a follower needed next"),
     (include_str!("plans/commands_are_given_up_early.json"), "the checker asked more than the plan allowed"),
+    (include_str!("plans/used_copies_are_deleted.json"), "recovery deleted the copies that it used"),
+    (include_str!("plans/last_copy_is_on_a_removed_server.json"), "the checker counted on a former member"),
 ];
 
 /// Two replicas were rebuilt from each other at the same time.
