@@ -1,7 +1,8 @@
 //! Tests a single `lin-kv` process: its answers, and the errors that it survives.
 
 use std::io::{Read as _, Write as _};
-use std::{thread, time::Duration};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -158,7 +159,10 @@ fn names_are_any_strings() {
     node.process.send(&json!({"src": "c\\1", "dest": name, "body": body}));
     // Raft has its own thread, so the node may ask for votes before it answers `init`.
     let (mut answer, mut has_asked) = (None, false);
+    let deadline = Instant::now() + PATIENCE;
     while answer.is_none() || !has_asked {
+        // Vote requests keep arriving even if the answer never does.
+        assert!(Instant::now() < deadline, "init was not answered in {PATIENCE:?}");
         let mut line = node.line();
         assert_eq!(line["src"], name);
         match line["dest"].as_str() {
