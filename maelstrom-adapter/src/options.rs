@@ -121,8 +121,6 @@ impl NodeOptions {
         config.election_ticks = self.election_ticks;
         config.heartbeat_ticks = self.heartbeat_ticks;
         config.snapshot_ticks = self.ticks(SNAPSHOT_RETRY);
-        // Maelstrom counts the messages between nodes.
-        config.thrifty = true;
         config.max_entry_bytes = COMMAND_BYTES_MAX;
         config
     }

@@ -259,7 +259,7 @@ impl Serialize for Body<'_> {
             Message::Propose { proposals } => body.serialize_entry("entries", &proposals.len())?,
             Message::ProposeRefused { sequences, .. } => body.serialize_entry("refused", &sequences.len())?,
             // The token only has a meaning for the reader, so it is left out.
-            Message::ConfirmRead { index, .. } | Message::ReadIndexResponse { index, .. } => {
+            Message::ReadIndexResponse { index, .. } => {
                 body.serialize_entry("index", &index.0)?;
             }
             Message::HeartbeatResponse { .. }

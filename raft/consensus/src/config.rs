@@ -63,15 +63,6 @@ pub struct Config {
     /// Whether a follower forwards proposals to the leader instead of refusing them. Default: true.
     pub forward_proposals: bool,
 
-    /// Whether to send fewer messages. Default: false.
-    ///
-    /// A leader then sends new entries, and heartbeats for reads, only to as many voters as a quorum needs, and to
-    /// followers whose clients wait for them. The others get everything with the next regular heartbeat. With five
-    /// voters and few clients, this saves about half of all messages. In return, a follower that fails delays entries
-    /// until the next heartbeat, and the other followers are behind by up to two heartbeats. All nodes must have the
-    /// same setting, and nodes of other libraries do not support it.
-    pub thrifty: bool,
-
     /// The maximum size of the entries in one append message, in bytes. A single entry may be larger. Default: 1 MiB.
     ///
     /// If this is too small, a follower needs more messages to catch up. If it is too large, heartbeats have to wait
@@ -192,7 +183,6 @@ impl Config {
             lease_reads: false,
             priority: 0,
             forward_proposals: true,
-            thrifty: false,
             max_message_bytes: 1 << 20,
             max_inflight_messages: 256,
             max_inflight_bytes: 16 << 20,

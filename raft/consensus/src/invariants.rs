@@ -200,11 +200,6 @@ fn check_leader(raft: &Raft, leader: &Leader) {
     assert!(leader.heartbeat_sent <= raft.now, "heartbeats were sent at {:?}", leader.heartbeat_sent);
     let next = leader.heartbeat_sent + raft.config.heartbeat_ticks;
     assert!(raft.now < next, "heartbeats are due at {next:?}, and it is {:?}", raft.now);
-    let before = leader.last_at_heartbeat;
-    assert!(
-        before <= last.index,
-        "the log ended at {before} with the last heartbeats, and now it ends at {last}"
-    );
     // §8: the leader does not know the true commit index before.
     let waits = leader.reads.has_early();
     assert!(
@@ -313,9 +308,6 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         }
         Message::Heartbeat { commit, .. } | Message::CommitNotice { commit } => {
             assert!(*commit <= committed, "{envelope}, and only {committed} is committed");
-        }
-        Message::ConfirmRead { index, .. } => {
-            assert!(*index <= committed, "{envelope}, and only {committed} is committed");
         }
         Message::SnapshotRequest { snapshot } => {
             assert!(snapshot.last.index <= last.index, "{envelope}, and the leader's log ends at {last}");

@@ -160,19 +160,7 @@ pub enum Message {
         /// Identifies the read. The answer contains it too.
         token: Bytes,
     },
-    /// *Leader → follower.* Asks the follower to answer the [`ReadIndex`](Self::ReadIndex) of `reader` on behalf of the
-    /// leader. If it still follows this leader, then leader, reader and follower are a quorum that confirms the
-    /// leadership. Only a [thrifty](super::Config::thrifty) leader sends this.
-    ConfirmRead {
-        /// The node that has asked.
-        reader: NodeId,
-        /// That of the request.
-        token: Bytes,
-        /// The index for the answer.
-        index: LogIndex,
-    },
-    /// *Leader → follower, or another follower on behalf of the leader → follower.* Answers a
-    /// [`ReadIndex`](Self::ReadIndex).
+    /// *Leader → follower.* Answers a [`ReadIndex`](Self::ReadIndex).
     ReadIndexResponse {
         /// That of the request.
         token: Bytes,
@@ -197,8 +185,7 @@ impl Message {
             | Self::VerifyMatch { .. }
             | Self::SnapshotRequest { .. }
             | Self::Heartbeat { .. }
-            | Self::CommitNotice { .. }
-            | Self::ConfirmRead { .. } => true,
+            | Self::CommitNotice { .. } => true,
             Self::PreVoteRequest { .. }
             | Self::PreVoteResponse { .. }
             | Self::VoteRequest { .. }
@@ -238,7 +225,6 @@ impl Message {
             Self::TransferRequest => "transfer_request",
             Self::TimeoutNow => "timeout_now",
             Self::ReadIndex { .. } => "read_index",
-            Self::ConfirmRead { .. } => "confirm_read",
             Self::ReadIndexResponse { .. } => "read_index_response",
         }
     }
@@ -288,7 +274,6 @@ impl fmt::Display for Message {
             Self::TransferRequest => f.write_str("TransferRequest"),
             Self::TimeoutNow => f.write_str("TimeoutNow"),
             Self::ReadIndex { .. } => f.write_str("ReadIndex"),
-            Self::ConfirmRead { reader, index, .. } => write!(f, "ConfirmRead reader={reader} index={index}"),
             Self::ReadIndexResponse { index, .. } => write!(f, "ReadIndexResponse index={index}"),
         }
     }

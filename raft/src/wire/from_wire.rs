@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, CONFIRM_READ, EMPTY_COMMAND, VERIFY_MATCH, WireError, proto};
+use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, WireError, proto};
 use crate::consensus::{
     ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, Joint, LogIndex,
     Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters,
@@ -44,13 +44,6 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
         Type::AppendResponse => Message::AppendAccepted { matched: index },
         Type::Snapshot => Message::SnapshotRequest { snapshot: Box::new(snapshot(wire.snapshot)?) },
         Type::Heartbeat if &wire.context[..] == COMMIT_NOTICE => Message::CommitNotice { commit },
-        Type::Heartbeat if &wire.context[..] == CONFIRM_READ => {
-            if wire.reject_hint == 0 {
-                return Err(WireError::Nobody);
-            }
-            let reader = NodeId(wire.reject_hint);
-            Message::ConfirmRead { reader, token: token(wire.entries, "confirm_read")?, index }
-        }
         Type::Heartbeat if &wire.context[..] == VERIFY_MATCH => Message::VerifyMatch { matched: id, losses },
         Type::HeartbeatResponse if wire.reject => Message::EntriesLost { hint: id, losses },
         Type::Heartbeat => Message::Heartbeat { commit, echo: Echo(wire.context) },

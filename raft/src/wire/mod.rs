@@ -5,9 +5,8 @@
 //! can rely on the guarantees of the domain types. Anything that these cannot represent is a [`WireError`].
 //!
 //! The format has no fields for some data, which is therefore sent in `context`: the id of a forwarded proposal (in the
-//! entry), the markers of a [`Message::CommitNotice`], a [`Message::ConfirmRead`] and a [`Message::VerifyMatch`] (which
-//! otherwise look like heartbeats), and the marker of an empty command (which otherwise looks like the no-op entry of a
-//! new leader).
+//! entry), the markers of a [`Message::CommitNotice`] and a [`Message::VerifyMatch`] (which otherwise look like
+//! heartbeats), and the marker of an empty command (which otherwise looks like the no-op entry of a new leader).
 
 mod from_wire;
 mod proto;
@@ -22,8 +21,6 @@ use crate::consensus::{Entries, Envelope, Membership, Message};
 
 /// Marks a heartbeat that needs no answer.
 const COMMIT_NOTICE: &[u8] = b"\0commit notice";
-/// Marks a heartbeat whose receiver answers another node instead of the sender.
-const CONFIRM_READ: &[u8] = b"\0confirm read";
 /// Marks a heartbeat that asks whether the follower still has an entry.
 const VERIFY_MATCH: &[u8] = b"\0verify match";
 /// Marks the vote request of a candidate to which the leader is transferring leadership, as in raft-rs.

@@ -119,11 +119,6 @@ fn message() -> impl Strategy<Value = Message> {
         (index(), bytes()).prop_map(|(commit, echo)| Message::Heartbeat { commit, echo: Echo(echo) }),
         bytes().prop_map(|echo| Message::HeartbeatResponse { echo: Echo(echo) }),
         index().prop_map(|commit| Message::CommitNotice { commit }),
-        (1_u64.., bytes(), index()).prop_map(|(reader, token, index)| Message::ConfirmRead {
-            reader: NodeId(reader),
-            token,
-            index
-        }),
         prop::collection::vec(proposal(), 0..4).prop_map(|proposals| Message::Propose { proposals }),
         (prop::collection::vec(any::<u64>(), 0..4), any::<bool>()).prop_map(
             |(sequences, is_storage_full)| { Message::ProposeRefused { sequences, is_storage_full } }

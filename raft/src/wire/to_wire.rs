@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
-use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, CONFIRM_READ, EMPTY_COMMAND, VERIFY_MATCH, proto};
+use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, proto};
 use crate::consensus::{
     ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, LogIndex, Membership, Message, NodeId,
     Proposal, Snapshot, Transition,
@@ -73,12 +73,6 @@ fn body(message: &Message) -> proto::Message {
         Message::ReadIndex { token } => {
             proto::Message { entries: vec![carrying(token)], ..of_type(Type::ReadIndex) }
         }
-        Message::ConfirmRead { reader, token, index } => proto::Message {
-            index: index.0,
-            reject_hint: reader.0,
-            entries: vec![carrying(token)],
-            ..heartbeat(LogIndex::ZERO, Bytes::from_static(CONFIRM_READ))
-        },
         Message::ReadIndexResponse { token, index } => {
             proto::Message { index: index.0, entries: vec![carrying(token)], ..of_type(Type::ReadIndexResp) }
         }

@@ -96,11 +96,6 @@ impl Known {
             20 => Message::TransferRequest,
             21 => Message::TimeoutNow,
             22 => Message::ReadIndex { token: choices.bytes(9) },
-            23 => Message::ConfirmRead {
-                reader: NodeId(choices.number(&[1, 2, 3])),
-                token: choices.bytes(9),
-                index: self.index(choices),
-            },
             _ => Message::ReadIndexResponse { token: choices.bytes(9), index: self.index(choices) },
         }
     }

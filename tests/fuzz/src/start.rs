@@ -24,7 +24,6 @@ pub(crate) fn config(choices: &mut Choices<'_>) -> Config {
         config.max_committed_bytes_per_ready = 50;
         config.max_log_bytes_in_memory = 50;
     }
-    config.thrifty = is_set(7);
     if is_set(6) {
         config.snapshot_ticks = 5;
         config.write_stall_ticks = 5;

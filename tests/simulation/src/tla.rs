@@ -41,7 +41,6 @@ fn covered(plan: Plan) -> Plan {
             pre_vote: false,
             lease_reads: false,
             priorities: Vec::new(),
-            thrifty: false,
             compact_after_bytes: usize::MAX,
             // The simulator inserts these messages, so the nodes do not know that they were sent.
             empty_appends: 0,

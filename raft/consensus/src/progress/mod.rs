@@ -1,10 +1,8 @@
 //! What a leader knows about each follower's log, and what it has sent to it (Figure 2, `nextIndex`, `matchIndex`).
 
-mod contact;
 mod inflight;
 mod tracker;
 
-pub(crate) use contact::Contact;
 pub use inflight::Inflight;
 pub(super) use tracker::ProgressTracker;
 
@@ -39,8 +37,6 @@ pub struct Progress {
     ///
     /// [`Message::VerifyMatch`]: crate::Message::VerifyMatch
     pub(crate) losses: u32,
-    /// Used by a [thrifty](crate::Config::thrifty) leader, to decide what it must send at once.
-    pub(crate) contact: Contact,
 }
 
 /// How a leader sends appends to one follower.
@@ -107,7 +103,6 @@ impl Progress {
             recent_active: false,
             acknowledged_round: 0,
             losses: 0,
-            contact: Contact::default(),
         }
     }
 
@@ -128,12 +123,6 @@ impl Progress {
     /// Whether the follower has entries that are committed without its knowledge.
     pub(crate) fn wants_commit_notice(&self, committed: LogIndex) -> bool {
         self.commit_sent < committed.min(self.matched)
-    }
-
-    /// Whether clients of the follower wait for the news that everything up to `committed` is committed, or a regular
-    /// heartbeat is due.
-    pub(crate) fn waits_for_commit(&self, committed: LogIndex) -> bool {
-        self.contact.waits_for_commit(committed.min(self.matched))
     }
 
     /// Records that an append up to `last` with `bytes` of entries was sent.

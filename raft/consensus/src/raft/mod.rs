@@ -13,7 +13,6 @@ pub(crate) mod replication;
 pub(crate) mod role;
 pub(crate) mod snapshot;
 pub(crate) mod step;
-pub(crate) mod thrifty;
 
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;

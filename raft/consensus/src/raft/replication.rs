@@ -44,14 +44,15 @@ impl Raft {
             // appends with each regular heartbeat. Reads may cause a round of heartbeats in every tick, and would
             // restart that search each time.
             leader.heartbeat_sent = now;
-            self.send_regular_heartbeats();
+            leader.progress.iter_mut().for_each(|(_, progress)| progress.on_heartbeat_due());
+            self.send_heartbeats();
         }
     }
 
     /// §5.2: sends heartbeats, so that no follower starts an election. Each one also says how far the log of its
     /// receiver is committed.
-    pub(crate) fn send_heartbeats(&mut self, is_receiver: impl Fn(NodeId) -> bool) {
-        let (committed, now) = (self.log.committed(), self.now);
+    fn send_heartbeats(&mut self) {
+        let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
         if self.config.lease_reads {
             leader.reads.begin_lease_round(self.now);
@@ -59,8 +60,7 @@ impl Raft {
         leader.reads.close_round();
         let echo = leader.reads.echo();
         let mut heartbeats = Vec::new();
-        for (node, progress) in leader.progress.iter_mut().filter(|(node, _)| is_receiver(*node)) {
-            progress.contact.on_asked(now);
+        for (node, progress) in leader.progress.iter_mut() {
             // Beyond `matched`, the log of the follower may differ from the leader's, so nothing beyond it may be
             // called committed.
             let commit = committed.min(progress.matched);
@@ -90,13 +90,11 @@ impl Raft {
     /// Whether [`replicate`](Self::replicate) has anything to send.
     pub(crate) fn has_unsent(&self) -> bool {
         let (last, committed) = (self.log.last_index(), self.log.committed());
-        let (is_thrifty, held_back) = (self.config.thrifty, self.held_back());
         self.role.as_leader().is_some_and(|leader| {
-            let wants_message = |(node, progress): (NodeId, &Progress)| {
+            let wants_message = |(_, progress): (NodeId, &Progress)| {
                 progress.empty_append == EmptyAppend::Due
-                    || progress.wants_append(last) && !held_back.contains(&node)
+                    || progress.wants_append(last)
                     || progress.wants_commit_notice(committed)
-                        && (!is_thrifty || progress.waits_for_commit(committed))
             };
             leader.reads.has_unsent_round() || leader.progress.iter().any(wants_message)
         })
@@ -107,30 +105,10 @@ impl Raft {
     /// This happens once for each `Ready`. So everything that was proposed and committed since the last one goes into
     /// one message.
     pub(crate) fn replicate(&mut self) -> Result<(), StorageError> {
-        if !self.is_leader() {
-            return Ok(());
+        // Reads since the last `Ready` need a round of heartbeats, unless the regular ones were sent in the meantime.
+        if self.role.as_leader().is_some_and(|leader| leader.reads.has_unsent_round()) {
+            self.send_heartbeats();
         }
-        self.replicate_to_followers()?;
-        if self.config.thrifty {
-            // A follower that was chosen to receive the entries may turn out to need a snapshot. Then another one is
-            // chosen. Each follower is chosen once at most.
-            let mut followers = self.role.as_leader().map_or(0, |leader| leader.progress.iter().count());
-            while followers > 0 && self.has_unsent() {
-                self.replicate_to_followers()?;
-                followers -= 1;
-            }
-        }
-        // Otherwise, the driver would ask for one `Ready` after another.
-        debug_assert!(
-            self.config.thrifty || !self.has_unsent(),
-            "a follower waits for a message that is not sent"
-        );
-        Ok(())
-    }
-
-    fn replicate_to_followers(&mut self) -> Result<(), StorageError> {
-        self.send_read_round();
-        let (is_thrifty, held_back) = (self.config.thrifty, self.held_back());
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let (last, committed) = (self.log.last_index(), self.log.committed());
         let (from, term, now) = (self.id, self.term, self.now);
@@ -141,25 +119,21 @@ impl Raft {
             {
                 self.outbox.immediate.push(Envelope { from, to, term, message });
             }
-            while progress.wants_append(last) && !held_back.contains(&to) {
+            while progress.wants_append(last) {
                 match next_append(progress, &mut piece, &mut self.log, &self.config, now)? {
                     Some(message) => self.outbox.immediate.push(Envelope { from, to, term, message }),
                     None => break,
                 }
-                progress.contact.on_asked(now);
             }
-            if progress.wants_commit_notice(committed)
-                && (!is_thrifty || progress.waits_for_commit(committed))
-            {
+            if progress.wants_commit_notice(committed) {
                 let commit = committed.min(progress.matched);
                 progress.commit_sent = commit;
                 let message = Message::CommitNotice { commit };
                 self.outbox.immediate.push(Envelope { from, to, term, message });
             }
-            if is_thrifty {
-                progress.contact.on_commit_sent(progress.commit_sent);
-            }
         }
+        // Otherwise, the driver would ask for one `Ready` after another.
+        debug_assert!(!self.has_unsent(), "a follower waits for a message that is not sent");
         Ok(())
     }
 
@@ -387,10 +361,8 @@ impl Raft {
 
     /// Records that a follower has answered, and returns its progress.
     pub(crate) fn heard_from(&mut self, from: NodeId) -> Result<&mut Progress, StepError> {
-        let now = self.now;
         let progress = self.role.progress_mut(from).ok_or(StepError::UnknownPeer { from })?;
         progress.recent_active = true;
-        progress.contact.on_answered(now);
         Ok(progress)
     }
 

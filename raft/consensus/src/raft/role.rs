@@ -65,8 +65,6 @@ pub(crate) struct Leader {
     pub(crate) uncommitted_after: LogIndex,
     /// When the last regular heartbeats were sent.
     pub(crate) heartbeat_sent: Tick,
-    /// The last entry of the log when the last regular heartbeats were sent.
-    pub(crate) last_at_heartbeat: LogIndex,
 }
 
 impl Leader {
@@ -266,7 +264,6 @@ impl Raft {
             // The no-op entry does not count against the limit for proposals.
             uncommitted_after: opening.index,
             heartbeat_sent: self.now,
-            last_at_heartbeat: last.index,
         }));
         self.elections.won += 1;
         self.conclude_transfer();

@@ -137,7 +137,6 @@ impl Raft {
             | Message::EntriesLost { .. }
             | Message::HeartbeatResponse { .. }
             | Message::CommitNotice { .. }
-            | Message::ConfirmRead { .. }
             | Message::Propose { .. }
             | Message::ProposeRefused { .. }
             | Message::TransferRequest
@@ -180,9 +179,6 @@ impl Raft {
             (Message::SnapshotRequest { snapshot }, Follower) => return self.on_snapshot_request(from, snapshot),
             (Message::Heartbeat { commit, echo }, Follower) => return self.on_heartbeat(from, commit, echo),
             (Message::CommitNotice { commit }, Follower) => return self.on_commit_notice(from, commit),
-            (Message::ConfirmRead { reader, token, index }, Follower) => {
-                self.on_confirm_read(from, reader, token, index);
-            }
 
             (Message::AppendAccepted { matched }, Leader) => return self.on_append_accepted(from, matched),
             (Message::AppendRejected { rejected, hint }, Leader) => {
@@ -194,9 +190,7 @@ impl Raft {
             (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
                 self.forwards.refused(&sequences, is_storage_full);
             }
-            (Message::ReadIndexResponse { token, index }, Follower) => {
-                self.on_read_index_response(from, &token, index);
-            }
+            (Message::ReadIndexResponse { token, index }, Follower) => self.on_read_index_response(&token, index),
             (Message::TransferRequest, Leader) => self.on_transfer_request(from),
             (Message::TimeoutNow, Follower) => self.on_timeout_now(from),
 
@@ -214,8 +208,7 @@ impl Raft {
             | (Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)
             | (Message::AppendRequest { .. } | Message::VerifyMatch { .. }, PreCandidate | Candidate | Leader)
             | (Message::SnapshotRequest { .. }, PreCandidate | Candidate | Leader)
-            | (Message::Heartbeat { .. } | Message::CommitNotice { .. }, PreCandidate | Candidate | Leader)
-            | (Message::ConfirmRead { .. }, PreCandidate | Candidate | Leader) => {
+            | (Message::Heartbeat { .. } | Message::CommitNotice { .. }, PreCandidate | Candidate | Leader) => {
                 self.ignore(from, name, "nobody waits for it");
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{Echo, Envelope, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome, Term};
+use quorate_consensus::{Echo, Envelope, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome};
 
 fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
     cluster.node(id).reads.drain(..).map(|read| read.outcome).collect()
@@ -147,8 +147,8 @@ fn f2_question_that_comes_twice() {
 /// never confirm a read, whichever of them starts it.
 #[test]
 fn f2_read_in_a_minority() {
-    for (voters, thrifty) in (3..=9).flat_map(|voters| [(voters, false), (voters, true)]) {
-        let mut cluster = Cluster::with_config(voters, |config| config.thrifty = thrifty);
+    for voters in 3..=9 {
+        let mut cluster = Cluster::of(voters);
         cluster.elect(1);
         let minority = (voters - 1) / 2;
         for one in 1..=minority {
@@ -161,7 +161,7 @@ fn f2_read_in_a_minority() {
         for reader in 1..=minority {
             cluster.read(reader);
             cluster.settle();
-            assert_eq!(outcomes(&mut cluster, reader), [], "n{reader} of {voters}, thrifty={thrifty}");
+            assert_eq!(outcomes(&mut cluster, reader), [], "n{reader} of {voters}");
         }
     }
 }
@@ -301,24 +301,21 @@ struct SlowNetwork {
 }
 
 impl SlowNetwork {
-    fn new(voters: u64, thrifty: bool, latency: usize) -> Self {
-        let mut cluster = Cluster::with_config(voters, |config| config.thrifty = thrifty);
+    fn new(voters: u64, latency: usize) -> Self {
+        let mut cluster = Cluster::of(voters);
         cluster.elect(1);
         Self { cluster, in_flight: vec![Vec::new(); latency - 1].into() }
     }
 
-    /// Lets a node read in each of so many ticks. Returns the terms of its requests to the leader.
-    fn read_for(&mut self, reader: u64, ticks: u32) -> Vec<Term> {
-        let (cluster, mut terms) = (&mut self.cluster, Vec::new());
+    /// Lets a node read in each of so many ticks.
+    fn read_for(&mut self, reader: u64, ticks: u32) {
+        let cluster = &mut self.cluster;
         for _ in 0..ticks {
             cluster.read(reader);
-            let sent = cluster.network.take(|_| true);
-            terms.extend(sent.iter().filter(|m| kind(m) == "read_index").map(|m| m.term));
-            self.in_flight.push_back(sent);
+            self.in_flight.push_back(cluster.network.take(|_| true));
             cluster.ids().for_each(|id| cluster.tick(id, 1));
             self.in_flight.pop_front().into_iter().flatten().for_each(|message| cluster.step(message));
         }
-        terms
     }
 }
 
@@ -326,13 +323,13 @@ impl SlowNetwork {
 /// read needs two round trips, and each of them may take almost that long.
 #[test]
 fn f11_reads_succeed_on_every_network_that_keeps_its_leader() {
-    for (voters, thrifty) in [3, 5, 7].into_iter().flat_map(|voters| [(voters, false), (voters, true)]) {
+    for voters in [3, 5, 7] {
         for latency in 1..=4 {
-            let mut network = SlowNetwork::new(voters, thrifty, latency);
+            let mut network = SlowNetwork::new(voters, latency);
             network.read_for(voters, 60);
             let ended = outcomes(&mut network.cluster, voters);
             let is_served = ended.len() >= 40 && !ended.contains(&ReadOutcome::Lost);
-            assert!(is_served, "{voters} voters, thrifty={thrifty}, {latency} ticks: {ended:?}");
+            assert!(is_served, "{voters} voters, {latency} ticks: {ended:?}");
         }
     }
 }
@@ -340,38 +337,8 @@ fn f11_reads_succeed_on_every_network_that_keeps_its_leader() {
 /// A leader stays in office while answers keep arriving, even if round trips have become longer than an election timeout.
 #[test]
 fn f11_reads_of_a_leader_succeed_when_the_network_slows_down() {
-    let mut network = SlowNetwork::new(3, false, 7);
+    let mut network = SlowNetwork::new(3, 7);
     network.read_for(1, 60);
     let ended = outcomes(&mut network.cluster, 1);
     assert!(ended.len() >= 40 && !ended.contains(&ReadOutcome::Lost), "{ended:?}");
-}
-
-/// An earlier version of this library had this bug: if the answer to a read was slow, the follower of a thrifty leader
-/// fell back to a slower path. The answers on that path were slow too, so it never returned to the fast one.
-#[test]
-fn f12_slow_answers_cause_no_lasting_fallback_and_no_retries() {
-    for voters in [3, 5] {
-        // The first reads fall back, because the reader does not know the latency yet. A late answer of the third voter ends
-        // that. On the slowest network, the leader has not asked a third voter for them, so the fallback has to expire.
-        for (latency, ticks) in [(1, 40), (2, 40), (3, 40), (4, 140)] {
-            let mut network = SlowNetwork::new(voters, true, latency);
-            network.read_for(voters, ticks);
-            assert_eq!(network.read_for(voters, 20), [Term(1); 20], "{voters} voters, {latency} ticks");
-        }
-    }
-}
-
-/// When the fallback ends, the follower tries the third voter again. It does so even if answers were overdue all the time.
-#[test]
-fn fallback_is_not_prolonged_by_its_own_retries() {
-    let mut cluster = Cluster::with_config(5, |config| config.thrifty = true);
-    cluster.elect(1);
-    cluster.lose("read_index_response");
-    for _ in 0..9 {
-        cluster.read(5);
-        cluster.pass(9);
-    }
-    cluster.pass(25);
-    cluster.read(5);
-    assert_eq!(cluster.network.take(|m| kind(m) == "read_index")[0].term, Term(1));
 }

@@ -57,7 +57,7 @@ impl World {
     }
 
     /// The leader commits more between two heartbeats than fits into a window. Every member must have all of it a few
-    /// heartbeats later, also those that a thrifty leader has let wait.
+    /// heartbeats later.
     fn expect_followers_to_keep_up(&mut self) {
         let at = self.wait_for("a leader", |world| world.leader());
         for _ in 0..20 {

@@ -138,7 +138,6 @@ impl Profile {
         config.check_quorum = self.has_leases || random.random_bool(0.8);
         config.lease_reads = self.has_leases;
         config.forward_proposals = random.random_bool(0.9);
-        config.thrifty = random.random_bool(0.3);
         config.max_message_bytes = random.random_range(0..200);
         config.max_inflight_messages = random.random_range(1..6);
         config.max_inflight_bytes = random.random_range(0..400);

@@ -66,7 +66,6 @@ fn configure(arguments: &mut Arguments<'_>, id: NodeId) -> Result<Config, Refusa
         "lease-reads" => lease_reads,
         "priority" => priority,
         "forward" => forward_proposals,
-        "thrifty" => thrifty,
         "max-message" => max_message_bytes,
         "max-inflight" => max_inflight_messages,
         "max-inflight-bytes" => max_inflight_bytes,

@@ -43,7 +43,6 @@ impl Checker {
                 self.check_speaks_as_leader(from, term, snapshot.last.index)?;
                 self.check_snapshot(from, snapshot.last, &snapshot.membership)
             }
-            Message::ConfirmRead { index, .. } => self.check_speaks_as_leader(from, term, *index),
             Message::VerifyMatch { .. } => self.check_speaks_as_leader(from, term, LogIndex::ZERO),
             Message::TimeoutNow => {
                 self.elections.record_timeout_now(to, term, counts);

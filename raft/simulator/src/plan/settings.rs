@@ -93,7 +93,6 @@ settings! {
         // If this is true, the clocks keep the bound that leases require.
         lease_reads: bool,
         forward_proposals: bool,
-        thrifty: bool,
         max_message_bytes: usize,
         max_inflight_messages: usize,
         max_inflight_bytes: usize,

@@ -50,9 +50,8 @@ impl Driver {
         }
         let heard = self.raw.leader().and_then(|leader| self.last_contact.last(leader));
         let since = heard.unwrap_or_default().max(self.last_contact.leadership_since);
-        // With `Config::thrifty`, a leader leaves out a heartbeat if the follower has just answered, so heartbeats may be
-        // two intervals apart. The news that the leader has quiesced arrives up to one interval later. Both take longer
-        // if the delay of the network varies.
+        // The news that the leader has quiesced arrives up to one interval after a heartbeat was due, and later if the
+        // delay of the network varies. A follower that gave up before that would wake the leader each time.
         let timeout = (3 * self.last_contact.heartbeat_ticks).max(self.last_contact.election_ticks / 3);
         self.counters.ticks > since + timeout
     }

@@ -97,7 +97,6 @@ fn told(envelope: &Envelope) -> Option<LogIndex> {
         | Message::TransferRequest
         | Message::TimeoutNow
         | Message::ReadIndex { .. }
-        | Message::ConfirmRead { .. }
         | Message::ReadIndexResponse { .. } => None,
     }
 }

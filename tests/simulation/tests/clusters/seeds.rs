@@ -41,7 +41,6 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/loss_is_forgotten.json"), LOSS_IS_FORGOTTEN),
     (include_str!("plans/restored_entries_are_taken_for_committed.json"), RESTORED_ENTRIES),
     (include_str!("plans/answered_before_it_failed.json"), ANSWERED_BEFORE_IT_FAILED),
-    (include_str!("plans/thrifty_groups_never_sleep.json"), THRIFTY_GROUPS_NEVER_SLEEP),
     (include_str!("plans/sleepers_miss_rare_heartbeats.json"), SLEEPERS_MISS_RARE_HEARTBEATS),
     (include_str!("plans/full_disk_is_noticed_late.json"), FULL_DISK_IS_NOTICED_LATE),
     (include_str!("plans/new_address_is_forgotten.json"), NEW_ADDRESS_IS_FORGOTTEN),
@@ -139,10 +138,6 @@ const STRANGER_ENDS_ELECTIONS: &str = "one message of a non-member ended all ele
 /// The checker took the answer for one of a node that had applied nothing.
 const ANSWERED_BEFORE_IT_FAILED: &str =
     "the checker did not know what a state machine had applied before it failed";
-
-/// A thrifty leader left out some heartbeats, and the delay of the others varied. Its followers thought that they had
-/// missed heartbeats, and woke the leader whenever it had quiesced.
-const THRIFTY_GROUPS_NEVER_SLEEP: &str = "an idle group of a thrifty leader never quiesced on a slow network";
 
 /// The leader's heartbeats were rare. So its followers thought that they had missed some before they were told that it
 /// had quiesced, and woke it.

@@ -184,7 +184,7 @@ impl Raft {
             self.ignore(from, "propose", "this node does not lead that term");
             return;
         }
-        let (mut refused, last) = (Vec::new(), self.log.last_index());
+        let mut refused = Vec::new();
         for proposal in proposals {
             if proposal.kind == EntryKind::ConfChange {
                 self.on_forwarded_change(from, &proposal);
@@ -210,12 +210,6 @@ impl Raft {
                         refused.extend(id.map(|id| id.sequence));
                     }
                 }
-            }
-        }
-        if self.config.thrifty && self.log.last_index() > last {
-            let last = self.log.last_index();
-            if let Some(progress) = self.role.progress_mut(from) {
-                progress.contact.on_forwarded(last);
             }
         }
         if !refused.is_empty() {

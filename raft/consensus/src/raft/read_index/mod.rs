@@ -5,10 +5,7 @@
 //! one round.
 //!
 //! A follower asks its leader for the index. When it asks, it still follows that leader, so it counts towards the
-//! quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at once. If one more
-//! voter is needed, a thrifty leader lets that voter answer. This takes three steps instead of four: from the reader to
-//! the leader, to the voter, and back to the reader. If the answer of that voter is overdue, the reader falls back to the
-//! four steps, which do not depend on any single follower.
+//! quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at once.
 
 pub(crate) mod pending;
 
@@ -27,9 +24,6 @@ use pending::{Reader, SentRead, WaitingRead};
 /// less than an election timeout, and a read on a follower may need two round trips.
 const READ_TIMEOUT: u32 = 2;
 
-/// For so many election timeouts after an answer was overdue, a follower asks a thrifty leader to answer itself.
-const FALLBACK_TIME: u32 = 10;
-
 impl Raft {
     /// Starts a linearizable read.
     pub(crate) fn read_index(&mut self) -> Result<ReadId, ReadError> {
@@ -40,7 +34,7 @@ impl Raft {
             self.begin_read(SentRead { reader: Reader::Here(id), follows: false, since: self.now });
         } else {
             self.reads.wait(id, self.now);
-            self.ask_leader(leader, id);
+            self.send(leader, Message::ReadIndex { token: id.to_token() });
         }
         Ok(id)
     }
@@ -110,59 +104,17 @@ impl Raft {
             leader.reads.wait_for_first_commit(asked);
             return;
         }
+        // The reader followed this leader when the read began. If these two are a quorum, no other leader can have
+        // committed anything before that, and no round of heartbeats is needed.
         if let Reader::At(reader, token) = &asked.reader
             && asked.follows
-            && self.confirm_with_reader(*reader, token, committed)
+            && self.membership.voters.is_quorum(|node| node == self.id || node == *reader)
         {
+            self.send(*reader, Message::ReadIndexResponse { token: token.clone(), index: committed });
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
         leader.reads.join_round(asked, committed);
         self.finish_reads();
-    }
-
-    /// Confirms a read without a round of heartbeats, if this leader and the reader are a quorum, perhaps with one more
-    /// voter. Returns whether this was possible.
-    ///
-    /// The reader followed this leader when the read began. If these two are a quorum, no other leader can have
-    /// committed anything before that.
-    fn confirm_with_reader(&mut self, reader: NodeId, token: &Bytes, index: LogIndex) -> bool {
-        if self.membership.voters.is_quorum(|node| node == self.id || node == reader) {
-            self.answer_reader(reader, token.clone(), index);
-            return true;
-        }
-        let Some(third) = self.voter_to_complete_quorum(reader) else { return false };
-        debug_assert!(third != reader, "{reader} is to confirm its own read");
-        self.send(third, Message::ConfirmRead { reader, token: token.clone(), index });
-        self.replicate_to_reader(reader, index);
-        true
-    }
-
-    fn answer_reader(&mut self, reader: NodeId, token: Bytes, index: LogIndex) {
-        self.send(reader, Message::ReadIndexResponse { token, index });
-        self.replicate_to_reader(reader, index);
-    }
-
-    /// Records that the reader needs the log up to `index`.
-    fn replicate_to_reader(&mut self, reader: NodeId, index: LogIndex) {
-        if let Some(progress) = self.role.progress_mut(reader) {
-            progress.contact.on_read(index);
-        }
-    }
-
-    /// The leader asks this node to answer a read of another node. This node still follows that leader, since otherwise
-    /// the message would be of an older term.
-    pub(crate) fn on_confirm_read(&mut self, from: NodeId, reader: NodeId, token: Bytes, index: LogIndex) {
-        debug_assert!(
-            self.follows(from),
-            "{from} wants a read confirmed, and does not lead term {}",
-            self.term
-        );
-        if reader == self.id {
-            self.ignore(from, "confirm_read", "the reader cannot confirm its own read");
-            return;
-        }
-        self.send(reader, Message::ReadIndexResponse { token, index });
     }
 
     /// The first entry of the term is committed, so reads that have waited for it can begin.
@@ -184,7 +136,6 @@ impl Raft {
     pub(crate) fn tick_reads(&mut self) {
         let (now, timeout) = (self.now, self.config.election_ticks.saturating_mul(READ_TIMEOUT));
         self.reads.tick(now, timeout);
-        self.ask_again();
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
             match asked.reader {
@@ -192,31 +143,6 @@ impl Raft {
                 // The node that has asked gives the read up by itself.
                 Reader::At(..) => {}
             }
-        }
-    }
-
-    /// Asks the leader for the index. If the request has no term, the leader does not count the reader towards the
-    /// quorum, and answers itself.
-    fn ask_leader(&mut self, leader: NodeId, id: ReadId) {
-        debug_assert!(leader != self.id, "{leader} asks itself for a read index");
-        let term = if self.now < self.reads.fallback_until { Term::ZERO } else { self.term };
-        self.send_in_term(leader, term, Message::ReadIndex { token: id.to_token() });
-    }
-
-    /// Called once for each tick. A thrifty leader may have told another node to answer, and that node may have failed,
-    /// or may not reach this one. Then this node asks again, and for some time it has the leader answer itself.
-    fn ask_again(&mut self) {
-        let Some(leader) = self.leader().filter(|leader| self.config.thrifty && *leader != self.id) else {
-            return;
-        };
-        for id in self.reads.take_retries(self.now, self.config.heartbeat_ticks + 1) {
-            let needs_third = !self.membership.voters.is_quorum(|node| node == self.id || node == leader);
-            // The fallback is slower, so its own late answers must not prolong it.
-            if needs_third && self.now >= self.reads.fallback_until {
-                self.reads.fallback_until =
-                    self.now + self.config.election_ticks.saturating_mul(FALLBACK_TIME);
-            }
-            self.ask_leader(leader, id);
         }
     }
 
@@ -255,22 +181,18 @@ impl Raft {
             debug_assert!(index <= committed, "a read sees entry {index}, and only {committed} is committed");
             match asked.reader {
                 Reader::Here(id) => self.reads.end(id, ReadOutcome::At(index)),
-                Reader::At(node, token) => self.answer_reader(node, token, index),
+                Reader::At(node, token) => self.send(node, Message::ReadIndexResponse { token, index }),
             }
         }
     }
 
-    /// The leader or a third voter has answered a read: the state machine must have applied `index`.
-    pub(crate) fn on_read_index_response(&mut self, from: NodeId, token: &Bytes, index: LogIndex) {
-        if self.leader() != Some(from) {
-            // The third voter works. If its answer was overdue, the network is only slow.
-            self.reads.fallback_until = self.now;
-        }
+    /// The leader has answered a read: the state machine must have applied `index`.
+    pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
         // Everything that the leader has committed is committed here too, as far as this log is known to be equal to
         // the leader's.
         self.log.commit_to(index.min(self.matched_prefix.shown));
         if let Some(id) = ReadId::from_token(token) {
-            self.reads.answered(id, index, self.now);
+            self.reads.answered(id, index);
         }
     }
 }

@@ -99,11 +99,6 @@ impl LeaderReads {
         !self.waiting.is_empty() || !self.lease_rounds.is_empty()
     }
 
-    /// When the oldest read began that waits for answers to heartbeats.
-    pub(crate) fn waiting_since(&self) -> Option<Tick> {
-        self.waiting.front().map(|read| read.asked.since)
-    }
-
     /// Removes and returns the next read that is confirmed if a quorum has answered `round`.
     pub(crate) fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
         self.waiting.front().filter(|read| read.round <= round)?;
@@ -201,8 +196,6 @@ impl LeaderReads {
 /// The reads of this node's own clients.
 pub(crate) struct PendingReads {
     next: u64,
-    /// Until this tick, the leader is asked to answer itself: see `Raft::ask_again`.
-    pub(crate) fallback_until: Tick,
     /// `None` until the first read.
     own: Option<Box<OwnReads>>,
 }
@@ -212,8 +205,6 @@ struct OwnReads {
     /// Oldest first.
     asked: VecDeque<AskedRead>,
     ended: Vec<Read>,
-    /// The number of ticks that the latest answered read took.
-    latency: u64,
 }
 
 /// A read for which the leader was asked.
@@ -221,14 +212,12 @@ struct OwnReads {
 struct AskedRead {
     id: ReadId,
     since: Tick,
-    /// When the leader was last asked for it.
-    last_sent: Tick,
 }
 
 impl PendingReads {
     /// `next` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
     pub(crate) fn starting_at(next: u64) -> Self {
-        Self { next, fallback_until: Tick::default(), own: None }
+        Self { next, own: None }
     }
 
     pub(crate) fn next_id(&mut self) -> ReadId {
@@ -244,31 +233,17 @@ impl PendingReads {
 
     pub(crate) fn wait(&mut self, id: ReadId, now: Tick) {
         let asked = &mut self.own.get_or_insert_default().asked;
-        if let Some(AskedRead { id: before, since, .. }) = asked.back() {
+        if let Some(AskedRead { id: before, since }) = asked.back() {
             debug_assert!(*since <= now, "{id:?} begins at {now:?}, and {before:?} began at {since:?}");
             debug_assert!(*before != id, "two reads have the same id {id:?}");
         }
-        asked.push_back(AskedRead { id, since: now, last_sent: now });
+        asked.push_back(AskedRead { id, since: now });
     }
 
-    /// Returns the reads for which the leader must be asked again now: those whose answer is `margin` ticks
-    /// overdue. An answer may take half as long again as the previous one, because the leader may choose the slower path.
-    pub(crate) fn take_retries(&mut self, now: Tick, margin: u32) -> Vec<ReadId> {
-        let Some(own) = &mut self.own else { return Vec::new() };
-        let interval = own.latency + own.latency / 2 + u64::from(margin);
-        let mut retries = Vec::new();
-        for read in own.asked.iter_mut().filter(|read| now.0 - read.last_sent.0 >= interval) {
-            read.last_sent = now;
-            retries.push(read.id);
-        }
-        retries
-    }
-
-    pub(crate) fn answered(&mut self, id: ReadId, index: LogIndex, now: Tick) {
+    pub(crate) fn answered(&mut self, id: ReadId, index: LogIndex) {
         let Some(own) = &mut self.own else { return };
         // Usually this is the first one.
         if let Some(position) = own.asked.iter().position(|read| read.id == id) {
-            own.latency = now.0 - own.asked[position].since.0;
             own.asked.remove(position);
             own.ended.push(Read { id, outcome: ReadOutcome::At(index) });
         }

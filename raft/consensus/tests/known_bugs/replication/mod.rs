@@ -3,7 +3,6 @@
 pub(crate) mod acknowledgements;
 pub(crate) mod flow_control;
 pub(crate) mod memory_limits;
-pub(crate) mod thrifty;
 
 use harness::{Cluster, IoMode, Node, envelope, kind, run_after};
 use quorate_consensus::{

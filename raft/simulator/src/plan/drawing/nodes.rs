@@ -32,7 +32,6 @@ pub(super) fn draw(profile: Profile, random: &mut Random, voters: u64) -> NodeSe
         check_quorum: random.per_mille(800),
         lease_reads: usual.lease_reads,
         forward_proposals: random.per_mille(700),
-        thrifty: random.per_mille(300),
         max_message_bytes: one_of(random, &[200, 1_000, 4_000, usual.max_message_bytes]),
         max_inflight_messages: one_of(random, &[1, 2, 8, 64, usual.max_inflight_messages]),
         max_inflight_bytes: one_of(random, &[500, 8_000, usual.max_inflight_bytes, usual.max_inflight_bytes]),

@@ -22,7 +22,7 @@ const TOPICS = {
   VerifyMatch: "append", EntriesLost: "append",
   Heartbeat: "heartbeat", HeartbeatResponse: "heartbeat",
   SnapshotRequest: "snapshot",
-  Propose: "forward", ProposeRefused: "forward", ReadIndex: "forward", ConfirmRead: "forward", ReadIndexResponse: "forward",
+  Propose: "forward", ProposeRefused: "forward", ReadIndex: "forward", ReadIndexResponse: "forward",
 };
 
 /** The kinds of the records that are no messages. */

@@ -67,9 +67,7 @@ fn weight(message: &Message) -> usize {
         Message::AppendRequest { entries, .. } => entries.bytes(),
         Message::Propose { proposals } => proposals.iter().map(Proposal::size).sum(),
         Message::ProposeRefused { sequences, .. } => 8 * sequences.len(),
-        Message::ReadIndex { token }
-        | Message::ConfirmRead { token, .. }
-        | Message::ReadIndexResponse { token, .. } => token.len(),
+        Message::ReadIndex { token } | Message::ReadIndexResponse { token, .. } => token.len(),
         Message::Heartbeat { echo, .. } | Message::HeartbeatResponse { echo } => echo.0.len(),
         // Snapshots do not use this queue.
         Message::SnapshotRequest { .. } => 0,
