@@ -6,9 +6,10 @@
 
 use std::{error::Error, io, path::Path, sync::Arc};
 
+use bytes::Bytes;
 use quorate::{
     Entries, Entry, EntryId, HardState, InitialState, LogIndex, Membership, Ready, Snapshot, Storage,
-    StorageError, StorageWriter, Term, storage::Storable,
+    StorageError, StorageWriter, Term, wire,
 };
 use redb::{
     AccessGuard, Database, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
@@ -21,9 +22,7 @@ const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const REST: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("rest");
 const HARD_STATE: &str = "hard state";
 const MEMBERSHIP: &str = "membership";
-/// The id of the last entry in the snapshot, and the state at that entry.
 const SNAPSHOT: &str = "snapshot";
-const STATE: &str = "state";
 
 type Attempt<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -43,9 +42,9 @@ impl RedbLog {
         log.change(|transaction| {
             let mut log = transaction.open_table(LOG)?;
             if log.first()?.is_none() {
-                log.insert(0, &*Entry::noop(EntryId::ZERO).to_bytes())?;
-                put(transaction, HARD_STATE, &HardState::default())?;
-                put(transaction, MEMBERSHIP, initial_members)?;
+                log.insert(0, &*wire::encode_entry(&Entry::noop(EntryId::ZERO)))?;
+                put(transaction, HARD_STATE, &wire::encode_hard_state(&HardState::default()))?;
+                put(transaction, MEMBERSHIP, &wire::encode_membership(initial_members))?;
             }
             Ok(())
         })?;
@@ -77,7 +76,7 @@ impl StorageWriter for RedbLog {
             let mut log = transaction.open_table(LOG)?;
             if let Some(snapshot) = &ready.snapshot {
                 log.retain(|_, _| false)?;
-                log.insert(snapshot.last.index.0, &*Entry::noop(snapshot.last).to_bytes())?;
+                log.insert(snapshot.last.index.0, &*wire::encode_entry(&Entry::noop(snapshot.last)))?;
                 put_snapshot(transaction, snapshot)?;
             }
             for run in &ready.entries {
@@ -85,10 +84,11 @@ impl StorageWriter for RedbLog {
                 let first = run.first().map_or(u64::MAX, |entry| entry.id.index.0);
                 log.retain_in(first.., |_, _| false)?;
                 for entry in run {
-                    log.insert(entry.id.index.0, &*entry.to_bytes())?;
+                    log.insert(entry.id.index.0, &*wire::encode_entry(entry))?;
                 }
             }
-            ready.hard_state.map_or(Ok(()), |hard_state| put(transaction, HARD_STATE, &hard_state))
+            let hard_state = ready.hard_state.as_ref().map(wire::encode_hard_state);
+            hard_state.map_or(Ok(()), |bytes| put(transaction, HARD_STATE, &bytes))
         })
     }
 
@@ -122,7 +122,10 @@ impl RedbReader {
 impl Storage for RedbReader {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         self.read(|transaction| {
-            let (hard_state, membership) = (get(transaction, HARD_STATE)?, get(transaction, MEMBERSHIP)?);
+            let required =
+                |name| -> Attempt<Bytes> { Ok(get(transaction, name)?.ok_or("the database is not a log")?) };
+            let hard_state = wire::decode_hard_state(required(HARD_STATE)?)?;
+            let membership = wire::decode_membership(required(MEMBERSHIP)?)?;
             Ok(InitialState { hard_state, membership })
         })
     }
@@ -134,7 +137,7 @@ impl Storage for RedbReader {
                 return Err(StorageError::Compacted(first).into());
             }
             for row in log.range(first.0..=last.0)? {
-                let entry: Entry = read(row?.1.value())?;
+                let entry = entry_of(row?.1.value())?;
                 bytes += entry.size();
                 if bytes > max_bytes && !entries.is_empty() {
                     break;
@@ -150,7 +153,7 @@ impl Storage for RedbReader {
         self.read(|transaction| {
             let log = transaction.open_table(LOG)?;
             match log.get(index.0)? {
-                Some(entry) => Ok(read::<Entry>(entry.value())?.id.term),
+                Some(entry) => Ok(entry_of(entry.value())?.id.term),
                 None if index < index_of(log.first()?)? => Err(StorageError::Compacted(index).into()),
                 None => Err(StorageError::Unavailable(index).into()),
             }
@@ -167,10 +170,8 @@ impl Storage for RedbReader {
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
         self.read(|transaction| {
-            let rest = transaction.open_table(REST)?;
-            let state = rest.get(STATE)?.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
-            let (last, membership) = (get(transaction, SNAPSHOT)?, get(transaction, MEMBERSHIP)?);
-            Ok(Snapshot { last, membership, data: state.value().to_vec().into() })
+            let bytes = get(transaction, SNAPSHOT)?.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
+            Ok(wire::decode_snapshot(bytes)?)
         })
     }
 }
@@ -179,23 +180,21 @@ fn index_of(row: Option<(AccessGuard<'_, u64>, AccessGuard<'_, &[u8]>)>) -> Atte
     Ok(LogIndex(row.ok_or("the log has no rows")?.0.value()))
 }
 
-fn get<T: Storable>(transaction: &ReadTransaction, name: &str) -> Attempt<T> {
-    read(transaction.open_table(REST)?.get(name)?.ok_or("the database is not a log")?.value())
+fn entry_of(row: &[u8]) -> Attempt<Entry> {
+    Ok(wire::decode_entry(Bytes::copy_from_slice(row))?)
 }
 
-fn read<T: Storable>(bytes: &[u8]) -> Attempt<T> {
-    T::from_bytes(bytes).ok_or_else(|| "the database holds something else".into())
+fn get(transaction: &ReadTransaction, name: &str) -> Attempt<Option<Bytes>> {
+    Ok(transaction.open_table(REST)?.get(name)?.map(|row| Bytes::copy_from_slice(row.value())))
 }
 
-fn put(transaction: &WriteTransaction, name: &str, value: &impl Storable) -> Attempt {
-    transaction.open_table(REST)?.insert(name, &*value.to_bytes())?;
+fn put(transaction: &WriteTransaction, name: &str, bytes: &[u8]) -> Attempt {
+    transaction.open_table(REST)?.insert(name, bytes)?;
     Ok(())
 }
 
 /// After a restart, the state machine and the membership are restored from this snapshot.
 fn put_snapshot(transaction: &WriteTransaction, snapshot: &Snapshot) -> Attempt {
-    put(transaction, SNAPSHOT, &snapshot.last)?;
-    put(transaction, MEMBERSHIP, &snapshot.membership)?;
-    transaction.open_table(REST)?.insert(STATE, &*snapshot.data.to_bytes()?)?;
-    Ok(())
+    put(transaction, SNAPSHOT, &wire::encode_snapshot(snapshot)?)?;
+    put(transaction, MEMBERSHIP, &wire::encode_membership(&snapshot.membership))
 }

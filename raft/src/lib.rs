@@ -124,7 +124,6 @@ mod state_machine;
 pub mod storage;
 pub mod transport;
 pub mod typed;
-pub mod wire;
 
 // The items of the core are documented as part of this crate, so the module itself gets no second copy.
 pub use client::{Client, Group, Pending};

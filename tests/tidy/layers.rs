@@ -9,10 +9,10 @@ use super::{
 
 /// The submodules of modules in `raft/src`, from the lowest layer to the highest. A module may import only earlier ones.
 /// `consensus` is the core, which is a crate of its own.
-const LAYERS: [(&str, &str); 6] = [
+const LAYERS: [(&str, &str); 5] = [
     (
         "",
-        "consensus env util group logging metrics health state_machine wire storage transport runtime \
+        "consensus env util group logging metrics health state_machine storage transport runtime \
          task sessions typed metadata protocol error data_dir backup recovery repair replica client cluster rpc dashboard server \
          internals guide",
     ),
@@ -23,7 +23,7 @@ const LAYERS: [(&str, &str); 6] = [
     ),
     (
         "storage",
-        "error options format storable shared segment log_state summary groups snapshot disk_reader recovery writer disk_storage \
+        "error options format shared segment log_state summary groups snapshot disk_reader recovery writer disk_storage \
          disk_log repair open offline inspect tests",
     ),
     ("transport", "heartbeat memory role tcp"),
@@ -32,7 +32,6 @@ const LAYERS: [(&str, &str); 6] = [
         "deadline sockets statistics threads hello security options error handshake frame peer snapshot dial client \
          state outbound inbound sender metrics",
     ),
-    ("wire", "proto to_wire from_wire tests"),
 ];
 
 /// The maximum number of source files and scripts side by side.

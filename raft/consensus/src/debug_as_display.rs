@@ -10,9 +10,9 @@
 #[macro_export]
 macro_rules! debug_as_display {
     ($($error:ty $(where $parameter:ident)?),+ $(,)?) => { $(
-        impl$(<$parameter>)? ::std::fmt::Debug for $error {
-            fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
-                ::std::fmt::Display::fmt(self, f)
+        impl$(<$parameter>)? ::core::fmt::Debug for $error {
+            fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+                ::core::fmt::Display::fmt(self, f)
             }
         }
     )+ };

@@ -12,6 +12,7 @@ use super::{
 /// Clones and slices share the entries. The log, the writer, all followers and the state machine use the same run. It
 /// can be used as a slice: `for entry in &*entries`.
 #[derive(Clone, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize), serde(try_from = "Vec<Entry>"))]
 pub struct Entries {
     // `None` is the empty run, which costs no allocation.
     run: Option<Arc<Run>>,

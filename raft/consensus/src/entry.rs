@@ -8,6 +8,7 @@ use super::types::{EntryId, NodeId};
 
 /// The kind of an entry. It determines who interprets the data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum EntryKind {
     /// A command for the state machine, as almost all entries are.
     Normal,
@@ -103,6 +104,7 @@ impl Entry {
 
 /// The content of a future entry, before a leader has given it a position in the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Proposal {
     /// The kind of the entry.
     pub kind: EntryKind,

@@ -101,15 +101,30 @@
 //! Time is counted in calls of [`RawNode::tick`]. Everything that can time out stores the [`Tick`] in which it has
 //! begun, and times out when `now >= began + limit`.
 //!
+//! # Sending and storing
+//!
+//! Messages and the parts of a log are plain Rust types. Two optional features convert them to bytes:
+//!
+//! - `prost` adds the module `wire`, which uses the protocol buffers of raft-rs.
+//! - `serde` implements `Serialize` and `Deserialize` for [`Envelope`], [`Entry`], [`HardState`], [`Membership`],
+//!   [`Snapshot`], [`ConfChange`] and their parts. It works with formats that describe themselves, such as JSON, and
+//!   with those that do not, such as postcard.
+//!
+//! Both check what they decode by the same rules. For example, they refuse entries with a gap between them.
+//!
 //! # What is not here
 //!
 //! There are no threads, clocks, sockets, files or locks here, and no random numbers that do not come from the seed.
-//! These belong to the runtime. There is no state machine. There are no protocol buffers: messages are Rust enums, and
-//! the module `wire` of the crate `quorate` converts them.
+//! These belong to the runtime. There is no state machine.
 //!
 //! Byzantine faults are out of scope by design. A message that no correct node would send is refused ([`StepError`]),
 //! but a peer that lies consistently can break the agreement.
 
+#[cfg(any(feature = "prost", feature = "serde"))]
+extern crate alloc;
+
+#[cfg(any(feature = "prost", feature = "serde"))]
+mod codec;
 mod config;
 mod debug_as_display;
 mod entries;
@@ -129,6 +144,8 @@ mod storage;
 #[doc(hidden)]
 pub mod tracer;
 mod types;
+#[cfg(feature = "prost")]
+pub mod wire;
 
 pub use config::{Config, ConfigError};
 pub use entries::{Entries, NotContiguous};

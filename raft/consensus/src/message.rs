@@ -13,10 +13,13 @@ use super::{
 
 /// A message with its sender, its receiver and its term.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Envelope {
     /// Who sent it.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::node"))]
     pub from: NodeId,
     /// Whom it is for.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::node"))]
     pub to: NodeId,
     /// The sender's term. A [`Message::PreVoteRequest`], and a response that grants it, carry the next term instead:
     /// the one in which the candidate would start its election.
@@ -30,6 +33,7 @@ pub struct Envelope {
 // which it has to be decoded each time, and the kind of a message is checked several times on its way.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[repr(u8)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Message {
     /// *Pre-candidate → voters.* Asks whether the voter would grant its vote (thesis §9.6). Changes no state of the
     /// receiver.
@@ -40,6 +44,7 @@ pub enum Message {
         priority: i64,
         /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index from
         /// this, if it has the same entry.
+        #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
     /// *Voter → pre-candidate.* Answers a pre-vote request. A refusal carries the voter's own term.
@@ -48,6 +53,7 @@ pub enum Message {
         granted: bool,
         /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its commit index
         /// from this, if it has the same entry, and perhaps of a change of membership.
+        #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
     /// *Candidate → voters.* Asks for the vote in this term (Figure 2, RequestVote).
@@ -62,6 +68,7 @@ pub enum Message {
         priority: i64,
         /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index from
         /// this, if it has the same entry.
+        #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
     /// *Voter → candidate.* Answers a vote request. It is sent only when the vote is durable.
@@ -70,6 +77,7 @@ pub enum Message {
         granted: bool,
         /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its commit index
         /// from this, if it has the same entry, and perhaps of a change of membership.
+        #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
     /// *Leader → follower.* Replicates entries: `entries` follow directly after `previous` (Figure 2, AppendEntries).
@@ -174,6 +182,7 @@ pub enum Message {
 /// They tell to which round of heartbeats a response belongs. So a late response to an earlier round does not confirm a
 /// newer read (thesis §6.4).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Echo(pub Bytes);
 
 impl Message {

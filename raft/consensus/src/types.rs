@@ -2,35 +2,23 @@
 
 use std::{fmt, ops::Add};
 
-use serde_core::{Deserialize, Deserializer, Serialize, Serializer};
-
 /// The id of a node. It is unique in the cluster, and is never used again after the node was removed.
 ///
 /// 0 is not a valid id, because the wire format uses it for "none". [`Config`](super::Config) refuses it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct NodeId(pub u64);
-
-// Serialized as a plain number, so that configuration files can name nodes.
-impl Serialize for NodeId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_u64(self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for NodeId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        u64::deserialize(deserializer).map(Self)
-    }
-}
 
 /// A term, the logical clock of Raft (§5.1). Each term has at most one leader.
 ///
 /// `Term(0)` is the time before the first election. It has no leader, and no entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Term(pub u64);
 
 /// A position in the log. The first entry is at index 1, and 0 is the position before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct LogIndex(pub u64);
 
 /// The id of an entry. Two entries with the same index and term are the same entry (§5.3, Log Matching).
@@ -38,6 +26,7 @@ pub struct LogIndex(pub u64);
 /// Ids are ordered by term, then by index. This is what §5.4.1 calls "more up to date": a log that ends with entry `a`
 /// is at least as up to date as one that ends with entry `b` if `a >= b`. An id is printed as `index@term`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EntryId {
     /// The term of the leader that created the entry. It must be the first field, because it is compared first.
     pub term: Term,

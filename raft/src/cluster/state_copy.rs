@@ -24,6 +24,9 @@ pub(super) fn read(mut download: Download) -> io::Result<Export> {
     download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;
     let (term, index, membership): Header = codec::decode(&header).map_err(io::Error::other)?;
     let membership = wire::decode_membership(membership).map_err(io::Error::other)?;
+    if membership.voters.incoming.nodes().is_empty() {
+        return Err(io::Error::other("the membership of the copy has no voter"));
+    }
     let download = Mutex::new(Some(download));
     let write = move |output: &mut dyn Write| {
         let download = download.lock().take();

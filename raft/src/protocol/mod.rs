@@ -194,7 +194,7 @@ pub(crate) enum Response {
         server: u64,
         replicas: Vec<Option<ReplicaSummary>>,
     },
-    /// Consecutive entries, each in the format of [`Storable`](crate::storage::Storable).
+    /// Consecutive entries, each encoded by [`wire::encode_entry`](crate::wire::encode_entry).
     Entries(Vec<Bytes>),
 }
 

@@ -17,7 +17,8 @@ use crate::{
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::open_checkpoint_marker,
-    storage::{DamagedEntries, DiskReader, FileSystem, LogSummary, OfflineLog, OpenError, Storable},
+    storage::{DamagedEntries, DiskReader, FileSystem, LogSummary, OfflineLog, OpenError},
+    wire,
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -76,8 +77,8 @@ pub(super) struct UsableSnapshot {
     /// Whether it is the state with which the program starts. It counts as the state after entry 1, because the first
     /// leader of a group begins with a no-op entry.
     pub(super) is_initial: bool,
-    /// Encoded.
-    pub(super) membership: Vec<u8>,
+    /// Encoded by `wire`. `None` if the log no longer knows it.
+    pub(super) membership: Option<Vec<u8>>,
     /// Only in the main group, and not in its initial state.
     pub(super) metadata: Option<ClusterMetadata>,
 }
@@ -237,14 +238,14 @@ impl GroupDataReport {
                 entry.kind() == EntryKind::ConfChange
                     || (group == GroupId::MAIN && metadata_command(entry).is_some())
             });
-            self.changes.extend(changes.map(Storable::to_bytes));
+            self.changes.extend(changes.map(|entry| wire::encode_entry(entry).into()));
             next = entries.last_id().map_or(last, |last| last.index).next();
         }
         let part = reader.summary();
         if let Some(term) = part.term(1).filter(|_| part.base == 0) {
             let membership = reader.initial_state()?.membership;
             // After a snapshot, the log knows only the membership in that.
-            let membership = if part.snapshot == 0 { membership.to_bytes() } else { Vec::new() };
+            let membership = (part.snapshot == 0).then(|| wire::encode_membership(&membership).into());
             self.snapshots.push(UsableSnapshot {
                 index: 1,
                 term,
@@ -313,7 +314,8 @@ impl UsableSnapshot {
             };
             io::Result::Ok(read_metadata(&mut *contents).ok())
         });
-        let (EntryId { index, term }, membership) = (snapshot.last, snapshot.membership.to_bytes());
+        let EntryId { index, term } = snapshot.last;
+        let membership = Some(wire::encode_membership(&snapshot.membership).into());
         let metadata = metadata.transpose()?.flatten();
         Ok(Self { index: index.0, term: term.0, is_initial: false, membership, metadata })
     }

@@ -8,7 +8,8 @@ use crate::{
     data_dir::metadata_command,
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
-    storage::{LogSummary, Storable as _},
+    storage::LogSummary,
+    wire,
 };
 
 /// The replicas of one group, each with the index of its report.
@@ -85,7 +86,7 @@ impl MergedLog {
 
     /// Returns the membership after the last entry, or `None` if damage hides it.
     pub(super) fn membership(&self) -> Option<Membership> {
-        let mut membership = Membership::from_bytes(&self.snapshot.membership)?;
+        let mut membership = wire::decode_membership(self.snapshot.membership.clone()?.into()).ok()?;
         for entry in self.changes_up_to(self.last.index.0) {
             // A node ignores a change that is not valid, and so does this.
             if entry.kind() == EntryKind::ConfChange
@@ -209,7 +210,8 @@ impl<'a> Source<'a> {
 
     /// Returns the changes in this part that belong to the chosen log, with their indexes.
     fn changes(&self) -> impl Iterator<Item = (u64, Entry)> {
-        let entries = self.replica.changes.iter().filter_map(|bytes| Entry::from_bytes(bytes));
+        let entries =
+            self.replica.changes.iter().filter_map(|bytes| wire::decode_entry(bytes.clone().into()).ok());
         let entries = entries.map(|entry| (entry.id.index.0, entry));
         entries.filter(|(index, entry)| *index <= self.proved && self.log.contains(*index, entry.id.term.0))
     }

@@ -10,14 +10,15 @@ use crate::{
     consensus::{ChangeStep, ConfChange, EntryId, EntryKind, Membership, NodeId, Proposal},
     data_dir::example,
     group::GroupId,
-    storage::{DamagedEntries, LogSummary, Storable as _},
+    storage::{DamagedEntries, LogSummary},
+    wire,
 };
 
 /// The group "orders", which has replicas on all three servers.
 const ORDERS: GroupId = GroupId(1);
 
 fn snapshot(term: u64, index: u64) -> UsableSnapshot {
-    let membership = Membership::of_voters([1, 2, 3].map(NodeId)).to_bytes();
+    let membership = Some(wire::encode_membership(&Membership::of_voters([1, 2, 3].map(NodeId))).into());
     UsableSnapshot { index, term, is_initial: index == 1, membership, metadata: Some(example(3, "orders").1) }
 }
 
@@ -174,7 +175,7 @@ fn a_loss_is_described_and_needs_consent() {
 fn the_voters_include_a_change_that_only_another_survivor_can_read() {
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(4)));
     let change = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(change.to_data()) };
-    let changes = vec![change.into_entry(EntryId::new(1, 3)).to_bytes()];
+    let changes = vec![wire::encode_entry(&change.into_entry(EntryId::new(1, 3))).into()];
     let plan = plan([log(5, &[(1, 5)]).damaged(3), GroupDataReport { changes, ..log(3, &[(1, 3)]) }]);
     assert!(
         !plan.has_loss() && !plan.is_needless() && !plan.is_repairable(),

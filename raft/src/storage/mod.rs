@@ -112,7 +112,6 @@ mod repair;
 mod segment;
 mod shared;
 mod snapshot;
-mod storable;
 mod summary;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -132,6 +131,5 @@ pub use inspect::{
 pub(crate) use offline::OfflineLog;
 pub use options::DiskOptions;
 pub(crate) use options::OnDamage;
-pub use storable::Storable;
 pub use summary::DamagedEntries;
 pub(crate) use summary::{LogSummary, describe_entries};

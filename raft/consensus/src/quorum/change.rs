@@ -11,6 +11,7 @@ use crate::types::NodeId;
 /// every majority after it (thesis §4.1). Any other change goes through a joint configuration, in which both the old
 /// and the new majority must agree (§6).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ConfChange {
     /// How the change takes effect.
     pub transition: Transition,
@@ -22,6 +23,7 @@ pub struct ConfChange {
     ///
     /// The initial members are in no entry of the log. So this is how a node that has joined with empty storage learns
     /// who the members are. A change that a leader of raft-rs has appended does not have it.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::base"))]
     pub base: Option<Box<Membership>>,
 }
 
@@ -30,6 +32,7 @@ const HAS_BASE: u8 = 0x80;
 
 /// How a change leads from the old membership to the new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Transition {
     /// A single step takes effect at once. Several steps go through a joint configuration, which the leader leaves by
     /// itself.
@@ -43,6 +46,7 @@ pub enum Transition {
 
 /// One step of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ChangeStep {
     /// Makes a new node, or a learner, a voter.
     AddVoter(NodeId),

@@ -5,6 +5,7 @@ use crate::types::NodeId;
 
 /// The current voters: the incoming set, and during a change of membership also the outgoing one (§6).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Joint {
     /// The voters. During a change, these are the voters after it.
     pub incoming: Voters,

@@ -18,12 +18,15 @@ use crate::types::NodeId;
 ///
 /// Every snapshot contains the membership, because it replaces the part of the log with the changes (§7).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Membership {
     /// The voters.
     pub voters: Joint,
     /// The learners, which receive the log but do not vote, in the order of their ids (thesis §4.2.1).
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::nodes"))]
     pub learners: Vec<NodeId>,
     /// Voters of the outgoing set that become learners when the change is over, in the order of their ids.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::nodes"))]
     pub learners_next: Vec<NodeId>,
     /// Whether the leader leaves the joint configuration by itself, as soon as that is committed.
     pub auto_leave: bool,

@@ -7,8 +7,10 @@ use crate::types::NodeId;
 /// An empty set agrees to everything: every election is won. The outgoing half of a [`Joint`](super::Joint)
 /// configuration is empty unless a change of membership is in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Voters {
     /// Sorted, without duplicates.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::nodes"))]
     nodes: Vec<NodeId>,
 }
 

@@ -21,10 +21,12 @@ use super::{
 
 /// What a node must remember across restarts, in addition to its log (Figure 2, "persistent state").
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HardState {
     /// The latest term the node has seen.
     pub term: Term,
     /// The node that it has voted for in that term.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::vote"))]
     pub vote: Option<NodeId>,
     /// The commit index. It may be lower than the true one.
     pub commit: LogIndex,
@@ -35,10 +37,13 @@ pub struct HardState {
 
 /// The state of the state machine after a certain entry. It replaces all log entries up to that one (§7).
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Snapshot {
     /// The last entry that the snapshot contains.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::snapshot_last"))]
     pub last: EntryId,
     /// The membership as of that entry.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::snapshot_membership"))]
     pub membership: Membership,
     /// The state itself. The core does not interpret it.
     pub data: SnapshotData,

@@ -13,6 +13,7 @@ use bytes::{Buf as _, Bytes};
 /// The core does not interpret them. Storage on disk returns a source that reads from its file. So a snapshot can go
 /// from one disk over the network to another disk, without ever being completely in memory.
 #[derive(Clone)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize), serde(from = "Bytes"))]
 pub struct SnapshotData(Contents);
 
 #[derive(Clone)]

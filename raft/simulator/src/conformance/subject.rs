@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use quorate::{
-    Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId, Proposal, Ready,
-    Snapshot, SnapshotWriter, StorageWriter, Term, consensus::Voters,
+    ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId,
+    Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term, consensus::Voters,
 };
 
 use super::comparison::Finding;
@@ -71,7 +71,7 @@ pub(super) fn entry(id: EntryId) -> Entry {
         }
         4 => {
             proposal.kind = EntryKind::ConfChange;
-            proposal.data = Bytes::new();
+            proposal.data = ConfChange::leave_joint().to_data();
         }
         _ => {}
     }

@@ -17,8 +17,8 @@ use crate::{
     repair::{Peers, Summaries},
     replica::ServerContext,
     runtime::Export,
-    storage::Storable as _,
     task::{any, block_on},
+    wire,
 };
 
 /// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who it is.
@@ -90,7 +90,7 @@ impl Peers for RemotePeers<'_> {
         // A large entry may take long on a slow link. The connection itself notices if the server is dead.
         match block_on(self.connection(server)?.call(&request, Duration::from_secs(60))) {
             Ok(Response::Entries(entries)) => {
-                Ok(entries.iter().map_while(|entry| Entry::from_bytes(entry)).collect())
+                Ok(entries.into_iter().map_while(|entry| wire::decode_entry(entry).ok()).collect())
             }
             Ok(Response::Failed(reason)) => Err(io::Error::other(reason)),
             Ok(_) => Err(io::Error::other("it is starting or stopping")),

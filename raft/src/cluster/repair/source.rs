@@ -12,8 +12,9 @@ use crate::{
     protocol::{ReplicaSummary, Response},
     replica::Replica,
     runtime::{Export, Outcome, open_checkpoint_marker},
-    storage::{DiskLog, Storable as _},
+    storage::DiskLog,
     task::{block_on, timeout},
+    wire,
 };
 
 /// The size of the entries in one response, in bytes, unless the first one is larger.
@@ -60,7 +61,7 @@ impl RepairSource {
             .filter(|_| first <= last)
             .ok_or(StorageError::Unavailable(LogIndex(first)))?;
         let entries = reader.entries(LogIndex(first), LogIndex(last), RESPONSE_BYTES.min(max_bytes / 2))?;
-        Ok(Response::Entries(entries.iter().map(|entry| entry.to_bytes().into()).collect()))
+        Ok(Response::Entries(entries.iter().map(wire::encode_entry).collect()))
     }
 
     /// Writes a state that contains the entries up to `least`: the stored snapshot, or else that of the running replica.

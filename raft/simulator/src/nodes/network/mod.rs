@@ -312,7 +312,7 @@ impl Network {
 
     fn encode(&mut self, envelope: &Envelope, is_later_version: bool) -> std::io::Result<Bytes> {
         self.buffer.clear();
-        wire::encode(envelope, &mut self.buffer)?;
+        wire::encode(envelope, &mut self.buffer).map_err(std::io::Error::other)?;
         if is_later_version {
             self.buffer.put_slice(&FIELD_OF_A_LATER_VERSION);
         }

@@ -4,19 +4,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
 use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, proto};
-use crate::consensus::{
+use crate::{
     ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, LogIndex, Membership, Message, NodeId,
     Proposal, Snapshot, Transition,
 };
 
-impl From<&Envelope> for proto::Message {
-    fn from(envelope: &Envelope) -> Self {
-        let mut wire = body(&envelope.message);
-        wire.to = envelope.to.0;
-        wire.from = envelope.from.0;
-        wire.term = envelope.term.0;
-        wire
-    }
+pub(super) fn envelope(envelope: &Envelope) -> proto::Message {
+    let Envelope { from, to, term, message } = envelope;
+    proto::Message { from: from.0, to: to.0, term: term.0, ..body(message) }
 }
 
 fn body(message: &Message) -> proto::Message {
@@ -79,11 +74,6 @@ fn body(message: &Message) -> proto::Message {
     }
 }
 
-/// Returns a message that contains only entries.
-pub(super) fn only_entries(entries: &[Entry]) -> proto::Message {
-    proto::Message { entries: entries.iter().map(entry).collect(), ..proto::Message::default() }
-}
-
 fn of_type(kind: proto::MessageType) -> proto::Message {
     proto::Message { msg_type: kind.into(), ..proto::Message::default() }
 }
@@ -128,13 +118,14 @@ fn heartbeat(commit: LogIndex, context: Bytes) -> proto::Message {
     proto::Message { commit: commit.0, context, ..of_type(proto::MessageType::Heartbeat) }
 }
 
-fn entry(entry: &Entry) -> proto::Entry {
+pub(super) fn entry(entry: &Entry) -> proto::Entry {
     let body = proposed(entry.kind(), entry.context().bytes(), entry.data());
     proto::Entry { term: entry.id.term.0, index: entry.id.index.0, ..body }
 }
 
 fn proposal(proposal: &Proposal) -> proto::Entry {
-    proposed(proposal.kind, proposal.context.bytes(), &proposal.data)
+    let Proposal { kind, context, data } = proposal;
+    proto::Entry { is_noop: *kind == EntryKind::Noop, ..proposed(*kind, context.bytes(), data) }
 }
 
 fn proposed(kind: EntryKind, context: Bytes, data: &Bytes) -> proto::Entry {
@@ -142,9 +133,10 @@ fn proposed(kind: EntryKind, context: Bytes, data: &Bytes) -> proto::Entry {
         EntryKind::Normal | EntryKind::Noop => (proto::EntryType::Normal, data.clone()),
         EntryKind::ConfChange => (proto::EntryType::ConfChangeV2, conf_change(data)),
     };
-    let needs_mark = kind == EntryKind::Normal && data.is_empty() && context.is_empty();
-    let context = if needs_mark { Bytes::from_static(EMPTY_COMMAND) } else { context };
-    proto::Entry { entry_type: entry_type.into(), data, context, ..proto::Entry::default() }
+    let is_noop = kind == EntryKind::Noop && !(data.is_empty() && context.is_empty());
+    let needs_mark = kind == EntryKind::Normal && data.is_empty() && context.iter().all(|byte| *byte == 0);
+    let context = if needs_mark { [EMPTY_COMMAND, &context].concat().into() } else { context };
+    proto::Entry { entry_type: entry_type.into(), data, context, is_noop, ..proto::Entry::default() }
 }
 
 fn conf_change(data: &Bytes) -> Bytes {
@@ -180,7 +172,7 @@ fn packed(sequences: &[u64]) -> Bytes {
 }
 
 /// Converts a snapshot without its data.
-fn snapshot(snapshot: &Snapshot) -> proto::Snapshot {
+pub(super) fn snapshot(snapshot: &Snapshot) -> proto::Snapshot {
     let metadata = proto::SnapshotMetadata {
         conf_state: Some(conf_state(&snapshot.membership)),
         index: snapshot.last.index.0,

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::{WireError, decode, encode};
-use crate::consensus::{
+use crate::{
     ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, LogIndex,
     Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters,
 };
@@ -19,7 +19,7 @@ fn bytes() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from)
 }
 
-fn entry_id() -> impl Strategy<Value = EntryId> {
+pub(crate) fn entry_id() -> impl Strategy<Value = EntryId> {
     (any::<u64>(), any::<u64>()).prop_map(|(term, index)| EntryId::new(term, index))
 }
 
@@ -27,7 +27,7 @@ fn index() -> impl Strategy<Value = LogIndex> {
     any::<u64>().prop_map(LogIndex)
 }
 
-fn change() -> impl Strategy<Value = ConfChange> {
+pub(crate) fn change() -> impl Strategy<Value = ConfChange> {
     let transition = prop::sample::select(vec![Transition::Auto, Transition::Implicit, Transition::Explicit]);
     let step = (0..3, 1..u64::MAX).prop_map(|(kind, node)| match kind {
         0 => ChangeStep::AddVoter(NodeId(node)),
@@ -39,7 +39,7 @@ fn change() -> impl Strategy<Value = ConfChange> {
         .prop_map(|(transition, steps, context, base)| ConfChange { transition, steps, context, base })
 }
 
-fn proposal() -> impl Strategy<Value = Proposal> {
+pub(crate) fn proposal() -> impl Strategy<Value = Proposal> {
     let content = prop_oneof![
         bytes().prop_map(|data| (EntryKind::Normal, data)),
         change().prop_map(|change| (EntryKind::ConfChange, change.to_data())),
@@ -79,7 +79,7 @@ fn membership() -> impl Strategy<Value = Membership> {
     )
 }
 
-fn snapshot() -> impl Strategy<Value = Box<Snapshot>> {
+pub(crate) fn snapshot() -> impl Strategy<Value = Box<Snapshot>> {
     (entry_id(), membership(), bytes()).prop_map(|(last, membership, data)| {
         let last = EntryId { index: last.index.next(), ..last };
         Box::new(Snapshot { last, membership, data: data.into() })
@@ -90,7 +90,7 @@ fn committed() -> impl Strategy<Value = Option<EntryId>> {
     prop::option::of(entry_id()).prop_map(|id| id.filter(|id| id.index > LogIndex::ZERO))
 }
 
-fn message() -> impl Strategy<Value = Message> {
+pub(crate) fn message() -> impl Strategy<Value = Message> {
     prop_oneof![
         (entry_id(), any::<i64>(), committed())
             .prop_map(|(last, priority, committed)| Message::PreVoteRequest { last, priority, committed }),
@@ -158,7 +158,7 @@ proptest! {
     }
 }
 
-fn sent(message: Message) -> Envelope {
+pub(crate) fn sent(message: Message) -> Envelope {
     Envelope { from: NodeId(1), to: NodeId(2), term: Term(3), message }
 }
 
@@ -217,4 +217,59 @@ fn data_of_a_snapshot_may_travel_by_itself() {
     super::encode_without_data(&with_data, &mut buffer);
     assert_eq!(decode(buffer.freeze()), Ok(sent(Message::SnapshotRequest { snapshot: Box::new(empty) })));
     assert_eq!(over_the_wire(&with_data), Ok(with_data));
+}
+
+/// Returns each field and each enum value of the prost structs as a line such as `Entry: uint64 term = 2`.
+fn schema_of_structs() -> Vec<String> {
+    let (mut schema, mut item, mut options) = (Vec::new(), "", Vec::new());
+    for line in include_str!("proto.rs").lines().map(str::trim).filter(|line| !line.starts_with("//")) {
+        let words = line.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty());
+        match words.collect::<Vec<_>>()[..] {
+            ["pub", "super", "struct" | "enum", name] => item = name,
+            ["prost", ref rest @ ..] => options = rest.to_vec(),
+            ["pub", "super", name, .., rust_type] => {
+                let label = if options.contains(&"repeated") { "repeated " } else { "" };
+                let kind = match options[0] {
+                    "enumeration" => options[1],
+                    "message" => rust_type,
+                    scalar => scalar,
+                };
+                schema.push(format!("{item}: {label}{kind} {name} = {}", options[options.len() - 1]));
+            }
+            // In protobuf, the value `Normal` of `EntryType` is called `ENTRY_TYPE_NORMAL`.
+            [value, number] if line.contains(" = ") => {
+                let name = format!("{item}{value}");
+                let words = name.chars().flat_map(|c| c.is_uppercase().then_some('_').into_iter().chain([c]));
+                schema
+                    .push(format!("{item}: {} = {number}", words.skip(1).collect::<String>().to_uppercase()));
+            }
+            _ => {}
+        }
+    }
+    schema
+}
+
+#[test]
+fn the_proto_file_agrees_with_the_structs() {
+    let (mut schema, mut item) = (Vec::new(), "");
+    for line in include_str!("../../proto/quorate.proto").lines() {
+        let line = line.split("//").next().unwrap().trim();
+        if let Some(head) = line.strip_suffix(" {") {
+            item = head.split_once(' ').unwrap().1;
+        } else if let Some(field) = line.strip_suffix(';').filter(|_| !item.is_empty()) {
+            schema.push(format!("{item}: {field}"));
+        }
+    }
+    let mut expected = schema_of_structs();
+    assert!(expected.contains(&"Message: repeated Entry entries = 7".to_owned()), "{expected:#?}");
+    schema.sort();
+    expected.sort();
+    assert_eq!(schema, expected);
+}
+
+#[test]
+fn a_hard_state_has_the_fields_of_eraftpb_and_field_100() {
+    let vote = Some(NodeId(2));
+    let hard_state = crate::HardState { term: Term(3), vote, commit: LogIndex(7), has_lost_entries: true };
+    assert_eq!(super::encode_hard_state(&hard_state)[..], [0x08, 3, 0x10, 2, 0x18, 7, 0xa0, 0x06, 1]);
 }

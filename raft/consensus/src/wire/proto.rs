@@ -1,4 +1,6 @@
 //! The protobuf structs of the wire format. They are private to `wire`.
+//!
+//! A test compares them with `proto/quorate.proto`, so change both files together.
 
 use bytes::Bytes;
 
@@ -14,6 +16,22 @@ pub(super) struct Entry {
     pub(super) data: Bytes,
     #[prost(bytes = "bytes", tag = "6")]
     pub(super) context: Bytes,
+    /// raft-rs does not have this field. It marks a no-op that would otherwise look like a command.
+    #[prost(bool, tag = "100")]
+    pub(super) is_noop: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct HardState {
+    #[prost(uint64, tag = "1")]
+    pub(super) term: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) vote: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) commit: u64,
+    /// raft-rs does not have this field.
+    #[prost(bool, tag = "100")]
+    pub(super) has_lost_entries: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]

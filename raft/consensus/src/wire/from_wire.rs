@@ -4,17 +4,14 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, WireError, proto};
-use crate::consensus::{
+use crate::{
     ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, Joint, LogIndex,
-    Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters,
+    Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters, codec::validate,
 };
 
 pub(super) fn envelope(wire: proto::Message) -> Result<Envelope, WireError> {
-    if wire.from == 0 || wire.to == 0 {
-        return Err(WireError::Nobody);
-    }
-    let (from, to, term) = (NodeId(wire.from), NodeId(wire.to), Term(wire.term));
-    Ok(Envelope { from, to, term, message: message(wire)? })
+    let (from, to) = (validate::node(NodeId(wire.from))?, validate::node(NodeId(wire.to))?);
+    Ok(Envelope { from, to, term: Term(wire.term), message: message(wire)? })
 }
 
 fn message(wire: proto::Message) -> Result<Message, WireError> {
@@ -22,7 +19,7 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
     let unknown = WireError::UnknownType(wire.msg_type);
     let kind = Type::try_from(wire.msg_type).map_err(|_| unknown.clone())?;
     let id = EntryId::new(wire.log_term, wire.index);
-    let committed = Some(EntryId::new(wire.commit_term, wire.commit)).filter(|id| id.index > LogIndex::ZERO);
+    let committed = validate::committed(EntryId::new(wire.commit_term, wire.commit));
     let (index, commit, granted) = (LogIndex(wire.index), LogIndex(wire.commit), !wire.reject);
     let losses = u32::try_from(wire.reject_hint).unwrap_or(u32::MAX);
     Ok(match kind {
@@ -65,31 +62,32 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
     })
 }
 
-fn entry(wire: proto::Entry) -> Result<Entry, WireError> {
+pub(super) fn entry(wire: proto::Entry) -> Result<Entry, WireError> {
     let id = EntryId::new(wire.term, wire.index);
     Ok(content(wire)?.into_entry(id))
 }
 
 fn proposal(wire: proto::Entry) -> Result<Proposal, WireError> {
-    let proposal = content(wire)?;
+    let (is_noop, proposal) = (wire.is_noop, content(wire)?);
     // An entry without data is the no-op entry of a new leader only if a leader has created it. In a proposal, it is an
-    // empty command.
-    let kind = if proposal.kind == EntryKind::Noop { EntryKind::Normal } else { proposal.kind };
+    // empty command unless it is marked.
+    let kind = if proposal.kind == EntryKind::Noop && !is_noop { EntryKind::Normal } else { proposal.kind };
     Ok(Proposal { kind, ..proposal })
 }
 
 fn content(wire: proto::Entry) -> Result<Proposal, WireError> {
     let unknown = |_| WireError::UnknownEntryType(wire.entry_type);
     let (kind, data) = match proto::EntryType::try_from(wire.entry_type).map_err(unknown)? {
-        proto::EntryType::Normal if wire.data.is_empty() && wire.context.is_empty() => {
+        proto::EntryType::Normal if wire.is_noop || (wire.data.is_empty() && wire.context.is_empty()) => {
             (EntryKind::Noop, wire.data)
         }
         proto::EntryType::Normal => (EntryKind::Normal, wire.data),
         proto::EntryType::ConfChange => (EntryKind::ConfChange, single_change(wire.data)?.to_data()),
         proto::EntryType::ConfChangeV2 => (EntryKind::ConfChange, change(wire.data)?.to_data()),
     };
-    let is_mark = kind == EntryKind::Normal && data.is_empty() && wire.context == EMPTY_COMMAND;
-    let context = if is_mark { Context::NONE } else { Context::new(wire.context) };
+    let has_mark = kind == EntryKind::Normal && data.is_empty() && wire.context.iter().all(|byte| *byte == 0);
+    let context =
+        Context::new(if has_mark { wire.context.slice(EMPTY_COMMAND.len()..) } else { wire.context });
     Ok(Proposal { kind, context, data })
 }
 
@@ -109,7 +107,7 @@ fn change(data: Bytes) -> Result<ConfChange, WireError> {
         Wire::Explicit => Transition::Explicit,
     };
     let steps: Result<_, _> = wire.changes.iter().map(|c| step(c.change_type, c.node_id)).collect();
-    let base = wire.base.map(|base| membership(base, "change of membership")).transpose()?;
+    let base = wire.base.map(|base| validate::with_voter(membership(base))).transpose()?;
     Ok(ConfChange { transition, steps: steps?, context: wire.context, base: base.map(Box::new) })
 }
 
@@ -138,39 +136,24 @@ fn unpacked(bytes: &Bytes) -> Result<Vec<u64>, WireError> {
     Ok(chunks.map(|chunk| chunk.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))).collect())
 }
 
-fn snapshot(wire: Option<proto::Snapshot>) -> Result<Snapshot, WireError> {
+pub(super) fn snapshot(wire: Option<proto::Snapshot>) -> Result<Snapshot, WireError> {
     let missing = |field| WireError::Missing { message: "snapshot_request", field };
     let wire = wire.ok_or_else(|| missing("a snapshot"))?;
     let metadata = wire.metadata.ok_or_else(|| missing("the snapshot's metadata"))?;
     let members = metadata.conf_state.ok_or_else(|| missing("the snapshot's membership"))?;
-    if metadata.index == 0 {
-        return Err(missing("the index of the snapshot's last entry"));
-    }
-    let last = EntryId::new(metadata.term, metadata.index);
-    Ok(Snapshot { last, membership: membership(members, "snapshot_request")?, data: wire.data.into() })
+    let last = validate::snapshot_last(EntryId::new(metadata.term, metadata.index))?;
+    Ok(Snapshot { last, membership: validate::with_voter(membership(members))?, data: wire.data.into() })
 }
 
-pub(super) fn membership(wire: proto::ConfState, message: &'static str) -> Result<Membership, WireError> {
-    let ids = |mut nodes: Vec<u64>| -> Vec<NodeId> {
-        nodes.sort_unstable();
-        nodes.dedup();
-        nodes.into_iter().map(NodeId).collect()
-    };
-    if [&wire.voters, &wire.voters_outgoing, &wire.learners, &wire.learners_next]
-        .iter()
-        .any(|nodes| nodes.contains(&0))
-    {
-        return Err(WireError::Nobody);
-    }
-    if wire.voters.is_empty() {
-        return Err(WireError::Missing { message, field: "a voter in its membership" });
-    }
+/// Converts a membership. The caller validates it, because the rules depend on where it is used.
+pub(super) fn membership(wire: proto::ConfState) -> Membership {
+    let ids = |nodes: Vec<u64>| nodes.into_iter().map(NodeId).collect();
     let voters =
         Joint { incoming: Voters::new(ids(wire.voters)), outgoing: Voters::new(ids(wire.voters_outgoing)) };
-    Ok(Membership {
+    Membership {
         voters,
         learners: ids(wire.learners),
         learners_next: ids(wire.learners_next),
         auto_leave: wire.auto_leave,
-    })
+    }
 }
