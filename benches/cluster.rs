@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use crossbeam_channel::{Sender, unbounded};
 use quorate::{
-    Config, DiskOptions, DiskStorage, Handle, Membership, Node, NodeId, Options, Outcome, RoleKind,
+    Config, DiskOptions, DiskStorage, Handle, Membership, Node, NodeId, Options, Outcome, StateRole,
     TcpOptions, TcpTransport, transport::tcp::Identity,
 };
 use quorate_benches::{counter::Counter, disk::RawFile};
@@ -210,7 +210,7 @@ impl Cluster {
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline {
             let mut handles = self.nodes.iter().map(Node::handle);
-            if let Some(leader) = handles.find(|handle| handle.status().core.role == RoleKind::Leader) {
+            if let Some(leader) = handles.find(|handle| handle.status().core.role == StateRole::Leader) {
                 return Ok(leader);
             }
             thread::sleep(Duration::from_millis(20));

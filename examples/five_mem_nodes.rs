@@ -21,7 +21,7 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use quorate::{
     ChangeStep, ConfChange, Config, Entry, EntryId, EntryKind, Envelope, LogIndex, MemStorage, NodeId,
-    Proposed, RawNode, Ready, RoleKind, StepError, StorageWriter,
+    Proposed, RawNode, Ready, StateRole, StepError, StorageWriter,
 };
 use slog::{Discard, Logger, o};
 
@@ -182,7 +182,7 @@ impl Node {
     /// The order is important: see the documentation of [`Ready`].
     fn handle_ready(&mut self, mut ready: Box<Ready>) -> Result<()> {
         if let Some(leadership) = ready.leadership {
-            if leadership.role == RoleKind::Leader {
+            if leadership.role == StateRole::Leader {
                 println!("{}: leads term {}, {}", self.raw.id(), leadership.term, self.raw.membership());
             } else {
                 // The next leader may commit the entries of the waiting clients, or replace them.
@@ -193,7 +193,7 @@ impl Node {
         self.send(take(&mut ready.messages));
         self.storage.write(&ready)?;
         self.send(take(&mut ready.messages_after_write));
-        for entry in ready.committed.iter().flatten() {
+        for entry in ready.committed_entries.iter().flatten() {
             self.apply(entry)?;
         }
         self.raw.advance(ready);

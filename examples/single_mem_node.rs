@@ -117,7 +117,7 @@ impl Node {
 
     fn propose(&mut self, Request { command, callback }: Request) {
         match self.raw.propose(command) {
-            // The entry is only in the log so far. It is committed when the core returns it in `Ready::committed`.
+            // The entry is only in the log so far. It is committed when the core returns it in `Ready::committed_entries`.
             Ok(Proposed::Appended(id)) => drop(self.waiting.insert(id, callback)),
             // The command was forwarded to the leader, and `Ready::forwards` would contain the result. This cannot
             // happen in a cluster of one node.
@@ -141,7 +141,7 @@ impl Node {
 
         // 4. Apply the committed entries, and answer the waiting clients. If the Ready contains a snapshot, install
         //    that first.
-        for entry in ready.committed.iter().flat_map(|run| run.iter()) {
+        for entry in ready.committed_entries.iter().flat_map(|run| run.iter()) {
             // A leader begins its term with a no-op entry, which does not contain a command.
             if entry.kind() != EntryKind::Normal {
                 continue;

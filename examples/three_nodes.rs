@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Config, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError, RoleKind,
-    SnapshotWriter, StateMachine,
+    Config, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError, SnapshotWriter,
+    StateMachine, StateRole,
 };
 use slog::{Discard, Logger, o};
 
@@ -120,7 +120,7 @@ fn start_group(ids: [NodeId; 3]) -> Result<Group, Box<dyn Error>> {
 fn wait_for_leader(group: &Group) -> NodeId {
     loop {
         let cores: Vec<_> = group.values().map(|node| node.handle().status().core).collect();
-        let leader = cores.iter().find(|core| core.role == RoleKind::Leader).map(|core| core.id);
+        let leader = cores.iter().find(|core| core.role == StateRole::Leader).map(|core| core.id);
         if let Some(leader) = leader.filter(|_| cores.iter().all(|core| core.leader == leader)) {
             return leader;
         }

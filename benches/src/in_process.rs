@@ -12,7 +12,8 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Config, Handle, MemNetwork, Node, NodeId, Options, Outcome, RoleKind, StateMachine, StorageWriter, Ticket,
+    Config, Handle, MemNetwork, Node, NodeId, Options, Outcome, StateMachine, StateRole, StorageWriter,
+    Ticket,
 };
 use slog::{Discard, Logger, o};
 
@@ -171,7 +172,7 @@ fn elect<S: StateMachine>(nodes: &[Node<S>]) -> Result<Handle<S>, Failure> {
     let begin = Instant::now();
     while begin.elapsed() < PATIENCE {
         let mut handles = nodes.iter().map(Node::handle);
-        if let Some(leader) = handles.find(|handle| handle.status().core.role == RoleKind::Leader) {
+        if let Some(leader) = handles.find(|handle| handle.status().core.role == StateRole::Leader) {
             return Ok(leader);
         }
         thread::sleep(Duration::from_millis(2));

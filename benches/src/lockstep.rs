@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Config, EntryKind, Envelope, LogIndex, MemStorage, NodeId, RawNode, Ready, RoleKind, SpareReady,
+    Config, EntryKind, Envelope, LogIndex, MemStorage, NodeId, RawNode, Ready, SpareReady, StateRole,
     Storage as _, StorageWriter as _,
 };
 use slog::{Discard, Logger, o};
@@ -244,7 +244,7 @@ impl Cluster {
         let mut cluster = Self { nodes: nodes?, network: Vec::new(), spare: SpareReady::default() };
         cluster.nodes[0].raw.campaign()?;
         cluster.settle()?;
-        if cluster.nodes[0].raw.role() != RoleKind::Leader {
+        if cluster.nodes[0].raw.role() != StateRole::Leader {
             return Err("the first node was not elected".into());
         }
         Ok(cluster)
@@ -299,7 +299,7 @@ impl Node {
     }
 
     fn apply(&mut self, ready: &Ready) {
-        for run in &ready.committed {
+        for run in &ready.committed_entries {
             for entry in run {
                 self.last_applied = entry.id.index;
                 if entry.kind() == EntryKind::Normal {

@@ -8,7 +8,7 @@ use std::{error::Error, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use quorate::{
-    Entries, Entry, EntryId, HardState, InitialState, LogIndex, Membership, Ready, Snapshot, Storage,
+    Entries, Entry, EntryId, HardState, LogIndex, Membership, RaftState, Ready, Snapshot, Storage,
     StorageError, StorageWriter, Term, wire,
 };
 use redb::{
@@ -120,13 +120,13 @@ impl RedbReader {
 }
 
 impl Storage for RedbReader {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.read(|transaction| {
             let required =
                 |name| -> Attempt<Bytes> { Ok(get(transaction, name)?.ok_or("the database is not a log")?) };
             let hard_state = wire::decode_hard_state(required(HARD_STATE)?)?;
             let membership = wire::decode_membership(required(MEMBERSHIP)?)?;
-            Ok(InitialState { hard_state, membership })
+            Ok(RaftState { hard_state, membership })
         })
     }
 

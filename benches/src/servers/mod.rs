@@ -13,7 +13,7 @@ use std::{
 };
 
 use quorate::{
-    Config, DiskLog, DiskOptions, GroupId, Handle, Membership, Node, NodeId, Options, RoleKind, TcpOptions,
+    Config, DiskLog, DiskOptions, GroupId, Handle, Membership, Node, NodeId, Options, StateRole, TcpOptions,
     TcpTransport, logging,
     runtime::{Host, Workers},
     transport::tcp::Identity,
@@ -199,7 +199,7 @@ impl Group {
 
     fn leader(&self) -> Option<Handle<Counter>> {
         let mut handles = self.nodes.iter().map(Node::handle);
-        handles.find(|handle| handle.status().core.role == RoleKind::Leader)
+        handles.find(|handle| handle.status().core.role == StateRole::Leader)
     }
 
     /// Returns whether a command was applied since the first call. `ticket` belongs to the command that was sent last.

@@ -1,6 +1,6 @@
 //! Tests what nodes send to each other, and what they accept.
 
-use quorate::{Echo, LogIndex, NodeId, Proposal, Term};
+use quorate::{Bytes, LogIndex, NodeId, Proposal, Term};
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn links(own: &str) -> Arc<Links> {
 }
 
 fn heartbeat(from: u64, to: u64) -> Envelope {
-    let message = Message::Heartbeat { commit: LogIndex(7), echo: Echo(Bytes::from_static(b"e")) };
+    let message = Message::Heartbeat { commit: LogIndex(7), echo: Bytes::from_static(b"e") };
     Envelope { from: NodeId(from), to: NodeId(to), term: Term(3), message }
 }
 

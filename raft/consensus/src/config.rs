@@ -16,7 +16,8 @@ pub struct Config {
     ///
     /// With the same seed and the same calls, a node behaves the same. In production, use a different seed for every
     /// node, and each time a node starts. Nodes with equal election timeouts would split their votes again and again. A
-    /// node that uses the same request ids as before its restart could take a late answer for a current one.
+    /// node that uses the same request ids as before its restart could take a late answer for a current one,
+    /// and so answer a read from an old state. `Config::with_random_seed` draws one.
     pub seed: u64,
 
     /// The minimum time, in ticks, for which a follower waits for its leader before it starts an election. The actual
@@ -24,12 +25,14 @@ pub struct Config {
     ///
     /// This must be much larger than `heartbeat_ticks`. If it is too small, a short delay on the network triggers an
     /// election. If it is too large, the cluster is without a leader for longer when one has failed.
+    #[doc(alias = "election_tick")]
     pub election_ticks: u32,
 
     /// The time between two heartbeats of a leader, in ticks. Default: 1.
     ///
     /// Leaders also use heartbeats to notice lost messages, so a large value makes the cluster slower when messages are
     /// lost.
+    #[doc(alias = "heartbeat_tick")]
     pub heartbeat_ticks: u32,
 
     /// Whether a node asks for pre-votes before it starts an election. Then a node that was cut off cannot replace a
@@ -67,12 +70,14 @@ pub struct Config {
     ///
     /// If this is too small, a follower needs more messages to catch up. If it is too large, heartbeats have to wait
     /// behind large messages.
+    #[doc(alias = "max_size_per_msg")]
     pub max_message_bytes: usize,
 
     /// The maximum number of appends to one follower that are not acknowledged yet. Default: 256.
     ///
     /// If this is too small, the follower has nothing to do while its answers are on their way. If it is too large,
     /// more has to be sent again after a loss.
+    #[doc(alias = "max_inflight_msgs")]
     pub max_inflight_messages: usize,
 
     /// The maximum size of the entries that were sent to one follower and are not acknowledged yet, in bytes. Default:
@@ -87,13 +92,14 @@ pub struct Config {
     ///
     /// If this is too small, proposals are refused when many come at once. If it is too large, a leader without a
     /// quorum uses much memory. One entry is always accepted, however large it is.
+    #[doc(alias = "max_uncommitted_size")]
     pub max_uncommitted_bytes: usize,
 
-    /// The maximum number of reads that may wait on this node to be confirmed by a quorum, or answered by the leader.
+    /// The maximum number of reads that may wait on this node to be confirmed by a quorum, or for the entries that they need.
     /// Beyond that, the node refuses reads. A leader ignores further reads of its followers, which time out after two
     /// election timeouts. Default: 65,536.
     ///
-    /// Each read waits for two election timeouts at most, and takes about 100 bytes. If this is too small, reads are
+    /// Each read waits for two election timeouts at most to be confirmed, and takes about 100 bytes. If this is too small, reads are
     /// refused when many come at once. If it is too large, a node without a quorum uses much memory.
     pub max_pending_reads: usize,
 
@@ -105,6 +111,7 @@ pub struct Config {
     ///
     /// If this is too small, more `Ready`s are needed. If it is too large, heartbeats have to wait while one `Ready` is
     /// applied.
+    #[doc(alias = "max_committed_size_per_ready")]
     pub max_committed_bytes_per_ready: usize,
 
     /// The maximum size of committed entries that were handed out and are not applied yet, in bytes. Beyond that, no
@@ -137,8 +144,11 @@ pub struct Config {
     /// it is too large, the cluster has to wait for a leader whose disk hangs.
     pub write_stall_ticks: u32,
 
-    /// The last entry that the state machine contains when the node starts. The node hands out the entries after it.
-    /// Default: 0, which means that the state machine contains what the snapshot in storage contains.
+    /// The last entry that the state machine contains when the node starts. The node hands out what comes after it, beginning
+    /// with the snapshot in storage if that is later. Default: 0, for a state machine that starts empty.
+    ///
+    /// A state machine that keeps its state across restarts must store this index in the same transaction as the state, and
+    /// pass it here. Otherwise, it is handed the same commands again.
     pub applied: LogIndex,
 }
 
@@ -170,7 +180,7 @@ pub enum ConfigError {
 crate::debug_as_display!(ConfigError);
 
 impl Config {
-    /// Creates a configuration with the defaults.
+    /// Creates a configuration with the defaults. Only tests may give a node the same [`seed`](Self::seed) twice.
     #[must_use]
     pub fn new(id: NodeId, seed: u64) -> Self {
         Self {
@@ -196,6 +206,14 @@ impl Config {
             write_stall_ticks: 50,
             applied: LogIndex::ZERO,
         }
+    }
+
+    /// Creates a configuration with the defaults, and a [seed](Self::seed) that differs each time. Use this in production.
+    #[cfg(feature = "std")]
+    #[must_use]
+    pub fn with_random_seed(id: NodeId) -> Self {
+        use std::hash::{BuildHasher as _, RandomState};
+        Self::new(id, RandomState::new().hash_one(id))
     }
 
     /// Checks that a node can run with this configuration.

@@ -1,6 +1,7 @@
 //! Runs of entries, which are stored once and shared.
 
-use std::{fmt, ops::Deref, sync::Arc};
+use alloc::{boxed::Box, string::ToString, sync::Arc, vec::Vec};
+use core::{fmt, ops::Deref};
 
 use super::{
     entry::Entry,
@@ -154,20 +155,8 @@ impl Entries {
 
     /// Whether there may be a change of membership among these entries. It may also be in another part of the run from
     /// which they were sliced.
-    #[must_use]
-    pub fn may_hold_change(&self) -> bool {
+    pub(super) fn may_hold_change(&self) -> bool {
         self.run.as_ref().is_some_and(|run| run.has_change())
-    }
-
-    /// Whether both are the same part of the same run in memory. This is faster than comparing the entries.
-    #[must_use]
-    pub fn is_same_run(&self, other: &Self) -> bool {
-        let is_same = match (&self.run, &other.run) {
-            (Some(own), Some(others)) => Arc::ptr_eq(own, others),
-            (None, None) => true,
-            (Some(_), None) | (None, Some(_)) => false,
-        };
-        is_same && (self.start, self.end) == (other.start, other.end)
     }
 
     /// The id of the first entry.
@@ -241,7 +230,7 @@ impl Deref for Entries {
     fn deref(&self) -> &[Entry] {
         match self.run.as_deref() {
             None => &[],
-            Some(Run::One(entry)) => std::slice::from_ref(entry),
+            Some(Run::One(entry)) => core::slice::from_ref(entry),
             Some(Run::Many(many)) => &many.entries[self.start as usize..self.end as usize],
         }
     }
@@ -249,7 +238,7 @@ impl Deref for Entries {
 
 impl<'a> IntoIterator for &'a Entries {
     type Item = &'a Entry;
-    type IntoIter = std::slice::Iter<'a, Entry>;
+    type IntoIter = core::slice::Iter<'a, Entry>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()

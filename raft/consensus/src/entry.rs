@@ -1,6 +1,6 @@
 //! A log entry.
 
-use std::sync::Arc;
+use alloc::{sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 

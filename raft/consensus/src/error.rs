@@ -1,5 +1,7 @@
 //! The errors of the core, one type for each operation.
 
+use alloc::{borrow::ToOwned, string::String, string::ToString};
+
 use super::{
     config::ConfigError,
     quorum::ChangeError,
@@ -39,16 +41,29 @@ pub enum NewError {
         /// The last entry in the log.
         last: LogIndex,
     },
-    /// The log no longer has the entries that the state machine needs next.
+    /// The state machine needs the snapshot, and storage does not return it.
     #[error(
-        "the state machine has applied entry {applied}, but the log begins only at {first}: \
-         restore the state machine from the snapshot first"
+        "the state machine has applied entry {applied}, and needs the snapshot up to {snapshot}, which storage does not \
+         return: set Config::applied to what the state machine contains, or check Storage::snapshot"
     )]
-    AppliedBeforeLog {
+    SnapshotMissing {
         /// [`Config::applied`](super::Config::applied).
         applied: LogIndex,
+        /// [`RaftState::snapshot_index`](super::RaftState::snapshot_index).
+        snapshot: LogIndex,
+    },
+    /// The log does not continue where the snapshot ends.
+    #[error(
+        "the snapshot ends at entry {snapshot}, but the log goes from {first} to {last}: entries were lost, or \
+         Storage::initial_state does not return the index of the latest snapshot"
+    )]
+    SnapshotOutsideLog {
+        /// [`RaftState::snapshot_index`](super::RaftState::snapshot_index).
+        snapshot: LogIndex,
         /// The first entry in the log.
         first: LogIndex,
+        /// The last entry in the log.
+        last: LogIndex,
     },
     /// The term or the last index is so large that no cluster can have reached it.
     #[error("storage says term {term} and last entry {last}, which no cluster reaches: storage is damaged")]
@@ -71,6 +86,76 @@ pub enum NewError {
 }
 
 crate::debug_as_display!(NewError);
+
+/// Why there is no [`Ready`](super::Ready). Stop the node.
+#[derive(thiserror::Error)]
+pub enum ReadyError {
+    /// The log cannot be read.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The program that drives the node has a bug.
+    #[error(transparent)]
+    Usage(#[from] UsageError),
+}
+
+crate::debug_as_display!(ReadyError);
+
+/// A mistake of the program that drives a node, which would have led to a wrong result.
+///
+/// The node ignores the call in which it has noticed the mistake. From then on, [`RawNode::ready`](super::RawNode::ready)
+/// returns this error, so the node sends and applies nothing more.
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UsageError {
+    /// The next `Ready` was asked for before the last one was given back.
+    #[error(
+        "Ready {number} was not given back, so its work may be lost: pass each Ready to advance, or to \
+         advance_append_async, before you ask for the next one"
+    )]
+    NotAdvanced {
+        /// The number of the last `Ready`.
+        number: u64,
+    },
+    /// A `Ready` was given back twice, or reported before the node had returned it.
+    #[error(
+        "this node does not wait for Ready {number}: give each Ready back once, to the node that has returned it"
+    )]
+    UnexpectedReady {
+        /// The number that was given.
+        number: u64,
+    },
+    /// A write was reported as durable, and the node's storage does not have it.
+    #[error(
+        "Ready {number} was reported as durable, but the storage of this node does not have it: write its snapshot, \
+         entries and hard state first (StorageWriter::write), to the storage that RawNode::new was given"
+    )]
+    NotWritten {
+        /// The number that was reported.
+        number: u64,
+    },
+    /// A `Ready` was given back with a snapshot in [`Ready::restore`](super::Ready::restore).
+    #[error(
+        "the state machine was not restored from the snapshot up to entry {last}: call `ready.restore.take()`, and \
+         replace the state by the data of that snapshot"
+    )]
+    NotRestored {
+        /// The last entry of the snapshot.
+        last: EntryId,
+    },
+    /// An entry was reported as applied before a `Ready` had handed it out.
+    #[error(
+        "entry {index} was reported as applied, but the entries were handed out only up to {handed_out}: apply \
+         Ready::committed_entries, and not Ready::entries"
+    )]
+    NotHandedOut {
+        /// The index that was reported.
+        index: LogIndex,
+        /// The last entry that was handed out to be applied.
+        handed_out: LogIndex,
+    },
+}
+
+crate::debug_as_display!(UsageError);
 
 /// Why a proposal was refused. It is in no log, and never will be.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -244,8 +329,8 @@ crate::debug_as_display!(CampaignError);
 
 /// Why a message was refused. The node has not changed, and can go on.
 ///
-/// Only messages that no correct node could have sent are errors. Late messages are ignored, and counted in
-/// [`Status::ignored`](super::Status::ignored).
+/// Only messages that no correct node could have sent are errors. Late messages, such as the answers of a node that was
+/// removed, are ignored, and counted in [`Status::ignored`](super::Status::ignored).
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StepError {
@@ -284,12 +369,6 @@ pub enum StepError {
         from: NodeId,
         /// The last entry of the snapshot.
         last: EntryId,
-    },
-    /// The message is an answer from a node that is not a member, or was removed.
-    #[error("{from} answers, but does not belong to the cluster")]
-    UnknownPeer {
-        /// The sender.
-        from: NodeId,
     },
     /// Two nodes claim to lead the same term (Figure 3, Election Safety).
     #[error(

@@ -8,9 +8,9 @@ use super::{
     message::{Envelope, Message},
     raft::{
         Raft,
-        role::{Leader, Role, RoleKind},
+        role::{Leader, Role, StateRole},
     },
-    ready::{Leadership, Ready},
+    ready::{ForwardOutcome, Leadership, ReadOutcome, Ready},
     types::{EntryId, LogIndex, NodeId, Term, Tick},
 };
 
@@ -71,7 +71,7 @@ impl StateBeforeCall {
         assert!(now.term >= before.term, "the term went back from {} to {}", before.term, now.term);
         if now.term > before.term {
             assert!(
-                now.role != RoleKind::Leader,
+                now.role != StateRole::Leader,
                 "became the leader of term {} without asking for votes",
                 now.term
             );
@@ -87,8 +87,8 @@ impl StateBeforeCall {
         );
         // Figure 4: only a candidate becomes the leader, and a leader that steps down becomes a follower.
         let is_allowed = match (before.role, now.role) {
-            (RoleKind::Follower | RoleKind::PreCandidate, RoleKind::Leader)
-            | (RoleKind::Leader, RoleKind::PreCandidate | RoleKind::Candidate) => false,
+            (StateRole::Follower | StateRole::PreCandidate, StateRole::Leader)
+            | (StateRole::Leader, StateRole::PreCandidate | StateRole::Candidate) => false,
             (_, _) => true,
         };
         assert!(is_allowed, "the role changed from {} to {} within term {}", before.role, now.role, now.term);
@@ -110,7 +110,7 @@ impl StateBeforeCall {
         let (before, next) = (self.next_write, log.next_write());
         assert!(next >= before, "the next write was {before}, and is {next} now");
         // A leader never overwrites or deletes entries in its log; it only appends (§5.3, Leader Append-Only).
-        let led_before = self.leadership.role == RoleKind::Leader;
+        let led_before = self.leadership.role == StateRole::Leader;
         let leads_on = led_before && raft.is_leader() && raft.term == self.leadership.term;
         let (before, last) = (self.last, log.last_id());
         assert!(!leads_on || last >= before, "the leader's log ended at {before}, and now it ends at {last}");
@@ -128,12 +128,6 @@ pub(super) fn check_state(raft: &Raft) {
     let shown = raft.matched_prefix.shown;
     assert!(shown <= last.index, "the leader has the same log up to {shown}, and this one ends at {last}");
     assert!(raft.settled <= log.applying(), "the change at {} is settled, and not in force", raft.settled);
-    let is_restoring = log.is_restoring();
-    assert!(
-        raft.overtaken.is_some() == is_restoring,
-        "a snapshot waits to be restored: {is_restoring}; the membership of the state machine is kept: {}",
-        raft.overtaken.is_some()
-    );
 
     assert!(
         raft.election_timer <= now,
@@ -153,7 +147,7 @@ pub(super) fn check_state(raft: &Raft) {
     // A node without all entries that it has acknowledged must not be elected, and neither must one whose log is only
     // partly on disk.
     let role = raft.role.kind();
-    let is_follower = role == RoleKind::Follower;
+    let is_follower = role == StateRole::Follower;
     assert!(is_follower || !raft.has_lost_entries(), "a {role} lacks entries that it had acknowledged");
     assert!(is_follower || !log.is_installing(), "the log of a {role} is being replaced by a snapshot");
     let leader = raft.leader();
@@ -245,21 +239,42 @@ pub(super) fn check_ready(raft: &Raft, ready: &Ready) {
         "{:?} is written, not {state:?}",
         ready.hard_state
     );
-    if check_runs(&ready.committed).is_some() {
-        let last = ready.committed.last().and_then(Entries::last_index);
+    if check_runs(&ready.committed_entries).is_some() {
+        let last = ready.committed_entries.last().and_then(Entries::last_index);
         let applying = log.applying();
         assert!(
             last == Some(applying),
             "entries are applied up to {last:?}, and {applying} counts as handed out"
         );
     }
+    check_independence(raft, ready);
     for envelope in &ready.messages {
         assert!(!is_promise(&envelope.message), "{envelope} is sent before what it promises is durable");
         check_message(raft, envelope);
     }
-    for envelope in &ready.messages_after_write {
+    for envelope in raft.outbox.after_write.iter() {
         assert!(is_promise(&envelope.message), "{envelope} promises nothing, and waits for a write");
         check_message(raft, envelope);
+    }
+}
+
+/// Checks that no part of a `Ready` depends on another one, so that the driver may handle them in any order.
+fn check_independence(raft: &Raft, ready: &Ready) {
+    let applying = raft.log.applying();
+    let restored = ready.restore.as_ref().map(|snapshot| snapshot.last.index);
+    let first = ready.committed_entries.first().and_then(Entries::first_index);
+    assert!(
+        restored.is_none() || first.is_none(),
+        "{first:?} is applied together with the snapshot of {restored:?}"
+    );
+    for read in &ready.reads {
+        let ReadOutcome::At(index) = read.outcome else { continue };
+        let is_earlier = index <= applying && first.or(restored).is_none_or(|first| index < first);
+        assert!(is_earlier, "a read needs entry {index}, which no earlier Ready has handed out");
+    }
+    for forward in &ready.forwards {
+        let ForwardOutcome::Appended(id) = forward.outcome else { continue };
+        assert!(id.index > applying, "a proposal is reported as {id}, and {applying} is handed out already");
     }
 }
 

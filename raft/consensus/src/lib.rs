@@ -24,7 +24,7 @@
 //!
 //! # Who leads: `election.rs`
 //!
-//! A node is a follower, a pre-candidate, a candidate or a leader ([`RoleKind`]). A follower that hears nothing from a
+//! A node is a follower, a pre-candidate, a candidate or a leader ([`StateRole`]). A follower that hears nothing from a
 //! leader for its **election timeout** starts an election. The length of this timeout is random, and is drawn again
 //! each time. The node moves to the next term, votes for itself, and asks the others for their votes
 //! ([`Message::VoteRequest`]). If a majority votes for it, it becomes the leader.
@@ -98,7 +98,7 @@
 //! view of its followers. `quorum` computes majorities, for one or two sets of voters. `storage` is the interface to
 //! the disk. `invariants.rs` says what is always true, and debug builds check it after each call.
 //!
-//! Time is counted in calls of [`RawNode::tick`]. Everything that can time out stores the [`Tick`] in which it has
+//! Time is counted in calls of [`RawNode::tick`]. Everything that can time out stores the tick in which it has
 //! begun, and times out when `now >= began + limit`.
 //!
 //! # Sending and storing
@@ -120,8 +120,11 @@
 //! Byzantine faults are out of scope by design. A message that no correct node would send is refused ([`StepError`]),
 //! but a peer that lies consistently can break the agreement.
 
-#[cfg(any(feature = "prost", feature = "serde"))]
+#![cfg_attr(not(test), no_std)]
+
 extern crate alloc;
+#[cfg(all(feature = "std", not(test)))]
+extern crate std;
 
 #[cfg(any(feature = "prost", feature = "serde"))]
 mod codec;
@@ -151,23 +154,32 @@ pub use config::{Config, ConfigError};
 pub use entries::{Entries, NotContiguous};
 pub use entry::{Context, Entry, EntryKind, ForwardId, Proposal};
 pub use error::{
-    CampaignError, ConfChangeError, NewError, ProposeError, ReadError, StepError, TransferError,
+    CampaignError, ConfChangeError, NewError, ProposeError, ReadError, ReadyError, StepError, TransferError,
+    UsageError,
 };
-pub use message::{Echo, Envelope, Message};
-pub use progress::{Inflight, Progress, ProgressState, SnapshotStatus};
-pub use quorum::{ChangeError, ChangeStep, ConfChange, Joint, Membership, Transition, VoteResult, Voters};
-pub use raft::role::RoleKind;
+pub use message::{Envelope, Message};
+pub use progress::SnapshotStatus;
+pub use quorum::{ChangeError, ChangeStep, ConfChange, JointConfig, MajorityConfig, Membership, Transition};
+pub use raft::role::StateRole;
 pub use raw_node::RawNode;
 pub use ready::{
-    Forward, ForwardOutcome, Leadership, Proposed, Read, ReadId, ReadOutcome, Ready, SpareReady, Transfer,
-    TransferOutcome,
+    AppliedConfChange, Forward, ForwardOutcome, Leadership, Proposed, Read, ReadId, ReadOutcome, Ready,
+    Transfer, TransferOutcome,
 };
-pub use status::{Elections, Status};
-pub use storage::{
-    HardState, InitialState, MemStorage, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource,
-    SnapshotWriter, Storage, StorageError, StorageWriter,
-};
-pub use types::{EntryId, LogIndex, NodeId, Term, Tick};
+pub use status::{Elections, Progress, ProgressState, Status};
+pub use storage::{HardState, RaftState, Snapshot, SnapshotData, Storage, StorageError, StorageWriter};
+#[cfg(feature = "std")]
+pub use storage::{MemStorage, SnapshotSaver, SnapshotSource, SnapshotWriter};
+pub use types::{EntryId, LogIndex, NodeId, Term};
+
+pub use bytes::{Bytes, BytesMut};
+pub use slog::Logger;
+
+/// Returns a logger that drops everything, for [`RawNode::new`].
+#[must_use]
+pub fn discard_logger() -> Logger {
+    Logger::root(slog::Discard, slog::o!())
+}
 
 /// Tests the example of the README.
 #[cfg(doctest)]

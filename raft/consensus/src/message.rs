@@ -1,6 +1,7 @@
 //! The messages between nodes.
 
-use std::fmt;
+use alloc::{boxed::Box, vec::Vec};
+use core::fmt;
 
 use bytes::Bytes;
 
@@ -129,8 +130,9 @@ pub enum Message {
     Heartbeat {
         /// At most what the follower is known to hold.
         commit: LogIndex,
-        /// The follower copies this into its response: see [`Echo`].
-        echo: Echo,
+        /// The follower copies this into its response. It tells to which round of heartbeats the response belongs, so that a
+        /// late response does not confirm a newer read (thesis §6.4).
+        echo: Bytes,
     },
     /// *Follower → leader.* Answers a heartbeat.
     ///
@@ -138,7 +140,7 @@ pub enum Message {
     /// down.
     HeartbeatResponse {
         /// That of the heartbeat.
-        echo: Echo,
+        echo: Bytes,
     },
     /// *Leader → follower.* Says how far the follower's log is committed, without asking for an answer.
     ///
@@ -176,14 +178,6 @@ pub enum Message {
         index: LogIndex,
     },
 }
-
-/// Bytes that a leader puts into a heartbeat, and the follower copies into its response.
-///
-/// They tell to which round of heartbeats a response belongs. So a late response to an earlier round does not confirm a
-/// newer read (thesis §6.4).
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
-pub struct Echo(pub Bytes);
 
 impl Message {
     /// Whether only a leader sends this message to its followers, so that it shows who leads the sender's term.
@@ -275,8 +269,8 @@ impl fmt::Display for Message {
             }
             Self::EntriesLost { hint, losses } => write!(f, "EntriesLost hint={hint} losses={losses}"),
             Self::SnapshotRequest { snapshot } => write!(f, "SnapshotRequest last={}", snapshot.last),
-            Self::Heartbeat { commit, echo } => write!(f, "Heartbeat commit={commit}{echo}"),
-            Self::HeartbeatResponse { echo } => write!(f, "HeartbeatResponse{echo}"),
+            Self::Heartbeat { commit, echo } => write!(f, "Heartbeat commit={commit}{}", Echo(echo)),
+            Self::HeartbeatResponse { echo } => write!(f, "HeartbeatResponse{}", Echo(echo)),
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),
             Self::Propose { proposals } => write!(f, "Propose count={}", proposals.len()),
             Self::ProposeRefused { sequences, .. } => write!(f, "ProposeRefused count={}", sequences.len()),
@@ -310,7 +304,10 @@ impl fmt::Display for Priority {
     }
 }
 
-impl fmt::Display for Echo {
+/// Shows the echo of a heartbeat only if it is not empty.
+struct Echo<'a>(&'a [u8]);
+
+impl fmt::Display for Echo<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return Ok(());

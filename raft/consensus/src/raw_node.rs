@@ -1,22 +1,27 @@
 //! [`RawNode`], the public interface of the core: one Raft node, driven by the program that owns it.
 
-use std::mem::{swap, take};
+use alloc::{boxed::Box, vec::Vec};
+use core::mem::{swap, take};
 
 use bytes::Bytes;
-use slog::Logger;
+use slog::{Logger, error};
 
 use super::{
     config::Config,
     entries::Entries,
     entry::{Entry, Proposal},
-    error::{CampaignError, ConfChangeError, NewError, ProposeError, ReadError, StepError, TransferError},
+    error::{
+        CampaignError, ConfChangeError, NewError, ProposeError, ReadError, ReadyError, StepError,
+        TransferError, UsageError,
+    },
     invariants::{StateBeforeCall, check_ready, check_state},
     message::Envelope,
     progress::SnapshotStatus,
-    quorum::{ChangeError, ConfChange, Membership},
+    quorum::ConfChange,
     raft::Raft,
-    ready::{Leadership, Proposed, ReadId, Ready, SpareReady},
-    storage::{HardState, Storage, StorageError},
+    ready::{Leadership, Proposed, ReadId, Ready},
+    small_queue::SmallQueue,
+    storage::{HardState, Snapshot, SnapshotData, Storage, StorageError},
     tracer::{Call, Tracers},
     types::{EntryId, LogIndex, NodeId, Term},
 };
@@ -24,7 +29,8 @@ use super::{
 /// One Raft node, as a state machine without I/O, threads, or clocks.
 ///
 /// The program passes in [messages](Self::step), [ticks](Self::tick) and [proposals](Self::propose). In return it gets
-/// a [`Ready`], which says what to send, to write and to apply, and in which order:
+/// a [`Ready`], which says what to send, to write and to apply. This loop is complete, also for snapshots, restarts and
+/// changes of membership:
 ///
 /// ```
 /// use std::{
@@ -33,9 +39,7 @@ use super::{
 ///     time::{Duration, Instant},
 /// };
 ///
-/// use quorate_consensus::{
-///     ConfChange, Entry, EntryKind, Envelope, MemStorage, RawNode, StepError, StorageWriter,
-/// };
+/// use quorate_consensus::{Entry, Envelope, RawNode, Snapshot, StorageWriter};
 ///
 /// enum Input {
 ///     Message(Envelope),
@@ -44,21 +48,22 @@ use super::{
 ///
 /// fn run(
 ///     mut node: RawNode,
-///     mut storage: MemStorage,
+///     mut storage: impl StorageWriter,
 ///     inbox: &Receiver<Input>,
 ///     mut send: impl FnMut(Envelope),
+///     mut restore: impl FnMut(&Snapshot),
 ///     mut apply: impl FnMut(&Entry),
 /// ) -> Result<(), Box<dyn Error>> {
 ///     let mut next_tick = Instant::now();
 ///     loop {
+///         // Neither error is a reason to stop: the node refuses what is wrong, and goes on.
 ///         match inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-///             Ok(Input::Message(envelope)) => match node.step(envelope) {
-///                 Ok(()) => {}
-///                 Err(StepError::Storage(error)) => return Err(error.into()),
-///                 Err(error) => eprintln!("ignored a message: {error}"),
-///             },
+///             Ok(Input::Message(envelope)) => {
+///                 if let Err(error) = node.step(envelope) {
+///                     eprintln!("refused a message: {error}");
+///                 }
+///             }
 ///             Ok(Input::Propose(command)) => {
-///                 // Refusals are normal, for example during an election. Tell the client to try again.
 ///                 if let Err(error) = node.propose(command) {
 ///                     eprintln!("refused a proposal: {error}");
 ///                 }
@@ -73,55 +78,65 @@ use super::{
 ///         }
 ///         while node.has_ready() {
 ///             let mut ready = node.ready()?;
-///             ready.messages.drain(..).for_each(&mut send); // promise nothing
-///             storage.write(&ready)?; // durable from here on
-///             ready.messages_after_write.drain(..).for_each(&mut send); // promise what was written
-///             for entry in ready.committed.iter().flatten() {
-///                 match entry.kind() {
-///                     EntryKind::Normal => apply(entry),
-///                     EntryKind::Noop => {}
-///                     EntryKind::ConfChange => {
-///                         let change = ConfChange::from_data(entry.data()).ok_or("the log is damaged")?;
-///                         node.apply_conf_change(&change)?;
-///                     }
-///                 }
+///             ready.messages.drain(..).for_each(&mut send);
+///             storage.write(&ready)?;
+///             if let Some(snapshot) = ready.restore.take() {
+///                 restore(&snapshot);
 ///             }
+///             ready.commands().for_each(&mut apply);
 ///             node.advance(ready);
 ///         }
 ///     }
 /// }
-/// # use quorate_consensus::{Config, NodeId};
+/// # use quorate_consensus::{Config, Logger, MemStorage, NodeId};
 /// # // The node gets input all the time. It must refuse proposals, elect itself, and then apply one.
 /// # fn main() -> Result<(), Box<dyn Error>> {
 /// # let storage = MemStorage::with_voters([NodeId(1)]);
 /// # let config = Config { election_ticks: 2, ..Config::new(NodeId(1), 1) };
-/// # let node = RawNode::new(config, storage.clone(), slog::Logger::root(slog::Discard, slog::o!()))?;
+/// # let node = RawNode::new(config, storage.clone(), quorate_consensus::discard_logger())?;
 /// # let ((sender, inbox), (applied, done)) = (std::sync::mpsc::sync_channel(4096), std::sync::mpsc::channel());
 /// # let client = std::thread::spawn(move || {
 /// #     (0..10_000_000).any(|_| sender.send(Input::Propose(vec![1])).is_ok() && done.try_recv().is_ok())
 /// # });
-/// # run(node, storage, &inbox, drop, |_| drop(applied.send(())))?;
+/// # run(node, storage, &inbox, drop, |_| {}, |_| drop(applied.send(())))?;
 /// # assert!(client.join().unwrap());
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// This loop leaves out snapshots: [`Ready`] describes what they need. The example `five_mem_nodes` in the repository is
-/// a whole program with five such loops.
+/// The example `raw_cluster` in the repository is a whole program with such loops. It also
+/// [compacts](Self::create_snapshot) the log, and [reads](Self::read_index).
 ///
-/// [`advance`](Self::advance) reports that everything in a `Ready` is done. A program that writes to disk on another
-/// thread does not call it. It goes on calling [`ready`](Self::ready), and reports its progress with
-/// [`on_written`](Self::on_written) and [`on_applied`](Self::on_applied), in the order of the `Ready`s.
+/// If a loop forgets a step, or repeats one, the node does not go on with a wrong result: see [`UsageError`].
 ///
-/// The core is deterministic: the same calls in the same order, with the same storage and seed, give the same results,
-/// byte for byte.
+/// # Writing and applying on other threads
+///
+/// [`advance`](Self::advance) reports that everything in a `Ready` is done. A program that does not wait for its disk
+/// calls [`advance_append_async`](Self::advance_append_async) instead, and passes the work on. It executes the writes in
+/// the order of the `Ready`s, and so the restores and committed entries. It reports its progress with
+/// [`on_persist_ready`](Self::on_persist_ready) and [`advance_apply_to`](Self::advance_apply_to).
+///
+/// # Determinism
+///
+/// The same calls in the same order, with the same storage and seed, give the same results, byte for byte.
 // `repr(C)` keeps the fields in this order in memory. Those that every commit touches come first, as in `Raft`.
 #[repr(C)]
 pub struct RawNode {
     /// Set by every call that may have produced work for the next `Ready`. This makes [`has_ready`](Self::has_ready)
     /// cheap when nothing has happened.
     may_have_ready: bool,
-    spare: SpareReady,
+    /// Once this is set, the node hands out nothing more.
+    usage_error: Option<Box<UsageError>>,
+    /// The memory of the last `Ready`, for the next one.
+    spare: Option<Box<Ready>>,
+    /// The number of the last `Ready`, until it is given back.
+    unadvanced: Option<u64>,
+    /// The writes of all `Ready`s up to this number are durable.
+    persisted: u64,
+    /// Votes and acknowledgements, oldest first, each with the number of the write that makes it true.
+    held_messages: SmallQueue<(u64, Envelope)>,
+    /// The number of the latest write that changes the term or the vote, until it is reported.
+    unverified_vote: Option<u64>,
     /// As the last Ready said.
     hard_state: HardState,
     pub(super) raft: Raft,
@@ -133,23 +148,37 @@ pub struct RawNode {
 impl RawNode {
     /// Creates a node from what `storage` holds. It starts as a follower, in the term in which it has stopped.
     ///
-    /// The membership comes from `storage` too. For a new cluster, begin with the same voters in the storage of every
-    /// node ([`MemStorage::with_voters`](crate::MemStorage::with_voters)). A node that joins later may begin with empty
-    /// storage ([`MemStorage::new`](crate::MemStorage::new)). It learns the membership from the log. Take no snapshot on
-    /// such a node while its [`membership`](Self::membership) is still empty, because no other node would accept it.
+    /// Begin with an empty state machine. The first `Ready`s bring it up to date, with the snapshot and the committed entries
+    /// in `storage`. Only a state machine that has kept its state needs [`Config::applied`].
+    ///
+    /// For a new cluster, put the same voters into the storage of every node, for example with `MemStorage::with_voters`.
+    /// A node that joins later begins without members, and learns them from the log. It may also be given those first
+    /// voters, and it needs them if a leader of raft-rs adds it. Never give it other voters: they could elect a leader of
+    /// their own.
     ///
     /// # Errors
     /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no crash explains.
     pub fn new(config: Config, storage: impl Storage + 'static, logger: Logger) -> Result<Self, NewError> {
+        let initial = storage.initial_state()?;
         // The first `Ready` writes commits that only the state machine knows, because the next start may be without it.
-        let commit = storage.initial_state()?.hard_state.commit.max(storage.first_index()?.previous());
-        let raft = Raft::new(config, Box::new(storage), logger)?;
+        let commit = initial.hard_state.commit.max(initial.snapshot_index);
+        let raft = Raft::new(config, Box::new(storage), initial, logger)?;
         if cfg!(debug_assertions) {
             check_state(&raft);
         }
-        let (hard_state, leadership) = (HardState { commit, ..raft.hard_state() }, raft.leadership());
-        let (spare, tracers) = (SpareReady::default(), Tracers::default());
-        Ok(Self { may_have_ready: true, spare, hard_state, raft, leadership, tracers })
+        Ok(Self {
+            may_have_ready: true,
+            usage_error: None,
+            spare: None,
+            unadvanced: None,
+            persisted: 0,
+            held_messages: SmallQueue::EMPTY,
+            unverified_vote: None,
+            hard_state: HardState { commit, ..raft.hard_state() },
+            leadership: raft.leadership(),
+            raft,
+            tracers: Tracers::default(),
+        })
     }
 
     /// Makes a call that may produce work for the next `Ready`.
@@ -174,8 +203,8 @@ impl RawNode {
     /// Handles a message from another node.
     ///
     /// # Errors
-    /// [`StepError`] if no correct node could have sent the message, or if storage has failed. Stop the node if it was
-    /// storage. After any other error the node can go on.
+    /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. The message then counts as
+    /// lost, so it is safe to log the error and to go on.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         self.may_have_ready = true;
         let copy = self.copy_for_tracers(&envelope);
@@ -228,30 +257,13 @@ impl RawNode {
 
     /// Proposes a change of membership. Only a leader can do this.
     ///
-    /// The change takes effect when its entry is applied. At that point, decode it with
-    /// [`ConfChange::from_data`](super::ConfChange::from_data), and call
-    /// [`apply_conf_change`](Self::apply_conf_change).
+    /// Each node puts the change in effect when it hands out the committed entry, and says so in [`Ready::conf_changes`].
+    /// The change is done when it is [settled](Self::settled).
     ///
     /// # Errors
     /// [`ConfChangeError`] says why the change was refused. Nothing is appended then.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
         self.call(|raft| raft.propose_conf_change(change))
-    }
-
-    /// Puts a committed change of membership in effect. Call this for each change among the
-    /// [committed](Ready::committed) entries, in their order, before the `Ready` is given back.
-    ///
-    /// Returns the membership as of that entry. Keep it with the state machine, since the next snapshot needs it. This
-    /// membership is now in effect, unless the node has received a snapshot with a later one in the meantime.
-    ///
-    /// # Errors
-    /// [`ChangeError`] if the change makes no sense in the current membership, which then stays as it is. All nodes
-    /// come to the same result.
-    pub fn apply_conf_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
-        self.may_have_ready = true;
-        let result = self.checked(|raft| raft.apply_conf_change(change));
-        self.notify_tracers(&Call::Change(change));
-        result
     }
 
     /// Transfers leadership to `to` (thesis §3.10). A later [`Ready::transfers`] reports the result, after an election
@@ -280,8 +292,8 @@ impl RawNode {
         self.call(Raft::forget_leader);
     }
 
-    /// Starts a linearizable read (thesis §6.4). A later [`Ready::reads`] says which index the state machine must have
-    /// applied before it answers, or that the read was lost. Nothing is written to the log.
+    /// Starts a linearizable read (thesis §6.4). A later [`Ready::reads`] says that the state machine may answer it, or
+    /// that the read was lost. Nothing is written to the log.
     ///
     /// # Errors
     /// [`ReadError`] if no leader is known, or if too many reads are waiting.
@@ -334,11 +346,11 @@ impl RawNode {
         self.call(|raft| raft.is_storage_full = is_full);
     }
 
-    /// Whether [`ready`](Self::ready) would return any work.
+    /// Whether [`ready`](Self::ready) would return any work, or an error.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         debug_assert!(self.may_have_ready || !self.has_work(), "what gave it something to do did not say so");
-        self.may_have_ready && self.has_work()
+        self.may_have_ready && self.has_work() || self.has_persisted_message() || self.usage_error.is_some()
     }
 
     fn has_work(&self) -> bool {
@@ -347,6 +359,7 @@ impl RawNode {
             || !raft.outbox.after_write.is_empty()
             || raft.log.has_unwritten()
             || raft.log.has_applicable()
+            || raft.log.has_restore()
             || raft.has_outcomes()
             || raft.forwards.has_unsent()
             || raft.log.committed() != self.hard_state.commit
@@ -362,57 +375,41 @@ impl RawNode {
     /// functions and threads.
     ///
     /// # Errors
-    /// [`StorageError`] if the log cannot be read. Stop the node then. The error loses nothing: if `ready` is called
-    /// again all the same, it returns everything.
-    pub fn ready(&mut self) -> Result<Box<Ready>, StorageError> {
-        let mut spare = take(&mut self.spare);
-        self.ready_from(&mut spare)
-    }
-
-    /// As [`ready`](Self::ready), with memory that the caller provides. Programs with many nodes can share it between
-    /// them: see [`SpareReady`].
-    ///
-    /// # Errors
-    /// As for [`ready`](Self::ready).
-    pub fn ready_from(&mut self, spare: &mut SpareReady) -> Result<Box<Ready>, StorageError> {
-        let mut ready = spare.0.take().unwrap_or_default();
-        self.checked(|raft| -> Result<(), StorageError> {
-            let is_leader = raft.is_leader();
-            if is_leader && raft.outbox.immediate.is_empty() {
-                // Collect the messages that are created below in the memory of the Ready, so that they need not be
-                // moved there.
-                swap(&mut raft.outbox.immediate, &mut ready.messages);
-            }
-            raft.send_forwards();
-            // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
-            raft.replicate()?;
-            raft.log.take_applicable(raft.config.max_committed_bytes_per_ready, &mut ready.committed)?;
-            let write = raft.log.take_unwritten(&mut ready.entries);
-            ready.number = write.number;
-            ready.snapshot = write.snapshot;
-            if is_leader || !raft.outbox.immediate.is_empty() {
-                swap(&mut raft.outbox.immediate, &mut ready.messages);
-            }
-            raft.outbox.after_write.move_to(&mut ready.messages_after_write);
-            if raft.has_outcomes() {
-                take_outcomes(raft, &mut ready);
-            }
-            Ok(())
-        })?;
-        self.add_changes(&mut ready);
-        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`. If any are left,
-        // another Ready follows.
-        self.may_have_ready = self.raft.log.has_applicable();
+    /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop the node then. An
+    /// error of storage loses nothing: if `ready` is called again all the same, it returns everything.
+    pub fn ready(&mut self) -> Result<Box<Ready>, ReadyError> {
+        if let Some(number) = self.unadvanced {
+            self.fail(UsageError::NotAdvanced { number });
+        }
+        if let Some(error) = &self.usage_error {
+            return Err(ReadyError::Usage(**error));
+        }
+        let mut ready = self.spare.take().unwrap_or_default();
+        self.checked(|raft| take_work(raft, &mut ready))?;
+        let log = &self.raft.log;
+        let first = ready.committed_entries.first().and_then(Entries::first_index);
+        let has_conf_change = first.is_some_and(|first| first <= log.latest_change())
+            && ready.committed_entries.iter().flatten().any(Entry::is_change);
+        self.add_state_changes(&mut ready, has_conf_change);
         if cfg!(debug_assertions) {
             check_ready(&self.raft, &ready);
         }
-        self.notify_tracers(&Call::Ready(&ready));
+        self.notify_tracers_of_ready(&ready);
+        self.hold_messages(&mut ready);
+        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`, and reads that
+        // needed its entries. If any are left, another Ready follows.
+        self.may_have_ready =
+            self.raft.reads.release(self.raft.log.applying()) || self.raft.log.has_applicable();
+        if has_conf_change {
+            self.apply_conf_changes(&mut ready);
+        }
+        self.unadvanced = Some(ready.number);
         Ok(ready)
     }
 
     /// Adds the hard state and the leadership if they have changed since the last `Ready`, and decides whether the
     /// write must be synced.
-    fn add_changes(&mut self, ready: &mut Ready) {
+    fn add_state_changes(&mut self, ready: &mut Ready, has_conf_change: bool) {
         let mut votes_changed = false;
         if take(&mut self.raft.state_changed) {
             let leadership = self.raft.leadership();
@@ -422,15 +419,13 @@ impl RawNode {
             let HardState { term, vote, has_lost_entries, .. } = self.hard_state;
             votes_changed = (self.raft.term, self.raft.vote, self.raft.has_lost_entries())
                 != (term, vote, has_lost_entries);
+            self.unverified_vote = votes_changed.then_some(ready.number).or(self.unverified_vote);
         }
         // If a change of membership is among the committed entries, the commit index must be durable too. Otherwise,
         // after a crash, this node would not know that the change is in effect, and would ask removed members for their
         // votes.
-        let log = &self.raft.log;
-        let first = ready.committed.first().and_then(Entries::first_index);
-        let changes = first.is_some_and(|first| first <= log.latest_change())
-            && ready.committed.iter().flatten().any(Entry::is_change);
-        ready.must_sync = votes_changed || changes || !ready.entries.is_empty() || ready.snapshot.is_some();
+        ready.must_sync =
+            votes_changed || has_conf_change || !ready.entries.is_empty() || ready.snapshot.is_some();
         if votes_changed || self.raft.log.committed() != self.hard_state.commit {
             self.hard_state = self.raft.hard_state();
             ready.hard_state = Some(self.hard_state);
@@ -442,40 +437,131 @@ impl RawNode {
         );
     }
 
-    /// Reports that everything in `ready` is done: the write is durable, and the entries are applied.
-    pub fn advance(&mut self, ready: Box<Ready>) {
-        let mut spare = take(&mut self.spare);
-        self.advance_into(ready, &mut spare);
-        self.spare = spare;
+    /// Holds back the messages that depend on the write of `ready`, and adds those whose writes are durable.
+    fn hold_messages(&mut self, ready: &mut Ready) {
+        if self.has_persisted_message() {
+            let later = ready.messages.len();
+            ready.messages.extend(self.persisted_messages());
+            ready.messages.rotate_left(later);
+        }
+        while let Some(envelope) = self.raft.outbox.after_write.pop_front() {
+            // A leader repeats its question to a follower whose disk hangs, and gets the same answer each time. Keep the
+            // answer only once, so that memory does not grow for as long as this takes.
+            let is_same = |(number, held): &(u64, Envelope)| *number < ready.number && *held == envelope;
+            if ready.must_sync || !self.held_messages.iter().any(is_same) {
+                self.held_messages.push_back((ready.number, envelope));
+            }
+        }
     }
 
-    /// As [`advance`](Self::advance), and returns the memory of `ready` to the caller, for
-    /// [`ready_from`](Self::ready_from).
-    pub fn advance_into(&mut self, mut ready: Box<Ready>, spare: &mut SpareReady) {
-        let applied = ready.committed.last().and_then(|run| run.last_id()).map(|id| id.index);
-        let restored = ready.snapshot.take().map(|snapshot| snapshot.last.index);
-        self.on_written(ready.number);
-        if let Some(index) = applied.max(restored) {
-            self.on_applied(index);
+    /// Puts the changes of membership among the committed entries in effect. What follows from them is in the next `Ready`.
+    fn apply_conf_changes(&mut self, ready: &mut Ready) {
+        self.may_have_ready = true;
+        for entry in ready.committed_entries.iter().flatten().filter(|entry| entry.is_change()) {
+            if let Some(applied) = self.checked(|raft| raft.apply_conf_change(entry)) {
+                self.notify_tracers(&Call::Change(&applied.change));
+                ready.conf_changes.push(applied);
+            }
+        }
+    }
+
+    /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state machine is
+    /// restored, and the entries are applied. A mistake is reported by the next call of [`ready`](Self::ready).
+    pub fn advance(&mut self, mut ready: Box<Ready>) {
+        self.advance_append_async(&ready);
+        self.on_persist_ready(ready.number);
+        if self.raft.log.applying() > self.raft.log.applied() {
+            self.advance_apply_to(self.raft.log.applying());
         }
         ready.clear();
-        spare.0 = Some(ready);
+        self.spare = Some(ready);
     }
 
-    /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones.
+    /// Reports that the work of `ready` was passed on, and will be done later. Take [`Ready::restore`] first.
     ///
-    /// Numbers may be left out. A late report does no harm, because entries that were overwritten in the meantime do
-    /// not count as durable.
-    pub fn on_written(&mut self, number: u64) {
+    /// Report the write with [`on_persist_ready`](Self::on_persist_ready) when it is durable, and the entries with
+    /// [`advance_apply_to`](Self::advance_apply_to) when they are applied.
+    pub fn advance_append_async(&mut self, ready: &Ready) {
+        if self.unadvanced.take() != Some(ready.number) {
+            self.fail(UsageError::UnexpectedReady { number: ready.number });
+        } else if let Some(snapshot) = &ready.restore {
+            self.fail(UsageError::NotRestored { last: snapshot.last });
+        }
+    }
+
+    /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones. A `Ready` without
+    /// [`must_sync`](Ready::must_sync) may be reported as soon as the earlier ones are.
+    ///
+    /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were overwritten in the
+    /// meantime do not count as durable.
+    pub fn on_persist_ready(&mut self, number: u64) {
+        if number <= self.persisted || self.usage_error.is_some() {
+            return;
+        }
+        if number >= self.raft.log.next_write() {
+            return self.fail(UsageError::UnexpectedReady { number });
+        }
+        // The node is about to make promises about this write. So look whether the driver has really executed it.
+        let vote = self.unverified_vote.take_if(|write| *write <= number).map(|_| &self.hard_state);
+        if self.raft.log.storage_lacks(number, vote) {
+            return self.fail(UsageError::NotWritten { number });
+        }
+        self.persisted = number;
         self.may_have_ready |= self.checked(|raft| raft.on_written(number));
         self.notify_tracers(&Call::Written(number));
     }
 
+    /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now: votes, and
+    /// acknowledgements of entries.
+    ///
+    /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the next `Ready`.
+    pub fn persisted_messages(&mut self) -> impl Iterator<Item = Envelope> {
+        core::iter::from_fn(|| {
+            self.has_persisted_message().then(|| self.held_messages.pop_front())?.map(|(_, held)| held)
+        })
+    }
+
+    fn has_persisted_message(&self) -> bool {
+        self.held_messages.front().is_some_and(|(number, _)| *number <= self.persisted)
+    }
+
     /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot up to
-    /// there.
-    pub fn on_applied(&mut self, index: LogIndex) {
-        self.may_have_ready |= self.checked(|raft| raft.on_applied(index));
-        self.notify_tracers(&Call::Applied(index));
+    /// there. Indexes may be left out, or be repeated.
+    pub fn advance_apply_to(&mut self, index: LogIndex) {
+        let handed_out = self.raft.log.applying();
+        if index > handed_out {
+            self.fail(UsageError::NotHandedOut { index, handed_out });
+        }
+        if self.usage_error.is_none() {
+            self.may_have_ready |= self.checked(|raft| raft.on_applied(index));
+            self.notify_tracers(&Call::Applied(index));
+        }
+    }
+
+    #[cold]
+    fn fail(&mut self, error: UsageError) {
+        if self.usage_error.is_none() {
+            error!(self.raft.logger, "{error}");
+            self.usage_error = Some(Box::new(error));
+        }
+    }
+
+    /// Returns a snapshot of the state machine, whose state is `data`, with its last entry and the membership as of that
+    /// entry (§7). Call this after [`advance`](Self::advance), and pass the snapshot to
+    /// [`StorageWriter::compact`](crate::StorageWriter::compact).
+    ///
+    /// Returns `None` if there can be no new snapshot now: nothing was applied since the last one, the state machine has
+    /// work that is not reported as done, or this node has just joined and does not know the members yet.
+    ///
+    /// # Errors
+    /// [`StorageError`] if the log cannot be read.
+    pub fn create_snapshot(&self, data: impl Into<SnapshotData>) -> Result<Option<Snapshot>, StorageError> {
+        let membership = &self.raft.membership;
+        if membership.voters.incoming.nodes().is_empty() || self.usage_error.is_some() {
+            return Ok(None);
+        }
+        let last = self.raft.log.next_snapshot()?;
+        Ok(last.map(|last| Snapshot { last, membership: membership.clone(), data: data.into() }))
     }
 
     /// Drops the applied entries up to `last` from memory. If storage has compacted them too, followers get a snapshot instead.
@@ -483,12 +569,38 @@ impl RawNode {
         self.checked(|raft| raft.log.release(last));
     }
 
-    /// Whether the node needs [`on_applied`](Self::on_applied) soon, to hand out more entries or to go on with a change
+    /// Whether the node needs [`advance_apply_to`](Self::advance_apply_to) soon, to hand out more entries or to go on with a change
     /// of membership. If not, the report can wait. The applied entries then stay in memory for longer.
     #[must_use]
     pub fn awaits_applied(&self) -> bool {
         self.raft.awaits_applied()
     }
+}
+
+/// Moves everything that is to be sent, written and applied into `ready`.
+fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
+    let is_leader = raft.is_leader();
+    if is_leader && raft.outbox.immediate.is_empty() {
+        // Collect the messages that are created below in the memory of the Ready, so that they need not be moved there.
+        swap(&mut raft.outbox.immediate, &mut ready.messages);
+    }
+    raft.send_forwards();
+    // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
+    raft.replicate()?;
+    raft.log.take_applicable(raft.config.max_committed_bytes_per_ready, &mut ready.committed_entries)?;
+    if raft.log.has_restore() {
+        ready.restore = raft.log.take_restore();
+    }
+    let write = raft.log.take_unwritten(&mut ready.entries);
+    ready.number = write.number;
+    ready.snapshot = write.snapshot;
+    if is_leader || !raft.outbox.immediate.is_empty() {
+        swap(&mut raft.outbox.immediate, &mut ready.messages);
+    }
+    if raft.has_outcomes() {
+        take_outcomes(raft, ready);
+    }
+    Ok(())
 }
 
 /// Moves the outcomes of reads, forwards and transfers into the `Ready`. Most `Ready`s have none, so this is kept out

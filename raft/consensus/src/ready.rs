@@ -1,40 +1,46 @@
 //! [`Ready`], the output of the core: what a node has to send, write and apply.
 
+use alloc::{boxed::Box, vec::Vec};
+
 use super::{
     entries::Entries,
-    entry::ForwardId,
+    entry::{Entry, EntryKind, ForwardId},
     message::Envelope,
-    raft::role::RoleKind,
+    quorum::{ChangeError, ConfChange, Membership},
+    raft::role::StateRole,
     storage::{HardState, Snapshot},
     types::{EntryId, LogIndex, NodeId, Term},
 };
 
-/// Everything that has to be done for a node, in this order:
+/// Everything that has to be done for a node:
 ///
-/// 1. Send [`messages`](Self::messages).
-/// 2. Write [`snapshot`](Self::snapshot), [`entries`](Self::entries) and [`hard_state`](Self::hard_state),
-///    as one unit; if [`must_sync`](Self::must_sync), wait until they are durable.
-/// 3. Send [`messages_after_write`](Self::messages_after_write).
-/// 4. Restore the state machine from `snapshot`, if there is one; apply [`committed`](Self::committed).
-/// 5. Answer [`reads`](Self::reads), [`forwards`](Self::forwards) and [`transfers`](Self::transfers).
-/// 6. Give the Ready back: [`RawNode::advance`](super::RawNode::advance).
+/// - Send [`messages`](Self::messages).
+/// - Write [`snapshot`](Self::snapshot), [`entries`](Self::entries) and [`hard_state`](Self::hard_state) as one unit, and
+///   if [`must_sync`](Self::must_sync) is set, wait until they are durable. [`StorageWriter::write`] does that.
+/// - Take [`restore`](Self::restore), and apply the [`commands`](Self::commands).
+/// - Answer [`reads`](Self::reads), [`forwards`](Self::forwards) and [`transfers`](Self::transfers).
 ///
-/// `docs/ready.md` gives the reason for the place of each step, with an execution that goes wrong if the order is
-/// changed.
+/// Then give the `Ready` back with [`RawNode::advance`].
+///
+/// **Any order is safe**, and the one above is the fastest. Work that depends on other work is never in the same `Ready`:
+/// the node holds it back until you have reported the first as done. `docs/ready.md` explains what waits for what.
+///
+/// [`StorageWriter::write`]: crate::StorageWriter::write
+/// [`RawNode::advance`]: crate::RawNode::advance
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// The number of this `Ready`'s write, for [`RawNode::on_written`](super::RawNode::on_written). It counts up by
-    /// one.
+    /// The number of this `Ready`, for [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready). It counts up from 1.
     pub number: u64,
 
     /// The leader and the role of this node, if either has changed since the last `Ready`.
     pub leadership: Option<Leadership>,
 
-    /// Messages that may be sent at once, because they promise nothing that a crash could take back. A leader's appends
-    /// are among them, so that the followers write while the leader writes (thesis §10.2.1).
+    /// Messages to send. None of them depends on the write of this `Ready`. A leader's appends are among them, so that the
+    /// followers write while the leader writes (thesis §10.2.1).
     pub messages: Vec<Envelope>,
 
-    /// A snapshot from the leader. It replaces the state machine, and the log up to the last entry that it contains.
+    /// A snapshot from the leader, to be written. It replaces the whole log. When it is durable, a later `Ready` has it in
+    /// [`restore`](Self::restore).
     pub snapshot: Option<Box<Snapshot>>,
 
     /// Entries to append, in runs. They replace whatever the log holds from the index of the first one on.
@@ -43,22 +49,32 @@ pub struct Ready {
     /// The hard state, if it has changed.
     pub hard_state: Option<HardState>,
 
-    /// Whether this write, and all earlier ones, must be durable before the next step. This is false if only the commit
+    /// Whether this write, and all earlier ones, must be durable before it is reported. This is false if only the commit
     /// index has changed, because other nodes can tell it again. If a change of membership is committed, it is true:
     /// the nodes that could tell may be gone by then.
     pub must_sync: bool,
 
-    /// Messages that promise something about this write: votes, and acknowledgements of entries. Send them when this
-    /// write and all earlier ones are durable.
-    pub messages_after_write: Vec<Envelope>,
+    /// A snapshot that replaces the state of the state machine: one from the leader, or after a start the one in storage.
+    /// If there is one, this `Ready` has no committed entries.
+    ///
+    /// **[Take](Option::take) it.** If it is still here when the `Ready` is given back, the node concludes that it was
+    /// forgotten, and stops with [`UsageError::NotRestored`](crate::UsageError::NotRestored).
+    pub restore: Option<Box<Snapshot>>,
 
-    /// Entries to apply to the state machine: committed, and durable on this node.
-    pub committed: Vec<Entries>,
+    /// The next entries of the log that are committed, and durable on this node, in runs. The state machine needs only the
+    /// [`commands`](Self::commands) among them.
+    pub committed_entries: Vec<Entries>,
+
+    /// The changes of membership among the committed entries. The node has put them in effect already. Use them to connect
+    /// to new members, for example.
+    pub conf_changes: Vec<AppliedConfChange>,
 
     /// Reads that can be answered now, or that were lost.
+    #[doc(alias = "read_states")]
     pub reads: Vec<Read>,
 
-    /// The outcomes of proposals that this node has forwarded to the leader.
+    /// The outcomes of proposals that this node has forwarded to the leader. The entry of such a proposal is never among the
+    /// committed entries of the same `Ready`, or of an earlier one.
     pub forwards: Vec<Forward>,
 
     /// The outcomes of attempts to transfer leadership.
@@ -66,6 +82,11 @@ pub struct Ready {
 }
 
 impl Ready {
+    /// The committed entries that the state machine has to apply, in their order: all but no-ops and changes of membership.
+    pub fn commands(&self) -> impl Iterator<Item = &Entry> {
+        self.committed_entries.iter().flatten().filter(|entry| entry.kind() == EntryKind::Normal)
+    }
+
     /// Empties it, and keeps the memory of the vectors for the next `Ready`.
     pub(super) fn clear(&mut self) {
         self.leadership = None;
@@ -73,29 +94,34 @@ impl Ready {
         self.snapshot = None;
         self.entries.clear();
         self.hard_state = None;
-        self.messages_after_write.clear();
-        self.committed.clear();
+        self.restore = None;
+        self.committed_entries.clear();
+        self.conf_changes.clear();
         self.reads.clear();
         self.forwards.clear();
         self.transfers.clear();
     }
 }
 
-/// The memory of a `Ready` that is done, to be used for the next one.
-///
-/// Normally each node keeps its own. In a program with thousands of nodes, let them share one with
-/// [`RawNode::ready_from`](super::RawNode::ready_from) and [`RawNode::advance_into`](super::RawNode::advance_into).
-/// Then this memory stays in the processor's caches whichever node has its turn, and idle nodes need less memory.
-#[derive(Debug, Default)]
-pub struct SpareReady(pub(super) Option<Box<Ready>>);
+/// A committed change of membership, and its result. All nodes come to the same result.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AppliedConfChange {
+    /// The entry of the change, as [`RawNode::propose_conf_change`](crate::RawNode::propose_conf_change) has returned it.
+    pub id: EntryId,
+    /// The change, with the context that its proposer gave it.
+    pub change: ConfChange,
+    /// The membership as of this entry, or the reason why the change had no effect.
+    pub result: Result<Membership, ChangeError>,
+}
 
 /// The leader of a term, and the role that this node has in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "SoftState")]
 pub struct Leadership {
     /// The current term.
     pub term: Term,
     /// The role of this node in this term.
-    pub role: RoleKind,
+    pub role: StateRole,
     /// The leader of this term, if this node knows it.
     pub leader: Option<NodeId>,
 }
@@ -116,7 +142,8 @@ pub struct Read {
 /// What became of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadOutcome {
-    /// The state machine may answer as soon as it has applied this index (thesis §6.4).
+    /// The state machine may answer: it needs the entries up to this index (thesis §6.4), and earlier `Ready`s have handed
+    /// them out. If another thread applies them, queue the read behind them.
     At(LogIndex),
     /// The leader has changed, or did not answer. A read changes nothing, so it is safe to start it again.
     Lost,
@@ -172,8 +199,8 @@ pub enum TransferOutcome {
     Cancelled,
 }
 
-impl std::fmt::Display for TransferOutcome {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl core::fmt::Display for TransferOutcome {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Done => f.write_str("done"),
             Self::TimedOut => f.write_str("the target was not elected in time"),
@@ -188,7 +215,7 @@ impl std::fmt::Display for TransferOutcome {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Proposed {
     /// This node leads, and has appended the proposal as this entry. It is committed when the entry with this id is
-    /// among [`Ready::committed`]. It is lost if another entry is committed at that index.
+    /// among [`Ready::committed_entries`]. It is lost if another entry is committed at that index.
     Appended(EntryId),
     /// Another node leads, and the proposal is on its way there. A later [`Forward`] reports the outcome.
     Forwarded(ForwardId),

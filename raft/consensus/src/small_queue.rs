@@ -1,6 +1,7 @@
 //! A queue for at most one item, usually. In that case it allocates no memory.
 
-use std::{collections::VecDeque, fmt};
+use alloc::{boxed::Box, collections::VecDeque};
+use core::fmt;
 
 /// A first-in, first-out queue. The first item is stored in the queue itself.
 ///
@@ -52,7 +53,7 @@ impl<T> SmallQueue<T> {
     #[inline]
     pub(crate) fn pop_front(&mut self) -> Option<T> {
         let next = self.rest.as_deref_mut().and_then(VecDeque::pop_front);
-        std::mem::replace(&mut self.first, next)
+        core::mem::replace(&mut self.first, next)
     }
 
     #[inline]
@@ -60,16 +61,6 @@ impl<T> SmallQueue<T> {
         self.first = None;
         if let Some(rest) = &mut self.rest {
             rest.clear();
-        }
-    }
-
-    /// Moves all items to the end of `items`.
-    #[inline]
-    pub(crate) fn move_to(&mut self, items: &mut Vec<T>) {
-        let Some(first) = self.first.take() else { return };
-        items.push(first);
-        if let Some(rest) = &mut self.rest {
-            items.extend(rest.drain(..));
         }
     }
 

@@ -1,11 +1,13 @@
 //! The status of a node.
 
+use alloc::{sync::Arc, vec::Vec};
+
 use super::{
-    progress::Progress,
+    progress,
     quorum::Membership,
-    raft::role::{Role, RoleKind},
+    raft::role::{Role, StateRole},
     raw_node::RawNode,
-    storage::HardState,
+    storage::{HardState, Snapshot},
     types::{LogIndex, NodeId},
 };
 
@@ -17,7 +19,7 @@ pub struct Status {
     /// Its term, its vote, and its commit index.
     pub hard_state: HardState,
     /// Its role.
-    pub role: RoleKind,
+    pub role: StateRole,
     /// The leader of its term, if it knows the leader.
     pub leader: Option<NodeId>,
     /// The membership of the cluster.
@@ -40,6 +42,62 @@ pub struct Status {
     pub elections: Elections,
 }
 
+/// A follower, as its leader sees it (Figure 2, `matchIndex` and `nextIndex`).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Progress {
+    /// Up to this index, the follower's log is equal to the leader's, and durable.
+    pub matched: LogIndex,
+    /// The first entry of the next append.
+    pub next: LogIndex,
+    /// How the leader sends appends to this follower at the moment.
+    pub state: ProgressState,
+    /// Whether the leader waits for an answer before it sends more.
+    pub paused: bool,
+    /// While the leader replicates, the number of appends that are not acknowledged yet.
+    pub inflight_messages: usize,
+    /// The size of their entries, in bytes.
+    pub inflight_bytes: usize,
+    /// The snapshot that was sent last, until appends continue after it. Do not compact the log beyond it meanwhile, or the
+    /// follower will need another one.
+    pub snapshot: Option<Arc<Snapshot>>,
+    /// Whether the follower has answered since the last check for a quorum.
+    pub recent_active: bool,
+}
+
+/// How a leader sends appends to one follower.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProgressState {
+    /// The leader does not know up to where the logs are equal. It sends one append at a time to find out.
+    Probe,
+    /// The leader sends appends without waiting for the answers, within a window.
+    Replicate,
+    /// The leader has sent a snapshot, and sends no appends meanwhile.
+    Snapshot,
+}
+
+impl Progress {
+    fn of(progress: &progress::Progress) -> Self {
+        let (state, inflight_messages, inflight_bytes) = match &progress.state {
+            progress::ProgressState::Probe { .. } => (ProgressState::Probe, 0, 0),
+            progress::ProgressState::Replicate { inflight } => {
+                (ProgressState::Replicate, inflight.len(), inflight.bytes())
+            }
+            progress::ProgressState::Snapshot { .. } => (ProgressState::Snapshot, 0, 0),
+        };
+        let progress::Progress { matched, next, recent_active, .. } = *progress;
+        let (paused, snapshot) = (!progress.may_append(), progress.snapshot.clone());
+        Self { matched, next, state, paused, inflight_messages, inflight_bytes, snapshot, recent_active }
+    }
+
+    /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the leader's
+    /// log after this entry.
+    #[must_use]
+    pub fn covered(&self) -> LogIndex {
+        self.snapshot.as_ref().map_or(self.matched, |snapshot| snapshot.last.index.max(self.matched))
+    }
+}
+
 /// The elections in which a node was a candidate, since it has started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Elections {
@@ -55,8 +113,8 @@ impl Elections {
     /// How often it was not elected. `role` is its current role: if that is candidate, the latest election is still
     /// open.
     #[must_use]
-    pub fn lost(&self, role: RoleKind) -> u64 {
-        self.begun - self.won - u64::from(role == RoleKind::Candidate)
+    pub fn lost(&self, role: StateRole) -> u64 {
+        self.begun - self.won - u64::from(role == StateRole::Candidate)
     }
 }
 
@@ -75,7 +133,7 @@ impl RawNode {
 
     /// The role of this node.
     #[must_use]
-    pub fn role(&self) -> RoleKind {
+    pub fn role(&self) -> StateRole {
         self.raft.role.kind()
     }
 
@@ -119,7 +177,7 @@ impl RawNode {
     /// a change is settled, any majority of the new voters can elect a leader, and servers that were removed may be
     /// switched off.
     ///
-    /// A change is settled soon after the leader has [put it in effect](Self::apply_conf_change). Tell an operator only
+    /// A change is settled soon after the leader has [put it in effect](crate::Ready::conf_changes). Tell an operator only
     /// then that it is done. A node that loses leadership before that does not learn of it. In that case, look at the
     /// membership on the new leader, and propose the change again if it is missing there.
     #[must_use]
@@ -133,7 +191,7 @@ impl RawNode {
         let raft = &self.raft;
         let leader = raft.role.as_leader();
         let progress =
-            leader.map(|leader| leader.progress.iter().map(|(node, p)| (node, p.clone())).collect());
+            leader.map(|leader| leader.progress.iter().map(|(node, p)| (node, Progress::of(p))).collect());
         Status {
             id: raft.id,
             hard_state: raft.hard_state(),
@@ -159,7 +217,7 @@ mod tests {
     #[test]
     fn an_election_is_lost_when_it_is_over_and_was_not_won() {
         let elections = Elections { pre_votes: 9, begun: 5, won: 2 };
-        assert_eq!(elections.lost(RoleKind::Candidate), 2, "the fifth is still open");
-        assert_eq!(elections.lost(RoleKind::Follower), 3);
+        assert_eq!(elections.lost(StateRole::Candidate), 2, "the fifth is still open");
+        assert_eq!(elections.lost(StateRole::Follower), 3);
     }
 }

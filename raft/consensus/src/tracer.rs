@@ -1,5 +1,7 @@
 //! Lets tests observe every call to a node, and compare the result with a specification.
 
+use alloc::{boxed::Box, vec::Vec};
+
 use super::{
     message::Envelope,
     quorum::ConfChange,
@@ -24,13 +26,18 @@ pub enum Call<'a> {
         /// Whether the call returned no error.
         is_sound: bool,
     },
-    /// [`RawNode::apply_conf_change`] was called with this change.
+    /// [`RawNode::ready`] returns this.
+    Ready {
+        /// The `Ready`, still without the messages that have waited for earlier writes.
+        ready: &'a Ready,
+        /// The messages that wait for its write.
+        held: &'a [Envelope],
+    },
+    /// [`RawNode::ready`] has put this change in effect, which is among the committed entries of the last `Ready`.
     Change(&'a ConfChange),
-    /// [`RawNode::ready`] has returned this.
-    Ready(&'a Ready),
-    /// [`RawNode::on_written`] was called with this number.
+    /// [`RawNode::on_persist_ready`] was called with this number.
     Written(u64),
-    /// [`RawNode::on_applied`] was called with this index.
+    /// [`RawNode::advance_apply_to`] was called with this index.
     Applied(LogIndex),
     /// Any other call, such as a tick or a proposal.
     Other,
@@ -59,14 +66,26 @@ impl RawNode {
         drop(tracer);
     }
 
+    #[inline]
+    fn is_traced(&self) -> bool {
+        #[cfg(debug_assertions)]
+        return !self.tracers.all.is_empty();
+        #[cfg(not(debug_assertions))]
+        false
+    }
+
     /// Returns a copy of the message for the tracers, if there are any.
     #[inline]
     pub(super) fn copy_for_tracers(&self, envelope: &Envelope) -> Option<Envelope> {
-        #[cfg(debug_assertions)]
-        let is_witnessed = !self.tracers.all.is_empty();
-        #[cfg(not(debug_assertions))]
-        let is_witnessed = false;
-        is_witnessed.then(|| envelope.clone())
+        self.is_traced().then(|| envelope.clone())
+    }
+
+    #[inline]
+    pub(super) fn notify_tracers_of_ready(&mut self, ready: &Ready) {
+        if self.is_traced() {
+            let held: Vec<_> = self.raft.outbox.after_write.iter().cloned().collect();
+            self.notify_tracers(&Call::Ready { ready, held: &held });
+        }
     }
 
     /// Passes a call that has just ended to the tracers.
@@ -74,7 +93,7 @@ impl RawNode {
     pub(super) fn notify_tracers(&mut self, call: &Call<'_>) {
         #[cfg(debug_assertions)]
         if !self.tracers.all.is_empty() {
-            let mut tracers = std::mem::take(&mut self.tracers.all);
+            let mut tracers = core::mem::take(&mut self.tracers.all);
             let last = self.raft.log.last_id();
             tracers.iter_mut().for_each(|tracer| tracer.after(call, self, last));
             self.tracers.all = tracers;

@@ -1,6 +1,6 @@
 //! Ids and positions: nodes, terms, log indexes and entries.
 
-use std::{fmt, ops::Add};
+use core::{fmt, ops::Add};
 
 /// The id of a node. It is unique in the cluster, and is never used again after the node was removed.
 ///
@@ -39,7 +39,7 @@ pub struct EntryId {
 /// Everything that can time out stores the tick in which it has begun. It times out when `now >= began + limit`, so no
 /// counters have to be updated in the meantime.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Tick(pub u64);
+pub(crate) struct Tick(pub(crate) u64);
 
 impl Add<u32> for Tick {
     type Output = Self;

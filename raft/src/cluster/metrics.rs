@@ -5,7 +5,7 @@ use std::sync::Weak;
 
 use super::Cluster;
 use crate::{
-    consensus::RoleKind,
+    consensus::StateRole,
     metrics::{MetricSource, Page},
     state_machine::SessionUsage,
 };
@@ -23,7 +23,7 @@ impl MetricSource for ClusterMetrics {
             applied += status.counters.entries_applied;
             *match (&status.stopped, status.core.role) {
                 (Some(_), _) => &mut stopped,
-                (None, RoleKind::Leader) => &mut leading,
+                (None, StateRole::Leader) => &mut leading,
                 (None, _) => &mut following,
             } += 1;
         }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Cluster, RESPONSE_TIMEOUT};
 use crate::{
-    consensus::{NodeId, RoleKind},
+    consensus::{NodeId, StateRole},
     env,
     group::{GroupId, server_of},
     metadata::{MemberState, Placement},
@@ -116,7 +116,7 @@ impl Cluster {
         let mut report = GroupsReport::default();
         for (_, status) in named {
             report.replicas += 1;
-            report.led += u64::from(status.stopped.is_none() && status.core.role == RoleKind::Leader);
+            report.led += u64::from(status.stopped.is_none() && status.core.role == StateRole::Leader);
             report.quiesced += u64::from(status.is_quiesced);
             report.failed += u64::from(status.failure.is_some());
             report.stopped += u64::from(status.stopped.is_some());
@@ -174,7 +174,7 @@ impl Cluster {
     /// Returns the named groups that this server leads.
     pub(crate) fn led_groups(&self) -> LedGroups {
         let led =
-            self.named_statuses().into_iter().filter(|(_, status)| status.core.role == RoleKind::Leader);
+            self.named_statuses().into_iter().filter(|(_, status)| status.core.role == StateRole::Leader);
         led.map(|(group, status)| (group, status.counters.entries_applied)).collect()
     }
 
@@ -217,7 +217,7 @@ fn role_of(status: &NodeStatus) -> String {
     let core = &status.core;
     if status.stopped.is_some() {
         "stopped".to_owned()
-    } else if core.role == RoleKind::Follower && !core.membership.voters.contains(core.id) {
+    } else if core.role == StateRole::Follower && !core.membership.voters.contains(core.id) {
         "learner".to_owned()
     } else {
         core.role.to_string()

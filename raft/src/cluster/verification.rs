@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::Cluster;
 use crate::{
     client::{Comparer, Contact},
-    consensus::{NodeId, RoleKind},
+    consensus::{NodeId, StateRole},
     group::{GroupId, server_of},
     metadata::SystemCommand,
     metrics::Page,
@@ -95,7 +95,7 @@ impl Cluster {
             return unavailable("its state machine has failed");
         }
         let (digests, status) = (&self.context.digests, replica.node.status());
-        let leads = status.core.role == RoleKind::Leader;
+        let leads = status.core.role == StateRole::Leader;
         match request {
             DigestRequest::Expect => {
                 if let Err(reason) = digests.expect(group, id) {

@@ -74,7 +74,8 @@ impl Scrubber {
         let entries = || Some(Cursor::Entries(LogIndex::ZERO, reader.last_index().ok()?));
         match &mut self.cursor {
             Cursor::Begin => {
-                let data = reader.uncached_snapshot().ok().and_then(|snapshot| snapshot.data.open().ok());
+                let data =
+                    reader.uncached_snapshot().ok().flatten().and_then(|snapshot| snapshot.data.open().ok());
                 self.cursor = data.map(Cursor::Snapshot).or_else(entries)?;
                 Some(0)
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    consensus::{ConfChange, EntryKind, Joint, LogIndex, NodeId, Storage as _, StorageError},
+    consensus::{ConfChange, EntryKind, JointConfig, LogIndex, NodeId, Storage as _, StorageError},
     storage::{DiskReader, LogSummary},
 };
 
@@ -15,7 +15,7 @@ const PORTION_BYTES: usize = 1 << 20;
 pub(super) struct Electorate {
     /// The voters after all earlier entries. A leader that has committed the entry has counted these, or those before the
     /// last change. Each majority of these overlaps with each majority of those (thesis §4.1).
-    pub(super) voters: Joint,
+    pub(super) voters: JointConfig,
     /// The nodes that have been voters since the last entry that is known to be committed. Any of them may lead.
     pub(super) nodes: BTreeSet<NodeId>,
 }

@@ -34,7 +34,7 @@ use self::{
     state_type::{StateType, user_command},
 };
 use crate::{
-    consensus::{NodeId, RoleKind},
+    consensus::{NodeId, StateRole},
     data_dir::Versions,
     group::GroupId,
     protocol::{Read, ReadResult, Reply},
@@ -63,7 +63,7 @@ impl Replica {
     /// Returns whether the replica leads its group, as far as it knows.
     pub(crate) fn leads(&self) -> bool {
         let status = self.node.status();
-        status.core.role == RoleKind::Leader && status.stopped.is_none()
+        status.core.role == StateRole::Leader && status.stopped.is_none()
     }
 
     /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).

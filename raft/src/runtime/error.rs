@@ -4,7 +4,7 @@ use std::{any::Any, fmt, io, sync::Arc};
 
 use super::options::OptionsError;
 use crate::{
-    consensus::{LogIndex, NewError, NodeId, StorageError},
+    consensus::{LogIndex, NewError, NodeId, ReadyError, StorageError, UsageError},
     state_machine::{ApplyError, RestoreError, StateError, UnknownCommand},
 };
 
@@ -181,6 +181,21 @@ impl StopReason {
         match error {
             ApplyError::UnknownCommand(error) => Self::UnknownCommand { index, error: Arc::new(error) },
             ApplyError::State(error) => error.into(),
+        }
+    }
+}
+
+impl From<ReadyError> for StopReason {
+    fn from(error: ReadyError) -> Self {
+        match error {
+            ReadyError::Storage(error) => error.into(),
+            // The runtime reports only what the storage has written and synced, so the storage has lost it.
+            ReadyError::Usage(error @ UsageError::NotWritten { .. }) => {
+                StorageError::Io(io::Error::other(error)).into()
+            }
+            ReadyError::Usage(error) => {
+                Self::Panicked { part: Part::Core, message: error.to_string().into() }
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ use super::{
     summary::LogSummary,
 };
 use crate::{
-    consensus::{Entries, Entry, HardState, InitialState, LogIndex, Snapshot, Storage, StorageError, Term},
+    consensus::{Entries, Entry, HardState, LogIndex, RaftState, Snapshot, Storage, StorageError, Term},
     group::GroupId,
     util::resource_errors::is_shortage,
 };
@@ -73,7 +73,7 @@ impl DiskReader {
     }
 
     /// Like [`snapshot`](Storage::snapshot), but from the disk.
-    pub(crate) fn uncached_snapshot(&self) -> Result<Snapshot, StorageError> {
+    pub(crate) fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         snapshot::evict(&self.shared, &self.group);
         self.snapshot()
     }
@@ -134,9 +134,10 @@ impl DiskReader {
 }
 
 impl Storage for DiskReader {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         let state = self.group.state.read();
-        Ok(InitialState { hard_state: state.hard_state, membership: state.description.membership.clone() })
+        let membership = state.description.membership.clone();
+        Ok(RaftState { hard_state: state.hard_state, snapshot_index: state.mark.snapshot.index, membership })
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
@@ -158,15 +159,13 @@ impl Storage for DiskReader {
         Ok(self.group.state.read().last_id().index)
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         let snapshot = self.current_snapshot();
         let state = self.group.state.read();
-        match snapshot {
-            _ if state.is_snapshot_damaged() => Err(StorageError::Damaged(state.mark.snapshot.index)),
-            // The process has no file descriptor left to open the snapshot with. The core will ask again later.
-            Err(StorageError::Full(_)) | Ok(None) => Err(StorageError::SnapshotTemporarilyUnavailable),
-            Ok(Some(snapshot)) => Ok(snapshot),
-            Err(error) => Err(error),
+        if state.is_snapshot_damaged() {
+            Err(StorageError::Damaged(state.mark.snapshot.index))
+        } else {
+            snapshot
         }
     }
 }

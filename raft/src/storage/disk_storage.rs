@@ -226,10 +226,6 @@ impl StorageWriter for DiskStorage {
         let metadata = self.describe(&snapshot.membership);
         writer.write_compaction(&self.group, self.hard_state, metadata, mark)
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        snapshot::current(&self.log.shared, &self.group)
-    }
 }
 
 impl Drop for DiskStorage {

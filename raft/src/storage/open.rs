@@ -126,8 +126,9 @@ impl DiskLog {
 
 impl DiskStorage {
     /// Opens the log of a node in `directory`, or creates one if there is none. `initial` is the membership with which
-    /// the cluster was created. All initial members, and all nodes that join later, must be given the same one,
-    /// because the log contains only the changes since then. If a log already exists, `initial` is ignored.
+    /// the cluster was created, and all of these first members must be given the same one. A node that joins later passes
+    /// `Membership::default()`, and [learns the members from the log](crate::RawNode::new). If a log already exists,
+    /// `initial` is ignored.
     ///
     /// This is the [`DiskLog`] of a server with only one group, [`GroupId::MAIN`].
     ///

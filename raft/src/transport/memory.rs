@@ -165,7 +165,7 @@ impl Hub {
         // The leader sends no appends to this node until it knows whether the snapshot has arrived, so report that.
         // Other messages need no report.
         if let Some(sender) = self.nodes.get(&from).filter(|_| is_snapshot) {
-            let status = if receiver.is_some() { SnapshotStatus::Arrived } else { SnapshotStatus::Lost };
+            let status = if receiver.is_some() { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
             sender.report_snapshot(to, status);
         }
     }
@@ -206,7 +206,8 @@ mod tests {
         send(3);
         network.cut(NodeId(1), NodeId(2));
         send(2);
-        let expected = [(2, SnapshotStatus::Arrived), (3, SnapshotStatus::Lost), (2, SnapshotStatus::Lost)];
+        let expected =
+            [(2, SnapshotStatus::Finish), (3, SnapshotStatus::Failure), (2, SnapshotStatus::Failure)];
         assert_eq!(*reports.0.lock(), expected.map(|(node, status)| (NodeId(node), status)));
     }
 }

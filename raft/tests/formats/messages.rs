@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate::{
-    ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
-    Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters, wire,
+    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
+    MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, wire,
 };
 
 use crate::files;
@@ -46,7 +46,7 @@ fn forwarded() -> Proposal {
 
 fn snapshot() -> Box<Snapshot> {
     let mut membership = Membership::of_voters([2, 3, 4].map(NodeId));
-    membership.voters.outgoing = Voters::new([1, 2, 3].map(NodeId).to_vec());
+    membership.voters.outgoing = MajorityConfig::new([1, 2, 3].map(NodeId).to_vec());
     let membership = Membership {
         learners: vec![NodeId(5)],
         learners_next: vec![NodeId(1)],
@@ -72,8 +72,8 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("append accepted", Message::AppendAccepted { matched }),
         ("append rejected", Message::AppendRejected { rejected: matched, hint: last }),
         ("snapshot request", Message::SnapshotRequest { snapshot: snapshot() }),
-        ("heartbeat", Message::Heartbeat { commit, echo: Echo(bytes("round")) }),
-        ("heartbeat response", Message::HeartbeatResponse { echo: Echo(bytes("round")) }),
+        ("heartbeat", Message::Heartbeat { commit, echo: bytes("round") }),
+        ("heartbeat response", Message::HeartbeatResponse { echo: bytes("round") }),
         ("commit notice", Message::CommitNotice { commit }),
         ("propose", Message::Propose { proposals: vec![forwarded()] }),
         ("propose refused", Message::ProposeRefused { sequences: vec![77, 78], is_storage_full: true }),

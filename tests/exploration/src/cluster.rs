@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::ValueEnum as _;
-use quorate_consensus::{NodeId, RoleKind};
+use quorate_consensus::{NodeId, StateRole};
 use stateright::{Model, Property};
 
 use crate::{
@@ -247,7 +247,7 @@ impl Model for Cluster {
         let is_first = self.start.is_symmetric() && left.timeouts == self.bounds.timeouts;
         let views: [Arc<View>; 3] = self.read(|known| state.nodes.map(|node| known.table.view(node).clone()));
         for (id, view) in NODES.into_iter().zip(&views) {
-            let leads = view.role == RoleKind::Leader;
+            let leads = view.role == StateRole::Leader;
             let mut may = |happens: bool, step| actions.extend(happens.then_some(Action::Step(id, step)));
             may(view.is_writing, Step::FinishWrite);
             may(left.timeouts > 0 && !leads && (id == NODES[0] || !is_first), Step::Timeout);

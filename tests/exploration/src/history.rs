@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use quorate_consensus::{Envelope, Message, NodeId, RoleKind, Term};
+use quorate_consensus::{Envelope, Message, NodeId, StateRole, Term};
 
 use crate::{
     Guarantee,
@@ -40,7 +40,7 @@ impl History {
 
     /// Updates the history after a node has reached this state.
     pub(crate) fn note_changed(this: &mut Cow<'_, Self>, id: NodeId, view: &View) -> Result<(), Guarantee> {
-        if view.role == RoleKind::Leader {
+        if view.role == StateRole::Leader {
             match this.leaders.get(&view.term) {
                 Some(first) => keeps(*first == id, Guarantee::ElectionSafety)?,
                 None => {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Config, EntryId, Envelope, HardState, LogIndex, MemStorage, Message, NodeId, RawNode, Ready, RoleKind,
+    Config, EntryId, Envelope, HardState, LogIndex, MemStorage, Message, NodeId, RawNode, Ready, StateRole,
     Storage, StorageWriter, Term,
 };
 use slog::{Discard, Logger, o};
@@ -50,7 +50,7 @@ pub struct View {
     /// Its term.
     pub term: Term,
     /// Its role.
-    pub role: RoleKind,
+    pub role: StateRole,
     /// How many entries of its log are committed.
     pub commit: usize,
     /// Its log in memory.
@@ -112,7 +112,7 @@ impl Node {
 
     fn receive(&mut self, envelope: &Envelope) -> Result<(), String> {
         if let Message::VoteResponse { granted, .. } = &envelope.message
-            && self.raw.role() == RoleKind::Candidate
+            && self.raw.role() == StateRole::Candidate
             && self.ballot.iter().all(|(voter, _)| *voter != envelope.from)
         {
             self.ballot.push((envelope.from, *granted));
@@ -127,7 +127,7 @@ impl Node {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready().map_err(|error| error.to_string())?;
             sent.append(&mut ready.messages);
-            let applied = ready.committed.last().and_then(|run| run.last_id());
+            let applied = ready.committed_entries.last().and_then(|run| run.last_id());
             match self.flaw {
                 Some(Flaw::SendsBeforeWriting) => sent.append(&mut ready.messages_after_write),
                 Some(Flaw::ReportsTooEarly) => self.raw.on_written(ready.number),

@@ -80,7 +80,7 @@ impl Call {
             44 => Self::Unreachable(choices.below(7)),
             45 => {
                 let node = choices.below(7);
-                let status = if choices.coin() { SnapshotStatus::Arrived } else { SnapshotStatus::Lost };
+                let status = if choices.coin() { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 Self::SnapshotReport(node, status)
             }
             46 => Self::Applied(choices.number(&[known.applied]).min(known.applied)),

@@ -62,7 +62,7 @@ fn settle(node: &mut RawNode, writer: &MemStorage, written: &mut u64, sent: &mut
         sent.extend(ready.messages.drain(..));
         drop(writer.write(&ready));
         sent.extend(ready.messages_after_write.drain(..));
-        for change in ready.committed.iter().flatten().filter_map(change_in) {
+        for change in ready.committed_entries.iter().flatten().filter_map(change_in) {
             drop(node.apply_conf_change(&change));
         }
         *written = ready.number;

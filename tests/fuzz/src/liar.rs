@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use quorate::{
-    Entries, EntryId, InitialState, LogIndex, MemStorage, Membership, Snapshot, Storage, StorageError, Term,
+    Entries, EntryId, LogIndex, MemStorage, Membership, RaftState, Snapshot, Storage, StorageError, Term,
 };
 
 use super::choices::Choices;
@@ -69,8 +69,8 @@ impl Liar {
 }
 
 impl Storage for Liar {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
-        self.answer(LogIndex::ZERO, Storage::initial_state, |_| InitialState::default())
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
+        self.answer(LogIndex::ZERO, Storage::initial_state, |_| RaftState::default())
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quorate::{
-    ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
-    MemStorage, Membership, Message, NodeId, Proposal, Snapshot, Status, Storage, Term, Transition, Voters,
+    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
+    MajorityConfig, MemStorage, Membership, Message, NodeId, Proposal, Snapshot, Status, Storage, Term,
+    Transition,
 };
 
 use super::choices::Choices;
@@ -81,8 +82,8 @@ impl Known {
             10 => Message::AppendAccepted { matched: self.index(choices) },
             11 => Message::AppendRejected { rejected: self.index(choices), hint: self.id(choices) },
             12 | 13 => Message::SnapshotRequest { snapshot: self.snapshot(choices) },
-            14 => Message::Heartbeat { commit: self.index(choices), echo: Echo(choices.bytes(9)) },
-            15 => Message::HeartbeatResponse { echo: Echo(choices.bytes(9)) },
+            14 => Message::Heartbeat { commit: self.index(choices), echo: choices.bytes(9) },
+            15 => Message::HeartbeatResponse { echo: choices.bytes(9) },
             16 => Message::CommitNotice { commit: self.index(choices) },
             17 | 18 => {
                 let count = choices.count(4);
@@ -231,7 +232,7 @@ pub(crate) fn membership(choices: &mut Choices<'_>) -> Membership {
         _ => Membership::of_voters(nodes(choices.byte())),
     };
     if choices.below(3) == 2 {
-        made.voters.outgoing = Voters::new(nodes(choices.byte()).collect());
+        made.voters.outgoing = MajorityConfig::new(nodes(choices.byte()).collect());
         made.auto_leave = choices.coin();
         made.learners_next = nodes(choices.byte() & choices.byte()).collect();
     }

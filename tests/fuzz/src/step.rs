@@ -187,7 +187,7 @@ fn check_ready(ready: &Ready, disk: &MemStorage) {
         );
         assert!(!promises, "{sent} does not wait for the write");
     }
-    for entry in ready.committed.iter().flatten() {
+    for entry in ready.committed_entries.iter().flatten() {
         let held = disk.term(entry.id.index).ok();
         assert_eq!(held, Some(entry.id.term), "{} is committed, and not on the disk", entry.id);
     }

@@ -2,7 +2,7 @@
 
 use quorate_consensus::{
     Config, EntryId, Envelope, HardState, LogIndex, MemStorage, Membership, NodeId, Progress, Proposed,
-    RawNode, ReadId, RoleKind, Status, StepError, Storage, Term,
+    RawNode, ReadId, StateRole, Status, StepError, Storage, Term,
 };
 
 use crate::{IoMode, Network, Node, command, kind, log_of};
@@ -113,7 +113,7 @@ impl Cluster {
 
     /// Returns its role.
     #[must_use]
-    pub fn role(&self, id: u64) -> RoleKind {
+    pub fn role(&self, id: u64) -> StateRole {
         self.status(id).role
     }
 

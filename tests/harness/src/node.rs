@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_consensus::{
     ConfChange, Config, Entries, Entry, EntryKind, Envelope, Forward, HardState, LogIndex, MemStorage,
-    Membership, NodeId, RawNode, Read, Ready, RoleKind, Snapshot, Status, Storage, StorageWriter, Transfer,
+    Membership, NodeId, RawNode, Read, Ready, Snapshot, StateRole, Status, Storage, StorageWriter, Transfer,
 };
 use slog::{Discard, Logger, o};
 
@@ -130,7 +130,7 @@ impl Node {
     /// Returns whether it is running and is a leader.
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.raw.as_ref().is_some_and(|raw| raw.role() == RoleKind::Leader)
+        self.raw.as_ref().is_some_and(|raw| raw.role() == StateRole::Leader)
     }
 
     /// Returns its disk.
@@ -218,16 +218,16 @@ impl Node {
                 sent.append(&mut ready.messages_after_write);
                 self.write(&ready);
                 self.applies.extend(ready.snapshot.clone().map(Apply::Restore));
-                self.applies.extend(ready.committed.iter().cloned().map(Apply::Entries));
+                self.applies.extend(ready.committed_entries.iter().cloned().map(Apply::Entries));
                 while self.apply_next(usize::MAX).is_some() {}
                 self.written = ready.number;
                 self.raw().advance(ready);
             }
             IoMode::OnRequest => {
                 if self.change_timing == ChangeTiming::OnReady {
-                    ready.committed.iter().flatten().for_each(|entry| self.change_early(entry));
+                    ready.committed_entries.iter().flatten().for_each(|entry| self.change_early(entry));
                 }
-                self.applies.extend(ready.committed.drain(..).map(Apply::Entries));
+                self.applies.extend(ready.committed_entries.drain(..).map(Apply::Entries));
                 self.writes.push_back(ready);
             }
         }

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use quorate::{
     ConfChange, Config, Entries, Entry, EntryId, EntryKind, Envelope, ForwardOutcome, HardState, LogIndex,
-    MemStorage, Membership, NodeId, RawNode, ReadId, ReadOutcome, RoleKind, Snapshot, SnapshotStatus,
+    MemStorage, Membership, NodeId, RawNode, ReadId, ReadOutcome, StateRole, Snapshot, SnapshotStatus,
     Storage, StorageWriter, Term, wire,
 };
 use slog::{Discard, Logger, o};
@@ -109,7 +109,7 @@ impl Node for Ours {
             if let Some(snapshot) = &ready.snapshot {
                 self.restore(snapshot);
             }
-            for entry in ready.committed.iter().flat_map(|run| run.iter()) {
+            for entry in ready.committed_entries.iter().flat_map(|run| run.iter()) {
                 self.apply(entry);
             }
             for read in ready.reads.drain(..) {
@@ -157,7 +157,7 @@ impl Node for Ours {
     }
 
     fn report_snapshot(&mut self, to: u64, arrived: bool) {
-        let status = if arrived { SnapshotStatus::Arrived } else { SnapshotStatus::Lost };
+        let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw().report_snapshot(NodeId(to), status);
     }
 
@@ -195,7 +195,7 @@ impl Node for Ours {
         let status = self.raw.as_ref().expect("the node is up").status();
         View {
             term: status.hard_state.term.0,
-            leads: status.role == RoleKind::Leader,
+            leads: status.role == StateRole::Leader,
             leader: status.leader.map(|leader| leader.0),
             commit: status.hard_state.commit.0,
             last: status.last_index.0,

@@ -1,6 +1,6 @@
 //! A node of this library.
 
-use quorate::{Config, Envelope, LogIndex, MemStorage, NodeId, Proposed, RawNode, RoleKind, StorageWriter};
+use quorate::{Config, Envelope, LogIndex, MemStorage, NodeId, Proposed, RawNode, StateRole, StorageWriter};
 use slog::{Discard, Logger, o};
 
 use super::member::{ELECTION_TICKS, HEARTBEAT_TICKS, IDS, Member};
@@ -45,7 +45,7 @@ impl Member for Node {
             sent.append(&mut ready.messages);
             self.disk.write(&ready)?;
             sent.append(&mut ready.messages_after_write);
-            let last = ready.committed.last().and_then(|run| run.last_id());
+            let last = ready.committed_entries.last().and_then(|run| run.last_id());
             self.applied = last.map_or(self.applied, |last| last.index);
             self.raw.advance(ready);
         }
@@ -53,7 +53,7 @@ impl Member for Node {
     }
 
     fn leads(&self) -> Option<u64> {
-        (self.raw.role() == RoleKind::Leader).then(|| self.raw.status().hard_state.term.0)
+        (self.raw.role() == StateRole::Leader).then(|| self.raw.status().hard_state.term.0)
     }
 
     fn write(&mut self) -> Result<u64, Failure> {

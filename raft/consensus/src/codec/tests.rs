@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, HardState, LogIndex,
-    Membership, Message, NodeId, Proposal, Snapshot, Term, Voters,
+    MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term,
     wire::{self, WireError, tests as any_valid, tests::sent},
 };
 
@@ -169,7 +169,7 @@ fn node_0_is_refused_as_sender_and_receiver() {
 #[test]
 fn node_0_is_refused_as_member() {
     let mut outgoing = voter();
-    outgoing.voters.outgoing = Voters::new(vec![NodeId(0)]);
+    outgoing.voters.outgoing = MajorityConfig::new(vec![NodeId(0)]);
     for membership in [
         Membership::of_voters([0, 1].map(NodeId)),
         outgoing,

@@ -1,7 +1,13 @@
 //! Hands out committed entries to be applied, and keeps track of those that the state machine has not applied yet.
 
+use alloc::{boxed::Box, vec::Vec};
+
 use super::{Log, stored_entries};
-use crate::{entries::Entries, storage::StorageError, types::LogIndex};
+use crate::{
+    entries::Entries,
+    storage::{Snapshot, StorageError},
+    types::LogIndex,
+};
 
 impl Log {
     /// The last entry that may be applied now: it must be committed, and durable on this node.
@@ -24,7 +30,18 @@ impl Log {
         self.restoring.is_some() || self.applying < self.applicable() && !self.has_applicable()
     }
 
-    /// Whether the state machine still has to be restored from a snapshot of the leader.
+    /// Whether a snapshot is durable, and waits to be handed to the state machine. If it were restored before, a crash could
+    /// leave the state machine ahead of its log.
+    pub(crate) fn has_restore(&self) -> bool {
+        self.restore.is_some() && !self.is_installing()
+    }
+
+    /// Hands out that snapshot.
+    pub(crate) fn take_restore(&mut self) -> Option<Box<Snapshot>> {
+        self.restore.take().inspect(|snapshot| self.applying = snapshot.last.index)
+    }
+
+    /// Whether the state machine still has to be restored from a snapshot.
     pub(crate) fn is_restoring(&self) -> bool {
         self.restoring.is_some()
     }
@@ -116,7 +133,12 @@ impl Log {
     /// The state machine has applied everything up to `index`. Releases the memory of entries that are not needed any
     /// more.
     pub(crate) fn on_applied(&mut self, index: LogIndex) {
-        self.applied = self.applied.max(index.min(self.applying));
+        debug_assert!(
+            index <= self.applying,
+            "{index} is applied, and only {} was handed out",
+            self.applying
+        );
+        self.applied = self.applied.max(index);
         if self.applied == self.applying {
             self.batches.clear();
             self.applying_bytes = 0;

@@ -1,9 +1,7 @@
 //! The part of a log that is in memory, as shared runs that follow one another.
 
-use std::{
-    collections::VecDeque,
-    mem::{replace, take},
-};
+use alloc::{collections::VecDeque, vec::Vec};
+use core::mem::{replace, take};
 
 use crate::{
     entries::Entries,

@@ -17,14 +17,18 @@ mod applying;
 pub(crate) mod in_memory;
 mod unstable;
 
+use alloc::{boxed::Box, vec::Vec};
+
 use unstable::Unstable;
 
 use super::{
     config::Config,
     entries::Entries,
     entry::{Entry, EntryKind, Proposal},
+    error::NewError,
+    quorum::{ConfChange, Membership},
     small_queue::SmallQueue,
-    storage::{Snapshot, Storage, StorageError},
+    storage::{HardState, RaftState, Snapshot, Storage, StorageError},
     types::{EntryId, LogIndex, Term, Tick},
 };
 use in_memory::InMemoryLog;
@@ -40,7 +44,7 @@ pub(super) struct Log {
     writes: Unstable,
     latest_change: LogIndex,
     committed: LogIndex,
-    /// The last entry that a `Ready` has handed out to be applied.
+    /// The last entry that a `Ready` has handed out to be applied, by itself or in a snapshot.
     applying: LogIndex,
     applied: LogIndex,
     /// The batches that were handed out and are not applied yet, oldest first: the last entry and the size of each.
@@ -54,7 +58,9 @@ pub(super) struct Log {
     /// The last entry of a snapshot from the leader, while that snapshot is being written. Meanwhile storage still has
     /// the old log.
     installing: Option<EntryId>,
-    /// The same entry, until the state machine is restored from the snapshot. Entries that were handed out before may
+    /// A snapshot that a `Ready` will hand to the state machine, as soon as it is durable.
+    restore: Option<Box<Snapshot>>,
+    /// The last entry of that snapshot, until the state machine is restored from it. Entries that were handed out before may
     /// still be applied meanwhile. Those after the snapshot have to wait.
     restoring: Option<LogIndex>,
     /// Whether the next entry to apply was [damaged](StorageError::Damaged) in this tick.
@@ -69,28 +75,46 @@ pub(super) struct Write {
 }
 
 impl Log {
-    /// Creates the log from what `storage` has, up to `last`. The caller has checked all three positions.
+    /// Creates the log from what `storage` has. `initial` is its [`Storage::initial_state`].
     pub(super) fn new(
         storage: Box<dyn Storage>,
         config: &Config,
-        last: LogIndex,
-        committed: LogIndex,
-        applied: LogIndex,
-    ) -> Result<Self, StorageError> {
-        debug_assert!(applied <= committed, "applied {applied} is beyond the commit index {committed}");
-        debug_assert!(committed <= last, "the commit index {committed} is beyond the last entry {last}");
+        initial: &RaftState,
+    ) -> Result<Self, NewError> {
+        let (first, last) = (storage.first_index()?, storage.last_index()?);
+        let (commit, snapshot, applied) = (initial.hard_state.commit, initial.snapshot_index, config.applied);
+        if commit > last {
+            return Err(NewError::CommitBeyondLog { commit, last });
+        }
+        if snapshot < first.previous() || snapshot > last {
+            return Err(NewError::SnapshotOutsideLog { snapshot, first, last });
+        }
+        if applied > last {
+            return Err(NewError::AppliedBeyondLog { applied, last });
+        }
+        let mut restore = None;
+        if applied < snapshot {
+            let stored = storage.snapshot()?.filter(|stored| stored.last.index == snapshot);
+            restore = Some(Box::new(stored.ok_or(NewError::SnapshotMissing { applied, snapshot })?));
+        }
         let last = EntryId { term: storage.term(last)?, index: last };
-        let latest_change = latest_stored_change(&*storage, applied, last.index)?;
+        let mut latest_change = LogIndex::ZERO;
+        for_stored_changes(&*storage, applied.max(snapshot), last.index, |entry| {
+            latest_change = entry.id.index
+        })?;
         Ok(Self {
             storage,
             runs: InMemoryLog::after(last),
             writes: Unstable::after(last.index),
             snapshot: None,
             installing: None,
-            restoring: None,
+            restoring: restore.is_some().then_some(snapshot),
+            restore,
             awaits_repair: false,
             latest_change,
-            committed,
+            // A snapshot contains only committed entries, and so does the state machine. The commit index on disk may be
+            // lower, since it need not be durable before an entry is applied.
+            committed: commit.max(snapshot).max(applied),
             applying: applied,
             applied,
             batches: SmallQueue::EMPTY,
@@ -98,6 +122,20 @@ impl Log {
             max_applying_bytes: config.max_applying_bytes,
             max_bytes_in_memory: config.max_log_bytes_in_memory,
         })
+    }
+
+    /// Returns the membership with which the node starts. The state machine may contain changes that are later than the
+    /// snapshot, and these are not handed out again.
+    pub(super) fn initial_membership(&self, initial: RaftState) -> Result<Membership, StorageError> {
+        let mut membership = initial.membership;
+        for_stored_changes(&*self.storage, initial.snapshot_index, self.applied, |entry| {
+            // A change that fails here had no effect when it was applied either.
+            let change = ConfChange::from_data(entry.data());
+            if let Some(Ok(next)) = change.map(|change| membership.after_committed(&change)) {
+                membership = next;
+            }
+        })?;
+        Ok(membership)
     }
 
     pub(super) fn last_id(&self) -> EntryId {
@@ -136,7 +174,7 @@ impl Log {
         }
         // The latest change is not committed. The one before it must be, and the leader has applied it, but this node
         // may not have applied it yet.
-        let mut next = self.applied.next();
+        let mut next = self.restoring.unwrap_or(self.applied).next();
         while next <= self.committed {
             let entries = match self.entries(next, CHUNK_BYTES) {
                 Err(StorageError::Damaged(_)) => return Ok(true),
@@ -290,9 +328,9 @@ impl Log {
         self.writes.install(last.index);
         self.latest_change = self.latest_change.min(last.index);
         self.committed = last.index;
-        self.applying = last.index;
         self.installing = Some(last);
         self.restoring = Some(last.index);
+        self.restore = Some(snapshot.clone());
         self.snapshot = Some(snapshot);
     }
 
@@ -316,8 +354,20 @@ impl Log {
         stored_entries(&*self.storage, first, self.runs.base().index, max_bytes)
     }
 
-    pub(super) fn snapshot_for_follower(&self) -> Result<Snapshot, StorageError> {
+    pub(super) fn snapshot_for_follower(&self) -> Result<Option<Snapshot>, StorageError> {
         self.storage.snapshot()
+    }
+
+    /// The last entry that the state machine contains, if that is certain and later than the snapshot in storage.
+    pub(super) fn next_snapshot(&self) -> Result<Option<EntryId>, StorageError> {
+        let index = self.applied;
+        if index < self.applying
+            || self.is_restoring()
+            || index <= self.storage.initial_state()?.snapshot_index
+        {
+            return Ok(None);
+        }
+        Ok(self.term(index)?.map(|term| EntryId { term, index }))
     }
 
     /// The size of the entries in `first..=last` that are in memory.
@@ -370,6 +420,21 @@ impl Log {
     /// The number of the next `Ready`'s write.
     pub(super) fn next_write(&self) -> u64 {
         self.writes.next_number()
+    }
+
+    /// Whether storage certainly lacks something that was handed out to be written up to the write `number`: the last
+    /// entry, or the term and the vote of `hard_state`. Later writes may have been executed too.
+    #[inline]
+    pub(super) fn storage_lacks(&self, number: u64, hard_state: Option<&HardState>) -> bool {
+        let lacks_entry = |index| match self.storage.term(index) {
+            Ok(term) => self.runs.term(index).is_some_and(|expected| expected != term),
+            Err(error) => matches!(error, StorageError::Unavailable(_)),
+        };
+        let lacks_vote = |expected: &HardState| {
+            let stored = self.storage.initial_state().map(|state| state.hard_state);
+            stored.is_ok_and(|stored| (stored.term, stored.vote) != (expected.term, expected.vote))
+        };
+        self.writes.newly_durable(number).is_some_and(lacks_entry) || hard_state.is_some_and(lacks_vote)
     }
 
     /// All writes up to this number are durable. Returns whether more of the log is durable than before.
@@ -443,9 +508,10 @@ impl Log {
                 applied < snapshot,
                 "{applied} is applied, and the state machine waits for the snapshot of {snapshot}"
             );
+            let is_handed_out = self.restore.is_none();
             assert!(
-                applying == snapshot,
-                "entry {applying} is handed out to be applied before the snapshot of {snapshot}"
+                if is_handed_out { applying == snapshot } else { applying < snapshot },
+                "entry {applying} is handed out, and the snapshot of {snapshot} is handed out: {is_handed_out}"
             );
         }
         self.runs.check();
@@ -475,17 +541,18 @@ fn last_change(entries: &Entries) -> Option<LogIndex> {
     entries.iter().rev().find(|entry| entry.is_change()).map(|entry| entry.id.index)
 }
 
-/// The index of the last change of membership after `applied` in storage, or `applied` if there is none.
-fn latest_stored_change(
+/// Calls `visit` for each change of membership that storage has after `after`, up to `last`.
+fn for_stored_changes(
     storage: &dyn Storage,
-    applied: LogIndex,
+    after: LogIndex,
     last: LogIndex,
-) -> Result<LogIndex, StorageError> {
-    let (mut next, mut latest) = (applied.next(), applied);
+    mut visit: impl FnMut(&Entry),
+) -> Result<(), StorageError> {
+    let mut next = after.next();
     while next <= last {
         let entries = stored_entries(storage, next, last, CHUNK_BYTES)?;
-        latest = last_change(&entries).unwrap_or(latest);
+        entries.iter().filter(|entry| entry.is_change()).for_each(&mut visit);
         next = entries.last_index().ok_or(StorageError::Unavailable(next))?.next();
     }
-    Ok(latest)
+    Ok(())
 }

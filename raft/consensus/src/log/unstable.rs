@@ -108,6 +108,13 @@ impl Unstable {
         number
     }
 
+    /// The last entry that [`finish`](Self::finish) would make durable, if it is not durable yet.
+    #[inline]
+    pub(super) fn newly_durable(&self, number: u64) -> Option<LogIndex> {
+        let done = self.pending.iter().take_while(|write| write.number <= number);
+        done.last().map(|write| write.last).filter(|last| *last > self.durable)
+    }
+
     /// All writes up to this number are durable. Numbers may be left out, or be reported twice. Returns whether more of
     /// the log is durable than before.
     pub(super) fn finish(&mut self, number: u64) -> bool {

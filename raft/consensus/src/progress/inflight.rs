@@ -4,7 +4,7 @@ use crate::{small_queue::SmallQueue, types::LogIndex};
 
 /// The appends that were sent and are not acknowledged yet. Their number and their size are limited.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Inflight {
+pub(crate) struct Inflight {
     /// The last index and the size of each append, oldest first.
     appends: SmallQueue<(LogIndex, usize)>,
     bytes: usize,
@@ -19,26 +19,22 @@ impl Inflight {
     }
 
     /// Whether the leader has to wait for an acknowledgement before it sends more.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.appends.len() >= self.max_appends || (self.bytes >= self.max_bytes && !self.appends.is_empty())
     }
 
     /// Whether all appends are acknowledged.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.appends.is_empty()
     }
 
     /// The number of appends that are not acknowledged.
-    #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.appends.len()
     }
 
     /// The size of all entries that are not acknowledged.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 

@@ -3,10 +3,10 @@
 mod inflight;
 mod tracker;
 
-pub use inflight::Inflight;
+pub(crate) use inflight::Inflight;
 pub(super) use tracker::ProgressTracker;
 
-use std::sync::Arc;
+use alloc::sync::Arc;
 
 use super::{
     storage::Snapshot,
@@ -15,22 +15,22 @@ use super::{
 
 /// A follower, as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// Up to this index, the follower's log is equal to the leader's, and durable.
-    pub matched: LogIndex,
+    pub(crate) matched: LogIndex,
     /// The first entry of the next append.
-    pub next: LogIndex,
+    pub(crate) next: LogIndex,
     /// How the leader sends appends to this follower at the moment.
-    pub state: ProgressState,
+    pub(crate) state: ProgressState,
     /// The snapshot that was sent last, until appends continue after it. If it is lost, the leader sends the same one
     /// again, and not a newer one. Then the transport only has to send the missing part.
-    pub snapshot: Option<Arc<Snapshot>>,
+    pub(crate) snapshot: Option<Arc<Snapshot>>,
     /// The highest commit index that the follower was told.
     pub(crate) commit_sent: LogIndex,
     /// Whether the leader has to find out what became of an append that is not answered.
     pub(crate) empty_append: EmptyAppend,
     /// Whether the follower has answered since the last check for a quorum.
-    pub recent_active: bool,
+    pub(crate) recent_active: bool,
     /// The latest round of heartbeats that the follower has answered, for reads (thesis §6.4).
     pub(crate) acknowledged_round: u64,
     /// How often the follower has lost entries while this node leads: see [`Message::VerifyMatch`].
@@ -41,7 +41,7 @@ pub struct Progress {
 
 /// How a leader sends appends to one follower.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ProgressState {
+pub(crate) enum ProgressState {
     /// The leader does not know up to where the logs are equal. It sends one append at a time to find out.
     Probe {
         /// The last entry of the append that was sent. The next append has to wait for its answer.
@@ -65,11 +65,11 @@ pub enum ProgressState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotStatus {
     /// More of it has arrived since the last report. The leader goes on waiting.
-    Arriving,
+    InProgress,
     /// All of it has arrived.
-    Arrived,
+    Finish,
     /// It could not be delivered. The leader offers it again.
-    Lost,
+    Failure,
 }
 
 /// Whether the leader has to find out what became of an append that a follower has not answered.
@@ -91,8 +91,7 @@ pub(crate) enum EmptyAppend {
 
 impl Progress {
     /// The progress of a follower that the leader knows nothing about. `next` is the leader's first guess.
-    #[must_use]
-    pub fn new(next: LogIndex) -> Self {
+    pub(crate) fn new(next: LogIndex) -> Self {
         Self {
             matched: LogIndex::ZERO,
             next,
@@ -270,8 +269,7 @@ impl Progress {
 
     /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the leader's
     /// log after this entry.
-    #[must_use]
-    pub fn covered(&self) -> LogIndex {
+    pub(crate) fn covered(&self) -> LogIndex {
         self.snapshot.as_ref().map_or(self.matched, |snapshot| snapshot.last.index.max(self.matched))
     }
 
@@ -303,7 +301,7 @@ impl Progress {
     /// lost.
     pub(crate) fn tick_snapshot(&mut self, now: Tick, snapshot_ticks: u32) {
         if matches!(self.state, ProgressState::Snapshot { heard } if now >= heard + snapshot_ticks) {
-            self.on_snapshot_status(SnapshotStatus::Lost, now);
+            self.on_snapshot_status(SnapshotStatus::Failure, now);
         }
     }
 
@@ -312,12 +310,12 @@ impl Progress {
     pub(crate) fn on_snapshot_status(&mut self, status: SnapshotStatus, now: Tick) {
         let ProgressState::Snapshot { heard } = &mut self.state else { return };
         let held = match status {
-            SnapshotStatus::Arriving => {
+            SnapshotStatus::InProgress => {
                 *heard = now;
                 return;
             }
-            SnapshotStatus::Arrived => self.covered(),
-            SnapshotStatus::Lost => self.matched,
+            SnapshotStatus::Finish => self.covered(),
+            SnapshotStatus::Failure => self.matched,
         };
         self.probe_from(held.next());
         // The leader continues when the follower has answered the snapshot itself, or the next heartbeat.

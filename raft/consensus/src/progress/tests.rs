@@ -96,7 +96,7 @@ fn a_snapshot_is_lost_when_nothing_is_heard_of_it_and_not_when_it_is_slow() {
     let mut progress = receiving();
     for now in (4..40).step_by(4).map(Tick) {
         progress.tick_snapshot(now, 5);
-        progress.on_snapshot_status(SnapshotStatus::Arriving, now);
+        progress.on_snapshot_status(SnapshotStatus::InProgress, now);
     }
     progress.tick_snapshot(Tick(40), 5);
     assert!(matches!(progress.state, ProgressState::Snapshot { .. }));
@@ -108,7 +108,7 @@ fn a_snapshot_is_lost_when_nothing_is_heard_of_it_and_not_when_it_is_slow() {
 fn d1_a_snapshot_that_failed_is_followed_by_a_probe() {
     let mut progress = receiving();
     assert!(!progress.may_append());
-    progress.on_snapshot_status(SnapshotStatus::Lost, Tick(1));
+    progress.on_snapshot_status(SnapshotStatus::Failure, Tick(1));
     assert_eq!(progress.next, LogIndex(1));
     heartbeat(&mut progress);
     assert_eq!((progress.take_empty_append(), progress.may_append()), (None, true), "a probe asks as much");

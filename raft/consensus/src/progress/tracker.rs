@@ -1,5 +1,7 @@
 //! The followers of one leader.
 
+use alloc::vec::Vec;
+
 use super::Progress;
 use crate::types::NodeId;
 

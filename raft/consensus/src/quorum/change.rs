@@ -1,8 +1,10 @@
 //! Changes of membership: from one [`Membership`] to the next (§6, thesis §4.3).
 
+use alloc::{boxed::Box, vec, vec::Vec};
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{Joint, Membership, Voters};
+use super::{JointConfig, MajorityConfig, Membership};
 use crate::types::NodeId;
 
 /// A change of membership, as it stands in the log.
@@ -181,7 +183,8 @@ fn take_membership(data: &mut Bytes) -> Option<Membership> {
         let count = data.try_get_u32().ok()?;
         (0..count).map(|_| data.try_get_u64().ok().map(NodeId)).collect()
     };
-    let voters = Joint { incoming: Voters::new(nodes()?), outgoing: Voters::new(nodes()?) };
+    let voters =
+        JointConfig { incoming: MajorityConfig::new(nodes()?), outgoing: MajorityConfig::new(nodes()?) };
     let (learners, learners_next) = (nodes()?, nodes()?);
     let auto_leave = data.try_get_u8().ok().filter(|byte| *byte <= 1)? == 1;
     Some(Membership { voters, learners, learners_next, auto_leave })
@@ -245,7 +248,8 @@ impl Membership {
         }
         let mut learners = [&self.learners[..], &self.learners_next[..]].concat();
         learners.sort_unstable();
-        let voters = Joint { incoming: self.voters.incoming.clone(), outgoing: Voters::default() };
+        let voters =
+            JointConfig { incoming: self.voters.incoming.clone(), outgoing: MajorityConfig::default() };
         Ok(Self { voters, learners, learners_next: Vec::new(), auto_leave: false })
     }
 
@@ -270,16 +274,17 @@ impl Membership {
         }
         self.learners.sort_unstable();
         self.learners_next.sort_unstable();
-        self.voters.incoming = Voters::new(voters);
+        self.voters.incoming = MajorityConfig::new(voters);
         let (votes, learns) = (self.voters.incoming.contains(node), self.learners.contains(&node));
         debug_assert!(!(votes && learns), "{node} is a voter and a learner after {step:?}");
     }
 }
 
 /// The number of nodes that are in only one of the two sets.
-fn symmetric_difference_len(one: &Voters, other: &Voters) -> usize {
-    let only_in =
-        |one: &Voters, other: &Voters| one.nodes().iter().filter(|node| !other.contains(**node)).count();
+fn symmetric_difference_len(one: &MajorityConfig, other: &MajorityConfig) -> usize {
+    let only_in = |one: &MajorityConfig, other: &MajorityConfig| {
+        one.nodes().iter().filter(|node| !other.contains(**node)).count()
+    };
     only_in(one, other) + only_in(other, one)
 }
 

@@ -1,19 +1,21 @@
 //! One set of voters, or two that must both agree.
 
-use super::{VoteResult, Voters};
+use alloc::vec::Vec;
+
+use super::{MajorityConfig, VoteResult};
 use crate::types::NodeId;
 
 /// The current voters: the incoming set, and during a change of membership also the outgoing one (§6).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Joint {
+pub struct JointConfig {
     /// The voters. During a change, these are the voters after it.
-    pub incoming: Voters,
+    pub incoming: MajorityConfig,
     /// During a change, the voters before it. Otherwise this is empty.
-    pub outgoing: Voters,
+    pub outgoing: MajorityConfig,
 }
 
-impl Joint {
+impl JointConfig {
     /// Whether a change of membership is in progress, so that two majorities are needed.
     #[must_use]
     pub fn is_joint(&self) -> bool {
@@ -36,9 +38,9 @@ impl Joint {
     }
 
     /// The highest value that a majority of each set has reached, or 0 if there are no voters.
-    pub fn agreed(&self, mut reached: impl FnMut(NodeId) -> u64) -> u64 {
-        let incoming = self.incoming.agreed(&mut reached);
-        let outgoing = if self.is_joint() { self.outgoing.agreed(&mut reached) } else { None };
+    pub fn quorum_value(&self, mut reached: impl FnMut(NodeId) -> u64) -> u64 {
+        let incoming = self.incoming.quorum_value(&mut reached);
+        let outgoing = if self.is_joint() { self.outgoing.quorum_value(&mut reached) } else { None };
         match (incoming, outgoing) {
             (Some(incoming), Some(outgoing)) => incoming.min(outgoing),
             (Some(agreed), None) | (None, Some(agreed)) => agreed,
@@ -49,7 +51,7 @@ impl Joint {
 
     /// The state of an election. It is won if both sets have a majority, and lost if one of them cannot have one any
     /// more.
-    pub fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
+    pub(crate) fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
         let incoming = self.incoming.vote_result(&mut answer);
         let outgoing = self.outgoing.vote_result(&mut answer);
         match (incoming, outgoing) {
@@ -69,16 +71,16 @@ impl Joint {
 mod tests {
     use super::*;
 
-    fn joint(incoming: &[u64], outgoing: &[u64]) -> Joint {
-        let set = |ids: &[u64]| Voters::new(ids.iter().map(|id| NodeId(*id)).collect());
-        Joint { incoming: set(incoming), outgoing: set(outgoing) }
+    fn joint(incoming: &[u64], outgoing: &[u64]) -> JointConfig {
+        let set = |ids: &[u64]| MajorityConfig::new(ids.iter().map(|id| NodeId(*id)).collect());
+        JointConfig { incoming: set(incoming), outgoing: set(outgoing) }
     }
 
     #[test]
     fn both_sets_must_agree() {
         let voters = joint(&[1, 2, 3], &[3, 4, 5]);
         let reached = |node: NodeId| if node.0 <= 3 { 9 } else { 4 };
-        assert_eq!(voters.agreed(reached), 4, "only one of 3, 4, 5 has more than 4");
+        assert_eq!(voters.quorum_value(reached), 4, "only one of 3, 4, 5 has more than 4");
         assert_eq!(voters.vote_result(|node| (node.0 <= 3).then_some(true)), VoteResult::Pending);
         assert_eq!(voters.vote_result(|node| Some(node.0 <= 3)), VoteResult::Lost);
         assert_eq!(voters.vote_result(|node| Some(node.0 <= 4)), VoteResult::Won);
@@ -91,6 +93,6 @@ mod tests {
 
     #[test]
     fn a_cluster_of_nobody_agrees_on_nothing() {
-        assert_eq!(joint(&[], &[]).agreed(|_| 9), 0);
+        assert_eq!(joint(&[], &[]).quorum_value(|_| 9), 0);
     }
 }

@@ -1,6 +1,6 @@
 //! The membership of a cluster, and what a quorum of its voters has agreed on (§5.2, §5.3, §6).
 //!
-//! [`Voters`] is a set of voters, in which any majority can decide. [`Joint`] is one such set, or two. While a change
+//! [`MajorityConfig`] is a set of voters, in which any majority can decide. [`JointConfig`] is one such set, or two. While a change
 //! of membership is in progress, every decision needs a majority of the old voters and a majority of the new ones.
 //! [`Membership`] adds the learners, which receive the log but do not vote.
 
@@ -9,8 +9,11 @@ mod joint;
 mod voters;
 
 pub use change::{ChangeError, ChangeStep, ConfChange, Transition};
-pub use joint::Joint;
-pub use voters::{VoteResult, Voters};
+pub use joint::JointConfig;
+pub use voters::MajorityConfig;
+pub(crate) use voters::VoteResult;
+
+use alloc::{string::ToString, vec::Vec};
 
 use crate::types::NodeId;
 
@@ -19,9 +22,10 @@ use crate::types::NodeId;
 /// Every snapshot contains the membership, because it replaces the part of the log with the changes (§7).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(alias = "ConfState")]
 pub struct Membership {
     /// The voters.
-    pub voters: Joint,
+    pub voters: JointConfig,
     /// The learners, which receive the log but do not vote, in the order of their ids (thesis §4.2.1).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::nodes"))]
     pub learners: Vec<NodeId>,
@@ -35,8 +39,8 @@ pub struct Membership {
 impl Membership {
     /// The membership of a new cluster with these voters.
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
-        let incoming = Voters::new(voters.into_iter().collect());
-        Self { voters: Joint { incoming, outgoing: Voters::default() }, ..Self::default() }
+        let incoming = MajorityConfig::new(voters.into_iter().collect());
+        Self { voters: JointConfig { incoming, outgoing: MajorityConfig::default() }, ..Self::default() }
     }
 
     /// Whether `node` is a voter or a learner.
@@ -54,8 +58,8 @@ impl Membership {
     }
 }
 
-impl std::fmt::Display for Membership {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl core::fmt::Display for Membership {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ");
         write!(f, "voters=[{}]", list(self.voters.incoming.nodes()))?;
         if self.voters.is_joint() {

@@ -1,14 +1,16 @@
 //! A set of voters.
 
+use alloc::vec::Vec;
+
 use crate::types::NodeId;
 
 /// A set of voters, in which any majority can decide.
 ///
-/// An empty set agrees to everything: every election is won. The outgoing half of a [`Joint`](super::Joint)
+/// An empty set agrees to everything: every election is won. The outgoing half of a [`JointConfig`](super::JointConfig)
 /// configuration is empty unless a change of membership is in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
-pub struct Voters {
+pub struct MajorityConfig {
     /// Sorted, without duplicates.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::nodes"))]
     nodes: Vec<NodeId>,
@@ -16,7 +18,7 @@ pub struct Voters {
 
 /// The state of an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum VoteResult {
+pub(crate) enum VoteResult {
     /// A majority has granted its vote.
     Won,
     /// Too many voters have refused, so there can be no majority any more.
@@ -25,7 +27,7 @@ pub enum VoteResult {
     Pending,
 }
 
-impl Voters {
+impl MajorityConfig {
     /// Up to this number of voters, no memory is allocated to count them.
     const INLINE: usize = 9;
 
@@ -58,7 +60,7 @@ impl Voters {
     /// The highest value that a majority has reached, given the value of each voter.
     ///
     /// `None` if there are no voters. Then this set does not limit the value.
-    pub fn agreed(&self, mut reached: impl FnMut(NodeId) -> u64) -> Option<u64> {
+    pub fn quorum_value(&self, mut reached: impl FnMut(NodeId) -> u64) -> Option<u64> {
         let count = self.nodes.len();
         if count == 0 {
             return None;
@@ -84,7 +86,7 @@ impl Voters {
     }
 
     /// The state of an election, given each voter's answer: granted, refused, or no answer yet.
-    pub fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
+    pub(crate) fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
         if self.nodes.is_empty() {
             return VoteResult::Won;
         }
@@ -117,20 +119,20 @@ mod tests {
 
     use super::*;
 
-    fn voters(count: u64) -> Voters {
-        Voters::new((1..=count).map(NodeId).collect())
+    fn voters(count: u64) -> MajorityConfig {
+        MajorityConfig::new((1..=count).map(NodeId).collect())
     }
 
     #[test]
     fn b8_one_and_two_voters_need_all_of_them() {
-        assert_eq!(voters(1).agreed(|_| 7), Some(7));
-        assert_eq!(voters(2).agreed(|node| node.0), Some(1));
-        assert_eq!(voters(4).agreed(|node| node.0), Some(2), "three of four have reached 2");
+        assert_eq!(voters(1).quorum_value(|_| 7), Some(7));
+        assert_eq!(voters(2).quorum_value(|node| node.0), Some(1));
+        assert_eq!(voters(4).quorum_value(|node| node.0), Some(2), "three of four have reached 2");
     }
 
     #[test]
     fn nobody_holds_nothing_back() {
-        assert_eq!(voters(0).agreed(|_| 0), None);
+        assert_eq!(voters(0).quorum_value(|_| 0), None);
         assert_eq!(voters(0).vote_result(|_| None), VoteResult::Won);
     }
 
@@ -142,7 +144,7 @@ mod tests {
             let by_counting = (0..6)
                 .rev()
                 .find(|value| values.iter().filter(|reached| *reached >= value).count() * 2 > values.len());
-            prop_assert_eq!(voters.agreed(reached), by_counting);
+            prop_assert_eq!(voters.quorum_value(reached), by_counting);
         }
 
         #[test]

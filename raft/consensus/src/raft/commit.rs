@@ -33,7 +33,7 @@ impl Raft {
         let held_by = |node| {
             if node == id { own.0 } else { leader.progress.of(node).map_or(0, |progress| progress.matched.0) }
         };
-        let held = LogIndex(self.membership.voters.agreed(held_by));
+        let held = LogIndex(self.membership.voters.quorum_value(held_by));
         // §5.4.2: only entries of the leader's own term are committed by counting copies. Earlier entries are committed
         // together with them.
         if held <= before || held < leader.first_of_term {
@@ -55,9 +55,6 @@ impl Raft {
     /// The state machine has applied all entries up to `index`. Returns whether this has produced new work.
     pub(crate) fn on_applied(&mut self, index: LogIndex) -> bool {
         self.log.on_applied(index);
-        if self.overtaken.is_some() && !self.log.is_restoring() {
-            self.overtaken = None;
-        }
         self.leave_joint_if_due() || self.log.has_applicable()
     }
 
@@ -85,6 +82,9 @@ impl Raft {
             self.advance_commit(self.log.durable());
             self.release_uncommitted_bytes();
         }
-        is_vote_durable || self.log.committed() > before || self.log.has_applicable()
+        is_vote_durable
+            || self.log.committed() > before
+            || self.log.has_applicable()
+            || self.log.has_restore()
     }
 }

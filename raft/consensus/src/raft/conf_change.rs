@@ -1,8 +1,9 @@
 //! Changes of membership: how they are proposed, and how they take effect (§6; thesis §4).
 //!
 //! Deviation: in the paper, a change takes effect when it is appended to the log. Here, as in etcd and raft-rs, it
-//! takes effect when it is **applied**. This is just as safe under two conditions: the log has at most one change that
-//! is not applied yet, and a node that has not applied a committed change does not start an election.
+//! takes effect when it is **applied**, which begins when a `Ready` hands out the committed entry. This is just as safe
+//! under two conditions: the log has at most one change that is not applied yet, and a node that has not applied a
+//! committed change does not start an election.
 //!
 //! When the leader has applied a change, the change is not done yet. If the leader dies at that moment, the other nodes
 //! may still use the old membership, and wait for servers that were switched off. So a change counts as done when it is
@@ -11,18 +12,21 @@
 //! together. So then a majority of the new voters has the new membership on disk. `docs/membership.md` compares this
 //! with other ways.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
-use slog::{debug, error, info};
+use slog::{debug, error, info, warn};
 
 use super::{
     Raft,
     role::{Leader, Role},
 };
 use crate::{
-    entry::{EntryKind, Proposal},
+    entry::{Entry, EntryKind, Proposal},
     error::ConfChangeError,
     progress::Progress,
-    quorum::{ChangeError, ConfChange, Membership},
+    quorum::{ChangeError, ConfChange},
+    ready::AppliedConfChange,
     types::{EntryId, LogIndex, NodeId},
 };
 
@@ -84,41 +88,35 @@ impl Raft {
         self.role.as_leader().is_some_and(|leader| self.change_barrier(leader) > self.log.applied())
     }
 
-    /// Puts a committed change in effect. This is called for each change, in the order of the log.
-    pub(crate) fn apply_conf_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
-        if self.log.is_restoring() {
-            return self.apply_overtaken_change(change);
-        }
-        let membership = self.membership.after_committed(change).inspect_err(|error| {
-            if *error == ChangeError::NotBootstrapped {
-                error!(
-                    self.logger,
-                    "this node does not know the members of its cluster, so it can never lead: a leader of raft-rs has \
-                     added it, and its storage was empty -> start it with the initial members in its storage"
-                );
+    /// Puts the committed change in `entry` in effect. This is called for each change, in the order of the log. Returns `None`
+    /// if the entry contains no change.
+    pub(crate) fn apply_conf_change(&mut self, entry: &Entry) -> Option<AppliedConfChange> {
+        debug_assert!(!self.log.is_restoring(), "{} would replace the membership of a snapshot", entry.id);
+        let Some(change) = ConfChange::from_data(entry.data()) else {
+            warn!(
+                self.logger,
+                "entry {} should contain a change of membership, and does not -> ignore it; run the same version on all nodes",
+                entry.id
+            );
+            return None;
+        };
+        let result = self.membership.after_committed(&change);
+        match &result {
+            Ok(membership) => {
+                debug!(self.logger, "a change of membership is committed -> put it in force"; "membership" => %membership);
+                self.membership = membership.clone();
+                self.adjust_progress();
+                self.begin_settling(entry.id.index);
+                self.on_membership_changed();
             }
-        })?;
-        debug!(self.logger, "a change of membership is committed -> put it in force";
-            "membership" => %membership);
-        self.membership = membership;
-        self.adjust_progress();
-        self.begin_settling();
-        self.on_membership_changed();
-        Ok(self.membership.clone())
-    }
-
-    /// Applies a change that is older than the snapshot that this node has received meanwhile. The membership of the
-    /// snapshot stays in effect. But the state machine is still where the change is in the log, and that is where it
-    /// would continue after a crash if the snapshot is not on disk yet. So its membership is tracked separately.
-    fn apply_overtaken_change(&mut self, change: &ConfChange) -> Result<Membership, ChangeError> {
-        debug_assert!(
-            self.overtaken.is_some(),
-            "a snapshot waits to be restored, and the earlier membership is lost"
-        );
-        let membership = self.overtaken.as_deref().unwrap_or(&self.membership).after_committed(change)?;
-        debug!(self.logger, "a snapshot has brought a later membership -> keep that"; "membership" => %self.membership);
-        self.overtaken = Some(Box::new(membership.clone()));
-        Ok(membership)
+            Err(ChangeError::NotBootstrapped) => error!(
+                self.logger,
+                "this node does not know the members of its cluster, so it can never lead: a leader of raft-rs has \
+                 added it, and its storage was empty -> start it with the initial members in its storage"
+            ),
+            Err(_) => {}
+        }
+        Some(AppliedConfChange { id: entry.id, change, result })
     }
 
     /// Creates the progress of new members, and removes that of former ones.
@@ -149,31 +147,23 @@ impl Raft {
         self.check_transfer_target();
     }
 
-    /// On a leader, appends the entry that will settle the change which has just taken effect.
-    fn begin_settling(&mut self) {
+    /// On a leader, appends the entry that will settle the change at `change`, which has just taken effect.
+    fn begin_settling(&mut self, change: LogIndex) {
         if !self.is_leader() {
             return;
         }
-        self.settled = self.settled();
+        self.settled = self.settled().min(change.previous());
         let by = self.append_own(EntryKind::Noop, Bytes::new()).index;
         if let Role::Leader(leader) = &mut self.role {
             leader.settling = Some(by);
-            // A leader's log has at most one change that is not applied, so that is the one which has taken effect.
-            leader.applied_change = self.log.latest_change();
         }
     }
 
     /// The index up to which all changes of membership are settled. If this node does not lead, this is as of the time
     /// when it last led.
     pub(crate) fn settled(&self) -> LogIndex {
-        let Some(leader) = self.role.as_leader().filter(|leader| leader.settling.is_none()) else {
-            return self.settled;
-        };
-        // A change that was handed out has not even begun to settle until the driver puts it in effect. This node may
-        // have stepped down by then.
-        let (change, applying) = (self.log.latest_change(), self.log.applying());
-        let is_in_force = change <= leader.applied_change.max(self.log.applied());
-        self.settled.max(if is_in_force { applying } else { applying.min(change.previous()) })
+        let is_all_settled = self.role.as_leader().is_some_and(|leader| leader.settling.is_none());
+        if is_all_settled { self.log.applying() } else { self.settled }
     }
 
     /// The commit index has advanced. Checks whether this settles the latest changes.

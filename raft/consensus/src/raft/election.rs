@@ -3,6 +3,8 @@
 //! In the order of an election: the election timer, the candidate's requests, the voters' answers, the result; and then
 //! how a leader finds out that it should step down.
 
+use alloc::vec::Vec;
+
 use slog::debug;
 
 use super::{Raft, role::Role};
@@ -359,7 +361,9 @@ impl Raft {
         granted: bool,
         committed: Option<EntryId>,
     ) -> Result<(), StepError> {
-        self.require_voter(voter)?;
+        if self.ignore_non_voter(voter) {
+            return Ok(());
+        }
         self.learn_commit(voter, committed)?;
         if granted && term != self.term.next() {
             // This grant belongs to an earlier round of pre-votes.
@@ -377,18 +381,22 @@ impl Raft {
         granted: bool,
         committed: Option<EntryId>,
     ) -> Result<(), StepError> {
-        self.require_voter(voter)?;
+        if self.ignore_non_voter(voter) {
+            return Ok(());
+        }
         self.learn_commit(voter, committed)?;
         self.count_vote(voter, granted);
         Ok(())
     }
 
-    fn require_voter(&self, voter: NodeId) -> Result<(), StepError> {
-        if self.membership.voters.contains(voter) {
-            Ok(())
-        } else {
-            Err(StepError::UnknownPeer { from: voter })
+    /// Ignores the answer of a node without a vote, and returns whether it was one. The node may have lost its vote since it
+    /// was asked.
+    fn ignore_non_voter(&mut self, node: NodeId) -> bool {
+        let is_ignored = !self.membership.voters.contains(node);
+        if is_ignored {
+            self.ignore(node, "a vote", "the sender is no voter");
         }
+        is_ignored
     }
 
     fn count_pre_vote(&mut self, voter: NodeId, granted: bool) {

@@ -31,6 +31,8 @@
 //!
 //! If no leader is elected in this way, the random election timeouts apply as usual.
 
+use alloc::boxed::Box;
+
 use slog::debug;
 
 use super::{Raft, election::Candidacy, role::Role};

@@ -18,6 +18,8 @@
 //! 4. When the marker arrives, nothing is missing any more. The same is true when an entry of a later term arrives: the
 //!    leader of that term was elected without this node's vote, so it has all committed entries.
 
+use alloc::{boxed::Box, vec};
+
 use slog::{debug, info, warn};
 
 use super::Raft;
@@ -73,7 +75,7 @@ impl Raft {
 
     /// On a leader, asks a follower whether it still has the last entry that it has acknowledged.
     pub(crate) fn verify_match(&mut self, follower: NodeId) -> Result<(), StepError> {
-        let progress = self.heard_from(follower)?;
+        let Some(progress) = self.heard_from(follower) else { return Ok(()) };
         let (index, losses) = (progress.matched, progress.losses);
         // If the entry is compacted, the follower gets a snapshot, which replaces whatever it may have lost.
         if let Some(term) = self.log.term(index)? {
@@ -113,7 +115,7 @@ impl Raft {
         losses: u32,
     ) -> Result<(), StepError> {
         let candidate = self.log.last_at_most(hint.index, hint.term)?;
-        let progress = self.heard_from(from)?;
+        let Some(progress) = self.heard_from(from) else { return Ok(()) };
         let matched = progress.matched;
         if !progress.on_entries_lost(losses, candidate.index) {
             self.ignore(from, "entries_lost", "this loss is known already");

@@ -14,6 +14,8 @@ pub(crate) mod role;
 pub(crate) mod snapshot;
 pub(crate) mod step;
 
+use alloc::{boxed::Box, vec::Vec};
+
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 use slog::Logger;
@@ -27,7 +29,7 @@ use super::{
     ready::{Leadership, Transfer},
     small_queue::SmallQueue,
     status::Elections,
-    storage::{HardState, Storage},
+    storage::{HardState, RaftState, Storage},
     types::{LogIndex, NodeId, Term, Tick},
 };
 use failover::Failover;
@@ -66,9 +68,6 @@ pub(super) struct Raft {
     pub(super) lost_entries: Option<Box<LostEntries>>,
     /// The number of the write that makes the latest vote for another node durable, until that write is done.
     pub(super) vote_write: Option<u64>,
-    /// While a snapshot from the leader waits to be restored, this is the membership as of the last entry that the
-    /// state machine has applied.
-    pub(super) overtaken: Option<Box<Membership>>,
     /// Proposals and reads that this node has forwarded to the leader, and that have not ended.
     pub(super) forwards: PendingForwards,
     pub(super) reads: PendingReads,
@@ -101,13 +100,16 @@ pub(super) struct Outbox {
 }
 
 impl Raft {
-    pub(super) fn new(config: Config, storage: Box<dyn Storage>, logger: Logger) -> Result<Self, NewError> {
+    pub(super) fn new(
+        config: Config,
+        storage: Box<dyn Storage>,
+        initial: RaftState,
+        logger: Logger,
+    ) -> Result<Self, NewError> {
         config.validate()?;
-        let initial = storage.initial_state()?;
-        let (first, last) = (storage.first_index()?, storage.last_index()?);
-        let (committed, applied) = positions(first, last, initial.hard_state.commit, config.applied)?;
-        let log = Log::new(storage, &config, last, committed, applied)?;
-        let (term, last_term) = (initial.hard_state.term, log.last_id().term);
+        let log = Log::new(storage, &config, &initial)?;
+        let (HardState { term, vote, has_lost_entries, .. }, last_term) =
+            (initial.hard_state, log.last_id().term);
         if term < last_term {
             return Err(NewError::TermBehindLog { term, last_term });
         }
@@ -120,13 +122,12 @@ impl Raft {
         let mut raft = Self {
             id: config.id,
             term,
-            vote: initial.hard_state.vote,
+            vote,
+            membership: log.initial_membership(initial)?,
             log,
-            membership: initial.membership,
             settled: LogIndex::ZERO,
             matched_prefix: MatchedPrefix::default(),
-            lost_entries: initial.hard_state.has_lost_entries.then(|| Box::new(LostEntries::since(term))),
-            overtaken: None,
+            lost_entries: has_lost_entries.then(|| Box::new(LostEntries::since(term))),
             is_storage_full: false,
             role: Role::Follower { leader: None },
             state_changed: false,
@@ -229,30 +230,4 @@ impl Raft {
         }
         if self.is_leader() { self.tick_leader() } else { self.tick_election() }
     }
-}
-
-/// Returns the commit index and the applied index with which a node starts. The log on disk goes from `first` to
-/// `last`. `commit` is the commit index on disk. `remembered` is what the state machine has applied, or 0 if it remembers
-/// nothing.
-fn positions(
-    first: LogIndex,
-    last: LogIndex,
-    commit: LogIndex,
-    remembered: LogIndex,
-) -> Result<(LogIndex, LogIndex), NewError> {
-    if commit > last {
-        return Err(NewError::CommitBeyondLog { commit, last });
-    }
-    // A snapshot contains only committed entries.
-    let compacted = first.previous();
-    let applied = if remembered == LogIndex::ZERO { compacted } else { remembered };
-    if applied > last {
-        return Err(NewError::AppliedBeyondLog { applied, last });
-    }
-    if applied < compacted {
-        return Err(NewError::AppliedBeforeLog { applied, first });
-    }
-    // The same is true of the state machine. The commit index on disk may be lower, since it need not be durable before
-    // an entry is applied.
-    Ok((commit.max(compacted).max(applied), applied))
 }

@@ -77,8 +77,7 @@ mod tests {
     use slog::{Discard, Logger, o};
 
     use crate::{
-        Config, Echo, Envelope, LogIndex, MemStorage, Message, NodeId, RawNode, RoleKind, StorageWriter as _,
-        Term,
+        Config, Envelope, LogIndex, MemStorage, Message, NodeId, RawNode, StateRole, StorageWriter as _, Term,
     };
 
     const NOBODY: fn(NodeId) -> bool = |_| false;
@@ -105,7 +104,7 @@ mod tests {
             bench.run();
             bench.hear(2, 1, Message::PreVoteResponse { granted: true, committed: None });
             bench.hear(2, 1, Message::VoteResponse { granted: true, committed: None });
-            assert_eq!(bench.node.role(), RoleKind::Leader);
+            assert_eq!(bench.node.role(), StateRole::Leader);
             bench
         }
 
@@ -114,7 +113,6 @@ mod tests {
                 let mut ready = self.node.ready().unwrap();
                 self.sent.append(&mut ready.messages);
                 self.storage.write(&ready).unwrap();
-                self.sent.append(&mut ready.messages_after_write);
                 self.node.advance(ready);
             }
         }
@@ -167,7 +165,7 @@ mod tests {
             Some(echo.clone())
         };
         let echo = bench.sent.iter().rev().find_map(echo);
-        bench.hear(2, 1, Message::HeartbeatResponse { echo: echo.unwrap_or_else(Echo::default) });
+        bench.hear(2, 1, Message::HeartbeatResponse { echo: echo.unwrap_or_default() });
         assert!(bench.node.can_quiesce(NOBODY), "the read has ended");
         bench.node.transfer_leader(NodeId(2)).unwrap();
         bench.run();

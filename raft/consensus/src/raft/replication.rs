@@ -3,6 +3,9 @@
 //! In the order of the conversation: what the leader sends, how a follower answers, and how the leader handles the
 //! answers.
 
+use alloc::vec::Vec;
+
+use bytes::Bytes;
 use slog::debug;
 
 use super::{
@@ -15,7 +18,7 @@ use crate::{
     entries::Entries,
     error::StepError,
     log::Log,
-    message::{Echo, Envelope, Message},
+    message::{Envelope, Message},
     progress::{EmptyAppend, Inflight, Progress, ProgressState, Rejection, SnapshotStatus},
     storage::StorageError,
     types::{EntryId, LogIndex, NodeId, Tick},
@@ -248,7 +251,7 @@ impl Raft {
         &mut self,
         leader: NodeId,
         commit: LogIndex,
-        echo: Echo,
+        echo: Bytes,
     ) -> Result<(), StepError> {
         debug_assert!(
             self.follows(leader),
@@ -292,7 +295,11 @@ impl Raft {
             return Err(StepError::MatchedBeyondLog { from, matched, last });
         }
         let now = self.now;
-        let progress = self.heard_from(from)?;
+        let Some(progress) = self.role.progress_mut(from) else {
+            self.ignore(from, "append_accepted", "the sender is no member");
+            return Ok(());
+        };
+        progress.recent_active = true;
         let is_news = progress.on_accepted(matched);
         let has_snapshot = matches!(progress.state, ProgressState::Snapshot { .. })
             && progress.matched >= progress.covered();
@@ -305,10 +312,10 @@ impl Raft {
         };
         if can_go_on {
             let window = Inflight::new(self.config.max_inflight_messages, self.config.max_inflight_bytes);
-            self.heard_from(from)?.replicate(window);
+            progress.replicate(window);
         } else if has_snapshot {
             // The log was compacted further while the snapshot was on its way, so the follower needs a newer snapshot.
-            self.heard_from(from)?.on_snapshot_status(SnapshotStatus::Arrived, now);
+            progress.on_snapshot_status(SnapshotStatus::Finish, now);
         }
         if is_news {
             self.advance_commit(matched);
@@ -323,7 +330,9 @@ impl Raft {
         rejected: LogIndex,
         hint: EntryId,
     ) -> Result<(), StepError> {
-        self.heard_from(from)?;
+        if self.heard_from(from).is_none() {
+            return Ok(());
+        }
         if hint.index > rejected {
             return Err(StepError::FollowerDiffers { from, theirs: hint });
         }
@@ -339,7 +348,7 @@ impl Raft {
             candidate.index <= hint.index,
             "the logs are equal up to {hint} at most, and not to {candidate}"
         );
-        let progress = self.heard_from(from)?;
+        let Some(progress) = self.heard_from(from) else { return Ok(()) };
         let (rejection, next) = (progress.on_rejected(rejected, candidate.index), progress.next);
         match rejection {
             Rejection::Behind => {
@@ -351,19 +360,23 @@ impl Raft {
         Ok(())
     }
 
-    pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, echo: &Echo) -> Result<(), StepError> {
-        self.heard_from(from)?.on_heartbeat_answered();
+    pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, echo: &[u8]) {
+        let Some(progress) = self.heard_from(from) else { return };
+        progress.on_heartbeat_answered();
         self.on_round_answered(from, echo);
         // The `TimeoutNow` message may have been lost, so send it again.
         self.advance_transfer();
-        Ok(())
     }
 
-    /// Records that a follower has answered, and returns its progress.
-    pub(crate) fn heard_from(&mut self, from: NodeId) -> Result<&mut Progress, StepError> {
-        let progress = self.role.progress_mut(from).ok_or(StepError::UnknownPeer { from })?;
+    /// Records that a follower has answered, and returns its progress. Returns `None` if it is not a member: the answers of a
+    /// node may arrive after it was removed.
+    pub(crate) fn heard_from(&mut self, from: NodeId) -> Option<&mut Progress> {
+        if self.role.progress_mut(from).is_none() {
+            self.ignore(from, "an answer", "the sender is no member");
+        }
+        let progress = self.role.progress_mut(from)?;
         progress.recent_active = true;
-        Ok(progress)
+        Some(progress)
     }
 
     /// The transport could not deliver a message to `node`. Appends that were sent without waiting for answers are

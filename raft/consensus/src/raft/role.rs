@@ -3,6 +3,8 @@
 //! Each role owns its data, so that nothing is left of it when the role ends. The role, the term and the vote change
 //! only in this file, and nothing is sent here.
 
+use alloc::{boxed::Box, vec::Vec};
+
 use slog::{debug, info};
 
 use super::{
@@ -11,7 +13,7 @@ use super::{
 };
 use crate::{
     progress::{Progress, ProgressTracker},
-    quorum::{Joint, VoteResult},
+    quorum::{JointConfig, VoteResult},
     types::{LogIndex, NodeId, Term, Tick},
 };
 
@@ -27,7 +29,7 @@ pub(crate) enum Role {
 
 /// The role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RoleKind {
+pub enum StateRole {
     /// Receives entries from a leader, or waits for one.
     Follower,
     /// Asks the voters whether they would vote for it, before it starts an election.
@@ -38,7 +40,7 @@ pub enum RoleKind {
     Leader,
 }
 
-impl RoleKind {
+impl StateRole {
     /// All roles.
     pub const ALL: [Self; 4] = [Self::Follower, Self::PreCandidate, Self::Candidate, Self::Leader];
 }
@@ -55,8 +57,6 @@ pub(crate) struct Leader {
     pub(crate) has_sent_timeout_now: bool,
     /// Until this entry is committed, the latest changes of membership are not settled: see `membership.rs`.
     pub(crate) settling: Option<LogIndex>,
-    /// The latest change of membership that this leader has put in effect. It may not be reported as applied yet.
-    pub(crate) applied_change: LogIndex,
     /// The no-op entry with which the leader has opened its term. All later entries are of this term too, and all
     /// earlier ones are not.
     pub(crate) first_of_term: LogIndex,
@@ -75,12 +75,12 @@ impl Leader {
 }
 
 impl Role {
-    pub(crate) const fn kind(&self) -> RoleKind {
+    pub(crate) const fn kind(&self) -> StateRole {
         match self {
-            Self::Follower { .. } => RoleKind::Follower,
-            Self::PreCandidate(_) => RoleKind::PreCandidate,
-            Self::Candidate(_) => RoleKind::Candidate,
-            Self::Leader(_) => RoleKind::Leader,
+            Self::Follower { .. } => StateRole::Follower,
+            Self::PreCandidate(_) => StateRole::PreCandidate,
+            Self::Candidate(_) => StateRole::Candidate,
+            Self::Leader(_) => StateRole::Leader,
         }
     }
 
@@ -125,7 +125,7 @@ impl Ballot {
         self.answers.iter().find(|(voter, _)| *voter == node).map(|(_, granted)| *granted)
     }
 
-    pub(crate) fn result(&self, voters: &Joint) -> VoteResult {
+    pub(crate) fn result(&self, voters: &JointConfig) -> VoteResult {
         voters.vote_result(|node| self.answer(node))
     }
 }
@@ -179,7 +179,7 @@ impl Raft {
         if let Role::Follower { leader } = &mut self.role {
             *leader = None;
             self.state_changed = true;
-            self.reads.lose_asked();
+            self.reads.lose_all();
         }
     }
 
@@ -258,7 +258,6 @@ impl Raft {
             // Every committed change that this node knows of is applied. Otherwise it would not have started the
             // election.
             settling: Some(opening.index),
-            applied_change: LogIndex::ZERO,
             first_of_term: opening.index,
             uncommitted_bytes: 0,
             // The no-op entry does not count against the limit for proposals.
@@ -284,12 +283,12 @@ impl Raft {
             self.reads.lose(leader.reads.local_ids());
             self.awaited_transfer = leader.transfer.take();
         }
-        self.reads.lose_asked();
+        self.reads.lose_all();
     }
 }
 
-impl std::fmt::Display for RoleKind {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl core::fmt::Display for StateRole {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.pad(match self {
             Self::Follower => "follower",
             Self::PreCandidate => "pre-candidate",

@@ -3,7 +3,7 @@
 //! In the order of events: the leader sends its latest snapshot, the follower installs it, and the leader's transport
 //! reports the progress.
 
-use std::sync::Arc;
+use alloc::{boxed::Box, sync::Arc};
 
 use slog::debug;
 
@@ -35,13 +35,17 @@ pub(crate) fn snapshot_for(
     // then sends only the missing part.
     progress.forget_outdated_snapshot(log.first_index()?);
     let helps = |last: LogIndex| last > progress.matched && last <= log.last_index();
-    match progress.snapshot.take().map_or_else(|| log.snapshot_for_follower().map(Arc::new), Ok) {
-        Ok(snapshot) if helps(snapshot.last.index) => {
+    let stored = || log.snapshot_for_follower().map(|snapshot| snapshot.map(Arc::new));
+    match progress.snapshot.take().map_or_else(stored, |snapshot| Ok(Some(snapshot))) {
+        Ok(Some(snapshot)) if helps(snapshot.last.index) => {
             let message = Message::SnapshotRequest { snapshot: Box::new(Snapshot::clone(&snapshot)) };
             progress.on_snapshot_sent(snapshot, now);
             Ok(Some(message))
         }
         Ok(_) | Err(StorageError::SnapshotTemporarilyUnavailable) => Ok(None),
+        // The process has no file descriptor left to open the snapshot with.
+        #[cfg(feature = "std")]
+        Err(StorageError::Full(_)) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -86,9 +90,7 @@ impl Raft {
             last.index
         } else {
             debug!(self.logger, "snapshot {last} is ahead of the log -> install it");
-            let overtaken = std::mem::replace(&mut self.membership, snapshot.membership.clone());
-            // If several snapshots wait to be restored, keep the membership from before the first one.
-            self.overtaken.get_or_insert_with(|| Box::new(overtaken));
+            self.membership = snapshot.membership.clone();
             self.log.install(snapshot);
             self.matched_prefix.truncate_to(last.index);
             debug_assert!(

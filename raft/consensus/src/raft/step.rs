@@ -1,11 +1,12 @@
 //! The handling of messages: first the terms are compared, then a table says which function handles the message.
 
+use bytes::Bytes;
 use slog::{debug, warn};
 
-use super::{Raft, election::Candidacy, role::RoleKind};
+use super::{Raft, election::Candidacy, role::StateRole};
 use crate::{
     error::StepError,
-    message::{Echo, Envelope, Message},
+    message::{Envelope, Message},
     types::{NodeId, Term},
 };
 
@@ -121,7 +122,7 @@ impl Raft {
             // §6.2).
             Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
                 debug!(self.logger, "{from} leads term {term}, before {} -> tell it", self.term);
-                self.send(from, Message::HeartbeatResponse { echo: Echo::default() });
+                self.send(from, Message::HeartbeatResponse { echo: Bytes::new() });
             }
             Message::PreVoteRequest { .. } => {
                 self.send(from, Message::PreVoteResponse { granted: false, committed: None });
@@ -151,7 +152,7 @@ impl Raft {
     /// Calls the function that handles this kind of message in the current role. The message is of the current term,
     /// unless it is about a pre-vote.
     fn dispatch(&mut self, from: NodeId, term: Term, message: Message) -> Result<(), StepError> {
-        use RoleKind::{Candidate, Follower, Leader, PreCandidate};
+        use StateRole::{Candidate, Follower, Leader, PreCandidate};
         let name = message.name();
         match (message, self.role.kind()) {
             (
@@ -185,7 +186,7 @@ impl Raft {
                 return self.on_append_rejected(from, rejected, hint);
             }
             (Message::EntriesLost { hint, losses }, Leader) => return self.on_entries_lost(from, hint, losses),
-            (Message::HeartbeatResponse { echo }, Leader) => return self.on_heartbeat_response(from, &echo),
+            (Message::HeartbeatResponse { echo }, Leader) => self.on_heartbeat_response(from, &echo),
 
             (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
                 self.forwards.refused(&sequences, is_storage_full);

@@ -1,8 +1,9 @@
 //! Storage in memory, for tests, benchmarks, and clusters that may lose their data.
 
+use alloc::format;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::{HardState, InitialState, Snapshot, SnapshotData, Storage, StorageError, StorageWriter};
+use super::{HardState, RaftState, Snapshot, Storage, StorageError, StorageWriter};
 use crate::{
     entries::Entries,
     log::in_memory::InMemoryLog,
@@ -25,7 +26,8 @@ pub struct MemStorage {
 struct Inner {
     hard_state: HardState,
     log: InMemoryLog,
-    membership: Membership,
+    /// The members with which the storage was created.
+    initial_membership: Membership,
     /// The snapshot contains everything up to the base of `log`, and possibly more.
     snapshot: Option<Snapshot>,
 }
@@ -38,7 +40,7 @@ impl Default for MemStorage {
 
 impl MemStorage {
     /// Creates empty storage, for a node that joins a running cluster. The node learns who the members are from the
-    /// first [change of membership](crate::RawNode::apply_conf_change) in the log, or from a snapshot.
+    /// first change of membership in the log, or from a snapshot.
     #[must_use]
     pub fn new() -> Self {
         Self::with_membership(Membership::default())
@@ -53,7 +55,8 @@ impl MemStorage {
     #[must_use]
     pub fn with_membership(membership: Membership) -> Self {
         let log = InMemoryLog::after(EntryId::ZERO);
-        let inner = Inner { hard_state: HardState::default(), membership, snapshot: None, log };
+        let inner =
+            Inner { hard_state: HardState::default(), initial_membership: membership, snapshot: None, log };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -67,7 +70,7 @@ impl MemStorage {
     ///
     /// # Errors
     /// [`StorageError::Unavailable`] if they would leave a gap, [`StorageError::Compacted`] if they would
-    /// replace what the snapshot holds, [`StorageError::Io`] if terms would go down.
+    /// replace what the snapshot holds, [`StorageError::Other`] if terms would go down.
     pub fn append(&self, entries: &Entries) -> Result<(), StorageError> {
         self.inner().append(entries)
     }
@@ -77,47 +80,10 @@ impl MemStorage {
         self.inner().hard_state = hard_state;
     }
 
-    /// Sets the membership as of the last entry that the state machine will remember after a restart:
-    /// [`Config::applied`](crate::Config::applied), or what the snapshot holds.
-    pub fn set_membership(&self, membership: Membership) {
-        self.inner().membership = membership;
-    }
-
     /// The hard state as last written.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         self.inner().hard_state
-    }
-
-    /// Creates a snapshot from `data`, which is the state as of the entry at `index`. The log does not change.
-    ///
-    /// # Errors
-    /// [`StorageError`] if that entry is not in the log.
-    pub fn create_snapshot(
-        &self,
-        index: LogIndex,
-        data: impl Into<SnapshotData>,
-    ) -> Result<Snapshot, StorageError> {
-        let mut inner = self.inner();
-        let last = EntryId { term: inner.term(index)?, index };
-        let snapshot = Snapshot { last, membership: inner.membership.clone(), data: data.into() };
-        inner.snapshot = Some(snapshot.clone());
-        inner.check();
-        Ok(snapshot)
-    }
-
-    /// Removes all entries up to `index`, which the snapshot must contain.
-    ///
-    /// # Errors
-    /// [`StorageError::Unavailable`] if it does not.
-    pub fn compact_to(&self, index: LogIndex) -> Result<(), StorageError> {
-        let mut inner = self.inner();
-        if inner.snapshot.as_ref().is_none_or(|snapshot| snapshot.last.index < index) {
-            return Err(StorageError::Unavailable(index));
-        }
-        inner.log.compact(index);
-        inner.check();
-        Ok(())
     }
 }
 
@@ -150,7 +116,6 @@ impl Inner {
 
     fn install(&mut self, snapshot: &Snapshot) {
         self.log = InMemoryLog::after(snapshot.last);
-        self.membership = snapshot.membership.clone();
         self.snapshot = Some(snapshot.clone());
         self.check();
     }
@@ -165,13 +130,17 @@ impl Inner {
 }
 
 fn terms_go_down(previous: EntryId, first: EntryId) -> StorageError {
-    std::io::Error::other(format!("entry {first} cannot follow one of term {}", previous.term)).into()
+    StorageError::Other(format!("entry {first} cannot follow one of term {}", previous.term).into())
 }
 
 impl Storage for MemStorage {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         let inner = self.inner();
-        Ok(InitialState { hard_state: inner.hard_state, membership: inner.membership.clone() })
+        let (snapshot_index, membership) = match &inner.snapshot {
+            Some(snapshot) => (snapshot.last.index, &snapshot.membership),
+            None => (LogIndex::ZERO, &inner.initial_membership),
+        };
+        Ok(RaftState { hard_state: inner.hard_state, snapshot_index, membership: membership.clone() })
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
@@ -198,8 +167,8 @@ impl Storage for MemStorage {
         Ok(self.inner().log.last_id().index)
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        self.inner().snapshot.clone().ok_or(StorageError::SnapshotTemporarilyUnavailable)
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        Ok(self.inner().snapshot.clone())
     }
 }
 
@@ -235,18 +204,19 @@ impl StorageWriter for MemStorage {
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         let mut inner = self.inner();
-        let index = LogIndex(snapshot.last.index.0.saturating_sub(keep));
-        // A state machine that starts again begins with the snapshot.
-        inner.membership = snapshot.membership.clone();
+        let last = snapshot.last;
+        if last.index <= inner.snapshot.as_ref().map_or(LogIndex::ZERO, |stored| stored.last.index) {
+            return Err(StorageError::Compacted(last.index));
+        }
+        if inner.term(last.index)? != last.term {
+            return Err(StorageError::Other(format!("snapshot {last} does not belong to this log").into()));
+        }
+        let index = LogIndex(last.index.0.saturating_sub(keep));
         inner.snapshot = Some(snapshot);
         if index > inner.log.base().index {
             inner.log.compact(index);
         }
         inner.check();
         Ok(())
-    }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        Ok(self.inner().snapshot.clone())
     }
 }

@@ -3,15 +3,26 @@
 //! The core only reads from storage, through [`Storage`]. A [`Ready`](super::Ready) says what has to be written, and
 //! the program that drives the node writes it through a [`StorageWriter`]. [`MemStorage`] implements both, in memory.
 
+#[cfg(feature = "std")]
 mod memory;
+#[cfg(feature = "std")]
+mod saver;
 mod snapshot_data;
 mod writer;
 
-pub use memory::MemStorage;
-pub use snapshot_data::{SnapshotData, SnapshotSource};
-pub use writer::{SnapshotSaver, SnapshotWriter, StorageWriter};
+pub use snapshot_data::SnapshotData;
+pub use writer::StorageWriter;
+#[cfg(feature = "std")]
+pub use {
+    memory::MemStorage,
+    saver::{SnapshotSaver, SnapshotWriter},
+    snapshot_data::SnapshotSource,
+};
 
-use std::{error::Error, io};
+use alloc::boxed::Box;
+use core::error::Error;
+#[cfg(feature = "std")]
+use std::io;
 
 use super::{
     entries::Entries,
@@ -49,12 +60,15 @@ pub struct Snapshot {
     pub data: SnapshotData,
 }
 
-/// What storage contains when a node starts.
+/// What storage contains beside the log and the data of the snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct InitialState {
+pub struct RaftState {
     /// The hard state as last written.
     pub hard_state: HardState,
-    /// The membership as of the last applied entry.
+    /// The last entry of the latest snapshot, or 0 if there is none. The log may also have kept entries before it.
+    pub snapshot_index: LogIndex,
+    /// The membership in that snapshot. If there is none, these are the members with which the storage was created. The node
+    /// finds all later changes in the log by itself.
     pub membership: Membership,
 }
 
@@ -64,11 +78,12 @@ pub struct InitialState {
 /// were compacted into a snapshot. All methods return at once, with what has been written so far. The core keeps recent
 /// entries in memory. So it reads from storage mainly when it starts, and for followers that are far behind.
 pub trait Storage: Send {
-    /// The hard state and the membership with which the node starts.
+    /// The hard state, and the position and the membership of the snapshot, as last written. The node starts with them. Later
+    /// it asks again, to check that its votes were written.
     ///
     /// # Errors
     /// [`StorageError::Io`] if it cannot be read.
-    fn initial_state(&self) -> Result<InitialState, StorageError>;
+    fn initial_state(&self) -> Result<RaftState, StorageError>;
 
     /// The entries from `first` to `last`: at most `max_bytes`, but at least one entry.
     ///
@@ -85,7 +100,7 @@ pub trait Storage: Send {
     /// log.
     fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
 
-    /// The index of the first entry in the log. This is the one after the snapshot, or 1 in a new log.
+    /// The index of the first entry in the log: 1 in a new log, and at most the one after the snapshot.
     ///
     /// # Errors
     /// [`StorageError::Io`] if it cannot be read.
@@ -97,19 +112,19 @@ pub trait Storage: Send {
     /// [`StorageError::Io`] if it cannot be read.
     fn last_index(&self) -> Result<LogIndex, StorageError>;
 
-    /// The latest snapshot. The leader sends it to a follower if the log no longer has the entries that the follower
-    /// needs.
+    /// The latest snapshot, or `None` if there has never been one. The state machine is restored from it when the node
+    /// starts, and a leader sends it to a follower if the log no longer has the entries that the follower needs.
     ///
     /// # Errors
-    /// [`StorageError::SnapshotTemporarilyUnavailable`] if it is still being created. The core then tries again later.
-    fn snapshot(&self) -> Result<Snapshot, StorageError>;
+    /// [`StorageError::SnapshotTemporarilyUnavailable`] if it is still being created. A leader then tries again later.
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError>;
 }
 
 /// For a storage that is built on a library with errors of its own. A [`StorageError`] in the box comes out unchanged. Any
-/// other error becomes [`StorageError::Io`], which stops the node.
+/// other error becomes [`StorageError::Other`], which stops the node.
 impl From<Box<dyn Error + Send + Sync>> for StorageError {
     fn from(error: Box<dyn Error + Send + Sync>) -> Self {
-        error.downcast().map_or_else(|error| Self::Io(io::Error::other(error)), |error| *error)
+        error.downcast().map_or_else(Self::Other, |error| *error)
     }
 }
 
@@ -132,11 +147,16 @@ pub enum StorageError {
     SnapshotTemporarilyUnavailable,
     /// The disk is full, or the operating system has no file descriptors or memory left. Nothing has changed and
     /// nothing is lost, and the same call can be made again later.
+    #[cfg(feature = "std")]
     #[error("there is no room to go on with the log: free some, and the node goes on by itself ({0})")]
     Full(#[source] io::Error),
     /// Reading or writing has failed. The node must stop, because entries that it has acknowledged may be unreadable.
+    #[cfg(feature = "std")]
     #[error("the log cannot be read or written: stop this node and check its disk ({0})")]
     Io(#[from] io::Error),
+    /// The same, for an error of another kind, such as that of a database or of flash memory.
+    #[error("the log cannot be read or written: stop this node and check its storage ({0})")]
+    Other(#[source] Box<dyn Error + Send + Sync>),
 }
 
 crate::debug_as_display!(StorageError);

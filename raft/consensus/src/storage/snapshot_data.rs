@@ -1,12 +1,17 @@
 //! The contents of a snapshot, which may be larger than the memory.
 
+use core::fmt;
+#[cfg(feature = "std")]
 use std::{
-    fmt,
+    boxed::Box,
     io::{self, Read},
     sync::Arc,
+    vec::Vec,
 };
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
+
+use super::StorageError;
 
 /// The state of a state machine as bytes, in memory or elsewhere. Clones share the bytes.
 ///
@@ -19,6 +24,7 @@ pub struct SnapshotData(Contents);
 #[derive(Clone)]
 enum Contents {
     InMemory(Bytes),
+    #[cfg(feature = "std")]
     External(Arc<dyn SnapshotSource>),
 }
 
@@ -26,6 +32,7 @@ enum Contents {
 ///
 /// The contents must not change, and must be readable as long as this value exists, also when there are newer
 /// snapshots. A leader may take hours to send them over a slow network, and opens them again after each interruption.
+#[cfg(feature = "std")]
 pub trait SnapshotSource: Send + Sync + 'static {
     /// The size of the contents in bytes.
     fn size(&self) -> u64;
@@ -39,6 +46,7 @@ pub trait SnapshotSource: Send + Sync + 'static {
 
 impl SnapshotData {
     /// Creates the contents of a snapshot from a source that is not in memory.
+    #[cfg(feature = "std")]
     pub fn from_source(source: impl SnapshotSource) -> Self {
         Self(Contents::External(Arc::new(source)))
     }
@@ -48,6 +56,7 @@ impl SnapshotData {
     pub fn size(&self) -> u64 {
         match &self.0 {
             Contents::InMemory(bytes) => bytes.len() as u64,
+            #[cfg(feature = "std")]
             Contents::External(source) => source.size(),
         }
     }
@@ -56,9 +65,10 @@ impl SnapshotData {
     ///
     /// # Errors
     /// If the contents cannot be read, or are damaged.
+    #[cfg(feature = "std")]
     pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         match &self.0 {
-            Contents::InMemory(bytes) => Ok(Box::new(bytes.clone().reader())),
+            Contents::InMemory(bytes) => Ok(Box::new(io::Cursor::new(bytes.clone()))),
             Contents::External(source) => source.open(),
         }
     }
@@ -66,10 +76,11 @@ impl SnapshotData {
     /// Reads all contents into memory.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
-    pub fn to_bytes(&self) -> io::Result<Bytes> {
+    /// [`StorageError`] if the contents cannot be read, or are damaged.
+    pub fn to_bytes(&self) -> Result<Bytes, StorageError> {
         match &self.0 {
             Contents::InMemory(bytes) => Ok(bytes.clone()),
+            #[cfg(feature = "std")]
             Contents::External(source) => {
                 let mut bytes = Vec::new();
                 source.open()?.read_to_end(&mut bytes)?;
@@ -97,7 +108,9 @@ impl PartialEq for SnapshotData {
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (Contents::InMemory(one), Contents::InMemory(other)) => one == other,
+            #[cfg(feature = "std")]
             (Contents::External(one), Contents::External(other)) => Arc::ptr_eq(one, other),
+            #[cfg(feature = "std")]
             (Contents::InMemory(_), Contents::External(_))
             | (Contents::External(_), Contents::InMemory(_)) => false,
         }
@@ -110,6 +123,7 @@ impl fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Contents::InMemory(bytes) => bytes.fmt(f),
+            #[cfg(feature = "std")]
             Contents::External(source) => write!(f, "{} bytes elsewhere", source.size()),
         }
     }

@@ -1,13 +1,9 @@
 //! The write side of a node's storage, which is used by the program that drives the core.
 
-use std::io::{self, Write};
+use alloc::boxed::Box;
 
 use super::{Snapshot, Storage, StorageError};
-use crate::{
-    quorum::Membership,
-    ready::Ready,
-    types::{EntryId, LogIndex},
-};
+use crate::ready::Ready;
 
 /// The write side of a node's storage.
 ///
@@ -32,7 +28,7 @@ pub trait StorageWriter: Send {
     /// # Errors
     /// [`StorageError::Full`] if there is no room. Nothing has changed then, and the same `Ready` can be staged again
     /// later, but no later one before it. After any other [`StorageError`], it is unknown what is durable. Stop the
-    /// node, and write nothing more.
+    /// node, and write nothing more. Entries that would leave a gap in the log are an error too.
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError>;
 
     /// Makes everything durable that was staged, and lets the reader see it. If nothing was staged, this does nothing.
@@ -78,8 +74,9 @@ pub trait StorageWriter: Send {
     ///
     /// By default, a snapshot stays in memory until [`compact`](Self::compact) is called with it. `compact` must then make
     /// it durable. That is enough for small states. With a large one, `compact` would hold up the log.
-    fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
-        Box::new(MemorySaver)
+    #[cfg(feature = "std")]
+    fn snapshot_saver(&self) -> Box<dyn super::SnapshotSaver> {
+        Box::new(super::saver::MemorySaver)
     }
 
     /// For storage that several groups share. From now on, it calls `call` when a snapshot of this group would free
@@ -92,68 +89,12 @@ pub trait StorageWriter: Send {
     /// them. This is called before each compaction, with 0 if there is no such follower. It does nothing by default.
     fn retain_kept_entries(&mut self, _max_bytes: u64) {}
 
-    /// Replaces a part of the log by `snapshot`, which was [saved](SnapshotSaver::save) before. The last `keep` entries
-    /// that the snapshot contains stay in the log, for followers that are a little behind.
+    /// Replaces a part of the log by `snapshot`, and makes that durable. The snapshot comes from
+    /// [`RawNode::create_snapshot`](crate::RawNode::create_snapshot), or was [saved](Self::snapshot_saver) before. The last `keep`
+    /// entries that it contains stay in the log, for followers that are a little behind.
     ///
     /// # Errors
-    /// [`StorageError`]. The log has not changed then.
+    /// [`StorageError::Compacted`] if storage already has this snapshot or a later one, such as one that has just come from the
+    /// leader. Another [`StorageError`] if the log does not have the snapshot's last entry. The log has not changed then.
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError>;
-
-    /// The snapshot with which the state machine starts, if there is one. By default, this is the reader's snapshot.
-    ///
-    /// # Errors
-    /// [`StorageError`] if it cannot be read.
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        match self.reader().snapshot() {
-            Err(StorageError::SnapshotTemporarilyUnavailable) => Ok(None),
-            found => found.map(Some),
-        }
-    }
-
-    /// The last entry that is durable.
-    ///
-    /// # Errors
-    /// [`StorageError`] if it cannot be read.
-    fn last_index(&self) -> Result<LogIndex, StorageError> {
-        self.reader().last_index()
-    }
 }
-
-/// Saves snapshots of the state machine, without changing the log.
-pub trait SnapshotSaver: Send {
-    /// Writes a snapshot to disk, and makes it durable. `write` provides its contents. The snapshot replaces a part of
-    /// the log only when [`StorageWriter::compact`] is called with the returned value. Until then, the log stays as it
-    /// was.
-    ///
-    /// # Errors
-    /// [`StorageError`], also if `write` fails. Nothing has changed then.
-    fn save(
-        &self,
-        last: EntryId,
-        membership: Membership,
-        write: SnapshotWriter,
-    ) -> Result<Snapshot, StorageError>;
-}
-
-/// Keeps snapshots in memory.
-struct MemorySaver;
-
-impl SnapshotSaver for MemorySaver {
-    fn save(
-        &self,
-        last: EntryId,
-        membership: Membership,
-        write: SnapshotWriter,
-    ) -> Result<Snapshot, StorageError> {
-        let mut data = Vec::new();
-        write(&mut data)?;
-        Ok(Snapshot { last, membership, data: data.into() })
-    }
-}
-
-/// Writes the state of a state machine, piece by piece, so that it need not be in memory twice. It is called on a
-/// separate thread. If it returns an error, no snapshot is created, and the log stays longer.
-///
-/// It may be called more than once, for example if a connection was interrupted. It must write the same bytes each
-/// time.
-pub type SnapshotWriter = Box<dyn Fn(&mut dyn Write) -> io::Result<()> + Send>;

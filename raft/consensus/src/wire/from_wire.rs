@@ -1,12 +1,14 @@
 //! Converts messages from the wire format, and checks them.
 
+use alloc::{boxed::Box, vec::Vec};
+
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, WireError, proto};
 use crate::{
-    ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, Joint, LogIndex,
-    Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters, codec::validate,
+    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, JointConfig, LogIndex,
+    MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, codec::validate,
 };
 
 pub(super) fn envelope(wire: proto::Message) -> Result<Envelope, WireError> {
@@ -43,8 +45,8 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
         Type::Heartbeat if &wire.context[..] == COMMIT_NOTICE => Message::CommitNotice { commit },
         Type::Heartbeat if &wire.context[..] == VERIFY_MATCH => Message::VerifyMatch { matched: id, losses },
         Type::HeartbeatResponse if wire.reject => Message::EntriesLost { hint: id, losses },
-        Type::Heartbeat => Message::Heartbeat { commit, echo: Echo(wire.context) },
-        Type::HeartbeatResponse => Message::HeartbeatResponse { echo: Echo(wire.context) },
+        Type::Heartbeat => Message::Heartbeat { commit, echo: wire.context },
+        Type::HeartbeatResponse => Message::HeartbeatResponse { echo: wire.context },
         Type::Propose if wire.reject => Message::ProposeRefused {
             sequences: unpacked(&wire.context)?,
             is_storage_full: wire.reject_hint == 1,
@@ -148,8 +150,10 @@ pub(super) fn snapshot(wire: Option<proto::Snapshot>) -> Result<Snapshot, WireEr
 /// Converts a membership. The caller validates it, because the rules depend on where it is used.
 pub(super) fn membership(wire: proto::ConfState) -> Membership {
     let ids = |nodes: Vec<u64>| nodes.into_iter().map(NodeId).collect();
-    let voters =
-        Joint { incoming: Voters::new(ids(wire.voters)), outgoing: Voters::new(ids(wire.voters_outgoing)) };
+    let voters = JointConfig {
+        incoming: MajorityConfig::new(ids(wire.voters)),
+        outgoing: MajorityConfig::new(ids(wire.voters_outgoing)),
+    };
     Membership {
         voters,
         learners: ids(wire.learners),

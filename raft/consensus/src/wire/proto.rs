@@ -2,6 +2,8 @@
 //!
 //! A test compares them with `proto/quorate.proto`, so change both files together.
 
+use alloc::vec::Vec;
+
 use bytes::Bytes;
 
 #[derive(Clone, PartialEq, prost::Message)]

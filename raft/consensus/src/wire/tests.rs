@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use super::{WireError, decode, encode};
 use crate::{
-    ChangeStep, ConfChange, Context, Echo, Entries, Entry, EntryId, EntryKind, Envelope, LogIndex,
-    Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, Voters,
+    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, LogIndex, MajorityConfig,
+    Membership, Message, NodeId, Proposal, Snapshot, Term, Transition,
 };
 
 fn over_the_wire(envelope: &Envelope) -> Result<Envelope, WireError> {
@@ -73,7 +73,7 @@ fn membership() -> impl Strategy<Value = Membership> {
     (voters, nodes(5), nodes(3), nodes(3), any::<bool>()).prop_map(
         |(voters, outgoing, learners, learners_next, auto_leave)| {
             let mut membership = Membership::of_voters(voters.into_iter().map(NodeId));
-            membership.voters.outgoing = Voters::new(outgoing);
+            membership.voters.outgoing = MajorityConfig::new(outgoing);
             Membership { learners, learners_next, auto_leave, ..membership }
         },
     )
@@ -116,8 +116,8 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (entry_id(), any::<u32>()).prop_map(|(matched, losses)| Message::VerifyMatch { matched, losses }),
         (entry_id(), any::<u32>()).prop_map(|(hint, losses)| Message::EntriesLost { hint, losses }),
         snapshot().prop_map(|snapshot| Message::SnapshotRequest { snapshot }),
-        (index(), bytes()).prop_map(|(commit, echo)| Message::Heartbeat { commit, echo: Echo(echo) }),
-        bytes().prop_map(|echo| Message::HeartbeatResponse { echo: Echo(echo) }),
+        (index(), bytes()).prop_map(|(commit, echo)| Message::Heartbeat { commit, echo }),
+        bytes().prop_map(|echo| Message::HeartbeatResponse { echo }),
         index().prop_map(|commit| Message::CommitNotice { commit }),
         prop::collection::vec(proposal(), 0..4).prop_map(|proposals| Message::Propose { proposals }),
         (prop::collection::vec(any::<u64>(), 0..4), any::<bool>()).prop_map(

@@ -1,5 +1,7 @@
 //! Converts messages to the wire format.
 
+use alloc::vec;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
@@ -49,9 +51,9 @@ fn body(message: &Message) -> proto::Message {
         Message::SnapshotRequest { snapshot: state } => {
             proto::Message { snapshot: Some(snapshot(state)), ..of_type(Type::Snapshot) }
         }
-        Message::Heartbeat { commit, echo } => heartbeat(*commit, echo.0.clone()),
+        Message::Heartbeat { commit, echo } => heartbeat(*commit, echo.clone()),
         Message::HeartbeatResponse { echo } => {
-            proto::Message { context: echo.0.clone(), ..of_type(Type::HeartbeatResponse) }
+            proto::Message { context: echo.clone(), ..of_type(Type::HeartbeatResponse) }
         }
         Message::CommitNotice { commit } => heartbeat(*commit, Bytes::from_static(COMMIT_NOTICE)),
         Message::Propose { proposals } => {

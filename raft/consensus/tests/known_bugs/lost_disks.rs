@@ -2,7 +2,7 @@
 
 use harness::{Cluster, envelope, kind, log_of};
 use quorate_consensus::{
-    CampaignError, Echo, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, StepError,
+    Bytes, CampaignError, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, StepError,
 };
 
 const ELECTION: u32 = 10;
@@ -169,7 +169,7 @@ fn c17_wiped_node_refuses_the_vote_too() {
 fn second_leader_of_a_term_is_refused() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let heartbeat = Message::Heartbeat { commit: LogIndex(0), echo: Echo::default() };
+    let heartbeat = Message::Heartbeat { commit: LogIndex(0), echo: Bytes::new() };
     cluster.step(envelope(3, 2, 1, heartbeat));
     assert!(matches!(cluster.refused[..], [StepError::SecondLeader { .. }]));
     assert_eq!(cluster.status(2).leader, Some(NodeId(1)));

@@ -62,7 +62,7 @@ fn c13_committed_and_not_applied_before_the_restart() {
     let mut node = start(disk(&[1, 1, 1], 1, 3), 1).unwrap();
     let ready = node.ready().unwrap();
     let ids: Vec<_> =
-        ready.committed.iter().flat_map(|run| run.iter()).map(|entry| entry.id.index.0).collect();
+        ready.committed_entries.iter().flat_map(|run| run.iter()).map(|entry| entry.id.index.0).collect();
     assert_eq!(ids, [2, 3]);
 }
 
@@ -163,7 +163,7 @@ fn c16_all_nodes_die_at_once() {
 #[test]
 fn c18_commit_index_is_ahead_of_a_log_that_lost_its_end() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[1], &[1]]);
-    let heartbeat = Message::Heartbeat { commit: LogIndex(9), echo: quorate_consensus::Echo::default() };
+    let heartbeat = Message::Heartbeat { commit: LogIndex(9), echo: quorate_consensus::Bytes::new() };
     cluster.step(envelope(2, 1, 1, heartbeat));
     assert!(matches!(cluster.refused[..], [StepError::CommitBeyondLog { .. }]));
     assert_eq!((cluster.committed(1), cluster.terms(1)), (0, vec![1, 1]));

@@ -1,7 +1,7 @@
 //! Slow writes and slow state machines: what a node must not do before they have finished.
 
 use harness::{Cluster, envelope, kind, run_after};
-use quorate_consensus::{Echo, Entries, EntryId, LogIndex, Message, NodeId, Proposed, RawNode, RoleKind};
+use quorate_consensus::{Bytes, Entries, EntryId, LogIndex, Message, NodeId, Proposed, RawNode, StateRole};
 
 fn append(from: u64, term: u64, previous: EntryId, entries: Entries) -> quorate_consensus::Envelope {
     envelope(from, 1, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
@@ -42,7 +42,7 @@ fn b10_write_ends_when_its_entry_is_replaced() {
     cluster.finish_write(1);
     assert_eq!(cluster.terms(1), [1, 1], "2@1 is on disk");
     assert_eq!(cluster.status(1).durable, LogIndex(1), "and no longer in the log");
-    let heartbeat = Message::Heartbeat { commit: LogIndex(2), echo: Echo::default() };
+    let heartbeat = Message::Heartbeat { commit: LogIndex(2), echo: Bytes::new() };
     cluster.step(envelope(2, 1, 2, heartbeat));
     cluster.finish_writes(1);
     assert_eq!(
@@ -229,11 +229,11 @@ fn c10_nothing_is_applied_that_a_crash_takes_away() {
     assert_eq!(cluster.committed(1), 2, "by the disks of n2 and n3");
     cluster.finish_applies(1);
     assert_eq!(cluster.status(1).applied, LogIndex(1), "not while it leads");
-    cluster.step(envelope(2, 1, 2, Message::Heartbeat { commit: LogIndex(2), echo: Echo::default() }));
+    cluster.step(envelope(2, 1, 2, Message::Heartbeat { commit: LogIndex(2), echo: Bytes::new() }));
     cluster.finish_applies(1);
     assert_eq!(
         (cluster.role(1), cluster.applied(1).len()),
-        (RoleKind::Follower, 0),
+        (StateRole::Follower, 0),
         "nor when it no longer does"
     );
     cluster.crash(1);
@@ -257,7 +257,7 @@ fn c19_candidate_whose_entries_are_still_being_written() {
     cluster.lose_in_flight();
     cluster.tick(2, 20);
     cluster.settle();
-    assert_eq!(cluster.role(2), RoleKind::Candidate, "its request for votes waits for its own vote");
+    assert_eq!(cluster.role(2), StateRole::Candidate, "its request for votes waits for its own vote");
     for _ in 0..3 {
         cluster.finish_writes(2);
         cluster.settle();

@@ -1,7 +1,7 @@
 //! Elections while a disk hangs or is slow.
 
 use harness::{Cluster, kind};
-use quorate_consensus::{NodeId, RawNode, RoleKind};
+use quorate_consensus::{NodeId, RawNode, StateRole};
 
 const ELECTION: u32 = 10;
 
@@ -43,7 +43,7 @@ fn a17_node_whose_disk_hangs_is_not_elected() {
     for _ in 0..10 {
         cluster.on(1, RawNode::campaign).unwrap();
         cluster.settle();
-        assert_eq!(cluster.role(1), RoleKind::Candidate, "all would vote for it, if it could ask");
+        assert_eq!(cluster.role(1), StateRole::Candidate, "all would vote for it, if it could ask");
     }
     assert!((2..=3).all(|id| cluster.term(id) == 0), "and nobody's term has changed");
 }
@@ -66,7 +66,7 @@ fn a20_vote_that_takes_long_to_write() {
         // The network is slow too: when the election timeout of n2 expires, the leader's first messages are still in
         // transit.
         cluster.tick(2, 2 * ELECTION);
-        assert_eq!(cluster.role(2), RoleKind::PreCandidate);
+        assert_eq!(cluster.role(2), StateRole::PreCandidate);
         cluster.deliver(|m| m.from == NodeId(2));
         cluster.deliver(|_| true);
         cluster.finish_writes(2);
@@ -91,8 +91,8 @@ fn a20_timer_runs_from_when_the_vote_is_durable() {
         cluster.tick(2, ELECTION - 1);
         cluster.finish_write(2);
         cluster.tick(2, ELECTION - 1);
-        assert_eq!((cluster.role(2), cluster.term(2)), (RoleKind::Follower, 1), "seed {seed}");
+        assert_eq!((cluster.role(2), cluster.term(2)), (StateRole::Follower, 1), "seed {seed}");
         cluster.tick(2, ELECTION);
-        assert_eq!((cluster.role(2), cluster.term(2)), (RoleKind::Candidate, 2), "but not for ever");
+        assert_eq!((cluster.role(2), cluster.term(2)), (StateRole::Candidate, 2), "but not for ever");
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use harness::{Cluster, add_learner, envelope, kind, run_after};
 use quorate_consensus::{
     CampaignError, Config, EntryId, Envelope, ForwardOutcome, LogIndex, Membership, Message, NodeId,
-    ProgressState, RawNode, RoleKind, Snapshot, SnapshotStatus, StepError,
+    ProgressState, RawNode, Snapshot, SnapshotStatus, StateRole, StepError,
 };
 
 pub(crate) fn snapshot(from: u64, to: u64, term: u64, last: EntryId) -> Envelope {
@@ -52,7 +52,7 @@ fn d1_transport_reports_the_failure() {
     cluster.lose("snapshot_request");
     cluster.pass(5);
     cluster.heal();
-    cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Lost));
+    cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Failure));
     cluster.pass(2);
     cluster.assert_agreement();
 }
@@ -68,7 +68,7 @@ fn lost_snapshot_is_sent_again_though_there_is_a_newer_one() {
     cluster.propose(1, "c");
     cluster.settle();
     cluster.node(1).compact(1);
-    cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Lost));
+    cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Failure));
     cluster.pass(2);
     let progress = cluster.progress(1, 3);
     assert!(matches!(progress.state, ProgressState::Snapshot { .. }));
@@ -127,7 +127,7 @@ fn d4_no_entries_to_apply_beside_a_snapshot() {
     };
     raw.step(envelope(2, 1, 1, more)).unwrap();
     cluster.node(1).take_ready(|ready| {
-        assert!(ready.snapshot.is_some() && ready.committed.is_empty());
+        assert!(ready.snapshot.is_some() && ready.committed_entries.is_empty());
         assert_eq!(
             ready.entries.iter().flat_map(|run| run.iter()).count(),
             1,
@@ -249,7 +249,7 @@ fn d13_snapshot_of_an_earlier_term_in_office() {
     // The old snapshot arrives, and the transport reports this.
     cluster.step(old);
     assert_eq!(cluster.status(3).last_index, LogIndex(1), "n3 is in a newer term");
-    cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Arrived));
+    cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Finish));
     cluster.settle();
     assert_eq!(cluster.progress(1, 3).matched, LogIndex::ZERO);
     cluster.step(new);
@@ -383,10 +383,10 @@ fn d19_snapshot_of_nothing() {
 fn j5_candidate_takes_the_snapshot_of_the_winner() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
     cluster.on(3, RawNode::campaign).unwrap();
-    assert_eq!(cluster.role(3), RoleKind::Candidate);
+    assert_eq!(cluster.role(3), StateRole::Candidate);
     cluster.lose_in_flight();
     cluster.step(snapshot(2, 3, 1, EntryId::new(1, 5)));
-    assert_eq!((cluster.role(3), cluster.status(3).leader), (RoleKind::Follower, Some(NodeId(2))));
+    assert_eq!((cluster.role(3), cluster.status(3).leader), (StateRole::Follower, Some(NodeId(2))));
     assert_eq!(cluster.status(3).applied, LogIndex(5));
     assert_eq!(cluster.take_sent(), ["n3@1 → n2 AppendAccepted matched=5"]);
 }

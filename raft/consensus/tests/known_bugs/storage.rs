@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 use harness::{envelope, log_of};
 use quorate_consensus::{
-    Config, Entries, EntryId, Envelope, InitialState, LogIndex, MemStorage, Message, NewError, NodeId,
-    RawNode, Snapshot, StepError, Storage, StorageError, StorageWriter, Term,
+    Config, Entries, EntryId, Envelope, LogIndex, MemStorage, Message, NewError, NodeId, RaftState, RawNode,
+    Snapshot, StepError, Storage, StorageError, StorageWriter, Term,
 };
 use slog::{Discard, Logger, o};
 
@@ -56,7 +56,7 @@ impl Reader {
 }
 
 impl Storage for Reader {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.disk.initial_state()
     }
 
@@ -143,7 +143,9 @@ fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
             disk.write(&ready).unwrap();
             sent.append(&mut ready.messages_after_write);
             answers.extend(sent.into_iter().filter_map(|message| follower.answer(message)));
-            applied.extend(ready.committed.iter().flat_map(|run| run.iter()).map(|entry| entry.id.index.0));
+            applied.extend(
+                ready.committed_entries.iter().flat_map(|run| run.iter()).map(|entry| entry.id.index.0),
+            );
             node.advance(ready);
         }
         let Some(answer) = answers.front().cloned() else { break };
@@ -190,11 +192,11 @@ fn c5_storage_gives_more_than_it_was_asked_for() {
     node.step(envelope(2, 1, 1, Message::AppendRequest { previous, entries, commit: LogIndex(3) })).unwrap();
     for commit in [3, 6] {
         let heartbeat =
-            Message::Heartbeat { commit: LogIndex(commit), echo: quorate_consensus::Echo::default() };
+            Message::Heartbeat { commit: LogIndex(commit), echo: quorate_consensus::Bytes::new() };
         node.step(envelope(2, 1, 1, heartbeat)).unwrap();
         while node.has_ready() {
             let ready = node.ready().unwrap();
-            pages.extend(ready.committed.iter().map(ToString::to_string));
+            pages.extend(ready.committed_entries.iter().map(ToString::to_string));
             node.on_written(ready.number);
         }
         assert_eq!(node.status().hard_state.commit, LogIndex(commit));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use harness::{Cluster, envelope};
-use quorate_consensus::{Echo, Entries, EntryId, Envelope, LogIndex, Membership, Message, NodeId, Snapshot};
+use quorate_consensus::{Entries, EntryId, Envelope, LogIndex, Membership, Message, NodeId, Snapshot};
 
 /// The election timeout, in ticks.
 pub(crate) const ELECTION: u32 = 10;
@@ -28,7 +28,7 @@ pub(crate) fn empty_append() -> Message {
 }
 
 pub(crate) fn heartbeat(commit: u64) -> Message {
-    Message::Heartbeat { commit: LogIndex(commit), echo: Echo::default() }
+    Message::Heartbeat { commit: LogIndex(commit), echo: Bytes::new() }
 }
 
 pub(crate) fn accepted(matched: u64) -> Message {

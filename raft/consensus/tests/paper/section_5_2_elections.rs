@@ -1,7 +1,7 @@
 //! §5.2, Leader election.
 
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{RawNode, RoleKind};
+use quorate_consensus::{RawNode, StateRole};
 
 use crate::messages::{ELECTION, empty_append, no_pre_vote, vote};
 
@@ -12,7 +12,7 @@ fn follower_that_hears_from_its_leader_stays_one() {
     cluster.elect(1);
     cluster.pass(20 * ELECTION);
     assert!(cluster.leads(1));
-    assert!((2..=3).all(|id| cluster.role(id) == RoleKind::Follower && cluster.term(id) == 1));
+    assert!((2..=3).all(|id| cluster.role(id) == StateRole::Follower && cluster.term(id) == 1));
 }
 
 /// A follower that hears from no leader for its election timeout assumes that there is none.
@@ -49,7 +49,7 @@ fn election_timeout_lies_between_once_and_twice_the_configured_one() {
         let mut cluster = Cluster::with_config(3, |config| config.seed = seed);
         let waited = (1..=20).find(|_| {
             cluster.tick(1, 1);
-            cluster.role(1) == RoleKind::PreCandidate
+            cluster.role(1) == StateRole::PreCandidate
         });
         seen[waited.unwrap() - 1] += 1;
     }
@@ -76,17 +76,17 @@ fn timeout_is_drawn_anew_for_each_election() {
 /// A candidate wins with the votes of a majority, and loses when it cannot get them any more. Otherwise, it waits.
 #[test]
 fn election_is_won_by_a_majority() {
-    let cases: [(u64, u64, u64, RoleKind); 10] = [
-        (1, 0, 0, RoleKind::Leader),
-        (2, 0, 0, RoleKind::Candidate),
-        (2, 1, 0, RoleKind::Leader),
-        (3, 0, 1, RoleKind::Candidate),
-        (3, 1, 0, RoleKind::Leader),
-        (3, 0, 2, RoleKind::Follower),
-        (4, 1, 1, RoleKind::Candidate),
-        (4, 1, 2, RoleKind::Follower),
-        (5, 2, 2, RoleKind::Leader),
-        (5, 1, 3, RoleKind::Follower),
+    let cases: [(u64, u64, u64, StateRole); 10] = [
+        (1, 0, 0, StateRole::Leader),
+        (2, 0, 0, StateRole::Candidate),
+        (2, 1, 0, StateRole::Leader),
+        (3, 0, 1, StateRole::Candidate),
+        (3, 1, 0, StateRole::Leader),
+        (3, 0, 2, StateRole::Follower),
+        (4, 1, 1, StateRole::Candidate),
+        (4, 1, 2, StateRole::Follower),
+        (5, 2, 2, StateRole::Leader),
+        (5, 1, 3, StateRole::Follower),
     ];
     for (count, granted, refused, expected) in cases {
         let mut cluster = no_pre_vote(count);
@@ -106,7 +106,7 @@ fn vote_that_comes_twice_counts_once() {
     for _ in 0..3 {
         cluster.step(envelope(2, 1, 1, vote(true)));
     }
-    assert_eq!(cluster.role(1), RoleKind::Candidate);
+    assert_eq!(cluster.role(1), StateRole::Candidate);
 }
 
 /// A candidate that has won sends heartbeats to all others, and so prevents new elections.
@@ -119,14 +119,14 @@ fn winner_prevents_new_elections() {
     cluster.elect(1);
     for id in 2..=5 {
         cluster.tick(id, ELECTION - 1);
-        assert_eq!(cluster.role(id), RoleKind::Follower);
+        assert_eq!(cluster.role(id), StateRole::Follower);
     }
 }
 
 /// A candidate follows a leader of its own or a newer term, but not one of an older term.
 #[test]
 fn candidate_recognizes_a_leader_of_its_own_term() {
-    for (term, expected) in [(0, RoleKind::Candidate), (1, RoleKind::Follower), (2, RoleKind::Follower)] {
+    for (term, expected) in [(0, StateRole::Candidate), (1, StateRole::Follower), (2, StateRole::Follower)] {
         let mut cluster = no_pre_vote(3);
         cluster.on(1, RawNode::campaign).unwrap();
         cluster.step(envelope(2, 1, term, empty_append()));

@@ -3,7 +3,7 @@
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
     ChangeStep::{AddLearner, AddVoter, Remove},
-    ConfChange, ConfChangeError, EntryId, EntryKind, LogIndex, NodeId, RawNode, RoleKind, Storage,
+    ConfChange, ConfChangeError, EntryId, EntryKind, LogIndex, NodeId, RawNode, StateRole, Storage,
     Transition,
 };
 
@@ -195,7 +195,7 @@ fn learner_is_not_asked_and_does_not_stand() {
     cluster.on(1, RawNode::campaign).unwrap();
     assert!(cluster.network.in_flight.iter().all(|m| m.to.0 != 4));
     cluster.tick(4, 5 * ELECTION);
-    assert_eq!((cluster.role(4), cluster.term(4)), (RoleKind::Follower, 0));
+    assert_eq!((cluster.role(4), cluster.term(4)), (StateRole::Follower, 0));
 }
 
 /// First issue: once it has caught up, it becomes a voter.
@@ -220,7 +220,7 @@ fn leader_outside_the_new_configuration_steps_down() {
     cluster.settle();
     assert!(cluster.leads(1), "it may lead the joint configuration");
     leave(&mut cluster);
-    assert_eq!(cluster.role(1), RoleKind::Follower);
+    assert_eq!(cluster.role(1), StateRole::Follower);
     cluster.pass(10 * ELECTION);
     assert!(matches!(cluster.leader(), Some(2..=4)));
     assert_eq!(cluster.membership(4), "voters=[n2 n3 n4]");

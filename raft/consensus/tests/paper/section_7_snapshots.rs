@@ -2,7 +2,7 @@
 
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
-    ChangeStep, EntryId, LogIndex, Message, NodeId, ProgressState, RawNode, RoleKind, Storage, StorageError,
+    ChangeStep, EntryId, LogIndex, Message, NodeId, ProgressState, RawNode, StateRole, Storage, StorageError,
 };
 
 use crate::messages::{agreement, snapshot};
@@ -218,7 +218,7 @@ fn snapshot_shows_the_leader() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
     cluster.restart_with(1, 4, None, 0);
     cluster.on(1, RawNode::campaign).unwrap();
-    assert_eq!(cluster.role(1), RoleKind::Candidate);
+    assert_eq!(cluster.role(1), StateRole::Candidate);
     cluster.step(snapshot(EntryId::new(3, 9)));
-    assert_eq!((cluster.role(1), cluster.status(1).leader), (RoleKind::Follower, Some(NodeId(2))));
+    assert_eq!((cluster.role(1), cluster.status(1).leader), (StateRole::Follower, Some(NodeId(2))));
 }

@@ -293,7 +293,7 @@ impl World {
         if self.chance(50) {
             self.call(at, "unreachable", |raw| raw.report_unreachable(about));
         } else {
-            let status = if arrived { SnapshotStatus::Arrived } else { SnapshotStatus::Lost };
+            let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
             self.call(at, "snapshot", |raw| raw.report_snapshot(about, status));
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use harness::Node;
-use quorate_consensus::{NodeId, RawNode, Ready, RoleKind, TransferError, TransferOutcome};
+use quorate_consensus::{NodeId, RawNode, Ready, StateRole, TransferError, TransferOutcome};
 
 use crate::{counts::Counts, world::World};
 
@@ -86,13 +86,13 @@ impl World {
         let before = self.nodes[at].status();
         self.note(format_args!("{} transfer to {to}", before.id));
         match self.nodes[at].raw().transfer_leader(to) {
-            Ok(()) if before.role == RoleKind::Leader && to == before.id => {
+            Ok(()) if before.role == StateRole::Leader && to == before.id => {
                 assert!(
                     !self.leader_transfers.begun.is_empty() || !self.leader_transfers.asked.is_empty(),
                     "nothing to call off"
                 );
             }
-            Ok(()) if before.role == RoleKind::Leader => {
+            Ok(()) if before.role == StateRole::Leader => {
                 self.counts.count("transfers begun");
                 self.leader_transfers.begun.entry(before.id).or_default().push((to, 0));
             }
@@ -102,7 +102,7 @@ impl World {
                 self.leader_transfers.asked.insert(to);
             }
             Err(error) => {
-                let leads = before.role == RoleKind::Leader;
+                let leads = before.role == StateRole::Leader;
                 let is_true = match error {
                     TransferError::NotLeader { leader } => !leads && leader == before.leader,
                     TransferError::AlreadyLeader => leads && to == before.id,

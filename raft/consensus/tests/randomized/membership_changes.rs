@@ -1,6 +1,6 @@
 //! The operator who changes the membership, at any time and in any way that is allowed.
 
-use quorate_consensus::{ChangeStep, ConfChange, ConfChangeError, RoleKind, Transition};
+use quorate_consensus::{ChangeStep, ConfChange, ConfChangeError, StateRole, Transition};
 use rand::Rng;
 
 use crate::world::World;
@@ -44,7 +44,7 @@ impl World {
         let Err(error) = self.nodes[at].raw().propose_conf_change(change) else { return true };
         let (is_true, what) = match &error {
             ConfChangeError::NotLeader { leader } => {
-                (status.role != RoleKind::Leader && *leader == status.leader, "changes refused: not leader")
+                (status.role != StateRole::Leader && *leader == status.leader, "changes refused: not leader")
             }
             ConfChangeError::InFlight { index, applied } => {
                 (index > applied && *applied == status.applied, "changes refused: in flight")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use harness::Node;
 use quorate_consensus::{
-    Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, Ready, RoleKind, Status,
+    Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, Ready, StateRole, Status,
     Storage, Term,
 };
 
@@ -58,14 +58,21 @@ impl Oracle {
     pub(crate) fn on_ready(&mut self, id: NodeId, ready: &Ready, counts: &mut Counts) {
         self.memberships.on_ready(id, ready, counts);
         if let Some(snapshot) = &ready.snapshot {
-            assert!(ready.committed.is_empty(), "d4: entries are applied in the same Ready as a snapshot");
+            assert!(
+                ready.committed_entries.is_empty(),
+                "d4: entries are applied in the same Ready as a snapshot"
+            );
             self.expect_committed(snapshot.last);
             self.logs.insert(id, vec![snapshot.last]);
             counts.count("snapshots installed");
         }
         ready.entries.iter().for_each(|run| self.append(id, run));
-        ready.committed.iter().flat_map(|run| run.iter()).for_each(|entry| self.commit(id, entry, counts));
-        if let Some(leadership) = ready.leadership.filter(|l| l.role == RoleKind::Leader) {
+        ready
+            .committed_entries
+            .iter()
+            .flat_map(|run| run.iter())
+            .for_each(|entry| self.commit(id, entry, counts));
+        if let Some(leadership) = ready.leadership.filter(|l| l.role == StateRole::Leader) {
             self.check_leader(id, leadership.term);
         }
     }
@@ -179,10 +186,10 @@ impl Oracle {
         let (id, term) = (status.id, status.hard_state.term);
         self.known_committed = self.known_committed.max(status.hard_state.commit);
         self.memberships.check_in_force(node, &status);
-        if matches!(status.role, RoleKind::PreCandidate | RoleKind::Candidate) {
+        if matches!(status.role, StateRole::PreCandidate | StateRole::Candidate) {
             self.memberships.check_candidate(&status);
         }
-        if status.role == RoleKind::Leader {
+        if status.role == StateRole::Leader {
             match self.leaders.get(&term) {
                 Some(first) => assert_eq!(*first, id, "two nodes lead term {term}"),
                 None => self.check_elected(node, &status, counts),

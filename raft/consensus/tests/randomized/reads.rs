@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use harness::Node;
-use quorate_consensus::{LogIndex, NodeId, ReadId, ReadOutcome, Ready, RoleKind};
+use quorate_consensus::{LogIndex, NodeId, ReadId, ReadOutcome, Ready, StateRole};
 
 use crate::{counts::Counts, world::World};
 
@@ -33,7 +33,7 @@ enum Kind {
 impl Reads {
     fn begin(&mut self, node: &mut Node, by_lease: bool, committed: LogIndex) {
         let status = node.status();
-        let kind = if status.role != RoleKind::Leader {
+        let kind = if status.role != StateRole::Leader {
             if status.membership.learners.contains(&status.id) { Kind::AtLearner } else { Kind::AtFollower }
         } else if by_lease && status.membership.voters.nodes().count() > 1 {
             Kind::ByLease

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::{Joint, Membership, NodeId, VoteResult, Voters};
+use quorate_consensus::{JointConfig, MajorityConfig, Membership, NodeId, VoteResult};
 
 use crate::{
     arguments::{Arguments, Parse, Refusal},
@@ -38,7 +38,7 @@ impl Arithmetic {
     pub(crate) fn committed(arguments: &mut Arguments<'_>) -> Result<String, Refusal> {
         let voters = voters(arguments)?;
         let reached = answers::<u64>(&voters, arguments, "idx")?;
-        let agreed = voters.agreed(|node| reached.get(&node).copied().unwrap_or(0));
+        let agreed = voters.quorum_value(|node| reached.get(&node).copied().unwrap_or(0));
         Ok(format!("{} -> {agreed}", show_answers(&voters, arguments, "idx")?))
     }
 
@@ -58,12 +58,12 @@ impl Arithmetic {
 fn voters(arguments: &mut Arguments<'_>) -> Result<Joint, Refusal> {
     let incoming = arguments.require("who votes")?;
     let outgoing = arguments.option("outgoing")?.unwrap_or_default();
-    Ok(Joint { incoming: Voters::new(incoming), outgoing: Voters::new(outgoing) })
+    Ok(JointConfig { incoming: MajorityConfig::new(incoming), outgoing: MajorityConfig::new(outgoing) })
 }
 
 /// A word for each voter, ascending, each once.
 fn answers<T: Parse>(
-    voters: &Joint,
+    voters: &JointConfig,
     arguments: &mut Arguments<'_>,
     key: &str,
 ) -> Result<BTreeMap<NodeId, T>, Refusal> {
@@ -77,10 +77,10 @@ fn answers<T: Parse>(
 }
 
 /// `n1=12 n2=5 | n2=5 n3=_`: each set with the words for its voters.
-fn show_answers(voters: &Joint, arguments: &mut Arguments<'_>, key: &str) -> Result<String, Refusal> {
+fn show_answers(voters: &JointConfig, arguments: &mut Arguments<'_>, key: &str) -> Result<String, Refusal> {
     let words = arguments.option::<Vec<String>>(key)?.unwrap_or_default();
     let given: BTreeMap<_, _> = voters.nodes().zip(words).collect();
-    let show = |set: &Voters| {
+    let show = |set: &MajorityConfig| {
         let words = set.nodes().iter().map(|node| format!("{node}={}", given[node]));
         words.collect::<Vec<_>>().join(" ")
     };

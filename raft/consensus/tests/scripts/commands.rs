@@ -192,9 +192,9 @@ impl Script {
             "report-snapshot" => {
                 let node = arguments.require("who")?;
                 let status = match arguments.require::<String>("arriving, arrived or lost")?.as_str() {
-                    "arriving" => SnapshotStatus::Arriving,
-                    "arrived" => SnapshotStatus::Arrived,
-                    _ => SnapshotStatus::Lost,
+                    "arriving" => SnapshotStatus::InProgress,
+                    "arrived" => SnapshotStatus::Finish,
+                    _ => SnapshotStatus::Failure,
                 };
                 cluster.call(id, |raw| raw.report_snapshot(node, status))?;
             }

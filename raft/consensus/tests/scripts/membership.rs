@@ -1,6 +1,8 @@
 //! Changes of membership, as scripts write them: `add-voter=4 remove=1 transition=explicit`.
 
-use quorate_consensus::{ChangeStep, ConfChange, Joint, Membership, NodeId, Transition, Voters};
+use quorate_consensus::{
+    ChangeStep, ConfChange, JointConfig, MajorityConfig, Membership, NodeId, Transition,
+};
 
 use crate::arguments::{Arguments, Parse, Refusal};
 
@@ -59,7 +61,8 @@ pub(crate) fn parse_membership(arguments: &mut Arguments<'_>) -> Result<Membersh
         None => (1..=count.unwrap_or(0)).map(NodeId).collect(),
     };
     let outgoing = arguments.option("outgoing")?.unwrap_or_default();
-    let voters = Joint { incoming: Voters::new(voters), outgoing: Voters::new(outgoing) };
+    let voters =
+        JointConfig { incoming: MajorityConfig::new(voters), outgoing: MajorityConfig::new(outgoing) };
     Ok(Membership {
         voters,
         learners: arguments.option("learners")?.unwrap_or_default(),

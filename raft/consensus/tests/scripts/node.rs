@@ -140,7 +140,7 @@ impl Server {
             sent.append(&mut ready.messages);
             self.storage.write(&ready)?;
             sent.append(&mut ready.messages_after_write);
-            self.apply(ready.snapshot.as_deref(), &ready.committed, journal)?;
+            self.apply(ready.snapshot.as_deref(), &ready.committed_entries, journal)?;
             self.tell_answers(&ready, journal);
             self.call(journal, |raw| raw.advance(ready))?;
         }
@@ -156,7 +156,7 @@ impl Server {
         self.tell(show::ready(&ready), journal);
         self.tell_answers(&ready, journal);
         let sent = std::mem::take(&mut ready.messages);
-        let committed = std::mem::take(&mut ready.committed);
+        let committed = std::mem::take(&mut ready.committed_entries);
         if ready.snapshot.is_some() || !committed.is_empty() {
             self.applies.push_back(Apply {
                 number: ready.number,

@@ -40,7 +40,7 @@ pub(crate) fn ready(ready: &Ready) -> String {
     for envelope in &ready.messages_after_write {
         lines.push(format!("after the write, send {envelope}"));
     }
-    for run in &ready.committed {
+    for run in &ready.committed_entries {
         lines.push(format!("apply {run}"));
     }
     lines.join("\n  ")

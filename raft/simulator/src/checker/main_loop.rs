@@ -14,7 +14,7 @@ use crate::{
     violation::{BrokenGuarantee, ensure},
 };
 use quorate::{
-    HardState, LogIndex, Membership, NodeId, RoleKind, Term,
+    HardState, LogIndex, Membership, NodeId, StateRole, Term,
     internals::{ApplyJob, Driver, WriteJob},
 };
 
@@ -31,7 +31,7 @@ pub(crate) struct Turn<'a> {
 /// The visible state of a node.
 pub(super) struct NodeView<'a> {
     pub(super) hard_state: HardState,
-    pub(super) role: RoleKind,
+    pub(super) role: StateRole,
     pub(super) leader: Option<NodeId>,
     pub(super) membership: &'a Membership,
 }
@@ -39,7 +39,7 @@ pub(super) struct NodeView<'a> {
 /// The state of a node before this turn.
 pub(super) struct Before {
     pub(super) hard_state: HardState,
-    pub(super) role: Option<RoleKind>,
+    pub(super) role: Option<StateRole>,
     pub(super) leads: Option<Term>,
     pub(super) effective: LogIndex,
 }
@@ -86,7 +86,7 @@ impl Checker {
     ) -> Result<(), BrokenGuarantee> {
         let before = self.look_at(id, shown, counts)?;
         let mut elected = None;
-        if shown.role == RoleKind::Leader {
+        if shown.role == StateRole::Leader {
             elected = self.record_leader(id, shown.hard_state.term)?;
         }
         for write in writes {

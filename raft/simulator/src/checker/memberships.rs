@@ -9,7 +9,7 @@ use crate::{
     counts::{Count, Counts},
     violation::{BrokenGuarantee, ensure},
 };
-use quorate::{ConfChange, EntryId, LogIndex, Membership, NodeId, RoleKind};
+use quorate::{ConfChange, EntryId, LogIndex, Membership, NodeId, StateRole};
 
 /// With up to this many voters, every pair of quorums is checked.
 const VOTERS_MAX: usize = 12;
@@ -147,7 +147,7 @@ impl Checker {
                 node.effective()
             )
         })?;
-        let stands = |role| matches!(role, RoleKind::PreCandidate | RoleKind::Candidate);
+        let stands = |role| matches!(role, StateRole::PreCandidate | StateRole::Candidate);
         if stands(shown.role) && !before.role.is_some_and(stands) {
             self.check_campaigns(id, before)
         } else {

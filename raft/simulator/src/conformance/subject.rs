@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use quorate::{
     ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId,
-    Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term, consensus::Voters,
+    Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term, consensus::MajorityConfig,
 };
 
 use super::comparison::Finding;
@@ -53,7 +53,7 @@ pub(super) fn initial_members() -> Membership {
 /// Returns a membership in the middle of a change, in which no field is empty.
 pub(super) fn joint() -> Membership {
     let mut membership = Membership::of_voters([2, 3, 4].map(NodeId));
-    membership.voters.outgoing = Voters::new(vec![NodeId(1), NodeId(2), NodeId(5)]);
+    membership.voters.outgoing = MajorityConfig::new(vec![NodeId(1), NodeId(2), NodeId(5)]);
     membership.learners = vec![NodeId(6), NodeId(7)];
     membership.learners_next = vec![NodeId(5)];
     membership.auto_leave = true;

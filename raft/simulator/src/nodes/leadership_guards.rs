@@ -11,7 +11,7 @@ use crate::{
     workload::{Leadership, Workload},
 };
 use quorate::{
-    FencingToken, NodeId, RoleKind, StateMachine as _, Term,
+    FencingToken, NodeId, StateMachine as _, StateRole, Term,
     internals::{GuardChange, GuardReader},
 };
 
@@ -57,7 +57,7 @@ impl<W: Workload> NodeCluster<W> {
             let Some(process) = &mut self.group.nodes[at].process else { return Ok(()) };
             let Some(main_loop) = &process.main_loop else { return Ok(()) };
             let raw = main_loop.driver().raw();
-            let term = (raw.role() == RoleKind::Leader).then(|| raw.hard_state().term);
+            let term = (raw.role() == StateRole::Leader).then(|| raw.hard_state().term);
             if term.is_none() {
                 process.leader_only.epoch_before = process.applier.state_machine().epoch();
             }

@@ -241,7 +241,7 @@ impl<W: Workload> NodeCluster<W> {
             if let Some(sender) = self.position(packet.from)
                 && let Some(process) = &mut self.group.nodes[sender].process
             {
-                process.notify(PeerEvent::Snapshot { node: packet.to, status: SnapshotStatus::Arriving });
+                process.notify(PeerEvent::Snapshot { node: packet.to, status: SnapshotStatus::InProgress });
                 self.wake_soon(sender);
             }
             self.plan_event(self.now + after, Event::Arrival(packet));
@@ -292,7 +292,7 @@ impl<W: Workload> NodeCluster<W> {
             return;
         }
         if let Some(process) = &mut self.group.nodes[at].process {
-            let status = if arrived { SnapshotStatus::Arrived } else { SnapshotStatus::Lost };
+            let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
             process.notify(PeerEvent::Snapshot { node, status });
             if !arrived {
                 process.notify(PeerEvent::Unreachable(node));

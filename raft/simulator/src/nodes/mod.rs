@@ -57,7 +57,7 @@ use super::{
     workload::Workload,
     world::{ActiveFaults, EventQueue},
 };
-use quorate::{NodeId, RoleKind};
+use quorate::{NodeId, StateRole};
 
 /// If so many events happen at the same simulated time, the simulation is in an endless loop.
 const AT_ONCE_MAX: u32 = 1_000_000;
@@ -297,7 +297,7 @@ impl<W: Workload> NodeCluster<W> {
         let leading = self.group.nodes.iter().enumerate().filter(|(at, _)| self.runs(*at));
         let terms = leading.filter_map(|(at, node)| {
             let driver = node.process.as_ref()?.driver()?;
-            (driver.raw().role() == RoleKind::Leader).then(|| (driver.raw().hard_state().term, at))
+            (driver.raw().role() == StateRole::Leader).then(|| (driver.raw().hard_state().term, at))
         });
         terms.max().map(|(_, at)| at)
     }

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use quorate::{ChangeStep, ConfChange, Joint, Membership, NodeId, Transition, Voters};
+use quorate::{ChangeStep, ConfChange, JointConfig, MajorityConfig, Membership, NodeId, Transition};
 
 /// Returns all voters, in the order of their ids.
 pub(super) fn voters(config: &Membership) -> BTreeSet<NodeId> {
-    let Joint { incoming, outgoing } = &config.voters;
+    let JointConfig { incoming, outgoing } = &config.voters;
     incoming.nodes().iter().chain(outgoing.nodes()).copied().collect()
 }
 
 /// Whether the servers for which `agrees` holds are a majority; in a joint configuration, a majority of the old voters and one of the new.
 pub(super) fn is_quorum(config: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
-    let Joint { incoming, outgoing } = &config.voters;
-    let is_majority = |voters: &Voters| {
+    let JointConfig { incoming, outgoing } = &config.voters;
+    let is_majority = |voters: &MajorityConfig| {
         let agreed = voters.nodes().iter().filter(|voter| agrees(**voter)).count();
         agreed * 2 > voters.nodes().len()
     };
@@ -70,7 +70,10 @@ fn configuration(
 ) -> Membership {
     let list = |nodes: &BTreeSet<NodeId>| nodes.iter().copied().collect::<Vec<_>>();
     Membership {
-        voters: Joint { incoming: Voters::new(list(incoming)), outgoing: Voters::new(list(outgoing)) },
+        voters: JointConfig {
+            incoming: MajorityConfig::new(list(incoming)),
+            outgoing: MajorityConfig::new(list(outgoing)),
+        },
         learners: list(learners),
         learners_next: list(learners_next),
         auto_leave,

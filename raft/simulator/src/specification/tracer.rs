@@ -12,7 +12,7 @@ use std::{fmt::Debug, sync::Arc};
 
 use parking_lot::Mutex;
 use quorate::{
-    Config, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, Ready, RoleKind, Term,
+    Config, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, Ready, StateRole, Term,
     tracer::{Call, Tracer},
 };
 
@@ -182,7 +182,7 @@ impl SpecificationTracer {
                 server.handle_append(from, *previous, entries, *commit);
             }
             // Amendment 12.
-            Message::ReadIndexResponse { index, .. } if node.role() == RoleKind::Follower => {
+            Message::ReadIndexResponse { index, .. } if node.role() == StateRole::Follower => {
                 server.commit_index = server.commit_index.max(server.shown.min(*index));
             }
             Message::SnapshotRequest { snapshot } => {
@@ -290,7 +290,7 @@ impl SpecificationTracer {
             }
             server.advance_commit_index();
         }
-        if matches!(role, RoleKind::Follower | RoleKind::PreCandidate) {
+        if matches!(role, StateRole::Follower | StateRole::PreCandidate) {
             // `StepDownToFollower` is always allowed.
             server.state = State::Follower;
         }
@@ -343,9 +343,9 @@ impl SpecificationTracer {
         same("the term", &server.current_term, &hard_state.term)?;
         same("the vote", &server.voted_for, &hard_state.vote)?;
         let state = match node.role() {
-            RoleKind::Follower | RoleKind::PreCandidate => State::Follower,
-            RoleKind::Candidate => State::Candidate,
-            RoleKind::Leader => State::Leader,
+            StateRole::Follower | StateRole::PreCandidate => State::Follower,
+            StateRole::Candidate => State::Candidate,
+            StateRole::Leader => State::Leader,
         };
         same("the role", &server.state, &state)?;
         same("the last entry", &server.log.last(), &last)?;

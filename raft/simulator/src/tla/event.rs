@@ -1,6 +1,6 @@
 //! The events, with the names and values that `Traceetcdraft.tla` expects.
 
-use quorate::{EntryId, LogIndex, Membership, NodeId, RawNode, RoleKind, Term, Voters};
+use quorate::{EntryId, LogIndex, MajorityConfig, Membership, NodeId, RawNode, StateRole, Term};
 use serde::Serialize;
 
 /// A line of the file.
@@ -68,7 +68,7 @@ pub(super) struct Message {
 pub(super) struct View {
     pub(super) term: Term,
     pub(super) vote: Option<NodeId>,
-    pub(super) role: RoleKind,
+    pub(super) role: StateRole,
     pub(super) commit: LogIndex,
     pub(super) last: LogIndex,
     pub(super) membership: Membership,
@@ -79,8 +79,8 @@ impl View {
         let hard_state = node.hard_state();
         let role = match node.role() {
             // The text has no pre-candidates.
-            RoleKind::PreCandidate => RoleKind::Follower,
-            role @ (RoleKind::Follower | RoleKind::Candidate | RoleKind::Leader) => role,
+            StateRole::PreCandidate => StateRole::Follower,
+            role @ (StateRole::Follower | StateRole::Candidate | StateRole::Leader) => role,
         };
         Self {
             term: hard_state.term,
@@ -93,7 +93,7 @@ impl View {
     }
 
     pub(super) fn event(&self, name: &'static str, node: NodeId, msg: Option<Message>) -> Event {
-        let voters = |voters: &Voters| voters.nodes().iter().copied().map(name_of).collect();
+        let voters = |voters: &MajorityConfig| voters.nodes().iter().copied().map(name_of).collect();
         let joint = &self.membership.voters;
         Event {
             name,
@@ -104,9 +104,9 @@ impl View {
                 commit: index(self.commit),
             },
             role: match self.role {
-                RoleKind::Follower | RoleKind::PreCandidate => "StateFollower",
-                RoleKind::Candidate => "StateCandidate",
-                RoleKind::Leader => "StateLeader",
+                StateRole::Follower | StateRole::PreCandidate => "StateFollower",
+                StateRole::Candidate => "StateCandidate",
+                StateRole::Leader => "StateLeader",
             },
             log: index(self.last),
             conf: [voters(&joint.incoming), voters(&joint.outgoing)],

@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate::{
-    EntryId, Envelope, LogIndex, Message as Sent, NodeId, RawNode, Ready, RoleKind,
+    EntryId, Envelope, LogIndex, Message as Sent, NodeId, RawNode, Ready, StateRole,
     tracer::{Call, Tracer},
 };
 
@@ -124,13 +124,13 @@ impl Recorder {
     fn update(&mut self, view: &mut View, envelope: &Envelope, last: EntryId, told: LogIndex) {
         let now = &self.view;
         if envelope.term > view.term {
-            (view.term, view.vote, view.role) = (envelope.term, None, RoleKind::Follower);
+            (view.term, view.vote, view.role) = (envelope.term, None, StateRole::Follower);
         }
         match &envelope.message {
             Sent::VoteRequest { .. } if now.vote == Some(envelope.from) => view.vote = now.vote,
             Sent::AppendAccepted { .. } => drop(self.acknowledged.insert(envelope.from)),
             message if message.shows_leader() && view.term == envelope.term => {
-                (view.role, view.last) = (RoleKind::Follower, now.last);
+                (view.role, view.last) = (StateRole::Follower, now.last);
                 // The text ignores the commit index of an append that begins before its own, and of one that it
                 // refuses.
                 let teaches_commit = match message {
@@ -163,20 +163,20 @@ impl Recorder {
     fn move_by_itself(&mut self, view: &mut View, committed: LogIndex) {
         let now = self.view.clone();
         if now.term == view.term.next() && now.vote == Some(self.id) {
-            (view.term, view.vote, view.role) = (now.term, now.vote, RoleKind::Candidate);
+            (view.term, view.vote, view.role) = (now.term, now.vote, StateRole::Candidate);
             self.owes_vote = true;
             self.add("BecomeCandidate", view, None);
         }
-        if view.role != RoleKind::Follower && now.role == RoleKind::Follower && view.term == now.term {
-            view.role = RoleKind::Follower;
+        if view.role != StateRole::Follower && now.role == StateRole::Follower && view.term == now.term {
+            view.role = StateRole::Follower;
             self.add("BecomeFollower", view, None);
         }
-        if view.role == RoleKind::Candidate && now.role == RoleKind::Leader {
-            view.role = RoleKind::Leader;
+        if view.role == StateRole::Candidate && now.role == StateRole::Leader {
+            view.role = StateRole::Leader;
             self.acknowledged.clear();
             self.add("BecomeLeader", view, None);
         }
-        if view.role == RoleKind::Leader {
+        if view.role == StateRole::Leader {
             while view.last < now.last {
                 self.add("Replicate", view, None);
                 view.last = view.last.next();
@@ -197,10 +197,10 @@ impl Recorder {
             }
         }
         let own = |kind| Message::new(kind, self.view.term, self.id, self.id);
-        let is_candidate = self.view.role == RoleKind::Candidate;
+        let is_candidate = self.view.role == StateRole::Candidate;
         let written = if replace(&mut self.owes_vote, false) && is_candidate {
             Some(("SendRequestVoteResponse", own("MsgVoteResp")))
-        } else if self.view.role == RoleKind::Leader && !ready.entries.is_empty() {
+        } else if self.view.role == StateRole::Leader && !ready.entries.is_empty() {
             let last = index(self.view.last);
             Some(("SendAppendEntriesResponse", Message { index: last, ..own("MsgAppResp") }))
         } else {
@@ -221,7 +221,7 @@ impl Recorder {
         let request = |kind| Message::new(kind, *term, *from, *to);
         let (role, name, request) = match message {
             Sent::VoteRequest { last, .. } => {
-                (RoleKind::Candidate, "SendRequestVoteRequest", request("MsgVote").with_entry(*last))
+                (StateRole::Candidate, "SendRequestVoteRequest", request("MsgVote").with_entry(*last))
             }
             Sent::AppendRequest { previous, entries, commit } => {
                 let last = LogIndex(previous.index.0 + entries.len() as u64);
@@ -230,7 +230,7 @@ impl Recorder {
                     commit: index(last.min(*commit).min(self.view.commit)),
                     ..request("MsgApp").with_entry(*previous)
                 };
-                (RoleKind::Leader, "SendAppendEntriesRequest", append)
+                (StateRole::Leader, "SendAppendEntriesRequest", append)
             }
             // The runtime takes a `Ready` right after each tick, so a heartbeat still tells the present commit index.
             Sent::Heartbeat { commit, .. } | Sent::CommitNotice { commit } => {
@@ -239,7 +239,7 @@ impl Recorder {
                 let shows_first = *commit > LogIndex::ZERO || self.acknowledged.contains(to);
                 let commit = if shows_first { index(self.view.commit.min(*commit)) } else { 0 };
                 let heartbeat = Message { commit, ..request("MsgHeartbeat") };
-                (RoleKind::Leader, "SendAppendEntriesRequest", heartbeat)
+                (StateRole::Leader, "SendAppendEntriesRequest", heartbeat)
             }
             _ => return None,
         };

@@ -31,7 +31,7 @@ impl Cluster {
                     disk.stage(&ready).unwrap();
                     network.extend(ready.messages.drain(..).chain(ready.messages_after_write.drain(..)));
                     node.on_written(ready.number);
-                    if let Some(last) = ready.committed.last().and_then(|entries| entries.last_id()) {
+                    if let Some(last) = ready.committed_entries.last().and_then(|entries| entries.last_id()) {
                         node.on_applied(last.index);
                     }
                 }

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use quorate::{LogIndex, NodeId, RoleKind, Term};
+use quorate::{LogIndex, NodeId, StateRole, Term};
 
 /// One thing that has happened.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub enum What {
         /// The term.
         term: Term,
         /// The role.
-        role: RoleKind,
+        role: StateRole,
         /// The node that it considers the leader.
         leader: Option<NodeId>,
     },

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{Fate, Record, Trace, What};
-use quorate::{NodeId, RoleKind, Term};
+use quorate::{NodeId, StateRole, Term};
 
 const HEAD: &str = "\
 # What happened in a simulation, in the notation of `raft/consensus/tests/scripts`: a draft for a script, and not one that runs.
@@ -33,7 +33,7 @@ struct Writer {
     has_only_comments: bool,
     output: Vec<String>,
     terms: BTreeMap<NodeId, Term>,
-    roles: BTreeMap<NodeId, RoleKind>,
+    roles: BTreeMap<NodeId, StateRole>,
     messages: BTreeMap<u64, Message>,
 }
 
@@ -109,11 +109,11 @@ impl Writer {
         }
     }
 
-    fn role(&mut self, node: NodeId, term: Term, role: RoleKind, leader: Option<NodeId>) {
+    fn role(&mut self, node: NodeId, term: Term, role: StateRole, leader: Option<NodeId>) {
         self.terms.insert(node, term);
         let before = self.roles.insert(node, role);
-        let stands = matches!(role, RoleKind::PreCandidate | RoleKind::Candidate);
-        if stands && before == Some(RoleKind::Follower) {
+        let stands = matches!(role, StateRole::PreCandidate | StateRole::Candidate);
+        if stands && before == Some(StateRole::Follower) {
             self.command(format!("campaign {}", node.0));
         }
         let leader = leader.map_or("nobody".to_owned(), |leader| leader.to_string());
@@ -179,8 +179,8 @@ mod tests {
         let story = [
             (Some(one), What::Started),
             (Some(two), What::Started),
-            (Some(one), role(RoleKind::Follower, None)),
-            (Some(one), role(RoleKind::Candidate, None)),
+            (Some(one), role(StateRole::Follower, None)),
+            (Some(one), role(StateRole::Candidate, None)),
             (Some(one), sent(1, two, "n1@1 → n2 VoteRequest last=0@0")),
             (None, What::Action("#0 leader cut off, for 1s".to_owned())),
             (Some(two), What::Ended { number: 1, fate: Fate::Arrived }),

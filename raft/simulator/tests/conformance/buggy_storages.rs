@@ -8,7 +8,7 @@
 use std::io;
 
 use quorate::{
-    Entries, EntryId, HardState, InitialState, LogIndex, MemStorage, Membership, Proposal, Ready, Snapshot,
+    Entries, EntryId, HardState, LogIndex, MemStorage, Membership, Proposal, RaftState, Ready, Snapshot,
     SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter, Storage, StorageError, StorageWriter, Term,
 };
 
@@ -295,7 +295,7 @@ impl StorageWriter for Flawed {
 }
 
 impl Storage for FlawedReader {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.disk.initial_state()
     }
 

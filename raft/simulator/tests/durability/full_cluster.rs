@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     Config, DiskOptions, DiskStorage, Handle, LogIndex, MemNetwork, Membership, Node, NodeId, Options,
-    Outcome, RestoreError, RoleKind, SnapshotWriter, StateMachine, runtime::RefusalReason,
+    Outcome, RestoreError, SnapshotWriter, StateMachine, StateRole, runtime::RefusalReason,
 };
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     fn leader(&self) -> usize {
-        let leads = |at: &usize| self.handle(*at).status().core.role == RoleKind::Leader;
+        let leads = |at: &usize| self.handle(*at).status().core.role == StateRole::Leader;
         eventually("somebody leads", || self.nodes.keys().copied().find(leads))
     }
 

@@ -1,6 +1,6 @@
 //! Creates the actions on a log from a seed. They only do what a correct node does.
 
-use quorate::{Entry, EntryId, HardState, LogIndex, Membership, NodeId, Snapshot, Voters};
+use quorate::{Entry, EntryId, HardState, LogIndex, MajorityConfig, Membership, NodeId, Snapshot};
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
@@ -147,7 +147,7 @@ impl Workload {
         self.number += 1;
         let mut membership = Membership::of_voters((1..=self.random.random_range(1..6)).map(NodeId));
         if self.random.random() {
-            membership.voters.outgoing = Voters::new(vec![NodeId(1), NodeId(9)]);
+            membership.voters.outgoing = MajorityConfig::new(vec![NodeId(1), NodeId(9)]);
             membership.learners = vec![NodeId(self.random.random_range(10..20))];
             membership.auto_leave = self.random.random();
         }

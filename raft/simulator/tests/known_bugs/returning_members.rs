@@ -3,7 +3,7 @@
 use harness::{Cluster, add_voter, kind, remove};
 use quorate::{
     ConfChange, ConfChangeError, Config, Entries, EntryId, EntryKind, LogIndex, Message, NodeId, Proposal,
-    RoleKind,
+    StateRole,
 };
 use quorate_simulator::disk::Unsynced;
 
@@ -170,7 +170,7 @@ fn j22_members_are_not_those_of_the_first_start() {
         for _ in 0..10 * ELECTION {
             node.driver().on_tick();
             node.work().unwrap();
-            assert_ne!(node.driver().status().core.role, RoleKind::Leader);
+            assert_ne!(node.driver().status().core.role, StateRole::Leader);
         }
         assert_eq!(node.driver().status().core.membership.to_string(), "voters=[n1 n4 n5]");
         let said = node.take_sent();

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate::{RoleKind, Server, client::Client};
+use quorate::{Server, StateRole, client::Client};
 use quorate_simulator::os::{self, Config, Os, Process, sleep};
 
 use crate::{
@@ -24,7 +24,7 @@ struct Failover {
 }
 
 fn leads((_, server): &Running) -> bool {
-    server.status().core.role == RoleKind::Leader
+    server.status().core.role == StateRole::Leader
 }
 
 fn start(os: &Os, lease_reads: bool) -> Vec<Running> {

@@ -6,7 +6,7 @@ use std::{cmp::Ordering, sync::Arc, time::Duration};
 use crate::{
     client::{Obstacle, OperationError, refused},
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
-    consensus::{NodeId, RoleKind},
+    consensus::{NodeId, StateRole},
     env::Instant,
     group::{GroupId, server_of},
     metadata::{Call, Method, Skip, SystemCommand},
@@ -134,7 +134,7 @@ impl Cluster {
     pub(crate) async fn decide_skip(&self, replica: Arc<Replica>, index: u64, without: Vec<u64>) -> Response {
         let (group, status) = (replica.group, replica.node.status());
         let (core, decided) = (&status.core, || self.context.failures.skips.of(group).decided);
-        if core.role != RoleKind::Leader || status.stopped.is_some() {
+        if core.role != StateRole::Leader || status.stopped.is_some() {
             return Response::refused(Reason::NotLeader);
         }
         if status.failure.as_ref().map(|failure| failure.index) != replica.failed_at() {

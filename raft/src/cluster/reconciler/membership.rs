@@ -10,7 +10,7 @@ use std::{
 use super::plan::{DesiredMembers, Observed, Step};
 use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
-    consensus::{LogIndex, Membership, NodeId, RoleKind, Status},
+    consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::{GroupId, server_of},
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, SystemCommand},
     replica::Replica,
@@ -138,7 +138,7 @@ impl MembershipTask {
         };
         result_of(timeout(RESPONSE_TIMEOUT, self.replica.read_barrier()).await)?;
         let after = node.status().core;
-        if after.role != RoleKind::Leader || after.hard_state.term != before.hard_state.term {
+        if after.role != StateRole::Leader || after.hard_state.term != before.hard_state.term {
             return Ok(None);
         }
         // A new leader may only now have applied a change of its predecessor.

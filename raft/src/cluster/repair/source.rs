@@ -92,7 +92,7 @@ impl RepairSource {
 
     /// Returns the current snapshot, unless it is damaged or only a checkpoint marker.
     fn stored_snapshot(&self, group: GroupId) -> Option<Snapshot> {
-        let snapshot = self.log.reader(group).ok()??.snapshot().ok()?;
+        let snapshot = self.log.reader(group).ok()??.snapshot().ok()??;
         matches!(open_checkpoint_marker(&snapshot.data), Ok(None)).then_some(snapshot)
     }
 

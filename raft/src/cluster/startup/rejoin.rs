@@ -33,7 +33,7 @@ use slog::{info, warn};
 use super::Startup;
 use crate::{
     cluster::Cluster,
-    consensus::{NodeId, RoleKind},
+    consensus::{NodeId, StateRole},
     data_dir::{Identity, LOST_AND_FOUND, meta_file, read_identity},
     error::ServerError,
     group::{GroupId, server_of},
@@ -334,7 +334,7 @@ fn can_spare(status: &NodeStatus, server: NodeId) -> bool {
         server_of(node) != server
             && (node == core.id || (is_current && !status.silent_members.contains(&node)))
     };
-    core.role == RoleKind::Leader
+    core.role == StateRole::Leader
         && status.stopped.is_none()
         && core.membership.voters.is_quorum(has_everything)
 }

@@ -7,7 +7,7 @@ use super::{
     progress::{LagTimer, StallTimer},
 };
 use crate::{
-    consensus::{NodeId, RoleKind, Term},
+    consensus::{NodeId, StateRole, Term},
     group::{GroupId, server_of},
     health::{Kind, raise},
     replica::Replica,
@@ -142,7 +142,7 @@ impl Check<'_> {
     ) -> bool {
         let core = &status.core;
         if std::mem::replace(&mut monitor.term, core.hard_state.term) != monitor.term
-            || core.role != RoleKind::Leader
+            || core.role != StateRole::Leader
         {
             monitor.followers = Vec::new();
         }

@@ -5,10 +5,9 @@ use slog::{debug, info};
 use super::{
     Driver,
     jobs::{ApplyJob, CommittedEntries, WriteJob},
-    writer::pending::PendingWrite,
 };
 use crate::{
-    consensus::{Entries, Entry, EntryId, EntryKind, Envelope, Ready, SnapshotData},
+    consensus::{AppliedConfChange, Entries, Entry, EntryKind, Envelope, Ready, Snapshot},
     runtime::request::completion::ReplySender,
     util::push_exact::PushExact as _,
 };
@@ -33,13 +32,18 @@ impl Driver {
         }
         outbox.append(&mut ready.messages);
 
-        // Do this before the entries are given to the applier, because one of them may be the entry of a forwarded
-        // proposal.
         for forward in ready.forwards.drain(..) {
             self.pending_proposals.on_forward(forward, leader, now);
         }
+        if let Some(snapshot) = ready.restore.take() {
+            self.schedule_restore(*snapshot);
+        }
+        self.raw.advance_append_async(&ready);
         // These entries are durable already, so they need not wait for the writes of this `Ready`.
-        self.schedule_apply(std::mem::take(&mut ready.committed));
+        self.schedule_apply(
+            std::mem::take(&mut ready.committed_entries),
+            std::mem::take(&mut ready.conf_changes),
+        );
         if let Some(leadership) = ready.leadership {
             self.record_leadership(leadership);
         }
@@ -58,13 +62,13 @@ impl Driver {
         self.advance_rebuild();
     }
 
-    /// Creates a job that applies the committed entries and answers their clients. Also applies the changes of
+    /// Creates a job that applies the committed entries and answers their clients. `changes` are the changes of
     /// membership among them.
-    fn schedule_apply(&mut self, runs: Vec<Entries>) {
+    fn schedule_apply(&mut self, runs: Vec<Entries>, changes: Vec<AppliedConfChange>) {
         if runs.is_empty() {
             return;
         }
-        let mut batch = CommittedEntries::EMPTY;
+        let (mut batch, mut waiters) = (CommittedEntries::EMPTY, Vec::new());
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
         for run in &runs {
             debug_assert!(
@@ -79,30 +83,18 @@ impl Driver {
                     batch.add_client(entries, client);
                 }
             });
-            self.schedule_conf_changes(run);
+            let found =
+                |entries: &[Entry], client| waiters.push((entries.first().map(|entry| entry.id), client));
+            self.membership_changes.changes.on_committed(run, leader, now, found);
+            self.handed_out = run.last_id().unwrap_or(self.handed_out);
+        }
+        for change in changes {
+            let waiter = waiters.extract_if(.., |(id, _)| *id == Some(change.id)).next();
+            self.on_conf_change(change, waiter.map(|(_, client)| ReplySender::expecting(client)));
         }
         self.compaction.on_handed_out(runs.iter().map(|run| run.bytes()).sum());
         batch.runs = runs;
         self.apply_jobs.push_exact(ApplyJob::Apply(batch));
-    }
-
-    /// Applies the changes of membership in `run`, in the order of the log.
-    fn schedule_conf_changes(&mut self, run: &Entries) {
-        let now = self.counters.ticks;
-        if !run.may_hold_change() {
-            self.membership_changes.changes.on_committed(run, self.raw.leader(), now, |_, _| {});
-            self.handed_out = run.last_id().unwrap_or(self.handed_out);
-            return;
-        }
-        for entry in run {
-            self.handed_out = entry.id;
-            let (leader, mut waiter) = (self.raw.leader(), None);
-            let found = |_: &[Entry], client| waiter = Some(client);
-            self.membership_changes.changes.on_committed(std::slice::from_ref(entry), leader, now, found);
-            if entry.kind() == EntryKind::ConfChange {
-                self.apply_conf_change(entry, waiter.map(ReplySender::expecting));
-            }
-        }
     }
 
     /// Creates a job for the queries that can be answered. The entries that they must see are in earlier jobs.
@@ -114,19 +106,13 @@ impl Driver {
         }
     }
 
-    /// Creates a job for the writes of this `Ready`, and keeps what has to wait until they are durable.
+    /// Creates a job for the writes of this `Ready`.
     fn schedule_write(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
-        let restore = ready.snapshot.as_ref().map(|snapshot| (snapshot.last, snapshot.data.clone()));
-        if let Some((last, _)) = &restore {
-            self.compaction.on_snapshot_from_leader(last.index);
+        if let Some(snapshot) = &ready.snapshot {
+            self.compaction.on_snapshot_from_leader(snapshot.last.index);
         }
-        let (number, must_sync) = (ready.number, ready.must_sync);
-        debug_assert!(
-            must_sync || (ready.entries.is_empty() && restore.is_none()),
-            "entries and snapshots are always synced"
-        );
-        let messages = std::mem::take(&mut ready.messages_after_write);
-        self.pending_writes.push(PendingWrite { number, must_sync, messages, restore });
+        let must_sync = ready.must_sync;
+        self.pending_writes.push(ready.number, must_sync);
         let hard_state = ready.hard_state.or(self.unwritten.take());
         if must_sync || (hard_state.is_some() && !self.spares_writes) {
             ready.hard_state = hard_state;
@@ -147,27 +133,19 @@ impl Driver {
         }
     }
 
-    /// Handles that all `Ready`s up to `written` are durable: sends the messages that had to wait for that, and
-    /// restores the state machine if there was a snapshot.
+    /// Handles that all `Ready`s up to `written` are durable, and sends the messages that had to wait for that.
     pub(crate) fn finish_writes(&mut self, written: u64, outbox: &mut Vec<Envelope>) {
-        let mut last = None;
-        while let Some(mut write) = self.pending_writes.take_done(written) {
-            last = Some(write.number);
-            outbox.append(&mut write.messages);
-            if let Some((last, data)) = write.restore {
-                self.schedule_snapshot_install(last, data);
-            }
-        }
-        if let Some(number) = last {
+        if let Some(number) = self.pending_writes.take_done(written) {
             debug_assert!(number > self.membership_changes.written, "writes finish in order");
-            self.raw.on_written(number);
+            self.raw.on_persist_ready(number);
+            outbox.extend(self.raw.persisted_messages());
             self.membership_changes.written = number;
             self.settle_membership_changes();
         }
     }
 
     /// Has the applier restore a snapshot from the leader, which is durable now.
-    fn schedule_snapshot_install(&mut self, last: EntryId, data: SnapshotData) {
+    fn schedule_restore(&mut self, Snapshot { last, data, .. }: Snapshot) {
         info!(
             self.logger,
             "received a snapshot from the leader with the state up to entry {last}, restoring it"
@@ -178,9 +156,6 @@ impl Driver {
         self.pending_proposals.on_restored(last, leader, now);
         self.membership_changes.changes.on_restored(last, leader, now);
         self.apply_jobs.push(ApplyJob::Restore { last, data });
-        // Do this here, because there may be no further `Ready` for a long time.
-        self.schedule_queries();
-        self.schedule_exports();
     }
 
     /// Begins a snapshot now, unless the last one is still up to date. It allows the storage to free a part of the log.

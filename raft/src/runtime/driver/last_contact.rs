@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Driver;
 use crate::{
-    consensus::{Config, NodeId, RoleKind},
+    consensus::{Config, NodeId, StateRole},
     group::GroupId,
 };
 
@@ -70,7 +70,7 @@ impl Driver {
         if let Some(leader) = self.raw.leader().filter(is_on_server) {
             self.raw.report_down(leader);
         }
-        if self.is_stopping() && self.raw.role() == RoleKind::Leader {
+        if self.is_stopping() && self.raw.role() == StateRole::Leader {
             // It may have been the successor.
             self.hand_over();
         }
@@ -86,7 +86,7 @@ impl Driver {
     /// Returns the members that do not answer this leader. On a follower this is empty, because a follower only hears
     /// from its leader.
     pub(super) fn silent_members(&self) -> Vec<NodeId> {
-        if self.raw.role() != RoleKind::Leader {
+        if self.raw.role() != StateRole::Leader {
             return Vec::new();
         }
         let (id, last_contact) = (self.raw.id(), &self.last_contact);

@@ -9,7 +9,7 @@ use slog::{debug, info, warn};
 
 use super::Driver;
 use crate::{
-    consensus::{LogIndex, NodeId, RoleKind, Transfer, TransferError, TransferOutcome},
+    consensus::{LogIndex, NodeId, StateRole, Transfer, TransferError, TransferOutcome},
     runtime::request::{
         completion::Completion,
         outcome::{Outcome, Refusal, RefusalReason},
@@ -34,7 +34,7 @@ impl Driver {
         let (now, reached) = (self.counters.ticks, self.reached.load(Ordering::Relaxed));
         let has_work = reached < self.handed_out.index.0 || self.unanswered.queries > 0;
         // A state machine that has failed does not hang, and its server finds a successor that has not failed.
-        if !self.is_durable || self.failure.is_some() || !has_work || self.raw.role() != RoleKind::Leader {
+        if !self.is_durable || self.failure.is_some() || !has_work || self.raw.role() != StateRole::Leader {
             self.apply_stall = None;
             return;
         }
@@ -66,13 +66,13 @@ impl Driver {
     pub fn transfer_leader(&mut self, to: NodeId, mut completion: Completion<()>) {
         let leader = self.raw.leader();
         if leader == Some(to) {
-            if self.raw.role() == RoleKind::Leader && self.raw.transfer_leader(to).is_ok() {
+            if self.raw.role() == StateRole::Leader && self.raw.transfer_leader(to).is_ok() {
                 debug!(self.logger, "asked to stay the leader -> cancel the transfer of leadership");
             }
             return completion.complete(Outcome::Applied(()));
         }
         // A follower could forward the request to the leader, but would never learn the result. So it refuses.
-        let begun = if self.raw.role() == RoleKind::Leader {
+        let begun = if self.raw.role() == StateRole::Leader {
             self.raw.transfer_leader(to)
         } else {
             Err(TransferError::NotLeader { leader })

@@ -7,7 +7,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use super::Driver;
 use crate::{
-    consensus::{Config, LogIndex, Read, ReadId, ReadOutcome, RoleKind, Term},
+    consensus::{Config, LogIndex, Read, ReadId, ReadOutcome, StateRole, Term},
     runtime::{guard::SharedGuard, leadership::FencingToken, options::Options},
 };
 
@@ -110,7 +110,7 @@ impl Driver {
     /// If this node is the leader, asks the followers with the next heartbeats whether it still is. If a program uses
     /// leadership guards, call this before each [tick](Self::on_tick), with the time before the tick.
     pub fn update_guard(&mut self, now: Duration) {
-        let term = (self.raw.role() == RoleKind::Leader).then(|| self.raw.hard_state().term);
+        let term = (self.raw.role() == StateRole::Leader).then(|| self.raw.hard_state().term);
         // If this fails, too many reads are waiting. The next tick tries again.
         if self.guards.may_ask(term, self.counters.ticks)
             && let Ok(id) = self.raw.read_index()
@@ -122,7 +122,7 @@ impl Driver {
 
     /// If this node is the leader, makes it confirm that with a round of heartbeats, as for a linearizable read.
     pub fn confirm_leadership(&mut self) {
-        if self.raw.role() == RoleKind::Leader {
+        if self.raw.role() == StateRole::Leader {
             // This fails if too many reads are waiting. Each of them confirms the leadership too.
             let _refused = self.raw.read_index();
         }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::Driver;
 use crate::{
-    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, Ready, RoleKind, Term},
+    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, Ready, StateRole, Term},
     state_machine::{SessionUsage, StateMachine, Timestamp},
 };
 
@@ -127,7 +127,7 @@ impl Driver {
     /// Writes the current time into a client's command, if this node leads.
     pub(super) fn stamp(&mut self, command: &mut Bytes) {
         if let Some(clock) = &mut self.log_clock
-            && self.raw.role() == RoleKind::Leader
+            && self.raw.role() == StateRole::Leader
         {
             clock.last_request = clock.now;
             *command = clock.stamp(self.raw.hard_state().term, std::mem::take(command));
@@ -147,7 +147,7 @@ impl Driver {
         let Some(clock) = &mut self.log_clock else { return };
         // Until the whole log is applied, `next_deadline` may be out of date.
         let is_applied = self.applied >= clock.last_index;
-        if self.raw.role() == RoleKind::Leader
+        if self.raw.role() == StateRole::Leader
             && is_applied
             && self.pause.is_none()
             && clock.until_time_command().is_zero()

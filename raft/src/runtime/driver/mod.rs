@@ -28,7 +28,7 @@ use self::{
     leader_transfer::ApplyStall,
     leadership_guard::GuardIssuer,
     log_time::LogClock,
-    membership::{MembershipChanges, replay_changes},
+    membership::MembershipChanges,
     requests::{
         congestion::Congestion,
         pause::CommandPause,
@@ -162,8 +162,7 @@ impl Driver {
     /// `state_machine` is restored from it.
     ///
     /// A state machine that [stores its state itself](StateMachine::is_durable) reports which entries it contains, and
-    /// is not restored if the snapshot contains no more. The membership is that of the snapshot, with the later changes
-    /// from the log up to the last applied entry.
+    /// is not restored if the snapshot contains no more.
     ///
     /// # Errors
     /// [`StartError`] if the options or the configuration are not valid, or the storage cannot be read or is
@@ -183,7 +182,7 @@ impl Driver {
         let RecoveredState { contains, kept } = recover_checkpoint(
             &mut state_machine,
             &storage.reader(),
-            storage.snapshot()?,
+            storage.reader().snapshot()?,
             &mut config.applied,
         )?;
         let machine = Machine {
@@ -214,8 +213,7 @@ impl Driver {
         let guards = GuardIssuer::new(&options, &config, machine.epoch);
         let last_contact = LastContact::new(&config);
         let read = StreamingStorage { storage: storage.reader(), copies: copies.clone() };
-        let mut raw = RawNode::new(config, read, logger.clone())?;
-        replay_changes(&mut raw, &reader, kept)?;
+        let raw = RawNode::new(config, read, logger.clone())?;
         let index = raw.status().applied;
         let applied = EntryId { term: reader.term(index)?, index };
         let saver = storage.snapshot_saver();
@@ -453,7 +451,7 @@ impl Driver {
             self.applied = index;
             self.session_usage = report.session_usage;
             self.log_clock.iter_mut().for_each(|clock| clock.on_applied(report.next_deadline));
-            self.raw.on_applied(index);
+            self.raw.advance_apply_to(index);
             self.settle_membership_changes();
         }
     }

@@ -1,7 +1,7 @@
 //! Decides whether a node is idle, so that it may quiesce, and whether a follower misses its leader's heartbeats.
 
 use super::Driver;
-use crate::consensus::{LogIndex, NodeId, RoleKind, Term};
+use crate::consensus::{LogIndex, NodeId, StateRole, Term};
 
 impl Driver {
     /// Returns whether the node is idle: it has no work, and no client or operator waits for it.
@@ -45,7 +45,7 @@ impl Driver {
 
     /// Returns whether this node is not the leader and has missed some heartbeats.
     pub(crate) fn misses_its_leader(&self) -> bool {
-        if self.raw.role() == RoleKind::Leader {
+        if self.raw.role() == StateRole::Leader {
             return false;
         }
         let heard = self.raw.leader().and_then(|leader| self.last_contact.last(leader));
@@ -67,7 +67,7 @@ impl Driver {
     /// first.
     pub(crate) fn catch_up(&mut self, ticks: u64) {
         for _ in 0..ticks {
-            if self.raw.role() != RoleKind::Follower {
+            if self.raw.role() != StateRole::Follower {
                 break;
             }
             self.raw.tick();

@@ -28,7 +28,7 @@ use super::{
     status::NodeStatus,
 };
 use crate::{
-    consensus::{Envelope, Message, RoleKind, tracer::Tracer},
+    consensus::{Envelope, Message, StateRole, tracer::Tracer},
     group::GroupId,
 };
 
@@ -146,7 +146,7 @@ impl MainLoop {
         }
         // Check again, because the process may have been suspended since the first check. The lease is used only after
         // this point. Only leaders have one.
-        if self.driver.raw().role() == RoleKind::Leader {
+        if self.driver.raw().role() == StateRole::Leader {
             self.expire_lease_if_paused(effects.now());
         }
 

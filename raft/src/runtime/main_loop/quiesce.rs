@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Effects, MainLoop};
 use crate::{
-    consensus::{Envelope, LogIndex, Message, NodeId, RoleKind, Term},
+    consensus::{Envelope, LogIndex, Message, NodeId, StateRole, Term},
     runtime::{
         clock::Ticker,
         quiesce::{QuiesceSignal, SilenceAction},
@@ -74,7 +74,7 @@ impl MainLoop {
         }
         // Answers to heartbeats that this leader has sent before it quiesced do not wake it.
         let is_late_answer = matches!(envelope.message, Message::HeartbeatResponse { .. })
-            && raw.role() == RoleKind::Leader
+            && raw.role() == StateRole::Leader
             && envelope.term == raw.hard_state().term;
         if !is_late_answer {
             self.quiesce.request_wakeup();
@@ -93,7 +93,7 @@ impl MainLoop {
             self.wake_up(effects);
         }
         self.quiesce.quiet_ticks += u64::from(is_tick);
-        if self.driver.raw().role() == RoleKind::Leader {
+        if self.driver.raw().role() == StateRole::Leader {
             if is_tick && self.quiesce.quiet_ticks > self.driver.election_ticks() {
                 self.quiesce_as_leader(effects);
             }
@@ -110,7 +110,7 @@ impl MainLoop {
     }
 
     fn can_stay_quiesced(&self) -> bool {
-        let keeps_guard = self.mailbox.shared.wants_guard() && self.driver.raw().role() == RoleKind::Leader;
+        let keeps_guard = self.mailbox.shared.wants_guard() && self.driver.raw().role() == StateRole::Leader;
         !keeps_guard && !self.holds_notices() && self.driver.can_stay_quiesced()
     }
 

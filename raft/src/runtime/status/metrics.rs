@@ -2,7 +2,7 @@
 
 use super::{Counters, NodeStatus};
 use crate::{
-    consensus::{RoleKind, Status},
+    consensus::{StateRole, Status},
     metrics::Page,
     state_machine::SessionUsage,
 };
@@ -60,8 +60,8 @@ fn describe_sessions(usage: SessionUsage, page: &mut Page<'_>) {
 }
 
 fn describe_role(core: &Status, page: &mut Page<'_>) {
-    let role = |role: RoleKind| (role, u64::from(core.role == role));
-    page.gauges("quorate_role", "1 for the role that the node has", "role", RoleKind::ALL.map(role));
+    let role = |role: StateRole| (role, u64::from(core.role == role));
+    page.gauges("quorate_role", "1 for the role that the node has", "role", StateRole::ALL.map(role));
     let help = "1 if the node knows a leader";
     page.gauge("quorate_leader_known", help, u64::from(core.leader.is_some()));
     page.gauge("quorate_term", "The latest term that the node has seen", core.hard_state.term.0);

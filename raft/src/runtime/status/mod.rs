@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use self::failure::Failure;
 use super::{error::StopReason, guard::SharedGuard};
 use crate::{
-    consensus::{Membership, NodeId, RoleKind, Status},
+    consensus::{Membership, NodeId, StateRole, Status},
     health::Conditions,
     state_machine::SessionUsage,
 };
@@ -149,7 +149,7 @@ impl NodeStatus {
         self.failure.as_ref().map_or(self.core.applied.0, |failure| failure.index.saturating_sub(1))
     }
 
-    fn watched(&self) -> (Option<NodeId>, RoleKind, &Membership, &[NodeId], bool, bool) {
+    fn watched(&self) -> (Option<NodeId>, StateRole, &Membership, &[NodeId], bool, bool) {
         let core = &self.core;
         let (is_full, has_stopped) = (self.is_storage_full, self.stopped.is_some());
         (core.leader, core.role, &core.membership, &self.silent_members, is_full, has_stopped)

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{MemberReport, NodeStatus};
 use crate::{
-    consensus::{NodeId, Progress, ProgressState, RoleKind},
+    consensus::{NodeId, Progress, ProgressState, StateRole},
     health::Condition,
 };
 
@@ -68,7 +68,7 @@ impl NodeStatus {
         let progress = core.progress.iter().find(|(node, _)| *node == member).map(|(_, progress)| progress);
         let (matched, state) = if member == core.id {
             // A leader counts its own copy of an entry only when that is durable.
-            ((core.role == RoleKind::Leader).then_some(core.durable), "this node")
+            ((core.role == StateRole::Leader).then_some(core.durable), "this node")
         } else if self.silent_members.contains(&member) {
             (progress.map(|progress| progress.matched), "silent")
         } else {

@@ -1,6 +1,6 @@
 //! Encodes and decodes integers (little-endian), and computes checksums.
 
-use crate::consensus::{EntryId, HardState, Joint, LogIndex, Membership, NodeId, Term, Voters};
+use crate::consensus::{EntryId, HardState, JointConfig, LogIndex, MajorityConfig, Membership, NodeId, Term};
 
 /// This bit is set in the commit index of a hard state that [has lost entries](HardState::has_lost_entries).
 const LOST_ENTRIES: u64 = 1 << 63;
@@ -119,7 +119,10 @@ impl Fields<'_> {
     }
 
     pub(crate) fn membership(&mut self) -> Option<Membership> {
-        let voters = Joint { incoming: Voters::new(self.nodes()?), outgoing: Voters::new(self.nodes()?) };
+        let voters = JointConfig {
+            incoming: MajorityConfig::new(self.nodes()?),
+            outgoing: MajorityConfig::new(self.nodes()?),
+        };
         let (learners, learners_next) = (self.nodes()?, self.nodes()?);
         Some(Membership { voters, learners, learners_next, auto_leave: self.u64()? != 0 })
     }

@@ -91,7 +91,7 @@ impl Work for Shared {
 fn lose(shared: &Shared, server: NodeId, message: &GroupMessage) {
     shared.record_unaddressed(server);
     if matches!(message.envelope.message, Message::SnapshotRequest { .. }) {
-        shared.report_snapshot(message, SnapshotStatus::Lost);
+        shared.report_snapshot(message, SnapshotStatus::Failure);
     }
 }
 

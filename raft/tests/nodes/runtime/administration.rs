@@ -1,7 +1,7 @@
 //! Changing who belongs to the cluster and who leads it, while it works.
 
 use quorate::{
-    ConfChange, Consistency, Handle, LogIndex, Membership, NodeId, Outcome, RoleKind, Ticket,
+    ConfChange, Consistency, Handle, LogIndex, Membership, NodeId, Outcome, StateRole, Ticket,
     runtime::{MembershipError, RefusalReason, StopReason},
 };
 
@@ -19,7 +19,7 @@ fn done(what: &str, mut operation: impl FnMut() -> Ticket<Membership>) -> String
 fn who_leads(cluster: &Cluster, size: u64) -> Handle<Journal> {
     eventually("somebody leads", || {
         let mut handles = (1..=size).map(|id| cluster.handle(NodeId(id)));
-        handles.find(|handle| handle.status().core.role == RoleKind::Leader)
+        handles.find(|handle| handle.status().core.role == StateRole::Leader)
     })
 }
 
@@ -100,7 +100,7 @@ fn a_leader_that_is_stopped_has_handed_over() {
     cluster.handle(NodeId(1)).campaign();
     eventually("it leads", || {
         let core = cluster.handle(NodeId(1)).status().core;
-        (core.role == RoleKind::Leader).then_some(())
+        (core.role == StateRole::Leader).then_some(())
     });
     assert_eq!(cluster.apply(NodeId(1), "before"), 1);
     let handle = cluster.handle(NodeId(1));
@@ -109,7 +109,7 @@ fn a_leader_that_is_stopped_has_handed_over() {
     assert!(matches!(handle.stop_reason(), Some(StopReason::Requested)));
     let ticks = eventually("another leads", || {
         let statuses = [2, 3].map(|id| cluster.handle(NodeId(id)).status());
-        let leader = statuses.iter().find(|status| status.core.role == RoleKind::Leader);
+        let leader = statuses.iter().find(|status| status.core.role == StateRole::Leader);
         leader.map(|status| status.counters.ticks)
     });
     assert!(ticks < ticks_before + 8, "it leads since tick {ticks}: it was elected, not handed over to");

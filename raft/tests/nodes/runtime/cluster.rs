@@ -10,8 +10,8 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::{
-    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError, RoleKind,
-    SnapshotWriter, StateMachine, runtime::ApplyOn,
+    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError,
+    SnapshotWriter, StateMachine, StateRole, runtime::ApplyOn,
 };
 use slog::{Discard, Logger, o};
 
@@ -140,7 +140,7 @@ impl Cluster {
         eventually("somebody leads, and the others know", || {
             let handles = self.nodes.iter().filter(|(id, _)| Some(**id) != not);
             let cores: Vec<_> = handles.map(|(_, node)| node.handle().status().core).collect();
-            let leader = cores.iter().find(|core| core.role == RoleKind::Leader)?;
+            let leader = cores.iter().find(|core| core.role == StateRole::Leader)?;
             cores.iter().all(|core| core.leader == Some(leader.id)).then_some(leader.id)
         })
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use quorate::{
     Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, Ready, RestoreError,
-    RoleKind, Snapshot, SnapshotSaver, SnapshotWriter, StateMachine, StorageError, StorageWriter, Ticket,
+    Snapshot, SnapshotSaver, SnapshotWriter, StateMachine, StateRole, StorageError, StorageWriter, Ticket,
     runtime::{ApplyOn, Part, StopReason, UnknownReason},
 };
 use slog::{Discard, Logger, o};
@@ -198,7 +198,7 @@ impl Parts {
 }
 
 fn leads(handle: &Handle<Machine>) -> bool {
-    handle.status().core.role == RoleKind::Leader
+    handle.status().core.role == StateRole::Leader
 }
 
 /// Three nodes, of which n1 leads.

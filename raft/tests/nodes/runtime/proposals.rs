@@ -154,7 +154,7 @@ fn nonsense_from_nowhere_stops_nobody() {
     }
     handle.deliver_many([]);
     handle.report_unreachable(NodeId(77));
-    handle.report_snapshot(NodeId(77), SnapshotStatus::Arrived);
+    handle.report_snapshot(NodeId(77), SnapshotStatus::Finish);
     cluster.apply(leader, "still here");
     eventually("it is counted", || (handle.status().counters.messages_rejected > 0).then_some(()));
     assert!(handle.stop_reason().is_none());

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorate::{
     Config, Envelope, Handle, Inbox, LogIndex, MemNetwork, MemStorage, Message, Node, NodeId, Options,
-    Outcome, RestoreError, RoleKind, SnapshotStatus, SnapshotWriter, StateMachine,
+    Outcome, RestoreError, SnapshotStatus, SnapshotWriter, StateMachine, StateRole,
 };
 use slog::{Discard, Logger, o};
 
@@ -156,7 +156,7 @@ fn d16_node_works_on_while_it_makes_a_snapshot() {
     // Dropped before the node, which waits for its snapshot when it stops.
     let end = end;
     let handle = node.handle();
-    eventually("it leads", || (handle.status().core.role == RoleKind::Leader).then_some(()));
+    eventually("it leads", || (handle.status().core.role == StateRole::Leader).then_some(()));
     for count in 1..=50 {
         assert_eq!(outcome(handle.propose("x")), Outcome::Applied(count));
     }

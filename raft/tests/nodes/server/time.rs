@@ -3,7 +3,7 @@
 use std::{fs, io::Read, time::Instant};
 
 use quorate::{
-    Consistency, Group, RoleKind,
+    Consistency, Group, StateRole,
     typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 
@@ -78,7 +78,7 @@ fn a_value_expires_on_all_servers_although_nobody_calls_and_also_after_the_death
     let mut servers = start_all(data.path());
     expires(|keep| servers[0].call(keep).unwrap(), || servers.iter().map(held).sum(), || ());
 
-    let leads = |server: &Server<Tokens>| server.status().core.role == RoleKind::Leader;
+    let leads = |server: &Server<Tokens>| server.status().core.role == StateRole::Leader;
     wait_until("one of the servers leads", || servers.iter().any(leads));
     let leader = servers.remove(servers.iter().position(leads).unwrap());
     expires(
@@ -154,7 +154,7 @@ fn a_new_leader_counts_the_quiet_time_before_the_death_of_the_old_one() {
         let have_leader = servers.iter().all(|one| one.status().core.leader.is_some());
         (have_leader && changes() == earlier).then_some((before, sent))
     });
-    let leads = |server: &Server<Tokens>| server.status().core.role == RoleKind::Leader;
+    let leads = |server: &Server<Tokens>| server.status().core.role == StateRole::Leader;
     let leader = eventually("one of the servers leads", || servers.iter().position(leads));
     servers.remove(leader).stop().unwrap();
     let passed = time_of_command(&servers[0]) - before;

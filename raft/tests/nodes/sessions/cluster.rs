@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, io::Read, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::{
-    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, RestoreError, RoleKind,
-    SnapshotWriter, StateMachine,
+    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, RestoreError, SnapshotWriter,
+    StateMachine, StateRole,
     sessions::{Session, SessionOptions, SessionResponse, Sessions},
 };
 use slog::{Discard, Logger, o};
@@ -131,7 +131,7 @@ impl Cluster {
             let nodes = self.nodes.lock();
             let handles = nodes.iter().filter(|(id, _)| Some(**id) != not);
             let cores: Vec<_> = handles.map(|(_, node)| node.handle().status().core).collect();
-            let leader = cores.iter().find(|core| core.role == RoleKind::Leader)?;
+            let leader = cores.iter().find(|core| core.role == StateRole::Leader)?;
             cores.iter().all(|core| core.leader == Some(leader.id)).then_some(leader.id)
         })
     }

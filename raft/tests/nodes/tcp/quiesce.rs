@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, thread, time::Duration};
 
 use bytes::Bytes;
 use quorate::{
-    Config, GroupId, Handle, LeadershipChange, MemStorage, Node, NodeId, Options, Outcome, RoleKind,
+    Config, GroupId, Handle, LeadershipChange, MemStorage, Node, NodeId, Options, Outcome, StateRole,
     TcpOptions, TcpTransport,
     runtime::{Host, Workers},
 };
@@ -92,7 +92,7 @@ impl Servers {
     /// On which server a group's leader is.
     fn leader(&self, group: GroupId) -> u64 {
         let leads = |server: &Server| {
-            server.nodes.get(&group).is_some_and(|node| node.handle().status().core.role == RoleKind::Leader)
+            server.nodes.get(&group).is_some_and(|node| node.handle().status().core.role == StateRole::Leader)
         };
         eventually("somebody leads", || {
             self.servers.iter().find(|(_, server)| leads(server)).map(|(id, _)| *id)

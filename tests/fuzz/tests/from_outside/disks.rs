@@ -8,8 +8,8 @@ use std::sync::{
 use bytes::Bytes;
 use harness::{envelope, kind, log_of};
 use quorate::{
-    Config, Entries, EntryId, HardState, InitialState, LogIndex, MemStorage, Message, NewError, NodeId,
-    RawNode, Snapshot, Storage, StorageError, StorageWriter, Term,
+    Config, Entries, EntryId, HardState, LogIndex, MemStorage, Message, NewError, NodeId, RaftState, RawNode,
+    Snapshot, Storage, StorageError, StorageWriter, Term,
 };
 use slog::{Discard, Logger, o};
 
@@ -63,7 +63,7 @@ struct Slow {
 }
 
 impl Storage for Slow {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.disk.initial_state()
     }
 
@@ -126,6 +126,6 @@ fn a_snapshot_that_is_still_being_made_is_asked_for_again() {
     is_made.store(true, Ordering::Relaxed);
     node.tick();
     assert_eq!(sent_to_the_third(&mut node, &mut disk), ["heartbeat"]);
-    node.step(from(3, Message::HeartbeatResponse { echo: quorate::Echo::default() })).unwrap();
+    node.step(from(3, Message::HeartbeatResponse { echo: quorate::Bytes::new() })).unwrap();
     assert_eq!(sent_to_the_third(&mut node, &mut disk), ["snapshot_request"]);
 }

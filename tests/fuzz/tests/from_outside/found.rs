@@ -2,15 +2,17 @@
 
 use bytes::Bytes;
 use harness::{Cluster, envelope};
-use quorate::{EntryId, Joint, Membership, Message, NodeId, RawNode, Snapshot, StepError, Voters};
+use quorate::{
+    EntryId, JointConfig, MajorityConfig, Membership, Message, NodeId, RawNode, Snapshot, StepError,
+};
 
 /// After a node had installed such a snapshot and had become leader, it proposed to leave the joint configuration again
 /// and again, because no voters would have been left.
 #[test]
 fn a_snapshot_without_voters_is_refused() {
-    let outgoing = Voters::new(vec![NodeId(1)]);
+    let outgoing = MajorityConfig::new(vec![NodeId(1)]);
     let membership = Membership {
-        voters: Joint { incoming: Voters::default(), outgoing },
+        voters: JointConfig { incoming: MajorityConfig::default(), outgoing },
         auto_leave: true,
         ..Membership::default()
     };

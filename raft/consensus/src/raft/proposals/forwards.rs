@@ -1,7 +1,11 @@
 //! Proposals that followers forward to the leader. A follower remembers them until it knows their outcome, and the
 //! leader remembers which ones it has accepted, so that it accepts each of them once.
 
-use std::collections::{BTreeMap, VecDeque};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
 
 use crate::{
     entries::Entries,
@@ -120,7 +124,7 @@ impl PendingForwards {
     }
 
     pub(crate) fn take_unsent(&mut self) -> Vec<Proposal> {
-        self.forwarded.as_mut().map(|forwarded| std::mem::take(&mut forwarded.unsent)).unwrap_or_default()
+        self.forwarded.as_mut().map(|forwarded| core::mem::take(&mut forwarded.unsent)).unwrap_or_default()
     }
 
     #[inline]

@@ -6,6 +6,8 @@
 
 pub(crate) mod forwards;
 
+use alloc::vec::Vec;
+
 use bytes::Bytes;
 use slog::debug;
 
@@ -164,7 +166,7 @@ impl Raft {
         for proposal in proposals {
             let size = proposal.size();
             if !piece.is_empty() && bytes + size > self.config.max_message_bytes {
-                self.send(leader, Message::Propose { proposals: std::mem::take(&mut piece) });
+                self.send(leader, Message::Propose { proposals: core::mem::take(&mut piece) });
                 bytes = 0;
             }
             bytes += size;

@@ -6,6 +6,8 @@
 //!
 //! A follower asks its leader for the index. When it asks, it still follows that leader, so it counts towards the
 //! quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at once.
+//!
+//! The driver learns of a read only after a `Ready` has handed out the entry at its index. So it cannot answer too early.
 
 pub(crate) mod pending;
 
@@ -14,8 +16,8 @@ use bytes::Bytes;
 use super::{Raft, role::Role};
 use crate::{
     error::ReadError,
-    message::{Echo, Message},
-    ready::{ReadId, ReadOutcome},
+    message::Message,
+    ready::ReadId,
     types::{LogIndex, NodeId, Term},
 };
 use pending::{Reader, SentRead, WaitingRead};
@@ -46,7 +48,9 @@ impl Raft {
 
     /// The number of reads that are in progress, including those that a leader handles for its followers.
     pub(crate) fn pending_reads(&self) -> usize {
-        self.reads.len() + self.role.as_leader().map_or(0, |leader| leader.reads.len())
+        self.reads.len()
+            + self.reads.confirmed_len()
+            + self.role.as_leader().map_or(0, |leader| leader.reads.len())
     }
 
     /// Starts a read that a leader answers at once if it has a lease. Otherwise it is an ordinary read.
@@ -57,8 +61,9 @@ impl Raft {
         if !self.has_lease() {
             return self.read_index();
         }
+        self.check_read_limit()?;
         let id = self.reads.next_id();
-        self.reads.end(id, ReadOutcome::At(self.log.committed()));
+        self.reads.confirm(id, self.log.committed(), self.log.applying());
         Ok(id)
     }
 
@@ -139,7 +144,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
             match asked.reader {
-                Reader::Here(id) => self.reads.end(id, ReadOutcome::Lost),
+                Reader::Here(id) => self.reads.lose([id]),
                 // The node that has asked gives the read up by itself.
                 Reader::At(..) => {}
             }
@@ -147,9 +152,10 @@ impl Raft {
     }
 
     /// A follower has answered a round of heartbeats.
-    pub(crate) fn on_round_answered(&mut self, from: NodeId, echo: &Echo) {
+    pub(crate) fn on_round_answered(&mut self, from: NodeId, echo: &[u8]) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some(round) = echo.round().filter(|round| *round <= leader.reads.round()) else { return };
+        let round = echo.try_into().ok().map(u64::from_be_bytes);
+        let Some(round) = round.filter(|round| *round <= leader.reads.round()) else { return };
         if let Some(progress) = leader.progress.of_mut(from) {
             progress.acknowledged_round = progress.acknowledged_round.max(round);
         }
@@ -168,7 +174,7 @@ impl Raft {
         let answered = |node| {
             if node == id { round } else { progress.of(node).map_or(0, |p| p.acknowledged_round) }
         };
-        let confirmed = self.membership.voters.agreed(answered);
+        let confirmed = self.membership.voters.quorum_value(answered);
         debug_assert!(
             confirmed <= round,
             "a quorum has answered round {confirmed}, and the latest is {round}"
@@ -180,7 +186,7 @@ impl Raft {
             let committed = self.log.committed();
             debug_assert!(index <= committed, "a read sees entry {index}, and only {committed} is committed");
             match asked.reader {
-                Reader::Here(id) => self.reads.end(id, ReadOutcome::At(index)),
+                Reader::Here(id) => self.reads.confirm(id, index, self.log.applying()),
                 Reader::At(node, token) => self.send(node, Message::ReadIndexResponse { token, index }),
             }
         }
@@ -191,8 +197,8 @@ impl Raft {
         // Everything that the leader has committed is committed here too, as far as this log is known to be equal to
         // the leader's.
         self.log.commit_to(index.min(self.matched_prefix.shown));
-        if let Some(id) = ReadId::from_token(token) {
-            self.reads.answered(id, index);
+        if let Some(id) = ReadId::from_token(token).filter(|id| self.reads.take_asked(*id)) {
+            self.reads.confirm(id, index, self.log.applying());
         }
     }
 }
@@ -204,15 +210,5 @@ impl ReadId {
 
     fn from_token(token: &Bytes) -> Option<Self> {
         <[u8; 8]>::try_from(&**token).ok().map(|bytes| Self(u64::from_be_bytes(bytes)))
-    }
-}
-
-impl Echo {
-    pub(crate) fn of_round(round: u64) -> Self {
-        Self(if round == 0 { Bytes::new() } else { Bytes::copy_from_slice(&round.to_be_bytes()) })
-    }
-
-    fn round(&self) -> Option<u64> {
-        <[u8; 8]>::try_from(&*self.0).ok().map(u64::from_be_bytes)
     }
 }

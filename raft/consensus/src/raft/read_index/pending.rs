@@ -1,11 +1,10 @@
 //! The reads that are in progress on a node.
 
-use std::collections::VecDeque;
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 
 use bytes::Bytes;
 
 use crate::{
-    message::Echo,
     ready::{Read, ReadId, ReadOutcome},
     types::{LogIndex, NodeId, Tick},
 };
@@ -70,7 +69,7 @@ impl LeaderReads {
     }
 
     pub(crate) fn take_early(&mut self) -> VecDeque<SentRead> {
-        std::mem::take(&mut self.early)
+        core::mem::take(&mut self.early)
     }
 
     pub(crate) fn join_round(&mut self, asked: SentRead, index: LogIndex) {
@@ -178,9 +177,9 @@ impl LeaderReads {
         self.is_open && !self.waiting.is_empty()
     }
 
-    /// The bytes that the heartbeats of the latest round carry.
-    pub(crate) fn echo(&self) -> Echo {
-        Echo::of_round(self.round)
+    /// The bytes that the heartbeats of the latest round carry, and their answers too.
+    pub(crate) fn echo(&self) -> Bytes {
+        if self.round == 0 { Bytes::new() } else { Bytes::copy_from_slice(&self.round.to_be_bytes()) }
     }
 
     /// The reads of this node's own clients that are in progress.
@@ -204,6 +203,8 @@ pub(crate) struct PendingReads {
 struct OwnReads {
     /// Oldest first.
     asked: VecDeque<AskedRead>,
+    /// Reads whose index is known, in the order of that index. They wait until a `Ready` has handed out this entry.
+    confirmed: VecDeque<(LogIndex, ReadId)>,
     ended: Vec<Read>,
 }
 
@@ -240,28 +241,47 @@ impl PendingReads {
         asked.push_back(AskedRead { id, since: now });
     }
 
-    pub(crate) fn answered(&mut self, id: ReadId, index: LogIndex) {
-        let Some(own) = &mut self.own else { return };
+    /// The number of reads that wait for entries.
+    pub(crate) fn confirmed_len(&self) -> usize {
+        self.own.as_ref().map_or(0, |own| own.confirmed.len())
+    }
+
+    /// The leader has answered. Returns whether this read was waiting for that.
+    pub(crate) fn take_asked(&mut self, id: ReadId) -> bool {
+        let Some(own) = &mut self.own else { return false };
         // Usually this is the first one.
-        if let Some(position) = own.asked.iter().position(|read| read.id == id) {
-            own.asked.remove(position);
-            own.ended.push(Read { id, outcome: ReadOutcome::At(index) });
-        }
+        let position = own.asked.iter().position(|read| read.id == id);
+        position.and_then(|position| own.asked.remove(position)).is_some()
     }
 
-    pub(crate) fn end(&mut self, id: ReadId, outcome: ReadOutcome) {
-        self.own.get_or_insert_default().ended.push(Read { id, outcome });
+    /// A read needs the entries up to `index`. Earlier `Ready`s have handed out those up to `handed_out`.
+    pub(crate) fn confirm(&mut self, id: ReadId, index: LogIndex, handed_out: LogIndex) {
+        let confirmed = &mut self.own.get_or_insert_default().confirmed;
+        confirmed.insert(confirmed.partition_point(|(other, _)| *other <= index), (index, id));
+        self.release(handed_out);
     }
 
-    pub(crate) fn lose(&mut self, ids: impl Iterator<Item = ReadId>) {
+    /// Ends the reads that need no entry after `handed_out`. Returns whether there were any.
+    #[inline]
+    pub(crate) fn release(&mut self, handed_out: LogIndex) -> bool {
+        let Some(own) = &mut self.own else { return false };
+        let count = own.confirmed.partition_point(|(index, _)| *index <= handed_out);
+        let released = own.confirmed.drain(..count);
+        own.ended.extend(released.map(|(index, id)| Read { id, outcome: ReadOutcome::At(index) }));
+        count > 0
+    }
+
+    pub(crate) fn lose(&mut self, ids: impl IntoIterator<Item = ReadId>) {
         for id in ids {
-            self.end(id, ReadOutcome::Lost);
+            self.own.get_or_insert_default().ended.push(Read { id, outcome: ReadOutcome::Lost });
         }
     }
 
-    /// The leader or the term has changed, so there will be no answer.
-    pub(crate) fn lose_asked(&mut self) {
+    /// The leader or the term has changed, so there will be no answer, and the entries that reads wait for may never come.
+    pub(crate) fn lose_all(&mut self) {
         self.lose_asked_if(|_| true);
+        let confirmed = self.own.as_mut().map(|own| core::mem::take(&mut own.confirmed));
+        self.lose(confirmed.into_iter().flatten().map(|(_, id)| id));
     }
 
     pub(crate) fn tick(&mut self, now: Tick, timeout: u32) {

@@ -1,7 +1,7 @@
 //! Elections after a leader was reported as down, and reports that are false.
 
 use harness::Cluster;
-use quorate_consensus::{Config, ForwardOutcome, NodeId, RawNode, ReadOutcome, RoleKind};
+use quorate_consensus::{Config, ForwardOutcome, NodeId, RawNode, ReadOutcome, StateRole};
 
 const ELECTION: u32 = 10;
 
@@ -82,7 +82,7 @@ fn a23_two_turns_that_overlap_do_not_split_the_votes() {
     for id in [2, 3] {
         report_n1(&mut cluster, id);
         cluster.tick(id, 3);
-        assert_eq!(cluster.role(id), RoleKind::PreCandidate);
+        assert_eq!(cluster.role(id), StateRole::PreCandidate);
     }
     cluster.settle();
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(3), 2));

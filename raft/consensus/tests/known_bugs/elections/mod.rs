@@ -9,7 +9,7 @@ pub(crate) mod votes;
 use std::collections::BTreeSet;
 
 use harness::{Cluster, envelope};
-use quorate_consensus::{EntryId, HardState, Message, NodeId, RawNode, RoleKind};
+use quorate_consensus::{EntryId, HardState, Message, NodeId, RawNode, StateRole};
 
 const ELECTION: u32 = 10;
 
@@ -24,7 +24,7 @@ fn a7_vote_outlives_stepping_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(1, 2 * ELECTION);
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Follower, 1), "no quorum has answered");
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Follower, 1), "no quorum has answered");
     cluster.take_sent();
     cluster.step(vote_request(2, 1, EntryId::new(1, 9)));
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteResponse granted=false committed=1@1"]);
@@ -67,9 +67,9 @@ fn a9_sole_voter_leads_when_its_term_is_durable() {
     let mut cluster = Cluster::with_learners(1, 1);
     cluster.hold_writes(1);
     cluster.on(1, RawNode::campaign).unwrap();
-    assert_eq!(cluster.role(1), RoleKind::Candidate);
+    assert_eq!(cluster.role(1), StateRole::Candidate);
     cluster.finish_write(1);
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Leader, 1));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Leader, 1));
     cluster.crash(1);
     cluster.restart(1);
     assert_eq!(cluster.term(1), 1, "what it has led, it remembers");
@@ -82,9 +82,9 @@ fn a10_vote_that_comes_twice() {
     cluster.on(1, RawNode::campaign).unwrap();
     let vote = |from| envelope(from, 1, 1, Message::VoteResponse { granted: true, committed: None });
     (0..3).for_each(|_| cluster.step(vote(2)));
-    assert_eq!(cluster.role(1), RoleKind::Candidate);
+    assert_eq!(cluster.role(1), StateRole::Candidate);
     cluster.step(vote(3));
-    assert_eq!(cluster.role(1), RoleKind::Leader);
+    assert_eq!(cluster.role(1), StateRole::Leader);
 }
 
 /// In another implementation, a voter's rejection contained the candidate that it had voted for instead. The rejected
@@ -192,7 +192,7 @@ fn a18_leader_that_lost_touch_can_lead_again() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(1, 2 * ELECTION);
-    assert_eq!(cluster.role(1), RoleKind::Follower);
+    assert_eq!(cluster.role(1), StateRole::Follower);
     cluster.lose_in_flight();
     cluster.tick(2, ELECTION);
     cluster.tick(3, ELECTION);

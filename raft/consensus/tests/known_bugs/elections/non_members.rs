@@ -1,13 +1,13 @@
 //! Messages from nodes that are not members, or not any more.
 
 use harness::{Cluster, add_voter, envelope, remove};
-use quorate_consensus::{Echo, EntryId, LogIndex, Message, RawNode, Term};
+use quorate_consensus::{Bytes, EntryId, LogIndex, Message, RawNode, Term};
 
 const ELECTION: u32 = 10;
 const HUGE: u64 = u64::MAX / 2;
 
 fn heartbeat() -> Message {
-    Message::Heartbeat { commit: LogIndex(0), echo: Echo::default() }
+    Message::Heartbeat { commit: LogIndex(0), echo: Bytes::new() }
 }
 
 fn vote_request(committed: Option<EntryId>) -> Message {
@@ -21,8 +21,7 @@ fn j31_term_near_the_maximum_ends_no_cluster() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for id in 1..=3 {
-        for message in [heartbeat(), vote_request(None), Message::HeartbeatResponse { echo: Echo::default() }]
-        {
+        for message in [heartbeat(), vote_request(None), Message::HeartbeatResponse { echo: Bytes::new() }] {
             cluster.step(envelope(99, id, HUGE, message));
         }
         assert_eq!(cluster.term(id), 1, "the leader is alive, so a stranger is not believed");

@@ -3,7 +3,7 @@
 use harness::{Cluster, IoMode, Node, envelope, kind, log_of};
 use quorate_consensus::{
     ChangeStep, ConfChange, Config, EntryId, HardState, MemStorage, Membership, Message, NodeId, RawNode,
-    RoleKind, Term, Transition,
+    StateRole, Term, Transition,
 };
 
 const ELECTION: u32 = 10;
@@ -51,7 +51,7 @@ fn a3_pre_candidate_helps_another_one() {
     cluster.tick(3, 2 * ELECTION);
     cluster.tick(2, ELECTION);
     cluster.lose_in_flight();
-    assert_eq!(cluster.role(3), RoleKind::PreCandidate);
+    assert_eq!(cluster.role(3), StateRole::PreCandidate);
     cluster.elect(2);
 }
 
@@ -67,16 +67,16 @@ fn a4_each_round_counts_its_own_answers() {
     cluster.step(would(2, 1));
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.step(would(3, 1));
-    assert_eq!(cluster.role(1), RoleKind::PreCandidate, "n2 has answered another round");
+    assert_eq!(cluster.role(1), StateRole::PreCandidate, "n2 has answered another round");
     cluster.step(would(4, 1));
     cluster.step(does(2, 1));
-    assert_eq!(cluster.role(1), RoleKind::Candidate);
+    assert_eq!(cluster.role(1), StateRole::Candidate);
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.step(would(3, 2));
-    assert_eq!(cluster.role(1), RoleKind::PreCandidate, "and a vote is no pre-vote");
+    assert_eq!(cluster.role(1), StateRole::PreCandidate, "and a vote is no pre-vote");
     cluster.step(would(4, 2));
     cluster.step(does(3, 2));
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Candidate, 2), "nor the other way round");
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2), "nor the other way round");
 }
 
 /// The same, but the late responses are for the node's current term, while it is asking for pre-votes for the next one.
@@ -91,10 +91,10 @@ fn a4_pre_votes_for_the_present_term_come_late() {
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.step(would(4, 1));
     cluster.step(would(5, 1));
-    assert_eq!(cluster.role(1), RoleKind::PreCandidate, "nobody has said who would be elected in term 2");
+    assert_eq!(cluster.role(1), StateRole::PreCandidate, "nobody has said who would be elected in term 2");
     cluster.step(would(4, 2));
     cluster.step(would(5, 2));
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Candidate, 2));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2));
 }
 
 /// In another implementation, some nodes had the most recent log but an old term, and the others had a newer term but a
@@ -138,7 +138,7 @@ fn a6_vote_outlives_pre_candidacy() {
     let mut cluster = Cluster::of(3);
     cluster.step(vote_request(2, 5, EntryId::ZERO));
     cluster.tick(1, 2 * ELECTION);
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::PreCandidate, 5));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::PreCandidate, 5));
     cluster.take_sent();
     cluster.step(vote_request(3, 5, EntryId::new(4, 9)));
     assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);

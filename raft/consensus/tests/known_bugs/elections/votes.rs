@@ -1,7 +1,7 @@
 //! Votes of nodes whose log or leader is changing at the same time.
 
 use harness::{Cluster, envelope, run_after};
-use quorate_consensus::{Entries, EntryId, Envelope, LogIndex, Message, RawNode, RoleKind};
+use quorate_consensus::{Entries, EntryId, Envelope, LogIndex, Message, RawNode, StateRole};
 
 const ELECTION: u32 = 10;
 
@@ -21,10 +21,10 @@ fn j1_candidate_that_lost_remembers_its_vote() {
     let mut cluster =
         Cluster::with_logs_and_config(&[&[1], &[1, 1, 1], &[1, 1]], |config| config.pre_vote = false);
     cluster.on(1, RawNode::campaign).unwrap();
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Candidate, 2));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2));
     // n2 has won the election. Its log is longer, so the follower has to reject the append.
     cluster.step(append(2, 1, 2, EntryId::new(1, 3), Entries::EMPTY));
-    assert_eq!(cluster.role(1), RoleKind::Follower);
+    assert_eq!(cluster.role(1), StateRole::Follower);
     let refuses = |cluster: &mut Cluster, when: &str| {
         cluster.take_sent();
         cluster.step(vote_request(3, 1, 2, EntryId::new(1, 2)));

@@ -9,7 +9,7 @@ use harness::{Cluster, IoMode, Node, add_learner, add_voter, envelope, kind, rem
 use quorate_consensus::{
     CampaignError, ChangeError, ConfChange, ConfChangeError, Config, Entries, EntryId, EntryKind, LogIndex,
     MemStorage, Membership, Message, NodeId, Proposal, ProposeError, RawNode, ReadError, ReadOutcome,
-    RoleKind, StepError, TransferError, Transition,
+    StateRole, StepError, TransferError, Transition,
 };
 
 /// A change of one step.
@@ -70,7 +70,7 @@ fn e2_committed_changes_that_are_not_applied_bar_a_campaign() {
     cluster.step(envelope(1, 3, 1, Message::TimeoutNow));
     (0..5).for_each(|_| cluster.finish_write(3));
     cluster.settle();
-    assert_eq!((cluster.role(3), cluster.term(3)), (RoleKind::Follower, 1));
+    assert_eq!((cluster.role(3), cluster.term(3)), (StateRole::Follower, 1));
     assert!(matches!(cluster.on(3, RawNode::campaign), Err(CampaignError::UnappliedChange)));
     cluster.elect(2);
 
@@ -139,7 +139,7 @@ fn e6_leader_that_removed_itself_tells_the_others_and_steps_down() {
     cluster.process(1);
     assert!(cluster.leads(1), "the others do not know yet that it is done");
     cluster.settle();
-    assert_eq!(cluster.role(1), RoleKind::Follower);
+    assert_eq!(cluster.role(1), StateRole::Follower);
     cluster.finish_writes(1);
     cluster.pass(40);
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{:?}", cluster.leader());
@@ -324,7 +324,7 @@ fn e18_operations_on_a_node_without_a_cluster_are_refused() {
     let nowhere = MemStorage::with_membership(Membership::default());
     *cluster.node(1) = Node::new(Config::new(NodeId(1), 1), nowhere, IoMode::AtOnce);
     cluster.tick(1, 50);
-    assert_eq!((cluster.role(1), cluster.term(1), cluster.take_sent()), (RoleKind::Follower, 0, vec![]));
+    assert_eq!((cluster.role(1), cluster.term(1), cluster.take_sent()), (StateRole::Follower, 0, vec![]));
     let add = single(add_voter(1));
     assert_eq!(cluster.try_change(1, &add), Err(ConfChangeError::NotLeader { leader: None }));
     assert_eq!(cluster.on(1, |raw| raw.apply_conf_change(&add)), Err(ChangeError::NotBootstrapped));

@@ -2,7 +2,7 @@
 
 use harness::{Cluster, add_learner, add_voter, envelope, remove};
 use quorate_consensus::{
-    CampaignError, Config, EntryId, Membership, Message, NodeId, RawNode, RoleKind, Snapshot, Storage,
+    CampaignError, Config, EntryId, Membership, Message, NodeId, RawNode, Snapshot, StateRole, Storage,
 };
 
 /// Creates a cluster of three voters and some nodes that are not members yet. All of them read old entries from disk,
@@ -147,5 +147,5 @@ fn d12_learner_stays_one_when_a_snapshot_tells_of_another_promotion() {
     cluster.isolate(5);
     cluster.tick(5, 50);
     assert!(matches!(cluster.on(5, RawNode::campaign), Err(CampaignError::NotVoter)));
-    assert_eq!(cluster.role(5), RoleKind::Follower);
+    assert_eq!(cluster.role(5), StateRole::Follower);
 }

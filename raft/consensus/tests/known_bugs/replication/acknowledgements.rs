@@ -1,7 +1,7 @@
 //! What a follower may acknowledge, commit and apply if its log differs from the leader's.
 
 use harness::{Cluster, envelope, run_after};
-use quorate_consensus::{Echo, Entries, EntryId, Envelope, LogIndex, Message};
+use quorate_consensus::{Bytes, Entries, EntryId, Envelope, LogIndex, Message};
 
 fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries, commit: u64) -> Envelope {
     envelope(from, to, term, Message::AppendRequest { previous, entries, commit: LogIndex(commit) })
@@ -58,7 +58,7 @@ fn j10_durable_index_goes_back_with_the_log() {
     cluster.hold_writes(1);
     let replace = append(2, 1, 2, EntryId::new(1, 5), run_after(5, &[2; 5]), 5);
     cluster.step(replace.clone());
-    cluster.step(envelope(2, 1, 2, Message::Heartbeat { commit: LogIndex(5), echo: Echo::default() }));
+    cluster.step(envelope(2, 1, 2, Message::Heartbeat { commit: LogIndex(5), echo: Bytes::new() }));
     cluster.step(append(2, 1, 2, EntryId::new(1, 5), Entries::EMPTY, 5));
     cluster.step(append(2, 1, 2, EntryId::new(2, 10), Entries::EMPTY, 5));
     cluster.step(replace);

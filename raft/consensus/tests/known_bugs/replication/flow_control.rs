@@ -324,7 +324,7 @@ fn h9_burst_of_errors_leaves_no_trace() {
     for _ in 0..100 {
         cluster.propose(1, "during the errors");
         cluster.on(1, |raw| raw.report_unreachable(NodeId(2)));
-        cluster.on(1, |raw| raw.report_snapshot(NodeId(2), SnapshotStatus::Lost));
+        cluster.on(1, |raw| raw.report_snapshot(NodeId(2), SnapshotStatus::Failure));
         cluster.settle();
     }
     cluster.heal();

@@ -7,8 +7,8 @@ use std::sync::{
 
 use harness::Cluster;
 use quorate_consensus::{
-    ChangeStep, ConfChange, Config, Entries, Entry, EntryId, EntryKind, HardState, InitialState, LogIndex,
-    MemStorage, NodeId, ProgressState, Proposal, RawNode, RoleKind, Snapshot, Storage, StorageError, Term,
+    ChangeStep, ConfChange, Config, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, MemStorage,
+    NodeId, ProgressState, Proposal, RaftState, RawNode, Snapshot, StateRole, Storage, StorageError, Term,
 };
 use slog::{Discard, Logger, o};
 
@@ -19,7 +19,7 @@ struct WatchedDisk {
 }
 
 impl Storage for WatchedDisk {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.disk.initial_state()
     }
 
@@ -70,7 +70,7 @@ fn h7_campaign_before_a_long_log_is_applied() {
     let storage = WatchedDisk { disk, most: Arc::clone(&most) };
     let mut node = RawNode::new(Config::new(NodeId(1), 1), storage, Logger::root(Discard, o!())).unwrap();
     node.campaign().unwrap();
-    assert_eq!(node.role(), RoleKind::PreCandidate);
+    assert_eq!(node.role(), StateRole::PreCandidate);
     let most = most.load(Ordering::Relaxed);
     assert!((1..=1 << 20).contains(&most), "{most} bytes at once");
 }

@@ -1,7 +1,7 @@
 //! Figure 2, RequestVote RPC and AppendEntries RPC: the requests and their responses.
 
 use harness::{Cluster, envelope, run_after};
-use quorate_consensus::{Entries, EntryId, Message, RawNode, RoleKind};
+use quorate_consensus::{Entries, EntryId, Message, RawNode, StateRole};
 
 use crate::messages::{append, empty_append, no_pre_vote, vote_request};
 
@@ -39,7 +39,7 @@ fn candidate_learns_a_newer_term_from_a_refusal() {
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.deliver(|m| m.to.0 == 2);
     cluster.deliver(|m| m.to.0 == 1);
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Follower, 6));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Follower, 6));
 }
 
 /// RequestVote 2: a candidate that asks again gets the same vote again.
@@ -87,7 +87,7 @@ fn leader_learns_a_newer_term_from_a_refusal() {
     cluster.restart_with(2, 6, None, 0);
     cluster.propose(1, "a");
     cluster.settle();
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Follower, 6));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Follower, 6));
 }
 
 /// AppendEntries 2: a follower that does not have the previous entry refuses the append.

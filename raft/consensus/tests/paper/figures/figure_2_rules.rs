@@ -1,7 +1,7 @@
 //! Figure 2, Rules for Servers: what a server does in each role.
 
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{EntryId, LogIndex, Message, ProgressState, RawNode, RoleKind};
+use quorate_consensus::{EntryId, LogIndex, Message, ProgressState, RawNode, StateRole};
 
 use crate::messages::{
     ELECTION, accepted, agreement, empty_append, heartbeat, no_pre_vote, vote, vote_request,
@@ -26,23 +26,23 @@ fn newer_term_makes_a_follower_of_any_role() {
         accepted(0),
         Message::AppendRejected { rejected: LogIndex(1), hint: EntryId::ZERO },
         heartbeat(0),
-        Message::HeartbeatResponse { echo: quorate_consensus::Echo::default() },
+        Message::HeartbeatResponse { echo: quorate_consensus::Bytes::new() },
         Message::PreVoteResponse { granted: false, committed: None },
     ];
     for message in messages {
-        for role in [RoleKind::Follower, RoleKind::PreCandidate, RoleKind::Candidate, RoleKind::Leader] {
+        for role in [StateRole::Follower, StateRole::PreCandidate, StateRole::Candidate, StateRole::Leader] {
             let mut cluster = Cluster::with_config(3, |config| {
-                (config.pre_vote, config.check_quorum) = (role == RoleKind::PreCandidate, false);
+                (config.pre_vote, config.check_quorum) = (role == StateRole::PreCandidate, false);
             });
-            if role != RoleKind::Follower {
+            if role != StateRole::Follower {
                 cluster.on(1, RawNode::campaign).unwrap();
             }
-            if role == RoleKind::Leader {
+            if role == StateRole::Leader {
                 cluster.settle();
             }
             assert_eq!(cluster.role(1), role);
             cluster.step(envelope(2, 1, 7, message.clone()));
-            assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Follower, 7), "{message}");
+            assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Follower, 7), "{message}");
         }
     }
 }
@@ -67,7 +67,7 @@ fn only_the_current_leader_restarts_the_timer() {
             cluster.tick(1, ELECTION / 2);
             cluster.step(envelope(2, 1, term, empty_append()));
         }
-        assert_eq!(cluster.role(1) == RoleKind::Follower, stays, "hears from a leader of term {term}");
+        assert_eq!(cluster.role(1) == StateRole::Follower, stays, "hears from a leader of term {term}");
     }
 }
 
@@ -82,7 +82,7 @@ fn granted_vote_restarts_the_timer() {
             cluster.tick(1, ELECTION - 1);
             cluster.step(envelope(2, 1, 1, vote_request(last)));
             cluster.tick(1, ELECTION - 1);
-            stood += usize::from(cluster.role(1) != RoleKind::Follower);
+            stood += usize::from(cluster.role(1) != StateRole::Follower);
         }
         assert_eq!(stood == 0, waits, "{stood} of 20 stood");
     }
@@ -94,7 +94,7 @@ fn granted_vote_restarts_the_timer() {
 fn candidate_votes_for_itself_and_asks_all_others() {
     let mut cluster = no_pre_vote(3);
     cluster.on(1, RawNode::campaign).unwrap();
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Candidate, 1));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 1));
     assert_eq!(cluster.node(1).disk().hard_state().vote, Some(quorate_consensus::NodeId(1)));
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteRequest last=0@0", "n1@1 → n3 VoteRequest last=0@0"]);
 }

@@ -2,7 +2,7 @@
 //! (3.10).
 
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{EntryId, Message, NodeId, ProposeError, RoleKind, TransferError};
+use quorate_consensus::{EntryId, Message, NodeId, ProposeError, StateRole, TransferError};
 
 use crate::messages::{ELECTION, no_pre_vote, vote_request};
 
@@ -88,7 +88,7 @@ fn restarted_server_waits_an_election_timeout() {
     cluster.crash(1);
     cluster.restart(1);
     cluster.tick(1, ELECTION - 1);
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleKind::Follower, 1));
+    assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Follower, 1));
 }
 
 /// 3.9: if a leader's heartbeats arrive within the election timeout, no other server starts an election.
@@ -152,7 +152,7 @@ fn target_stands_at_once() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(envelope(1, 3, 1, Message::TimeoutNow));
-    assert_eq!((cluster.role(3), cluster.term(3)), (RoleKind::Candidate, 2));
+    assert_eq!((cluster.role(3), cluster.term(3)), (StateRole::Candidate, 2));
     assert_eq!(cluster.network.take(|m| kind(m) == "vote_request").len(), 2);
 }
 

@@ -3,7 +3,7 @@
 use harness::{Cluster, envelope, run_after};
 use quorate_consensus::{
     ChangeStep::{AddLearner, AddVoter, Remove},
-    ConfChange, ConfChangeError, EntryId, LogIndex, Message, NodeId, RawNode, RoleKind,
+    ConfChange, ConfChangeError, EntryId, LogIndex, Message, NodeId, RawNode, StateRole,
 };
 
 use crate::messages::{ELECTION, append, vote_request};
@@ -146,7 +146,7 @@ fn server_outside_its_configuration_does_not_stand() {
     cluster.step(envelope(1, 3, 1, notice));
     assert_eq!(cluster.membership(3), "voters=[n1 n2]");
     cluster.tick(3, 10 * ELECTION);
-    assert_eq!((cluster.role(3), cluster.take_sent().len()), (RoleKind::Follower, 0));
+    assert_eq!((cluster.role(3), cluster.take_sent().len()), (StateRole::Follower, 0));
 }
 
 /// 4.1. Deviation: since a change takes effect when it is applied, a server does not start an election before it has

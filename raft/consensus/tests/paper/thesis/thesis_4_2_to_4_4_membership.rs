@@ -4,7 +4,7 @@ use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
     ChangeError,
     ChangeStep::{AddLearner, AddVoter, Remove},
-    ConfChange, ConfChangeError, EntryId, NodeId, RoleKind, Transition,
+    ConfChange, ConfChangeError, EntryId, NodeId, StateRole, Transition,
 };
 
 use crate::messages::{ELECTION, vote_request};
@@ -31,7 +31,7 @@ fn removed_leader_steps_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.change_by(1, Remove(NodeId(1)));
-    assert_eq!(cluster.role(1), RoleKind::Follower);
+    assert_eq!(cluster.role(1), StateRole::Follower);
     cluster.pass(10 * ELECTION);
     assert!(matches!(cluster.leader(), Some(2 | 3)));
     assert_eq!(cluster.status(2).membership, cluster.status(3).membership);
@@ -72,7 +72,7 @@ fn demoted_leader_steps_down() {
     cluster.change_by(1, AddLearner(NodeId(1)));
     assert_eq!(
         (cluster.role(1), cluster.membership(1)),
-        (RoleKind::Follower, "voters=[n2 n3] learners=[n1]".into())
+        (StateRole::Follower, "voters=[n2 n3] learners=[n1]".into())
     );
 }
 

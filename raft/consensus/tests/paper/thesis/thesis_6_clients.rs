@@ -2,7 +2,7 @@
 
 use harness::{Cluster, envelope};
 use quorate_consensus::{
-    EntryId, ForwardOutcome, LogIndex, NodeId, RawNode, ReadError, ReadOutcome, RoleKind,
+    EntryId, ForwardOutcome, LogIndex, NodeId, RawNode, ReadError, ReadOutcome, StateRole,
 };
 
 use crate::messages::{ELECTION, vote_request};
@@ -25,7 +25,7 @@ fn leader_without_a_quorum_steps_down() {
     cluster.elect(1);
     cluster.isolate(1);
     cluster.tick(1, 2 * ELECTION);
-    assert_eq!((cluster.role(1), cluster.status(1).leader), (RoleKind::Follower, None));
+    assert_eq!((cluster.role(1), cluster.status(1).leader), (StateRole::Follower, None));
 }
 
 /// 6.2: it does not matter if a minority does not respond.

@@ -1,7 +1,7 @@
 //! Parts of chapters 9 and 10: pre-votes (9.6), and parallel writes (10.2.1).
 
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{EntryId, LogIndex, Message, NodeId, RawNode, RoleKind};
+use quorate_consensus::{EntryId, LogIndex, Message, NodeId, RawNode, StateRole};
 
 use crate::messages::ELECTION;
 
@@ -11,7 +11,7 @@ fn pre_vote_changes_no_term_and_no_vote() {
     let mut cluster = Cluster::of(3);
     cluster.isolate(3);
     cluster.tick(3, 20 * ELECTION);
-    assert_eq!((cluster.role(3), cluster.term(3)), (RoleKind::PreCandidate, 0));
+    assert_eq!((cluster.role(3), cluster.term(3)), (StateRole::PreCandidate, 0));
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.deliver(|m| kind(m) == "pre_vote_request");
     assert_eq!((cluster.term(2), cluster.status(2).hard_state.vote), (0, None));

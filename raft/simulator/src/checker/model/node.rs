@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{disk::Disk, log::Log};
-use quorate::{EntryId, HardState, LogIndex, NodeId, RoleKind, Term};
+use quorate::{EntryId, HardState, LogIndex, NodeId, StateRole, Term};
 
 /// The last known state of a node.
 #[derive(Default)]
@@ -14,7 +14,7 @@ pub(crate) struct Observed {
     pub(crate) lost: Option<Log>,
     pub(crate) hard_state: HardState,
     /// `None` if the node has no process, or has done nothing yet.
-    pub(crate) role: Option<RoleKind>,
+    pub(crate) role: Option<StateRole>,
     pub(crate) leader: Option<NodeId>,
     /// Its log, including the entries of its last `Ready`.
     pub(crate) log: Log,
@@ -50,7 +50,7 @@ impl Observed {
 
     /// Returns the term that it was leading when it was last seen, if any.
     pub(crate) fn leads(&self) -> Option<Term> {
-        (self.role == Some(RoleKind::Leader)).then_some(self.hard_state.term)
+        (self.role == Some(StateRole::Leader)).then_some(self.hard_state.term)
     }
 
     /// Returns whether the node has acknowledged an entry, so that others may rely on it. This is also true if the node

@@ -14,8 +14,8 @@ use crate::{
     violation::BrokenGuarantee,
 };
 use quorate::{
-    Entries, Entry, EntryId, Envelope, HardState, LogIndex, Membership, Message, NodeId, Ready, RoleKind,
-    Snapshot, Term, internals::WriteJob,
+    Entries, Entry, EntryId, Envelope, HardState, LogIndex, Membership, Message, NodeId, Ready, Snapshot,
+    StateRole, Term, internals::WriteJob,
 };
 
 /// Three voters and a learner, n4. The test decides what each of them reports.
@@ -23,7 +23,7 @@ pub(super) struct Cluster {
     pub(super) checker: Checker,
     pub(super) counts: Counts,
     pub(super) membership: Membership,
-    nodes: BTreeMap<u64, (HardState, RoleKind)>,
+    nodes: BTreeMap<u64, (HardState, StateRole)>,
 }
 
 /// Returns the entry of this term at this index, which is the same in all tests.
@@ -75,15 +75,15 @@ impl Cluster {
         self.nodes.get(&id).map(|(hard_state, _)| *hard_state).unwrap_or_default()
     }
 
-    fn role_of(&self, id: u64) -> RoleKind {
-        self.nodes.get(&id).map_or(RoleKind::Follower, |(_, role)| *role)
+    fn role_of(&self, id: u64) -> StateRole {
+        self.nodes.get(&id).map_or(StateRole::Follower, |(_, role)| *role)
     }
 
     /// Reports one turn of a node: its state, the writes that it requests, and the entries for its state machine.
     pub(super) fn turn(
         &mut self,
         id: u64,
-        (hard_state, role): (HardState, RoleKind),
+        (hard_state, role): (HardState, StateRole),
         writes: &[WriteJob],
         handed_out: Vec<ApplyInput<'_>>,
     ) -> Result<(), BrokenGuarantee> {
@@ -97,7 +97,7 @@ impl Cluster {
         &mut self,
         id: u64,
         hard_state: HardState,
-        role: RoleKind,
+        role: StateRole,
     ) -> Result<(), BrokenGuarantee> {
         self.turn(id, (hard_state, role), &[], Vec::new())
     }
@@ -105,10 +105,10 @@ impl Cluster {
     /// Reports that a node follows a leader. The node does nothing in this turn.
     pub(super) fn follow(&mut self, id: u64, leader: u64, term: u64) -> Result<(), BrokenGuarantee> {
         let state = hard_state(term, None, self.state_of(id).commit.0);
-        self.nodes.insert(id, (state, RoleKind::Follower));
+        self.nodes.insert(id, (state, StateRole::Follower));
         let leader = Some(NodeId(leader));
         let shown =
-            NodeView { hard_state: state, role: RoleKind::Follower, leader, membership: &self.membership };
+            NodeView { hard_state: state, role: StateRole::Follower, leader, membership: &self.membership };
         self.checker.see(NodeId(id), &shown, &[], std::iter::empty(), &mut self.counts)
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
         let (before, role) = (self.state_of(id), self.role_of(id));
         let now = written.unwrap_or(before);
         // In a new term, the node is not the leader any more.
-        let role = if now.term > before.term { RoleKind::Follower } else { role };
+        let role = if now.term > before.term { StateRole::Follower } else { role };
         self.turn(id, (now, role), &[job], Vec::new())
     }
 
@@ -169,7 +169,7 @@ impl Cluster {
         for voter in voters {
             self.vote(*voter, term, id)?;
         }
-        self.show(id, self.state_of(id), RoleKind::Leader)
+        self.show(id, self.state_of(id), StateRole::Leader)
     }
 
     /// Lets a node learn that the log is committed up to this index.
@@ -199,7 +199,7 @@ impl Cluster {
             lacks_membership: false,
         };
         self.checker.on_stopped(NodeId(id));
-        self.nodes.insert(id, (taken.hard_state, RoleKind::Follower));
+        self.nodes.insert(id, (taken.hard_state, StateRole::Follower));
         self.checker.recover_state(NodeId(id), found, &taken)
     }
 }

@@ -10,7 +10,7 @@ use crate::{
         DURABLE_BEFORE_SENT, ELECTED_BY_QUORUM, ELECTION_SAFETY, LEADER_COMPLETENESS, MONOTONIC, ONE_VOTE,
     },
 };
-use quorate::{Entries, LogIndex, Message, RoleKind};
+use quorate::{Entries, LogIndex, Message, StateRole};
 
 #[test]
 fn elections_and_leaders_are_counted() {
@@ -33,7 +33,7 @@ fn transfers_are_counted_by_who_is_elected_next() {
 #[test]
 fn election_safety_two_nodes_lead_a_term() {
     let mut cluster = Cluster::with_a_leader();
-    let second = cluster.show(3, hard_state(1, None, 0), RoleKind::Leader);
+    let second = cluster.show(3, hard_state(1, None, 0), StateRole::Leader);
     assert_eq!(guarantee_broken_by(second), ELECTION_SAFETY);
 }
 
@@ -58,7 +58,7 @@ fn one_vote_a_term_also_in_another_life() {
 #[test]
 fn one_vote_a_term_taken_back_in_memory() {
     let mut cluster = Cluster::with_a_leader();
-    let other = cluster.show(2, hard_state(1, Some(3), 0), RoleKind::Follower);
+    let other = cluster.show(2, hard_state(1, Some(3), 0), StateRole::Follower);
     assert_eq!(guarantee_broken_by(other), ONE_VOTE);
 }
 
@@ -82,7 +82,7 @@ fn elected_by_a_quorum_the_vote_of_a_learner_counts_nowhere() {
 
 #[test]
 fn elected_by_a_quorum_a_learner_does_not_stand() {
-    let stands = Cluster::new().show(4, hard_state(1, Some(4), 0), RoleKind::Candidate);
+    let stands = Cluster::new().show(4, hard_state(1, Some(4), 0), StateRole::Candidate);
     assert_eq!(guarantee_broken_by(stands), ELECTED_BY_QUORUM);
 }
 
@@ -99,8 +99,8 @@ fn leader_completeness_what_is_committed_is_missing() {
 #[test]
 fn monotonic_a_term_goes_back() {
     let mut cluster = Cluster::with_a_leader();
-    cluster.show(3, hard_state(4, None, 0), RoleKind::Follower).unwrap();
-    let back = cluster.show(3, hard_state(3, None, 0), RoleKind::Follower);
+    cluster.show(3, hard_state(4, None, 0), StateRole::Follower).unwrap();
+    let back = cluster.show(3, hard_state(3, None, 0), StateRole::Follower);
     assert_eq!(guarantee_broken_by(back), MONOTONIC);
 }
 
@@ -117,7 +117,7 @@ fn durable_before_it_is_sent_the_term_of_a_leader() {
     // n2 is elected before it has written its vote for itself.
     cluster.vote(3, 2, 2).unwrap();
     cluster.vote(1, 2, 2).unwrap();
-    cluster.show(2, hard_state(2, Some(2), 0), RoleKind::Leader).unwrap();
+    cluster.show(2, hard_state(2, Some(2), 0), StateRole::Leader).unwrap();
     let run = entries(&[]);
     let append =
         Message::AppendRequest { previous: Default::default(), entries: run, commit: LogIndex::ZERO };

@@ -10,7 +10,7 @@ use crate::{
         COMMITMENT, DURABLE_BEFORE_SENT, DURABLE_ON_QUORUM, LEADER_APPEND_ONLY, LIMITS, LOG_MATCHING,
     },
 };
-use quorate::{Entries, Entry, EntryId, LogIndex, Message, NodeId, RoleKind};
+use quorate::{Entries, Entry, EntryId, LogIndex, Message, NodeId, StateRole};
 
 #[test]
 fn commits_are_counted_once() {
@@ -161,7 +161,7 @@ fn a_follower_may_replace_what_is_not_committed() {
     cluster.append(3, &[(1, 1)]).unwrap();
     cluster.elect(3, 2, &[2]).unwrap();
     cluster.append(3, &[(2, 2)]).unwrap();
-    cluster.show(1, hard_state(2, None, 0), RoleKind::Follower).unwrap();
+    cluster.show(1, hard_state(2, None, 0), StateRole::Follower).unwrap();
     cluster.append(1, &[(2, 2)]).unwrap();
     cluster.commit(3, 2).unwrap();
 }

@@ -5,7 +5,7 @@ use super::{
     guarantee_broken_by,
 };
 use crate::checker::invariants::{FORGOTTEN, LOSS_REMEMBERED};
-use quorate::{Echo, Envelope, LogIndex, Message, NodeId, RoleKind, Term};
+use quorate::{Bytes, Envelope, LogIndex, Message, NodeId, StateRole, Term};
 
 /// Returns a cluster in which n3 has two entries, and has voted for n1 in term 1. Its disk was restored from a backup
 /// that contains neither.
@@ -20,7 +20,7 @@ fn restored() -> Cluster {
 
 /// Lets the leader tell n3 that two entries are committed, and n3 follow it.
 fn tell(cluster: &mut Cluster) {
-    let message = Message::Heartbeat { commit: LogIndex(2), echo: Echo::default() };
+    let message = Message::Heartbeat { commit: LogIndex(2), echo: Bytes::new() };
     let envelope = Envelope { from: NodeId(1), to: NodeId(3), term: Term(1), message };
     cluster.checker.on_heard(NodeId(3), &envelope);
     for _ in 0..2 {
@@ -50,7 +50,7 @@ fn what_was_heard_and_not_written_down_may_be_forgotten_again() {
     let message = Message::CommitNotice { commit: LogIndex(2) };
     let envelope = Envelope { from: NodeId(1), to: NodeId(3), term: Term(1), message };
     cluster.checker.on_heard(NodeId(3), &envelope);
-    cluster.show(3, hard_state(1, None, 0), RoleKind::Follower).unwrap();
+    cluster.show(3, hard_state(1, None, 0), StateRole::Follower).unwrap();
     cluster.restart(3, &found(hard_state(0, None, 0), &[])).unwrap();
     assert_eq!(guarantee_broken_by(cluster.vote(3, 2, 3)), FORGOTTEN);
 }

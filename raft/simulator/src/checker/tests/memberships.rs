@@ -10,7 +10,7 @@ use crate::{
     violation::BrokenGuarantee,
 };
 use quorate::{
-    ChangeStep, ConfChange, Entries, EntryId, EntryKind, Membership, NodeId, Proposal, RoleKind, Transition,
+    ChangeStep, ConfChange, Entries, EntryId, EntryKind, Membership, NodeId, Proposal, StateRole, Transition,
 };
 
 /// Returns the entry of term 1 at this index, with a change of membership.
@@ -111,6 +111,6 @@ fn elected_by_a_quorum_a_node_stands_before_it_has_applied_a_change() {
     let mut cluster = with_change(&change(3, &add(4)));
     cluster.commit(1, 3).unwrap();
     cluster.commit(2, 3).unwrap();
-    let stands = cluster.show(2, cluster.state_of(2), RoleKind::PreCandidate);
+    let stands = cluster.show(2, cluster.state_of(2), StateRole::PreCandidate);
     assert_eq!(guarantee_broken_by(stands), ELECTED_BY_QUORUM);
 }

@@ -23,7 +23,7 @@ pub(super) enum Goal {
     /// A goal that the library reaches by itself.
     Operation(MembershipGoal),
     /// A single change through a joint configuration: adds these voters and learners, and removes these members.
-    Joint { voters: Vec<NodeId>, learners: Vec<NodeId>, gone: Vec<NodeId>, transition: JointTransition },
+    JointConfig { voters: Vec<NodeId>, learners: Vec<NodeId>, gone: Vec<NodeId>, transition: JointTransition },
 }
 
 impl Goal {
@@ -44,7 +44,7 @@ impl Goal {
             Self::Operation(MembershipGoal::Set { voters, learners }) => {
                 voters.iter().all(votes) && learners.iter().all(learns)
             }
-            Self::Joint { voters, learners, gone, .. } => {
+            Self::JointConfig { voters, learners, gone, .. } => {
                 voters.iter().all(votes)
                     && learners.iter().all(learns)
                     && !gone.iter().any(|node| membership.contains(*node))
@@ -59,14 +59,14 @@ impl Goal {
             Self::Operation(MembershipGoal::Replace { new, .. }) => vec![*new],
             Self::Operation(MembershipGoal::Remove(_)) => Vec::new(),
             Self::Operation(MembershipGoal::Set { voters, learners })
-            | Self::Joint { voters, learners, .. } => [&voters[..], &learners[..]].concat(),
+            | Self::JointConfig { voters, learners, .. } => [&voters[..], &learners[..]].concat(),
         };
         all.into_iter()
     }
 
     /// Returns the change through a joint configuration, or `None` if the library finds the way by itself.
     pub(super) fn change(&self) -> Option<ConfChange> {
-        let Self::Joint { voters, learners, gone, transition } = self else { return None };
+        let Self::JointConfig { voters, learners, gone, transition } = self else { return None };
         let voters = voters.iter().map(|node| ChangeStep::AddVoter(*node));
         let learners = learners.iter().map(|node| ChangeStep::AddLearner(*node));
         let gone = gone.iter().map(|node| ChangeStep::Remove(*node));
@@ -108,7 +108,7 @@ impl<W: Workload> NodeCluster<W> {
         gone: &[NodeId],
         transition: JointTransition,
     ) -> Done {
-        let goal = Goal::Joint {
+        let goal = Goal::JointConfig {
             voters: voters.to_vec(),
             learners: learners.to_vec(),
             gone: gone.to_vec(),

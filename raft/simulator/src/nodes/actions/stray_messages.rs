@@ -7,7 +7,7 @@ use crate::{
     plan::{Claim, Target},
     workload::Workload,
 };
-use quorate::{Echo, Entries, EntryId, Envelope, LogIndex, Message, NodeId, Term};
+use quorate::{Bytes, Entries, EntryId, Envelope, LogIndex, Message, NodeId, Term};
 
 /// Values from here on are absolute terms. Smaller values are relative to the current term.
 const ABSOLUTE: u64 = u64::MAX / 2;
@@ -45,13 +45,13 @@ fn message(claim: Claim, term: Term) -> Message {
     match claim {
         Claim::Vote => Message::VoteRequest { last, priority: 0, committed: None, transfer: false },
         Claim::PreVote => Message::PreVoteRequest { last, priority: 0, committed: None },
-        Claim::Heartbeat => Message::Heartbeat { commit: LogIndex::ZERO, echo: Echo::default() },
+        Claim::Heartbeat => Message::Heartbeat { commit: LogIndex::ZERO, echo: Bytes::new() },
         Claim::Append => Message::AppendRequest {
             previous: EntryId::ZERO,
             entries: Entries::EMPTY,
             commit: LogIndex::ZERO,
         },
-        Claim::Answer => Message::HeartbeatResponse { echo: Echo::default() },
+        Claim::Answer => Message::HeartbeatResponse { echo: Bytes::new() },
         Claim::Grant => Message::VoteResponse { granted: true, committed: None },
         Claim::Acknowledgement => Message::AppendAccepted { matched: LogIndex(1) },
     }

@@ -9,13 +9,13 @@ pub(crate) mod operation;
 
 use std::collections::VecDeque;
 
-use slog::{debug, info, warn};
+use slog::{debug, info};
 
 use super::{Driver, requests::pending_proposals::PendingProposals};
 use crate::{
     consensus::{
-        ChangeError, ConfChange, ConfChangeError, Entry, EntryId, EntryKind, Leadership, LogIndex,
-        Membership, NodeId, RawNode, RoleKind, Storage, StorageError,
+        AppliedConfChange, ChangeError, ConfChange, ConfChangeError, EntryId, Leadership, LogIndex,
+        Membership, NodeId, StateRole,
     },
     runtime::{
         MembershipError,
@@ -148,7 +148,7 @@ impl Driver {
     /// [`Handle::add_voter`](crate::runtime::Handle::add_voter).
     pub fn operate(&mut self, goal: &MembershipGoal, mut completion: Completion<Membership>) {
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
-        if self.raw.role() != RoleKind::Leader {
+        if self.raw.role() != StateRole::Leader {
             let refusal = Refusal::of_conf_change(ConfChangeError::NotLeader { leader }, leader);
             return completion.complete(Outcome::NotAccepted(refusal));
         }
@@ -203,35 +203,29 @@ impl Driver {
         self.membership_changes.settle_operation(next, leader);
     }
 
-    /// Applies a committed change of membership. All nodes come to the same result, because they apply the changes in
-    /// the same order.
-    pub(crate) fn apply_conf_change(&mut self, entry: &Entry, waiter: Option<Completion<Membership>>) {
-        let Some(change) = ConfChange::from_data(entry.data()) else {
-            warn!(
-                self.logger,
-                "ignored entry {}, which should contain a change of the membership but does not: run the same version on \
-                 all servers",
-                entry.id
-            );
-            return;
-        };
-        let result = self.raw.apply_conf_change(&change);
+    /// Handles a committed change of membership, which the core has put in effect.
+    pub(crate) fn on_conf_change(
+        &mut self,
+        change: AppliedConfChange,
+        waiter: Option<Completion<Membership>>,
+    ) {
+        let AppliedConfChange { id, result, .. } = change;
         self.membership_changes.is_unpublished = true;
         // After a restart, old changes are applied again. Do not log them again.
-        if entry.id.index > self.known_before {
+        if id.index > self.known_before {
             match &result {
                 Ok(membership) => {
                     info!(self.logger, # "membership", "the members of the cluster are now {membership}");
                 }
                 Err(error) => {
-                    info!(self.logger, "refused a change of the membership: {error}"; "change" => %entry.id);
+                    info!(self.logger, "refused a change of the membership: {error}"; "change" => %id);
                 }
             }
         }
         // A refused change has not changed anything, so there is nothing to settle.
-        let settled = if result.is_ok() { entry.id.index } else { LogIndex::ZERO };
-        let told = AfterApply::Change(entry.id, result, waiter);
-        let due = Due { applied: entry.id.index, written: self.membership_changes.ready, settled };
+        let settled = if result.is_ok() { id.index } else { LogIndex::ZERO };
+        let told = AfterApply::Change(id, result, waiter);
+        let due = Due { applied: id.index, written: self.membership_changes.ready, settled };
         self.membership_changes.after_apply.push_exact((due, told));
     }
 
@@ -253,7 +247,7 @@ impl Driver {
     pub(crate) fn settle_membership_changes(&mut self) {
         let (applied, written, settled) = (self.applied, self.membership_changes.written, self.raw.settled());
         // Only the leader learns whether a change is settled. So another node need not wait for that.
-        let leads = self.raw.role() == RoleKind::Leader;
+        let leads = self.raw.role() == StateRole::Leader;
         let is_due = |(due, _): &(Due, AfterApply)| {
             due.applied <= applied && due.written <= written && (due.settled <= settled || !leads)
         };
@@ -301,28 +295,4 @@ impl Driver {
         let next = operation.on_leadership(leadership);
         self.membership_changes.settle_operation(next, leadership.leader);
     }
-}
-
-/// Applies the changes of membership between the snapshot and the last applied entry again. The storage only knows the
-/// membership as of the snapshot, which ends at `kept`. A state machine that stores its state itself may be further.
-pub(crate) fn replay_changes(
-    raw: &mut RawNode,
-    reader: &impl Storage,
-    kept: LogIndex,
-) -> Result<(), StorageError> {
-    const BATCH_BYTES: usize = 1 << 20;
-    let applied = raw.status().applied;
-    let mut next = kept.next();
-    while next <= applied {
-        let entries = reader.entries(next, applied, BATCH_BYTES)?;
-        let Some(last) = entries.last_id() else { break };
-        for entry in entries.iter().filter(|entry| entry.kind() == EntryKind::ConfChange) {
-            if let Some(change) = ConfChange::from_data(entry.data()) {
-                // If this fails, the change was refused before too, and has no effect.
-                let _refused = raw.apply_conf_change(&change);
-            }
-        }
-        next = last.index.next();
-    }
-    Ok(())
 }

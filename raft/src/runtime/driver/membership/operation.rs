@@ -8,7 +8,7 @@ use super::goal::MembershipGoal;
 use crate::{
     consensus::{
         ChangeError, ChangeStep, ConfChange, ConfChangeError, EntryId, Leadership, LogIndex, Membership,
-        NodeId, ProgressState, RoleKind, Status, Term, Transition,
+        NodeId, ProgressState, StateRole, Status, Term, Transition,
     },
     runtime::{
         options::Options,
@@ -231,7 +231,7 @@ impl MembershipOperation {
 
     /// Ends the operation if this node has lost its leadership, because a new leader does not know about it.
     pub(crate) fn on_leadership(&self, leadership: Leadership) -> Next {
-        if leadership.role == RoleKind::Leader && leadership.term == self.term {
+        if leadership.role == StateRole::Leader && leadership.term == self.term {
             return Next::Wait;
         }
         Next::End(Outcome::Unknown(UnknownReason::LeadershipLost))

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::{
-    consensus::{LogIndex, RoleKind},
+    consensus::{LogIndex, StateRole},
     runtime::{
         driver::Driver,
         request::{completion::Completion, outcome::Outcome},
@@ -42,7 +42,7 @@ impl Driver {
         // A leader also has entries for which no client waits here.
         let is_drained = || {
             self.pending_proposals.len() == 0
-                && (self.raw.role() != RoleKind::Leader || self.raw.status().last_index == commit)
+                && (self.raw.role() != StateRole::Leader || self.raw.status().last_index == commit)
         };
         if let Some(client) = pause.client.take_if(|_| now > pause.report_by || is_drained()) {
             client.complete(Outcome::Applied(commit));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    consensus::{EntryKind, Envelope, ForwardId, Message, RoleKind},
+    consensus::{EntryKind, Envelope, ForwardId, Message, StateRole},
     health::{Kind, raise},
     runtime::driver::Driver,
     state_machine::UnknownCommand,
@@ -64,7 +64,7 @@ Kind::CommandUnknown,
         // Only the leader of that term may answer. Another node may have led that term before it was restarted with
         // this version, and may have accepted another copy of the same command. Then a refusal would be wrong.
         let (id, term) = (self.raw.id(), self.raw.hard_state().term);
-        let is_leader = self.raw.role() == RoleKind::Leader && envelope.term == term;
+        let is_leader = self.raw.role() == StateRole::Leader && envelope.term == term;
         if is_leader && !sequences.is_empty() {
             let message = Message::ProposeRefused { sequences, is_storage_full: false };
             unknown.refusals.push(Envelope { from: id, to: from, term, message });

@@ -15,7 +15,7 @@ use std::{
 use super::checkpoint::is_checkpoint_marker;
 use crate::{
     consensus::{
-        Entries, InitialState, LogIndex, Snapshot, SnapshotData, SnapshotSource, SnapshotWriter, Storage,
+        Entries, LogIndex, RaftState, Snapshot, SnapshotData, SnapshotSource, SnapshotWriter, Storage,
         StorageError, Term,
     },
     env::{sync::Mutex, thread},
@@ -76,7 +76,7 @@ pub(crate) struct StreamingStorage<S> {
 }
 
 impl<S: Storage> Storage for StreamingStorage<S> {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.storage.initial_state()
     }
 
@@ -96,19 +96,21 @@ impl<S: Storage> Storage for StreamingStorage<S> {
         self.storage.last_index()
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        let stored = self.storage.snapshot().and_then(|stored| match is_checkpoint_marker(&stored.data) {
-            Ok(is_marker) => Ok((stored, is_marker)),
-            // This read may be the one that has found the damage.
-            Err(error) => self.storage.snapshot().and(Err(error.into())),
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let stored = self.storage.snapshot().and_then(|stored| {
+            match stored.as_ref().map_or(Ok(false), |stored| is_checkpoint_marker(&stored.data)) {
+                Ok(is_marker) => Ok((stored, is_marker)),
+                // This read may be the one that has found the damage.
+                Err(error) => self.storage.snapshot().and(Err(error.into())),
+            }
         });
         let kept = match stored {
-            Ok((stored, false)) => return Ok(stored),
-            Ok((marker, true)) => marker.last.index,
+            Ok((Some(marker), true)) => marker.last.index,
+            Ok((stored, _)) => return Ok(stored),
             Err(StorageError::Damaged(last)) => last,
             Err(error) => return Err(error),
         };
-        self.copies.fetch(kept, self.storage.first_index()?)
+        self.copies.fetch(kept, self.storage.first_index()?).map(Some)
     }
 }
 

@@ -75,7 +75,7 @@ fn i1_a_command_that_the_next_leader_commits_is_never_refused() {
     cluster.is_lost = |envelope| envelope.to == NodeId(1);
     let mut ticket = cluster.propose(1, "a");
     cluster.tick(40);
-    assert_ne!(cluster.node(1).status().core.role, RoleKind::Leader, "it has stepped down");
+    assert_ne!(cluster.node(1).status().core.role, StateRole::Leader, "it has stepped down");
     assert_eq!(cluster.lines(2), ["a"]);
     assert_eq!(ticket.try_take(), None, "it does not know the outcome yet");
     cluster.is_lost = |_| false;
@@ -184,7 +184,7 @@ fn j25_command_from_an_earlier_leadership_is_refused() {
         cluster.propose(usize::try_from(next).unwrap(), "changes the state").on_done(drop);
         cluster.settle();
     }
-    assert_eq!(cluster.node(1).status().core.role, RoleKind::Leader);
+    assert_eq!(cluster.node(1).status().core.role, StateRole::Leader);
     assert_eq!(propose(&mut cluster, 1, term).try_take(), not_led(1));
     assert_eq!(cluster.lines(1), ["worked out", "changes the state", "changes the state"]);
     let term = cluster.node(1).status().core.hard_state.term;

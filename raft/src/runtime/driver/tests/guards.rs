@@ -89,7 +89,7 @@ fn a_leader_that_never_hears_of_its_successor_loses_its_guard_in_time() {
     let (completion, _ticket) = Completion::ticket();
     timed.cluster.node(1).transfer_leader(NodeId(2), completion);
     timed.cluster.settle();
-    assert_eq!(timed.cluster.node(2).raw().role(), RoleKind::Leader);
+    assert_eq!(timed.cluster.node(2).raw().role(), StateRole::Leader);
     assert_eq!(timed.holder(), Some((NodeId(1), token(1))), "it cannot know yet");
     assert_eq!(timed.succeed(), (NodeId(2), token(2)));
 }
@@ -135,7 +135,7 @@ fn a_leader_has_no_guard_before_its_state_machine_knows_the_epoch() {
     let (completion, _ticket) = Completion::ticket();
     timed.cluster.node(1).transfer_leader(NodeId(2), completion);
     (0..5 * ELECTION).for_each(|_| timed.tick());
-    assert_eq!(timed.cluster.node(2).raw().role(), RoleKind::Leader);
+    assert_eq!(timed.cluster.node(2).raw().role(), StateRole::Leader);
     assert_eq!(timed.holder(), None);
     timed.cluster.stalled.clear();
     assert_eq!(timed.succeed(), (NodeId(2), FencingToken { epoch: 5, term: Term(2) }));

@@ -92,7 +92,7 @@ fn an_operation_that_is_not_settled_when_its_leader_loses_office_is_in_doubt() {
     assert!(told.contains("this node lost its leadership meanwhile"), "{told}");
     // The change is active nevertheless. The next leader confirms it when it is settled there.
     cluster.tick(20);
-    let leader = (1..=3).find(|id| cluster.node(*id).status().core.role == RoleKind::Leader).unwrap();
+    let leader = (1..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
     let mut again = cluster.operate(leader, &MembershipGoal::AddLearner(NodeId(4)));
     cluster.settle();
     assert_eq!(text(again.try_take()), "voters=[n1 n2 n3] learners=[n4]");
@@ -261,7 +261,7 @@ fn a_leader_that_removes_itself_tells_that_it_is_done() {
     let mut ticket = cluster.operate(1, &MembershipGoal::Remove(NodeId(1)));
     cluster.settle();
     assert_eq!(text(ticket.try_take()), "voters=[n2 n3]");
-    assert_eq!(cluster.node(1).status().core.role, RoleKind::Follower);
+    assert_eq!(cluster.node(1).status().core.role, StateRole::Follower);
 }
 
 #[test]
@@ -370,7 +370,7 @@ fn who_was_removed_is_not_needed_after_a_restart() {
     cluster.cut_off = [1, 2].into();
     cluster.nodes[0] = node(NodeId(1), &cluster.storages[0], &options());
     cluster.tick(50);
-    assert_eq!(cluster.node(1).status().core.role, RoleKind::Leader);
+    assert_eq!(cluster.node(1).status().core.role, StateRole::Leader);
 }
 
 #[test]
@@ -418,11 +418,11 @@ fn a_new_voter_may_receive_its_snapshot_for_longer_than_it_may_take_to_catch_up(
     cluster.join();
     for _ in 0..150 {
         cluster.tick(1);
-        cluster.node(1).report_snapshot(NodeId(4), SnapshotStatus::Arriving);
+        cluster.node(1).report_snapshot(NodeId(4), SnapshotStatus::InProgress);
     }
     assert_eq!(text(ticket.try_take()), "pending");
     cluster.is_lost = |_| false;
-    cluster.node(1).report_snapshot(NodeId(4), SnapshotStatus::Lost);
+    cluster.node(1).report_snapshot(NodeId(4), SnapshotStatus::Failure);
     cluster.tick(10);
     assert_eq!(text(ticket.try_take()), "voters=[n1 n2 n3 n4]");
 }

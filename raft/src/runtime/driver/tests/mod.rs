@@ -13,7 +13,7 @@ use slog::{Discard, o};
 use super::{jobs::Questions, snapshot::SnapshotMade, *};
 use crate::{
     SnapshotWriter,
-    consensus::{LogIndex, MemStorage, Message, NodeId, RoleKind, Term},
+    consensus::{LogIndex, MemStorage, Message, NodeId, StateRole, Term},
     runtime::{
         Completion, Consistency, Outcome, RefusalReason, Ticket, UnknownReason, test_state_machine::Journal,
     },
@@ -117,7 +117,7 @@ impl Cluster {
         let mut cluster = Self { nodes, storages, cut_off, stalled, is_lost: |_| false };
         cluster.node(1).campaign();
         cluster.settle();
-        assert_eq!(cluster.node(1).status().core.role, RoleKind::Leader);
+        assert_eq!(cluster.node(1).status().core.role, StateRole::Leader);
         cluster
     }
 

@@ -19,7 +19,7 @@ fn cluster_with_leases() -> (Cluster, usize) {
     }
     // With lease reads, nodes do not vote for a while after they have started.
     cluster.tick(60);
-    let leader = (1..=3).find(|id| cluster.node(*id).status().core.role == RoleKind::Leader).unwrap();
+    let leader = (1..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
     (cluster, leader)
 }
 

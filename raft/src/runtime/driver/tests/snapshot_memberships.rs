@@ -29,7 +29,7 @@ fn j20_change_behind_the_snapshot_is_not_in_it() {
 
     cluster.cut_off.insert(1);
     cluster.tick(25);
-    let leader = (2..=3).find(|id| cluster.node(*id).status().core.role == RoleKind::Leader).unwrap();
+    let leader = (2..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
     cluster.propose(leader, "in its place").on_done(drop);
     cluster.settle();
     assert_eq!(change.try_take(), None);

@@ -54,7 +54,7 @@ fn d10_snapshot_passes_over_the_command_of_a_deposed_leader() {
     cluster.cut_off.insert(1);
     let mut below = cluster.propose(1, "lost");
     cluster.tick(25);
-    let leader = (2..=3).find(|id| cluster.node(*id).status().core.role == RoleKind::Leader).unwrap();
+    let leader = (2..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
     cluster.propose_many(leader);
     assert!(cluster.make_snapshot(leader).is_some());
     assert_eq!(below.try_take(), None);
@@ -81,7 +81,7 @@ impl Cluster {
             self.propose(1, LONG).on_done(drop);
             self.settle();
             self.make_snapshot(1);
-            self.node(1).report_snapshot(NodeId(3), SnapshotStatus::Arriving);
+            self.node(1).report_snapshot(NodeId(3), SnapshotStatus::InProgress);
             self.tick(1);
         }
     }
@@ -115,7 +115,7 @@ impl Cluster {
         let message = Message::SnapshotRequest { snapshot: Box::new(snapshot.clone()) };
         self.is_lost = |_| false;
         self.node(3).on_message(Envelope { from, to, term, message }).unwrap();
-        self.node(1).report_snapshot(to, SnapshotStatus::Arrived);
+        self.node(1).report_snapshot(to, SnapshotStatus::Finish);
         self.tick(5);
     }
 
@@ -147,7 +147,7 @@ fn a_follower_goes_on_from_a_snapshot_that_was_on_its_way_for_long() {
 fn a_snapshot_that_was_lost_is_sent_again_and_not_a_newer_one() {
     let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
     cluster.write_while_a_snapshot_travels(50);
-    cluster.node(1).report_snapshot(NodeId(3), SnapshotStatus::Lost);
+    cluster.node(1).report_snapshot(NodeId(3), SnapshotStatus::Failure);
     assert_eq!(cluster.snapshot_under_way(), None);
     cluster.tick(3);
     let again = cluster.snapshot_under_way();

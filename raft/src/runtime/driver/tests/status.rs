@@ -70,7 +70,7 @@ fn a_new_leader_gives_members_time_to_answer() {
     cluster.node(1).transfer_leader(NodeId(2), completion);
     cluster.settle();
     let status = cluster.node(2).status();
-    assert_eq!((status.core.role, status.silent_members), (RoleKind::Leader, vec![]));
+    assert_eq!((status.core.role, status.silent_members), (StateRole::Leader, vec![]));
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn a_transfer_is_done_when_its_target_leads() {
     let mut proposal = cluster.propose(1, "x");
     cluster.settle();
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(())));
-    assert_eq!(cluster.node(3).status().core.role, RoleKind::Leader);
+    assert_eq!(cluster.node(3).status().core.role, StateRole::Leader);
     assert_eq!(proposal.try_take(), Some(refused(RefusalReason::TransferringLeadership, Some(1))));
     let mut again = cluster.transfer(1, 3);
     assert_eq!(again.try_take(), Some(Outcome::Applied(())), "it leads already");
@@ -71,7 +71,7 @@ fn a_transfer_under_load_loses_no_command_that_was_acknowledged() {
         cluster.tick(1);
     }
     assert_eq!(transfer.try_take(), Some(Outcome::Applied(())));
-    assert_eq!(cluster.node(2).status().core.role, RoleKind::Leader);
+    assert_eq!(cluster.node(2).status().core.role, StateRole::Leader);
     let outcomes: Vec<_> = proposals.iter_mut().map(Ticket::try_take).collect();
     let applied = outcomes.iter().filter(|outcome| matches!(outcome, Some(Outcome::Applied(_)))).count();
     assert!(applied >= 50, "{applied}");
@@ -95,7 +95,7 @@ fn a_leader_that_is_to_stop_hands_over_to_the_voter_with_most_of_its_log() {
     assert!(!cluster.node(1).may_stop());
     cluster.settle();
     assert!(cluster.node(1).may_stop(), "not a tick has passed");
-    assert_eq!(cluster.node(2).status().core.role, RoleKind::Leader);
+    assert_eq!(cluster.node(2).status().core.role, StateRole::Leader);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_leader_finds_a_successor_in_every_tick_of_its_check_for_a_quorum() {
         cluster.node(1).on_tick();
         cluster.node(1).begin_stop();
         cluster.settle();
-        assert_eq!(cluster.node(1).status().core.role, RoleKind::Follower, "after {ticks} ticks");
+        assert_eq!(cluster.node(1).status().core.role, StateRole::Follower, "after {ticks} ticks");
     }
 }
 
@@ -142,7 +142,7 @@ fn a_leader_that_is_to_stop_chooses_another_successor_if_the_first_is_down() {
     assert!(!cluster.node(1).may_stop(), "n5 was chosen");
     cluster.node(1).report_down(crate::GroupId::MAIN, NodeId(5));
     cluster.settle();
-    assert_eq!(cluster.node(4).status().core.role, RoleKind::Leader);
+    assert_eq!(cluster.node(4).status().core.role, StateRole::Leader);
     assert!(cluster.node(1).may_stop(), "not a tick has passed");
 }
 

@@ -4,7 +4,7 @@
 use slog::debug;
 
 use crate::{
-    consensus::RoleKind,
+    consensus::StateRole,
     health::{Kind, raise},
     runtime::driver::{Driver, jobs::WriteJob},
 };
@@ -90,7 +90,7 @@ impl Driver {
             // A snapshot allows the storage to reuse old segments of the log for the next entries.
             self.hurry_snapshot();
         }
-        if self.raw.role() == RoleKind::Leader {
+        if self.raw.role() == StateRole::Leader {
             self.transfer_if_disk_full();
         }
     }

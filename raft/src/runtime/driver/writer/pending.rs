@@ -1,52 +1,27 @@
-//! Actions that have to wait until a write is durable.
+//! The `Ready`s whose writes are not durable yet.
 
 use std::collections::VecDeque;
 
-use crate::{
-    consensus::{EntryId, Envelope, SnapshotData},
-    util::push_exact::PushExact as _,
-};
+use crate::util::push_exact::PushExact as _;
 
-/// `Ready`s that are being written, oldest first, with the actions that follow.
+/// The numbers of the `Ready`s that are being written, oldest first. Each says whether it contains anything that must be
+/// durable. If not, it only has to wait for those before it.
 #[derive(Default)]
 pub(crate) struct PendingWrites {
-    readys: VecDeque<PendingWrite>,
-}
-
-/// A `Ready` that waits for its own write, or for those before it.
-pub(crate) struct PendingWrite {
-    /// The number of the `Ready`.
-    pub(crate) number: u64,
-    /// Whether it contains anything that must be durable. If not, it only has to wait for those before it.
-    pub(crate) must_sync: bool,
-    /// Messages that may be sent only when the write is durable.
-    pub(crate) messages: Vec<Envelope>,
-    /// A snapshot from which the state machine is restored when the write is durable.
-    pub(crate) restore: Option<(EntryId, SnapshotData)>,
-}
-
-impl PendingWrite {
-    fn has_same_effect(&self, other: &Self) -> bool {
-        let only_says = |write: &Self| !write.must_sync && write.restore.is_none();
-        only_says(self) && only_says(other) && self.messages == other.messages
-    }
+    readys: VecDeque<(u64, bool)>,
 }
 
 impl PendingWrites {
-    pub(crate) fn push(&mut self, write: PendingWrite) {
+    pub(crate) fn push(&mut self, number: u64, must_sync: bool) {
         debug_assert!(
-            self.readys.back().is_none_or(|last| last.number < write.number),
+            self.readys.back().is_none_or(|(last, _)| *last < number),
             "pending writes are ordered by their numbers"
         );
-        // A leader repeats its question to a follower whose disk is full or slow, and gets the same answer each time.
-        // Keep the answer only once, so that memory does not grow for as long as this takes.
-        if let Some(last) = self.readys.back_mut()
-            && last.has_same_effect(&write)
-        {
-            last.number = write.number;
-            return;
+        match self.readys.back_mut() {
+            // Both wait for the same write. So memory does not grow while a disk is full or slow.
+            Some((last, false)) if !must_sync => *last = number,
+            Some(_) | None => self.readys.push_exact((number, must_sync)),
         }
-        self.readys.push_exact(write);
     }
 
     /// Frees the memory that is reserved for the next writes.
@@ -59,55 +34,46 @@ impl PendingWrites {
         self.readys.len()
     }
 
-    /// Takes the next `Ready` that need not wait any longer, given that all up to number `written` are durable.
-    pub(crate) fn take_done(&mut self, written: u64) -> Option<PendingWrite> {
-        let is_done = |write: &PendingWrite| write.number <= written || !write.must_sync;
-        if self.readys.front().is_some_and(is_done) { self.readys.pop_front() } else { None }
+    /// Removes the `Ready`s that need not wait any longer, given that all up to number `written` are durable. Returns the
+    /// number of the last one.
+    pub(crate) fn take_done(&mut self, written: u64) -> Option<u64> {
+        let done =
+            self.readys.iter().take_while(|(number, must_sync)| *number <= written || !must_sync).count();
+        self.readys.drain(..done).next_back().map(|(number, _)| number)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::{LogIndex, Message, NodeId, Term};
-
-    fn done(writes: &mut PendingWrites, written: u64) -> Vec<u64> {
-        std::iter::from_fn(|| writes.take_done(written)).map(|write| write.number).collect()
-    }
 
     fn writes(readys: &[(u64, bool)]) -> PendingWrites {
         let mut writes = PendingWrites::default();
-        for &(number, must_sync) in readys {
-            writes.push(PendingWrite { number, must_sync, messages: Vec::new(), restore: None });
-        }
+        readys.iter().for_each(|(number, must_sync)| writes.push(*number, *must_sync));
         writes
     }
 
     #[test]
     fn what_need_not_be_durable_waits_only_for_what_must() {
         let mut writes = writes(&[(1, false), (2, true), (3, false), (4, true), (5, false)]);
-        assert_eq!(done(&mut writes, 0), [1]);
-        assert_eq!(done(&mut writes, 1), [0; 0]);
-        assert_eq!(done(&mut writes, 2), [2, 3]);
-        assert_eq!(done(&mut writes, 4), [4, 5]);
+        assert_eq!(writes.take_done(0), Some(1));
+        assert_eq!(writes.take_done(1), None);
+        assert_eq!(writes.take_done(2), Some(3));
+        assert_eq!(writes.take_done(4), Some(5));
     }
 
     #[test]
-    fn an_answer_that_is_given_again_and_again_is_kept_once() {
+    fn readys_that_wait_for_the_same_write_are_kept_once() {
         let mut writes = writes(&[(1, true)]);
-        for number in 2..100 {
-            let message = Message::AppendAccepted { matched: LogIndex(number / 50) };
-            let messages = vec![Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), message }];
-            writes.push(PendingWrite { number, must_sync: false, messages, restore: None });
-        }
-        assert_eq!(writes.len(), 3);
-        assert_eq!(done(&mut writes, 1), [1, 49, 99]);
+        (2..100).for_each(|number| writes.push(number, false));
+        assert_eq!(writes.len(), 2);
+        assert_eq!(writes.take_done(1), Some(99));
     }
 
     #[test]
     fn one_report_may_be_of_several() {
         let mut writes = writes(&[(1, true), (2, true), (4, true)]);
-        assert_eq!(done(&mut writes, 3), [1, 2]);
+        assert_eq!(writes.take_done(3), Some(2));
         assert_eq!(writes.len(), 1);
     }
 }

@@ -7,7 +7,7 @@ use rand_pcg::Pcg64;
 
 use self::servers::{ELECTION_TICKS, Servers, TICK};
 use crate::{
-    consensus::{Config, NodeId, RoleKind},
+    consensus::{Config, NodeId, StateRole},
     runtime::{
         main_loop::mailbox::Control,
         quiesce::QuiesceSignal,
@@ -249,6 +249,6 @@ fn a_node_without_a_quorum_refuses_and_does_not_quiesce() {
     servers.pass(1);
     let is_refused = |outcome: &Outcome<usize>| matches!(outcome, Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::NoLeader);
     assert!(ticket.try_take().as_ref().is_some_and(is_refused));
-    assert_ne!(servers.process(leader).main_loop.driver().raw().role(), RoleKind::Leader);
+    assert_ne!(servers.process(leader).main_loop.driver().raw().role(), StateRole::Leader);
     assert!(servers.now > TICK);
 }

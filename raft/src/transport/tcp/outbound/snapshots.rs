@@ -53,7 +53,7 @@ const SKIP_BYTES: usize = 256 << 10;
 pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
     // A snapshot is still marked as being sent, so sending it made this thread panic. Report it as lost.
     if let Some(snapshot) = peer.snapshot.finish() {
-        shared.report_snapshot(&snapshot, SnapshotStatus::Lost);
+        shared.report_snapshot(&snapshot, SnapshotStatus::Failure);
     }
     let mut backoff = shared.backoff(peer.id.0);
     while let Some(snapshot) = peer.snapshot.take() {
@@ -64,7 +64,7 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
                 add(&peer.counters.snapshots_sent, 1);
                 peer.conditions.clear(health::Kind::SnapshotNotSent);
                 info!(peer.logger, "{} has received a snapshot of {bytes} bytes", peer.id);
-                shared.report_snapshot(&snapshot, SnapshotStatus::Arrived);
+                shared.report_snapshot(&snapshot, SnapshotStatus::Finish);
             }
             Err(SendError::Superseded) => {
                 debug!(peer.logger, "this node leads a newer term -> send the snapshot that it offers there");
@@ -80,7 +80,7 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
                 );
                 // Wait before reporting, because the node offers the snapshot again as soon as it gets this report.
                 shared.threads.sleep(backoff.next());
-                shared.report_snapshot(&snapshot, SnapshotStatus::Lost);
+                shared.report_snapshot(&snapshot, SnapshotStatus::Failure);
             }
         }
     }
@@ -141,7 +141,7 @@ fn send(
         let ping = move || {
             while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if pinged.ping_if_reading() {
-                    own.report_snapshot(&reported, SnapshotStatus::Arriving);
+                    own.report_snapshot(&reported, SnapshotStatus::InProgress);
                 }
             }
         };
@@ -282,7 +282,7 @@ impl Stream<'_> {
     fn report_progress(&mut self) {
         if self.next_report.has_passed() {
             self.next_report = Deadline::after(REPORT_INTERVAL);
-            self.shared.report_snapshot(self.message, SnapshotStatus::Arriving);
+            self.shared.report_snapshot(self.message, SnapshotStatus::InProgress);
         }
     }
 

@@ -33,7 +33,7 @@ impl EncodedEntries {
         if entries.bytes() < MIN_BYTES {
             return None;
         }
-        let before = before.filter(|run| run.entries.is_same_run(entries));
+        let before = before.filter(|run| std::ptr::eq(&*run.entries, &**entries));
         let new = || Arc::new(Self { entries: entries.clone(), encoded: OnceLock::new() });
         Some(before.map_or_else(new, Arc::clone))
     }

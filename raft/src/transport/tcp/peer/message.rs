@@ -68,7 +68,7 @@ fn weight(message: &Message) -> usize {
         Message::Propose { proposals } => proposals.iter().map(Proposal::size).sum(),
         Message::ProposeRefused { sequences, .. } => 8 * sequences.len(),
         Message::ReadIndex { token } | Message::ReadIndexResponse { token, .. } => token.len(),
-        Message::Heartbeat { echo, .. } | Message::HeartbeatResponse { echo } => echo.0.len(),
+        Message::Heartbeat { echo, .. } | Message::HeartbeatResponse { echo } => echo.len(),
         // Snapshots do not use this queue.
         Message::SnapshotRequest { .. } => 0,
         Message::PreVoteRequest { .. }

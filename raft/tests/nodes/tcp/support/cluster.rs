@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, io::Read, net::SocketAddr, sync::Arc};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use quorate::{
-    Config, Handle, LogIndex, MemStorage, Node, NodeId, Options, Outcome, RestoreError, RoleKind,
-    SnapshotWriter, StateMachine, TcpOptions, TcpTransport, transport::tcp::Identity,
+    Config, Handle, LogIndex, MemStorage, Node, NodeId, Options, Outcome, RestoreError, SnapshotWriter,
+    StateMachine, StateRole, TcpOptions, TcpTransport, transport::tcp::Identity,
 };
 use slog::{Discard, Logger, o};
 
@@ -143,7 +143,7 @@ impl Cluster {
         eventually("somebody leads, and the others know", || {
             let reached = self.members.iter().filter(|(id, _)| reached(**id));
             let cores: Vec<_> = reached.map(|(_, member)| member.handle().status().core).collect();
-            let leader = cores.iter().find(|core| core.role == RoleKind::Leader)?;
+            let leader = cores.iter().find(|core| core.role == StateRole::Leader)?;
             cores.iter().all(|core| core.leader == Some(leader.id)).then_some(leader.id)
         })
     }

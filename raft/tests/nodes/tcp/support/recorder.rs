@@ -46,9 +46,9 @@ impl Inbox for Recorder {
     fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {
         let mut record = self.0.lock();
         match status {
-            SnapshotStatus::Arriving => record.snapshot_progress += 1,
-            SnapshotStatus::Arrived => record.snapshots.push((node, true)),
-            SnapshotStatus::Lost => record.snapshots.push((node, false)),
+            SnapshotStatus::InProgress => record.snapshot_progress += 1,
+            SnapshotStatus::Finish => record.snapshots.push((node, true)),
+            SnapshotStatus::Failure => record.snapshots.push((node, false)),
         }
     }
 }

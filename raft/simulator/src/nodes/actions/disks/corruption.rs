@@ -15,7 +15,7 @@ use slog::{Discard, Logger, o};
 
 use crate::{disk::SimulatedFileSystem, nodes::DIRECTORY};
 use quorate::{
-    Entries, InitialState, Membership, Storage as _, StorageWriter as _,
+    Entries, Membership, RaftState, Storage as _, StorageWriter as _,
     storage::{DiskOptions, DiskStorage},
 };
 
@@ -85,7 +85,7 @@ pub(crate) fn effect(
 }
 
 /// The id of a log, and all its contents.
-type Log = (u64, InitialState, Entries, Option<Bytes>);
+type Log = (u64, RaftState, Entries, Option<Bytes>);
 
 /// Returns all the contents of the log on a disk, or `None` if any part of it cannot be read.
 fn contents(files: SimulatedFileSystem, directory: &str, options: DiskOptions) -> Option<Log> {

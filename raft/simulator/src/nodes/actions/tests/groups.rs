@@ -8,7 +8,7 @@ use crate::{
     plan::{Action, GroupSettings, NodeSettings, Plan, PowerLoss, Target},
     trace::{Record, What},
 };
-use quorate::{NodeId, RoleKind};
+use quorate::{NodeId, StateRole};
 
 fn group(voters: impl IntoIterator<Item = u64>, clients: usize) -> GroupSettings {
     GroupSettings {
@@ -71,7 +71,7 @@ fn an_idle_group_sends_nothing_and_has_another_leader_soon_after_its_own_has_die
     };
     assert_eq!(at(|what| matches!(what, What::Quiesced(true)), 0, 9), 3, "{}", report.trace);
     assert_eq!(at(|what| matches!(what, What::Sent { .. }), 5, 10), 0);
-    assert!(at(|what| matches!(what, What::Role { role: RoleKind::Leader, .. }), 10, 14) > 0);
+    assert!(at(|what| matches!(what, What::Role { role: StateRole::Leader, .. }), 10, 14) > 0);
     // The remaining two nodes have nothing to do either.
     assert_eq!(at(|what| matches!(what, What::Sent { .. }), 15, 18), 0);
 }

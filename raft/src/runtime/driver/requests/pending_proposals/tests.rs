@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    consensus::{RoleKind, Term},
+    consensus::{StateRole, Term},
     runtime::{Completion, SystemClock, Ticket},
 };
 
@@ -119,7 +119,7 @@ fn who_comes_too_late_is_told_at_once() {
 fn a_lost_leader_is_waited_for_so_long_and_no_longer() {
     let mut pending_proposals = pending_proposals();
     let mut ticket = wait(&mut pending_proposals, 1, 2);
-    let nobody = Leadership { term: Term(1), role: RoleKind::Follower, leader: None };
+    let nobody = Leadership { term: Term(1), role: StateRole::Follower, leader: None };
     pending_proposals.on_leadership(nobody, 5);
     // Repeated elections do not extend the timeout.
     pending_proposals.on_leadership(Leadership { term: Term(2), ..nobody }, 12);
@@ -133,7 +133,7 @@ fn a_lost_leader_is_waited_for_so_long_and_no_longer() {
 fn a_leader_that_makes_progress_is_waited_for_and_a_stuck_one_is_not() {
     let mut pending_proposals = pending_proposals();
     let mut ticket = wait(&mut pending_proposals, 1, 3);
-    let own = Leadership { term: Term(1), role: RoleKind::Leader, leader: Some(NodeId(1)) };
+    let own = Leadership { term: Term(1), role: StateRole::Leader, leader: Some(NodeId(1)) };
     pending_proposals.on_leadership(own, 1);
     let blank = Entry::noop(EntryId::new(1, 1));
     pending_proposals.on_committed(&[blank], None, 8, |_, _| panic!("nobody waits for it"));

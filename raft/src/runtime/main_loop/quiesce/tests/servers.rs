@@ -7,7 +7,7 @@ use bytes::Bytes;
 use slog::{Discard, Logger, o};
 
 use crate::{
-    consensus::{Config, Envelope, MemStorage, NodeId, RoleKind},
+    consensus::{Config, Envelope, MemStorage, NodeId, StateRole},
     group::GroupId,
     runtime::{
         driver::{Driver, applier::Applier, jobs::Questions, snapshot::SnapshotTask, writer::Writer},
@@ -154,7 +154,7 @@ impl Servers {
     pub(super) fn leader(&self) -> Option<usize> {
         let leads = |server: &usize| {
             let process = self.processes[*server].as_ref();
-            process.is_some_and(|process| process.main_loop.driver().raw().role() == RoleKind::Leader)
+            process.is_some_and(|process| process.main_loop.driver().raw().role() == StateRole::Leader)
         };
         let term = |server: &usize| self.process(*server).main_loop.driver().raw().hard_state().term;
         (0..3).filter(leads).max_by_key(term)

@@ -1,7 +1,7 @@
 //! Leases are valid only if no time was missed, and only the loop can detect that the process was suspended.
 
 use super::*;
-use crate::{Ticket, consensus::RoleKind};
+use crate::{Ticket, consensus::StateRole};
 
 /// Much longer than an election timeout.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ impl Bench {
         }
         bench.turn();
         bench.sent.0.lock().clear();
-        assert_eq!(bench.status().core.role, RoleKind::Leader);
+        assert_eq!(bench.status().core.role, StateRole::Leader);
         bench
     }
 

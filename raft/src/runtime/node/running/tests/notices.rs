@@ -1,13 +1,13 @@
 //! When the leader sends commit notices, if no append carries the commit index.
 
 use super::*;
-use crate::consensus::RoleKind;
+use crate::consensus::StateRole;
 
 impl Bench {
     /// Creates node 1 of three, which is the leader and has nothing left to send.
     fn leading() -> Self {
         let mut bench = Self::new(3);
-        while bench.status().core.role != RoleKind::Leader {
+        while bench.status().core.role != StateRole::Leader {
             bench.pass(TICK);
             bench.turn();
             bench.answer();
