@@ -1,0 +1,39 @@
+# The checks for each change. All logic belongs in the scripts in .ci, which also run on a developer's machine.
+name: change
+
+on:
+  push:
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  run:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - run: .ci/prepare-ubuntu
+      - run: .ci/run
+
+  portability:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { check: msrv, runner: ubuntu-latest }
+          - { check: wasm, runner: ubuntu-latest }
+          - { check: windows, runner: ubuntu-latest }
+          # The build script of `ring` needs a C compiler for macOS.
+          - { check: macos, runner: macos-latest }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup default stable
+      - run: .ci/portability ${{ matrix.check }}
