@@ -2,7 +2,7 @@
 
 use super::invariants::LIMITS;
 use crate::violation::{BrokenGuarantee, ensure};
-use quorate::{Config, Entries, Entry, ProgressState, Status};
+use quorate::{Config, Entries, Entry, Progress, Status};
 
 /// The maximum size of a change of membership, or of the empty entry at the start of a term. These are never refused.
 const OWN_ENTRY_BYTES: usize = 1 << 10;
@@ -57,12 +57,12 @@ impl Limits {
             format!("{} reads are waiting", status.pending_reads)
         })?;
         for (node, progress) in &status.progress {
-            let ProgressState::Replicate { inflight, .. } = &progress.state else { continue };
+            let Progress { inflight_messages, inflight_bytes, .. } = *progress;
             // The last message that fits into the window may have the maximum size of a message.
             let most = self.config.max_inflight_bytes + self.config.max_message_bytes.max(self.heaviest);
-            let is_kept = inflight.len() <= max_inflight_messages && inflight.bytes() <= most;
+            let is_kept = inflight_messages <= max_inflight_messages && inflight_bytes <= most;
             ensure(is_kept, LIMITS, || {
-                format!("{} appends with {} bytes are in flight to {node}", inflight.len(), inflight.bytes())
+                format!("{inflight_messages} appends with {inflight_bytes} bytes are in flight to {node}")
             })?;
         }
         Ok(())

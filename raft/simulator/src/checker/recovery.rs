@@ -43,7 +43,7 @@ impl Found {
             let _gap = log.append(EntryId { term: reader.term(index)?, index });
         }
         let entries = reader.entries(first, last, usize::MAX).unwrap_or_default();
-        let snapshot = storage.snapshot()?;
+        let snapshot = reader.snapshot()?;
         let last = snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.last);
         let contents = Contents { hard_state: reader.hard_state(), log, snapshot: last };
         Ok(Self { contents, entries, membership: snapshot.map(|snapshot| snapshot.membership) })

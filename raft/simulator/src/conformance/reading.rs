@@ -1,6 +1,6 @@
 //! The rules of the contract for reading.
 
-use quorate::{Entries, Entry, HardState, LogIndex, Storage, StorageError, StorageWriter, Term};
+use quorate::{Entries, Entry, HardState, LogIndex, Storage, StorageWriter, Term};
 
 use super::{
     Rule,
@@ -14,10 +14,7 @@ pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
             words: "a new log is empty: it begins at 1, ends at 0, and remembers nothing but the initial members",
             check: new_log,
         },
-        Rule {
-            words: "a new log has no snapshot, and says `SnapshotTemporarilyUnavailable`",
-            check: no_snapshot,
-        },
+        Rule { words: "a new log has no snapshot: `snapshot` returns `None`", check: no_snapshot },
         Rule { words: "`entries` gives those from `first` to `last`, both included", check: bounds },
         Rule { words: "`entries` gives as many as weigh no more than `max_bytes`", check: weight },
         Rule { words: "`entries` gives at least one, however heavy", check: at_least_one },
@@ -54,11 +51,7 @@ fn new_log<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
 }
 
 fn no_snapshot<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
-    let storage = subject.open();
-    same("the writer's snapshot", &storage.snapshot()?, &None)?;
-    let answer = storage.reader().snapshot();
-    let is_right = matches!(answer, Err(StorageError::SnapshotTemporarilyUnavailable));
-    holds(is_right, || format!("the reader's snapshot is {answer:?}"))
+    same("the snapshot", &subject.open().reader().snapshot()?, &None)
 }
 
 fn bounds<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {

@@ -64,8 +64,7 @@ fn installed<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = storage.reader();
     same("the log", &log(&reader)?.as_str(), &"10@4")?;
     same("the term before the first entry", &reader.term(LogIndex(9))?, &Term(4))?;
-    same_snapshot("the reader's snapshot", Some(&reader.snapshot()?), &made)?;
-    same_snapshot("the writer's snapshot", storage.snapshot()?.as_ref(), &made)?;
+    same_snapshot("the snapshot", reader.snapshot()?.as_ref(), &made)?;
     same("the hard state", &reader.initial_state()?.hard_state, &hard_state(4, Some(1), 9))
 }
 
@@ -77,7 +76,7 @@ fn compaction<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the log", &log(&reader)?.as_str(), &"4@2 5@3 6@3")?;
     same("the term before the first entry", &reader.term(LogIndex(3))?, &Term(2))?;
     compacted("the term of the one before", reader.term(LogIndex(2)))?;
-    same_snapshot("the snapshot", Some(&reader.snapshot()?), &made)
+    same_snapshot("the snapshot", reader.snapshot()?.as_ref(), &made)
 }
 
 fn membership<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -95,7 +94,7 @@ fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let storage = subject.with_committed_log(&[1, 1, 1], 2)?;
     save(&storage, &snapshot(1, 2))?;
     let mut storage = subject.reopen(storage);
-    same("the snapshot", &storage.snapshot()?, &None)?;
+    same("the snapshot", &storage.reader().snapshot()?, &None)?;
     same("the membership", &storage.reader().initial_state()?.membership, &initial_members())?;
     same("the log", &log(&storage.reader())?.as_str(), &"1@1 2@1 3@1")?;
     compact(&mut storage, &snapshot(1, 2), 0)?;
@@ -126,7 +125,7 @@ fn opening<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         let reader = storage.reader();
         same("the log", &log(&reader)?.as_str(), &"2@1 3@2 4@2")?;
         same("the hard state", &reader.initial_state()?.hard_state, &hard_state(6, Some(3), 2))?;
-        same_snapshot("the snapshot", storage.snapshot()?.as_ref(), &snapshot(1, 2))?;
+        same_snapshot("the snapshot", storage.reader().snapshot()?.as_ref(), &snapshot(1, 2))?;
     }
     Ok(())
 }

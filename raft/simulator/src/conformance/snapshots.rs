@@ -16,10 +16,7 @@ pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
         Rule { words: "a snapshot from the leader drops entries of another history", check: conflicting },
         Rule { words: "the entries and the hard state of a Ready follow its snapshot", check: followed },
         Rule { words: "a snapshot's membership is that of the log, in every part", check: membership },
-        Rule {
-            words: "a snapshot comes back as it was written, to the reader and to the writer",
-            check: contents,
-        },
+        Rule { words: "a snapshot comes back as it was written", check: contents },
         Rule { words: "a saved snapshot is not in force before `compact`", check: saved },
         Rule {
             words: "a snapshot that could not be written fails to be saved, and changes nothing",
@@ -49,7 +46,7 @@ fn begins_behind<W: StorageWriter>(storage: &W, snapshot: &Snapshot) -> Finding 
     same("the term of the snapshot's last entry", &reader.term(last.index)?, &last.term)?;
     compacted("that entry", reader.entries(last.index, last.index, usize::MAX))?;
     compacted("the term of the one before", reader.term(last.index.previous()))?;
-    same("the snapshot's last entry", &reader.snapshot()?.last, &last)
+    same_snapshot("the snapshot", reader.snapshot()?.as_ref(), snapshot)
 }
 
 fn installed<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -100,13 +97,11 @@ fn contents<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let large = Snapshot { data: vec![7; 300_000].into(), ..snapshot(1, 3) };
     for made in [empty, snapshot(1, 2), large] {
         compact(&mut storage, &made, 0)?;
-        same_snapshot("the reader's snapshot", Some(&storage.reader().snapshot()?), &made)?;
-        same_snapshot("the writer's snapshot", storage.snapshot()?.as_ref(), &made)?;
+        same_snapshot("the snapshot", storage.reader().snapshot()?.as_ref(), &made)?;
     }
     let installed = snapshot(2, 50);
     write(&mut storage, &install(&installed, &[], hard_state(2, None, 50)))?;
-    same_snapshot("the reader's snapshot", Some(&storage.reader().snapshot()?), &installed)?;
-    same_snapshot("the writer's snapshot", storage.snapshot()?.as_ref(), &installed)
+    same_snapshot("the snapshot", storage.reader().snapshot()?.as_ref(), &installed)
 }
 
 fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -114,7 +109,7 @@ fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let made = save(&storage, &snapshot(1, 3))?;
     same_snapshot("what the saver gives", Some(&made), &snapshot(1, 3))?;
     let reader = storage.reader();
-    same("the writer's snapshot", &storage.snapshot()?, &None)?;
+    same("the snapshot", &storage.reader().snapshot()?, &None)?;
     same("the first index", &reader.first_index()?, &LogIndex(1))?;
     same("the membership", &reader.initial_state()?.membership, &initial_members())?;
     write(&mut storage, &ready(4, &[1], None))?;
@@ -132,17 +127,17 @@ fn not_saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     });
     let saved = storage.snapshot_saver().save(made.last, made.membership.clone(), fails);
     holds(saved.is_err(), || "it was saved".to_owned())?;
-    same("the writer's snapshot", &storage.snapshot()?, &None)?;
+    same("the snapshot", &storage.reader().snapshot()?, &None)?;
     same("the log", &log(&storage.reader())?.as_str(), &"1@1 2@1 3@1")?;
     compact(&mut storage, &made, 0)?;
-    same_snapshot("the snapshot, written again,", storage.snapshot()?.as_ref(), &made)
+    same_snapshot("the snapshot, written again,", storage.reader().snapshot()?.as_ref(), &made)
 }
 
 fn being_read<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.with_committed_log(&[1, 1, 1, 1, 1], 5)?;
     let made = Snapshot { data: vec![3; 200_000].into(), ..snapshot(1, 2) };
     compact(&mut storage, &made, 0)?;
-    let data = storage.reader().snapshot()?.data;
+    let data = storage.reader().snapshot()?.map(|snapshot| snapshot.data).unwrap_or_default();
     let mut reader = data.open()?;
     let mut read = vec![0; 1000];
     reader.read_exact(&mut read)?;
@@ -172,7 +167,7 @@ fn kept<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the log", &log(&reader)?.as_str(), &"4@2 5@3 6@3")?;
     same("the term before the first entry", &reader.term(LogIndex(3))?, &Term(2))?;
     compacted("the term of the one before", reader.term(LogIndex(2)))?;
-    same("the snapshot's last entry", &reader.snapshot()?.last.index, &LogIndex(5))
+    same_snapshot("the snapshot", reader.snapshot()?.as_ref(), &snapshot(3, 5))
 }
 
 fn all_kept<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {

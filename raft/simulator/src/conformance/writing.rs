@@ -25,7 +25,6 @@ pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
         Rule { words: "what a Ready does not have is left as it is", check: parts },
         Rule { words: "what need not be synced is written with the next that must", check: unsynced },
         Rule { words: "syncing what is synced changes nothing", check: nothing_staged },
-        Rule { words: "the writer's last index is the reader's", check: last_index },
     ]
 }
 
@@ -118,13 +117,4 @@ fn nothing_staged<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = storage.reader();
     same("the log", &log(&reader)?.as_str(), &"1@1 2@2")?;
     same("the hard state", &reader.initial_state()?.hard_state, &hard_state(2, Some(1), 1))
-}
-
-fn last_index<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
-    let mut storage = subject.open();
-    same("the writer's last index", &StorageWriter::last_index(&storage)?, &LogIndex(0))?;
-    write(&mut storage, &ready(0, &[1, 1, 1], Some(hard_state(1, None, 0))))?;
-    same("the writer's last index", &StorageWriter::last_index(&storage)?, &LogIndex(3))?;
-    write(&mut storage, &ready(1, &[2], Some(hard_state(2, None, 0))))?;
-    same("the writer's last index", &StorageWriter::last_index(&storage)?, &LogIndex(2))
 }

@@ -28,9 +28,6 @@ pub(crate) struct SpecificationTracer {
     leader: Option<NodeId>,
     /// The write with which a candidate's own vote becomes durable: amendment 5.
     vote_write: Option<u64>,
-    /// The last entry of a snapshot from which the state machine has not been restored yet. Until then, the changes of
-    /// membership that are applied are older than the configuration in effect.
-    restoring: Option<LogIndex>,
     has_lease_reads: bool,
     priority: i64,
     has_lost_entries: bool,
@@ -63,7 +60,6 @@ impl SpecificationTracer {
             server,
             leader: None,
             vote_write: None,
-            restoring: None,
             has_lease_reads: config.lease_reads,
             priority: config.priority,
             has_lost_entries: hard_state.has_lost_entries,
@@ -76,21 +72,20 @@ impl SpecificationTracer {
     fn follow(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId) -> Result<(), String> {
         match call {
             Call::Step { envelope, is_sound } => self.receive(envelope, *is_sound, node)?,
-            Call::Change(change) if self.restoring.is_none() => {
+            Call::Change(change) => {
                 let server = &mut self.server;
                 server.config = membership::changed(&server.config, change);
                 let config = &server.config;
                 server.match_index.retain(|follower, _| config.contains(*follower));
             }
-            Call::Ready(ready) => self.check_ready(ready)?,
+            Call::Ready { ready, held } => self.check_ready(ready, held)?,
             Call::Written(number) => {
                 self.server.log.finish_writes(*number);
                 if self.vote_write.take_if(|write| *write <= *number).is_some() {
                     self.server.handle_vote_response(self.server.id, true);
                 }
             }
-            Call::Applied(index) => drop(self.restoring.take_if(|last| *last <= *index)),
-            Call::Change(_) | Call::Other => {}
+            Call::Applied(_) | Call::Other => {}
         }
         self.move_by_itself(node, last)?;
         self.has_lost_entries = node.hard_state().has_lost_entries;
@@ -185,12 +180,7 @@ impl SpecificationTracer {
             Message::ReadIndexResponse { index, .. } if node.role() == StateRole::Follower => {
                 server.commit_index = server.commit_index.max(server.shown.min(*index));
             }
-            Message::SnapshotRequest { snapshot } => {
-                server.handle_snapshot(from, snapshot);
-                if server.log.is_installing() {
-                    self.restoring = Some(snapshot.last.index);
-                }
-            }
+            Message::SnapshotRequest { snapshot } => server.handle_snapshot(from, snapshot),
             Message::AppendAccepted { matched } if server.state == State::Leader => {
                 let known = server.match_index.entry(from).or_default();
                 *known = matched.max(known).to_owned();
@@ -298,7 +288,7 @@ impl SpecificationTracer {
     }
 
     /// `Ready`: what is sent, and what is written.
-    fn check_ready(&mut self, ready: &Ready) -> Result<(), String> {
+    fn check_ready(&mut self, ready: &Ready, held: &[Envelope]) -> Result<(), String> {
         self.server.log.begin_write(ready.number);
         let owed = std::mem::take(&mut self.server.replies);
         let is_promise = |(_, _, reply): &&(NodeId, Term, Reply)| {
@@ -307,7 +297,7 @@ impl SpecificationTracer {
                 Reply::VoteRequest { .. } | Reply::Vote { .. } | Reply::Accepted { .. } | Reply::Lost
             )
         };
-        compare_replies(owed.iter().filter(is_promise), ready.messages_after_write.iter())?;
+        compare_replies(owed.iter().filter(is_promise), held.iter())?;
         let is_refusal = |envelope: &&Envelope| {
             matches!(envelope.message, Message::AppendRejected { .. } | Message::HeartbeatResponse { .. })
         };

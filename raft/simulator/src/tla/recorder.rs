@@ -76,8 +76,8 @@ impl Recorder {
         if view != self.view {
             return Err(unexplained(call));
         }
-        if let Call::Ready(ready) = call {
-            self.send(ready);
+        if let Call::Ready { ready, held } = call {
+            self.send(ready, held);
         }
         Ok(())
     }
@@ -189,8 +189,8 @@ impl Recorder {
     }
 
     /// Records what a node sends, and that it writes everything.
-    fn send(&mut self, ready: &Ready) {
-        for envelope in ready.messages.iter().chain(&ready.messages_after_write) {
+    fn send(&mut self, ready: &Ready, held: &[Envelope]) {
+        for envelope in ready.messages.iter().chain(held) {
             if let Some((name, request)) = self.request(envelope) {
                 self.journal.record_sent(envelope.to_string(), request.clone());
                 self.add(name, &self.view, Some(request));

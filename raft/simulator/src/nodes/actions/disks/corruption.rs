@@ -97,7 +97,7 @@ fn contents(files: SimulatedFileSystem, directory: &str, options: DiskOptions) -
     let (first, last) = (reader.first_index().ok()?, reader.last_index().ok()?);
     let entries =
         if first <= last { reader.entries(first, last, usize::MAX).ok()? } else { Entries::default() };
-    let snapshot = match storage.snapshot().ok()? {
+    let snapshot = match reader.snapshot().ok()? {
         Some(snapshot) => Some(snapshot.data.to_bytes().ok()?),
         None => None,
     };
