@@ -1,6 +1,6 @@
 //! The common test harness: nodes whose disks, state machines and network are controlled by the test.
 //!
-//! A [`Node`] is a `RawNode` with a disk and a state machine. It handles `Ready`s in the order that `Ready` documents:
+//! A [`Node`] is a `RawNode` with a disk and a state machine. It handles its `Ready`s
 //! at once, or one step at a time when the test says so ([`IoMode`]), so that a crash can happen during writes. A
 //! [`Cluster`] has several nodes, with a network that only does what the test wants.
 //!
@@ -25,7 +25,7 @@ pub use cluster::Cluster;
 pub use machine::Machine;
 pub use membership::{add_learner, add_voter, remove};
 pub use network::Network;
-pub use node::{ChangeTiming, IoMode, Node};
+pub use node::{IoMode, Node, Task};
 
 use bytes::Bytes;
 use quorate_consensus::{Entries, Entry, EntryId, Envelope, Message, NodeId, Term};

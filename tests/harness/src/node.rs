@@ -1,12 +1,11 @@
 //! One node with its disk and its state machine, and the effect of a crash on them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_consensus::{
-    ConfChange, Config, Entries, Entry, EntryKind, Envelope, Forward, HardState, LogIndex, MemStorage,
-    Membership, NodeId, RawNode, Read, Ready, Snapshot, StateRole, Status, Storage, StorageWriter, Transfer,
+    Config, Entries, Envelope, Forward, HardState, LogIndex, MemStorage, Membership, NodeId, RawNode, Read,
+    ReadOutcome, Ready, Snapshot, StateRole, Status, Storage, StorageWriter, Transfer, discard_logger,
 };
-use slog::{Discard, Logger, o};
 
 use crate::Machine;
 
@@ -26,19 +25,25 @@ enum Apply {
     Entries(Entries),
 }
 
-/// When a pipelined node puts a change of membership in effect. `docs/ready.md` allows both.
+/// A part of the work in a `Ready`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ChangeTiming {
-    /// When the state machine applies the entry.
-    OnApply,
-    /// As soon as a `Ready` hands the entry out, as the runtime does.
-    OnReady,
+pub enum Task {
+    /// Write the snapshot, the entries and the hard state.
+    Write,
+    /// Restore the state machine, and apply the committed entries.
+    Apply,
+    /// Answer the reads.
+    Read,
 }
 
 /// One node. Its disk survives crashes, and unfinished writes do not.
 pub struct Node {
     config: Config,
     io_mode: IoMode,
+    /// The order of the work with [`IoMode::AtOnce`].
+    pub order: [Task; 3],
+    /// Whether the node calls [`RawNode::persisted_messages`], or leaves these messages to the next `Ready`.
+    pub takes_persisted_messages: bool,
     raw: Option<RawNode>,
     disk: MemStorage,
     /// The hard state of the last write that had to be durable. A crash may lose everything after it.
@@ -46,22 +51,19 @@ pub struct Node {
     lives: u64,
     writes: VecDeque<Box<Ready>>,
     /// The writes that are on the disk, and that the core was not told about yet.
-    unreported_writes: VecDeque<Box<Ready>>,
+    unreported_writes: VecDeque<u64>,
     written: u64,
     applies: VecDeque<Apply>,
     /// The last entry that the state machine has applied, if the core was not told about it yet.
     unreported_apply: Option<LogIndex>,
-    change_timing: ChangeTiming,
-    /// The results of the changes that are in effect, and whose entries the state machine has not applied yet.
-    early_changes: VecDeque<Option<Membership>>,
-    /// The last entry that was searched for a change when it was handed out.
-    searched: LogIndex,
+    /// The last entry that the state machine has, or that waits for it in `applies`.
+    handed_out: LogIndex,
     /// The state machine.
     pub machine: Machine,
-    /// The membership when the disk was new. Together with it, the one after the last entry that the state machine has
-    /// applied.
+    /// The membership when the disk was new.
     bootstrap: Membership,
-    membership: Membership,
+    /// The memberships that the core has reported since the last start, by the entry from which they hold.
+    memberships: BTreeMap<LogIndex, Membership>,
     /// The reads that have ended, in order.
     pub reads: Vec<Read>,
     /// The results of forwarded proposals, in order.
@@ -77,13 +79,14 @@ impl Node {
     /// Panics if the core refuses it.
     #[must_use]
     pub fn new(config: Config, disk: MemStorage, io_mode: IoMode) -> Self {
-        let bootstrap = disk.initial_state().expect("memory can be read").membership;
         let mut node = Self {
-            membership: bootstrap.clone(),
-            bootstrap,
+            bootstrap: disk.initial_state().expect("memory can be read").membership,
+            memberships: BTreeMap::new(),
             synced: disk.hard_state(),
             config,
             io_mode,
+            order: [Task::Write, Task::Apply, Task::Read],
+            takes_persisted_messages: true,
             raw: None,
             disk,
             lives: 0,
@@ -92,9 +95,7 @@ impl Node {
             written: 0,
             applies: VecDeque::new(),
             unreported_apply: None,
-            change_timing: ChangeTiming::OnApply,
-            early_changes: VecDeque::new(),
-            searched: LogIndex::ZERO,
+            handed_out: LogIndex::ZERO,
             machine: Machine::default(),
             reads: Vec::new(),
             forwards: Vec::new(),
@@ -139,23 +140,17 @@ impl Node {
         &self.disk
     }
 
-    /// Returns the membership after the last entry that the state machine has applied. A restart finds it together with
-    /// the state.
+    /// Returns the membership after the last entry that the state machine has applied, unless the node does not know it.
     #[must_use]
-    pub fn membership(&self) -> &Membership {
-        &self.membership
+    pub fn membership(&self) -> Option<&Membership> {
+        let (_, membership) = self.memberships.range(..=self.machine.index()).next_back()?;
+        (*membership != Membership::default()).then_some(membership)
     }
 
     /// Returns whether it is configured to refuse votes while it has a leader.
     #[must_use]
     pub fn checks_quorum(&self) -> bool {
         self.config.check_quorum
-    }
-
-    /// Returns the membership when the disk was new.
-    #[must_use]
-    pub fn bootstrap(&self) -> &Membership {
-        &self.bootstrap
     }
 
     /// Sets whether the node is pipelined from now on.
@@ -167,19 +162,10 @@ impl Node {
         self.io_mode = io_mode;
     }
 
-    /// Sets when the node puts changes of membership in effect while it is pipelined.
-    ///
-    /// # Panics
-    /// Panics if there are unfinished jobs.
-    pub fn set_change_timing(&mut self, timing: ChangeTiming) {
-        assert!(!self.is_busy(), "the timing changes between Readys");
-        self.change_timing = timing;
-    }
-
-    /// Returns the last entry up to which all changes of membership were passed to the core.
+    /// Returns the last entry up to which the core has put all changes of membership in effect.
     #[must_use]
     pub fn changes_applied(&self) -> LogIndex {
-        self.searched.max(self.machine.index())
+        self.memberships.keys().copied().fold(self.handed_out, LogIndex::max)
     }
 
     /// Returns [`RawNode::settled`], or 0 if the node is down.
@@ -191,15 +177,20 @@ impl Node {
     /// Returns the commit index that the node would know after a crash.
     #[must_use]
     pub fn durable_commit(&self) -> LogIndex {
-        let snapshot = Storage::snapshot(&self.disk).map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
-        self.synced.commit.max(snapshot)
+        self.synced.commit.max(self.snapshot_index())
+    }
+
+    /// Returns the last entry of the snapshot on its disk, or 0 if there is none.
+    #[must_use]
+    pub fn snapshot_index(&self) -> LogIndex {
+        self.disk.initial_state().map(|state| state.snapshot_index).unwrap_or_default()
     }
 
     /// Takes one `Ready` and handles it as far as the pace allows. Returns the messages that can be sent now, or `None`
     /// if there is no `Ready`.
     ///
     /// # Panics
-    /// Panics if the core cannot read its log, or if a write is refused.
+    /// Panics if the core cannot read its log, if a write is refused, or if a read comes before its entries.
     pub fn take_ready(&mut self, mut observe: impl FnMut(&Ready)) -> Option<Vec<Envelope>> {
         let raw = self.raw.as_mut()?;
         if !raw.has_ready() {
@@ -207,31 +198,57 @@ impl Node {
         }
         let mut ready = raw.ready().expect("the log can be read");
         observe(&ready);
-        // These are steps 1 to 6 in the documentation of `Ready`. If the node is pipelined, writes and applies are
-        // queued.
         let mut sent = std::mem::take(&mut ready.messages);
-        self.reads.append(&mut ready.reads);
         self.forwards.append(&mut ready.forwards);
         self.transfers.append(&mut ready.transfers);
-        match self.io_mode {
-            IoMode::AtOnce => {
-                sent.append(&mut ready.messages_after_write);
-                self.write(&ready);
-                self.applies.extend(ready.snapshot.clone().map(Apply::Restore));
-                self.applies.extend(ready.committed_entries.iter().cloned().map(Apply::Entries));
-                while self.apply_next(usize::MAX).is_some() {}
-                self.written = ready.number;
-                self.raw().advance(ready);
-            }
-            IoMode::OnRequest => {
-                if self.change_timing == ChangeTiming::OnReady {
-                    ready.committed_entries.iter().flatten().for_each(|entry| self.change_early(entry));
+        if self.io_mode == IoMode::OnRequest {
+            self.answer_reads(&ready, self.handed_out);
+            self.queue_applies(&mut ready);
+            self.raw().advance_append_async(&ready);
+            self.writes.push_back(ready);
+            return Some(sent);
+        }
+        for task in self.order {
+            match task {
+                Task::Write => self.write(&ready),
+                Task::Apply => {
+                    self.queue_applies(&mut ready);
+                    while self.apply_next(usize::MAX).is_some() {}
                 }
-                self.applies.extend(ready.committed_entries.drain(..).map(Apply::Entries));
-                self.writes.push_back(ready);
+                Task::Read => self.answer_reads(&ready, self.machine.index()),
             }
         }
+        self.written = ready.number;
+        self.raw().advance(ready);
+        sent.extend(self.persisted_messages());
         Some(sent)
+    }
+
+    /// Answers the reads from a state that has the entries up to `state`.
+    fn answer_reads(&mut self, ready: &Ready, state: LogIndex) {
+        for read in &ready.reads {
+            let is_early = matches!(read.outcome, ReadOutcome::At(index) if index > state);
+            assert!(!is_early, "{} answers {read:?} from the state at {state}", self.id());
+            self.reads.push(*read);
+        }
+    }
+
+    fn queue_applies(&mut self, ready: &mut Ready) {
+        if let Some(snapshot) = ready.restore.take() {
+            self.handed_out = snapshot.last.index;
+            self.memberships.insert(snapshot.last.index, snapshot.membership.clone());
+            self.applies.push_back(Apply::Restore(snapshot));
+        }
+        let changes = ready.conf_changes.drain(..);
+        self.memberships.extend(changes.filter_map(|change| Some((change.id.index, change.result.ok()?))));
+        for entries in ready.committed_entries.drain(..) {
+            self.handed_out = entries.last_id().expect("a run has entries").index;
+            self.applies.push_back(Apply::Entries(entries));
+        }
+    }
+
+    fn persisted_messages(&mut self) -> Vec<Envelope> {
+        if self.takes_persisted_messages { self.raw().persisted_messages().collect() } else { Vec::new() }
     }
 
     fn write(&mut self, ready: &Ready) {
@@ -257,25 +274,18 @@ impl Node {
         for _ in 0..count {
             let Some(ready) = self.writes.pop_front() else { return };
             self.write(&ready);
-            self.unreported_writes.push_back(ready);
+            self.unreported_writes.push_back(ready.number);
         }
     }
 
     /// Reports the oldest `count` writes that were executed, with one call. Returns the messages that waited for
     /// them.
     pub fn report_writes(&mut self, count: usize) -> Vec<Envelope> {
-        let finished: Vec<_> =
-            self.unreported_writes.drain(..count.min(self.unreported_writes.len())).collect();
-        let Some(last) = finished.last() else { return Vec::new() };
-        let number = last.number;
-        let mut sent = Vec::new();
-        for mut ready in finished {
-            self.applies.extend(ready.snapshot.take().map(Apply::Restore));
-            sent.append(&mut ready.messages_after_write);
-        }
+        let count = count.min(self.unreported_writes.len());
+        let Some(number) = self.unreported_writes.drain(..count).next_back() else { return Vec::new() };
         self.written = number;
-        self.raw().on_written(number);
-        sent
+        self.raw().on_persist_ready(number);
+        self.persisted_messages()
     }
 
     /// Returns the number of the last write that was reported as finished since the last start.
@@ -304,18 +314,15 @@ impl Node {
     /// Tells the core how far the state machine has come.
     pub fn report_applied(&mut self) {
         if let Some(index) = self.unreported_apply.take() {
-            self.raw().on_applied(index);
+            self.raw().advance_apply_to(index);
         }
     }
 
     fn apply_next(&mut self, max_entries: usize) -> Option<LogIndex> {
         match self.applies.pop_front()? {
-            Apply::Restore(snapshot) => {
-                self.machine.restore(&snapshot);
-                self.membership = snapshot.membership;
-            }
+            Apply::Restore(snapshot) => self.machine.restore(&snapshot),
             Apply::Entries(entries) => {
-                entries.iter().take(max_entries).for_each(|entry| self.apply(entry));
+                entries.iter().take(max_entries).for_each(|entry| self.machine.apply(entry));
                 let next = self.machine.index().next();
                 if let Some(last) = entries.last_id().map(|id| id.index).filter(|last| *last >= next) {
                     self.applies.push_front(Apply::Entries(entries.slice(next, last)));
@@ -323,28 +330,6 @@ impl Node {
             }
         }
         Some(self.machine.index())
-    }
-
-    fn apply(&mut self, entry: &Entry) {
-        self.machine.apply(entry);
-        if entry.kind() == EntryKind::ConfChange
-            && let Some(membership) = self.early_changes.pop_front().unwrap_or_else(|| self.change(entry))
-        {
-            self.membership = membership;
-        }
-    }
-
-    fn change_early(&mut self, entry: &Entry) {
-        self.searched = entry.id.index;
-        if entry.kind() == EntryKind::ConfChange {
-            let membership = self.change(entry);
-            self.early_changes.push_back(membership);
-        }
-    }
-
-    /// Puts the change in `entry` in effect. Returns `None` for an invalid change, which has no effect on any node.
-    fn change(&mut self, entry: &Entry) -> Option<Membership> {
-        self.raw().apply_conf_change(&ConfChange::from_data(entry.data())?).ok()
     }
 
     /// Returns how many jobs of the state machine are not finished.
@@ -368,8 +353,6 @@ impl Node {
         self.written = 0;
         self.applies.clear();
         self.unreported_apply = None;
-        self.early_changes.clear();
-        self.searched = LogIndex::ZERO;
         self.disk.set_hard_state(self.synced);
         self.reads.clear();
         self.forwards.clear();
@@ -383,35 +366,29 @@ impl Node {
         self.synced = HardState::default();
     }
 
-    /// Restarts the node. The state machine was only in memory, so it is restored from the snapshot.
+    /// Restarts the node. The state machine was only in memory, so it begins empty.
     ///
     /// # Panics
     /// Panics if the core refuses the contents of the disk.
     pub fn restart(&mut self) {
         self.machine = Machine::default();
-        self.membership = self.bootstrap.clone();
         self.restart_with_machine();
     }
 
-    /// Restarts the node with a durable state machine, which still has everything that it had applied.
+    /// Restarts the node with a durable state machine, which has the state in [`machine`](Self::machine).
     ///
     /// # Panics
     /// Panics if the core refuses the contents of the disk.
     pub fn restart_with_machine(&mut self) {
-        let snapshot = Storage::snapshot(&self.disk).ok();
-        if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.last.index > self.machine.index()) {
-            self.machine.restore(&snapshot);
-            self.membership = snapshot.membership;
-        }
-        self.disk.set_membership(self.membership.clone());
         self.lives += 1;
         let mut config = self.config.clone();
         // Each start uses another seed.
         config.seed = config.seed.wrapping_add(self.lives.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         config.applied = self.machine.index();
-        let logger = Logger::root(Discard, o!());
-        self.raw =
-            Some(RawNode::new(config, self.disk.clone(), logger).expect("a crash leaves a sound disk"));
+        let raw = RawNode::new(config, self.disk.clone(), discard_logger()).expect("the disk is sound");
+        self.handed_out = self.machine.index();
+        self.memberships = [(self.handed_out.max(self.snapshot_index()), raw.membership().clone())].into();
+        self.raw = Some(raw);
     }
 
     /// Takes a snapshot of the state machine, and removes the entries that it contains, except for the last `keep`.
@@ -419,11 +396,12 @@ impl Node {
     /// # Panics
     /// Panics if the disk refuses it.
     pub fn compact(&mut self, keep: u64) {
-        let last = self.machine.last();
-        let held = Storage::snapshot(&self.disk).ok().map(|snapshot| snapshot.last.index);
-        if last.index > held.unwrap_or_default() {
-            let membership = self.membership.clone();
-            let snapshot = Snapshot { last, membership, data: self.machine.to_bytes().into() };
+        let (last, data) = (self.machine.last(), self.machine.to_bytes());
+        let created = self.raw.as_ref().and_then(|raw| raw.create_snapshot(data.clone()).unwrap());
+        // The core creates none while the state machine has work. A pipelined driver then builds its own.
+        let membership = self.membership().filter(|_| last.index > self.snapshot_index()).cloned();
+        let own = membership.map(|membership| Snapshot { last, membership, data: data.into() });
+        if let Some(snapshot) = created.or(own) {
             self.disk.compact(snapshot, keep).expect("the disk takes a newer snapshot");
         }
     }
