@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, fs, path::PathBuf, process::Command};
 
-use quorate_benches::Failure;
+use quorate_core_benches::Failure;
 use serde::Deserialize;
 
 /// The factor by which a result may grow without an error.
@@ -89,7 +89,7 @@ impl Baseline {
 }
 
 fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("instructions.toml")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).with_file_name("instructions.toml")
 }
 
 #[cfg(test)]

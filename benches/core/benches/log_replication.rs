@@ -3,7 +3,7 @@
 #![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
 
 use criterion::{Criterion, Throughput};
-use quorate_benches::{
+use quorate_core_benches::{
     groups::Groups,
     lockstep::{Case, Cluster},
 };

@@ -5,7 +5,8 @@
 //! committed, and applied on all nodes. There is no network, no disk, no clock and no other thread, so the time is that
 //! of the library alone.
 //!
-//! [`Lockstep`] describes the work for any library. [`Cluster`] does it with this one, and `peers` does it with others.
+//! [`Lockstep`] describes the work for any library. [`Cluster`] does it with this one, on any storage, and
+//! `peers` does it with others.
 
 use std::{
     fmt,
@@ -13,12 +14,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use quorate::{
-    Config, EntryKind, Envelope, LogIndex, MemStorage, NodeId, RawNode, Ready, SpareReady, StateRole,
-    Storage as _, StorageWriter as _,
+use quorate_consensus::{
+    Bytes, Config, Envelope, MemStorage, NodeId, RawNode, StateRole, StorageWriter, discard_logger,
 };
-use slog::{Discard, Logger, o};
 
 use crate::Failure;
 
@@ -219,29 +217,41 @@ impl fmt::Display for Case {
     }
 }
 
-/// Nodes of this library. The first one is the leader.
-pub struct Cluster {
-    nodes: Vec<Node>,
+/// Nodes of this library, each with a storage of type `S`. The first one is the leader.
+pub struct Cluster<S = MemStorage> {
+    nodes: Vec<Node<S>>,
     network: Vec<Envelope>,
-    spare: SpareReady,
 }
 
-struct Node {
+struct Node<S> {
     raw: RawNode,
-    storage: MemStorage,
+    storage: S,
     applied: Applied,
-    last_applied: LogIndex,
 }
 
 impl Cluster {
-    /// Creates a cluster of so many nodes, and elects the leader.
+    /// Creates a cluster of so many nodes with their logs in memory, and elects the leader.
     ///
     /// # Errors
     /// Fails if no leader is elected.
     pub fn new(nodes: usize) -> Result<Self, Failure> {
-        let ids: Vec<_> = (1..).take(nodes).collect();
-        let nodes: Result<_, Failure> = ids.iter().map(|id| Node::new(*id, &ids)).collect();
-        let mut cluster = Self { nodes: nodes?, network: Vec::new(), spare: SpareReady::default() };
+        Self::with_storage(nodes, |_, voters| Ok(MemStorage::with_voters(voters.iter().copied())))
+    }
+}
+
+impl<S: StorageWriter> Cluster<S> {
+    /// Creates a cluster of so many nodes, and elects the leader. `open` is called with the id of each node and with all
+    /// voters, and returns a new storage that has these voters.
+    ///
+    /// # Errors
+    /// Returns the error of `open`. Also fails if no leader is elected.
+    pub fn with_storage(
+        nodes: usize,
+        mut open: impl FnMut(NodeId, &[NodeId]) -> Result<S, Failure>,
+    ) -> Result<Self, Failure> {
+        let ids: Vec<_> = (1..).take(nodes).map(NodeId).collect();
+        let nodes: Result<_, Failure> = ids.iter().map(|id| Node::new(*id, open(*id, &ids)?)).collect();
+        let mut cluster = Self { nodes: nodes?, network: Vec::new() };
         cluster.nodes[0].raw.campaign()?;
         cluster.settle()?;
         if cluster.nodes[0].raw.role() != StateRole::Leader {
@@ -256,7 +266,7 @@ impl Cluster {
             let mut is_quiet = true;
             for node in &mut self.nodes {
                 if node.raw.has_ready() {
-                    node.carry_out_ready(&mut self.spare, &mut self.network)?;
+                    node.handle_ready(&mut self.network)?;
                     is_quiet = false;
                 }
             }
@@ -277,36 +287,21 @@ pub fn position_of(id: u64) -> usize {
     usize::try_from(id).map_or(0, |id| id - 1)
 }
 
-impl Node {
-    fn new(id: u64, voters: &[u64]) -> Result<Self, Failure> {
-        let storage = MemStorage::with_voters(voters.iter().copied().map(NodeId));
-        let raw = RawNode::new(config(id), storage.clone(), Logger::root(Discard, o!()))?;
-        Ok(Self { raw, storage, applied: Applied::default(), last_applied: LogIndex::ZERO })
+impl<S: StorageWriter> Node<S> {
+    fn new(id: NodeId, storage: S) -> Result<Self, Failure> {
+        let raw = RawNode::new(config(id.0), storage.reader(), discard_logger())?;
+        Ok(Self { raw, storage, applied: Applied::default() })
     }
 
-    fn carry_out_ready(
-        &mut self,
-        spare: &mut SpareReady,
-        network: &mut Vec<Envelope>,
-    ) -> Result<(), Failure> {
-        let mut ready = self.raw.ready_from(spare)?;
+    fn handle_ready(&mut self, network: &mut Vec<Envelope>) -> Result<(), Failure> {
+        let mut ready = self.raw.ready()?;
         network.append(&mut ready.messages);
         self.storage.write(&ready)?;
-        network.append(&mut ready.messages_after_write);
-        self.apply(&ready);
-        self.raw.advance_into(ready, spare);
+        ready.commands().for_each(|entry| self.applied.apply(entry.data()));
+        self.raw.advance(ready);
+        // Without this, the acknowledgements would need another `Ready`.
+        network.extend(self.raw.persisted_messages());
         Ok(())
-    }
-
-    fn apply(&mut self, ready: &Ready) {
-        for run in &ready.committed_entries {
-            for entry in run {
-                self.last_applied = entry.id.index;
-                if entry.kind() == EntryKind::Normal {
-                    self.applied.apply(entry.data());
-                }
-            }
-        }
     }
 }
 
@@ -321,7 +316,7 @@ pub fn config(id: u64) -> Config {
     config
 }
 
-impl Lockstep for Cluster {
+impl<S: StorageWriter> Lockstep for Cluster<S> {
     fn commit(&mut self, batch: usize, payload: &[u8]) -> Result<(), Failure> {
         for _ in 0..batch {
             self.nodes[0].raw.propose(Bytes::copy_from_slice(payload))?;
@@ -330,11 +325,9 @@ impl Lockstep for Cluster {
     }
 
     fn compact(&mut self, keep: u64) -> Result<(), Failure> {
-        for node in &self.nodes {
-            let index = LogIndex(node.last_applied.0.saturating_sub(keep));
-            if index >= node.storage.first_index()? {
-                node.storage.create_snapshot(node.last_applied, Bytes::new())?;
-                node.storage.compact_to(index)?;
+        for node in &mut self.nodes {
+            if let Some(snapshot) = node.raw.create_snapshot(Bytes::new())? {
+                node.storage.compact(snapshot, keep)?;
             }
         }
         Ok(())
@@ -342,13 +335,11 @@ impl Lockstep for Cluster {
 
     fn lend_to(&mut self, next: &mut Self) {
         swap(&mut self.network, &mut next.network);
-        swap(&mut self.spare, &mut next.spare);
     }
 
     fn keep_only(&mut self, position: usize) {
         self.nodes = self.nodes.drain(..).skip(position).take(1).collect();
         self.network = Vec::new();
-        self.spare = SpareReady::default();
     }
 
     fn applied(&self) -> Vec<Applied> {

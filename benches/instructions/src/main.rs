@@ -1,7 +1,7 @@
 //! `cargo instructions`: counts the instructions and allocations that the core needs for an entry, and compares them
 //! with a baseline.
 //!
-//! Three nodes commit entries in lockstep ([`quorate_benches::lockstep`]) while callgrind counts the instructions. No
+//! Three nodes commit entries in lockstep ([`quorate_core_benches::lockstep`]) while callgrind counts the instructions. No
 //! clock is involved, so the results are the same on a busy machine, and a difference of one percent comes from a
 //! change of the code. They do depend on the compiler, so a baseline from another compiler cannot be used.
 //!
@@ -18,7 +18,7 @@ use std::{
 
 use baseline::{Baseline, Spent};
 use clap::{Parser, Subcommand};
-use quorate_benches::{
+use quorate_core_benches::{
     Failure, callgrind,
     lockstep::{Case, Cluster},
 };

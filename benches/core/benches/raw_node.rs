@@ -2,18 +2,16 @@
 
 #![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
 
-use bytes::Bytes;
 use criterion::{BatchSize, Criterion};
-use quorate::{
-    Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, RawNode, StorageWriter, Term,
+use quorate_consensus::{
+    Bytes, Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, RawNode, StorageWriter,
+    Term, discard_logger,
 };
-use slog::{Discard, Logger, o};
 
 /// A node of a cluster of `voters`, numbered from 1, and its storage.
 fn node(voters: u64) -> (RawNode, MemStorage) {
     let storage = MemStorage::with_voters((1..=voters).map(NodeId));
-    let node =
-        RawNode::new(quorate_benches::lockstep::config(1), storage.clone(), Logger::root(Discard, o!()));
+    let node = RawNode::new(quorate_core_benches::lockstep::config(1), storage.clone(), discard_logger());
     (node.expect("new storage is sound"), storage)
 }
 
@@ -23,6 +21,7 @@ fn settle(node: &mut RawNode, storage: &mut MemStorage) {
         let ready = node.ready().expect("storage in memory can be read");
         storage.write(&ready).expect("storage in memory can be written");
         node.advance(ready);
+        node.persisted_messages().for_each(drop);
     }
 }
 
@@ -75,9 +74,8 @@ fn raw_node(criterion: &mut Criterion) {
             node.step(append(index)).expect("a sound append is taken");
             settle(&mut node, &mut storage);
             if index % 1024 == 0 {
-                let applied = LogIndex(index - 1);
-                storage.create_snapshot(applied, Bytes::new()).expect("it was applied");
-                storage.compact_to(applied).expect("the snapshot holds it");
+                let snapshot = node.create_snapshot(Bytes::new()).expect("storage in memory can be read");
+                storage.compact(snapshot.expect("entries were applied"), 0).expect("the snapshot is newer");
             }
         });
     });
