@@ -1,0 +1,268 @@
+//! The whole project in one file: a `RawNode`, a main loop over one channel, and Maelstrom's workload `lin-kv`.
+//!
+//! One thread reads the standard input, and one is a timer. Both feed the channel. The loop calls `step`, `propose` and
+//! `tick`, and then does what each `Ready` says. Writes become proposals, and applied entries become replies. Reads need
+//! no entry: the node only asks whether its state is current.
+//!
+//! It uses nothing of Quorate but the core. The log is in memory, so it survives partitions and pauses, but a node that
+//! was killed must not be started again. The example `lin_kv` has a log on disk.
+//!
+//! ```sh
+//! cargo build -p maelstrom-adapter --example raw_node
+//! cargo workbench test -w lin-kv --bin target/debug/examples/raw_node --rate 100 --nemesis partition,pause
+//! ```
+
+use std::{
+    collections::HashMap,
+    error::Error,
+    io::{self, Write as _},
+    thread,
+    time::Duration,
+};
+
+use crossbeam_channel::{Receiver, bounded};
+use quorate_consensus::{
+    Config, Envelope, ForwardId, ForwardOutcome, MemStorage, NodeId, Proposed, RawNode, ReadId, ReadOutcome,
+    StorageWriter as _, discard_logger,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+/// The election timeout is 10 to 20 ticks.
+const TICK: Duration = Duration::from_millis(70);
+/// The log is compacted after so many commands. As many stay in it, for followers that are a little behind.
+const COMPACT_AFTER: u64 = 200;
+
+// Maelstrom's error codes. Each tells the client that its request had no effect.
+const TEMPORARILY_UNAVAILABLE: u32 = 11;
+const MALFORMED_REQUEST: u32 = 12;
+const KEY_DOES_NOT_EXIST: u32 = 20;
+const PRECONDITION_FAILED: u32 = 22;
+
+/// Everything that the loop receives.
+enum Input {
+    Message(Message),
+    Tick,
+    EndOfInput,
+}
+
+/// One line of Maelstrom's protocol. A client's request is also what the log stores, so an entry says whom to answer.
+#[derive(Serialize, Deserialize)]
+struct Message {
+    src: String,
+    dest: String,
+    body: Value,
+}
+
+/// The bodies that this node understands.
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Body {
+    Init { node_ids: Vec<String> },
+    Raft { envelope: Envelope },
+    Read { key: Value },
+    Write { key: Value, value: Value },
+    Cas { key: Value, from: Value, to: Value },
+}
+
+fn main() -> Result {
+    let (sender, inputs) = bounded(1024);
+    let timer = sender.clone();
+    thread::spawn(move || {
+        while timer.send(Input::Tick).is_ok() {
+            thread::sleep(TICK);
+        }
+    });
+    thread::spawn(move || {
+        for line in io::stdin().split(b'\n').map_while(io::Result::ok) {
+            match serde_json::from_slice(&line) {
+                Ok(message) => sender.send(Input::Message(message))?,
+                Err(error) => eprintln!("ignored a line that is not a message: {error}"),
+            }
+        }
+        sender.send(Input::EndOfInput)
+    });
+    // The first message of Maelstrom names the nodes. Messages of faster nodes may come before it, and are dropped.
+    for input in &inputs {
+        match input {
+            Input::Message(message) => {
+                if let Ok(Body::Init { node_ids }) = Body::deserialize(&message.body) {
+                    return Node::new(&message, node_ids)?.run(&inputs);
+                }
+            }
+            Input::Tick => {}
+            Input::EndOfInput => break,
+        }
+    }
+    Ok(())
+}
+
+struct Node {
+    raw: RawNode,
+    storage: MemStorage,
+    /// The state machine. Its keys are the JSON texts of the clients' keys.
+    store: HashMap<String, Value>,
+    commands_since_snapshot: u64,
+    name: String,
+    /// Maelstrom's name of each node.
+    names: HashMap<NodeId, String>,
+    /// Requests that wait for the outcome of a read, or for the leader to accept them.
+    reads: HashMap<ReadId, Message>,
+    forwards: HashMap<ForwardId, Message>,
+}
+
+impl Node {
+    fn new(init: &Message, node_ids: Vec<String>) -> Result<Self> {
+        let names: HashMap<_, _> = (1..).map(NodeId).zip(node_ids).collect();
+        let (id, _) =
+            names.iter().find(|(_, name)| **name == init.dest).ok_or("init does not list this node")?;
+        let storage = MemStorage::with_voters(names.keys().copied());
+        let raw = RawNode::new(Config::with_random_seed(*id), storage.clone(), discard_logger())?;
+        reply(init, json!({ "type": "init_ok" }))?;
+        let (store, reads, forwards) = Default::default();
+        Ok(Self {
+            raw,
+            storage,
+            store,
+            commands_since_snapshot: 0,
+            name: init.dest.clone(),
+            names,
+            reads,
+            forwards,
+        })
+    }
+
+    /// The main loop.
+    fn run(mut self, inputs: &Receiver<Input>) -> Result {
+        for input in inputs {
+            match input {
+                Input::Message(message) => self.on_message(message)?,
+                Input::Tick => self.raw.tick(),
+                Input::EndOfInput => break,
+            }
+            while self.raw.has_ready() {
+                self.handle_ready()?;
+            }
+            self.compact_if_due()?;
+        }
+        Ok(())
+    }
+
+    fn on_message(&mut self, message: Message) -> Result {
+        match Body::deserialize(&message.body) {
+            Ok(Body::Raft { envelope }) => {
+                if let Err(error) = self.raw.step(envelope) {
+                    eprintln!("refused a message: {error}");
+                }
+            }
+            Ok(Body::Write { .. } | Body::Cas { .. }) => {
+                match self.raw.propose(serde_json::to_vec(&message)?) {
+                    // The reply is sent when the entry is applied. If that never happens, the client times out.
+                    Ok(Proposed::Appended(_)) => {}
+                    Ok(Proposed::Forwarded(id)) => drop(self.forwards.insert(id, message)),
+                    Err(refusal) => reply(&message, error(TEMPORARILY_UNAVAILABLE, refusal))?,
+                }
+            }
+            Ok(Body::Read { .. }) => match self.raw.read_index() {
+                Ok(id) => drop(self.reads.insert(id, message)),
+                Err(refusal) => reply(&message, error(TEMPORARILY_UNAVAILABLE, refusal))?,
+            },
+            Ok(Body::Init { .. }) => reply(&message, json!({ "type": "init_ok" }))?,
+            Err(why) if message.body["msg_id"].is_u64() => reply(&message, error(MALFORMED_REQUEST, why))?,
+            Err(why) => eprintln!("ignored a message of {}: {why}", message.src),
+        }
+        Ok(())
+    }
+
+    /// Does what one `Ready` says: send, write, apply, answer.
+    fn handle_ready(&mut self) -> Result {
+        let mut ready = self.raw.ready()?;
+        for envelope in &ready.messages {
+            if let Some(to) = self.names.get(&envelope.to) {
+                send(&self.name, to, &json!({ "type": "raft", "envelope": envelope }))?;
+            }
+        }
+        self.storage.write(&ready)?;
+        if let Some(snapshot) = ready.restore.take() {
+            self.store = serde_json::from_slice(&snapshot.data.to_bytes()?)?;
+        }
+        for entry in ready.commands() {
+            let request: Message = serde_json::from_slice(entry.data())?;
+            let result = self.execute(&request)?;
+            self.commands_since_snapshot += 1;
+            // Every node applies the command. Only the one that the client has asked answers.
+            if request.dest == self.name {
+                reply(&request, result)?;
+            }
+        }
+        for read in &ready.reads {
+            let Some(request) = self.reads.remove(&read.id) else { continue };
+            match read.outcome {
+                ReadOutcome::At(_) => reply(&request, self.execute(&request)?)?,
+                ReadOutcome::Lost => reply(&request, error(TEMPORARILY_UNAVAILABLE, "the leader is gone"))?,
+            }
+        }
+        for forward in &ready.forwards {
+            let Some(request) = self.forwards.remove(&forward.id) else { continue };
+            match forward.outcome {
+                // The command may still be applied, so an error would be a lie.
+                ForwardOutcome::Appended(_) | ForwardOutcome::Unknown => {}
+                ForwardOutcome::Refused | ForwardOutcome::StorageFull => {
+                    reply(&request, error(TEMPORARILY_UNAVAILABLE, "the leader has refused it"))?;
+                }
+            }
+        }
+        self.raw.advance(ready);
+        Ok(())
+    }
+
+    /// Executes a request on the state machine, and returns the body of its reply.
+    fn execute(&mut self, request: &Message) -> Result<Value> {
+        let missing = |key| error(KEY_DOES_NOT_EXIST, format!("there is no key {key}"));
+        Ok(match Body::deserialize(&request.body)? {
+            Body::Read { key } => match self.store.get(&key.to_string()) {
+                Some(value) => json!({ "type": "read_ok", "value": value }),
+                None => missing(key),
+            },
+            Body::Write { key, value } => {
+                self.store.insert(key.to_string(), value);
+                json!({ "type": "write_ok" })
+            }
+            Body::Cas { key, from, to } => match self.store.get_mut(&key.to_string()) {
+                Some(value) if *value == from => {
+                    *value = to;
+                    json!({ "type": "cas_ok" })
+                }
+                Some(value) => error(PRECONDITION_FAILED, format!("the value is {value}, not {from}")),
+                None => missing(key),
+            },
+            Body::Init { .. } | Body::Raft { .. } => error(MALFORMED_REQUEST, "not a request of lin-kv"),
+        })
+    }
+
+    /// Replaces the beginning of the log by a snapshot, so that the log does not grow for ever.
+    fn compact_if_due(&mut self) -> Result {
+        if self.commands_since_snapshot >= COMPACT_AFTER
+            && let Some(snapshot) = self.raw.create_snapshot(serde_json::to_vec(&self.store)?)?
+        {
+            self.storage.compact(snapshot, COMPACT_AFTER)?;
+            self.commands_since_snapshot = 0;
+        }
+        Ok(())
+    }
+}
+
+fn error(code: u32, text: impl std::fmt::Display) -> Value {
+    json!({ "type": "error", "code": code, "text": text.to_string() })
+}
+
+fn reply(request: &Message, mut body: Value) -> Result {
+    body["in_reply_to"] = request.body["msg_id"].clone();
+    send(&request.dest, &request.src, &body)
+}
+
+fn send(src: &str, dest: &str, body: &Value) -> Result {
+    Ok(writeln!(io::stdout(), "{}", json!({ "src": src, "dest": dest, "body": body }))?)
+}
