@@ -1,7 +1,8 @@
 //! A single node without the runtime. It shows the loop that every program needs around a `RawNode`.
 //!
 //! The node is the only member of its cluster. It elects itself, writes to a log in memory, and applies committed
-//! entries. Comments in the loop show where a larger cluster would send and receive messages.
+//! entries. Comments in the loop show where a larger cluster would send and receive messages. The example
+//! `raw_cluster` is such a cluster.
 //!
 //! Run it with `cargo run --example single_mem_node`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
@@ -14,10 +15,10 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
-use quorate::{
-    Config, EntryId, EntryKind, MemStorage, NodeId, ProposeError, Proposed, RawNode, Ready, StorageWriter,
+use quorate_consensus::{
+    Config, EntryId, MemStorage, NodeId, ProposeError, Proposed, RawNode, Ready, StorageWriter,
+    discard_logger,
 };
-use slog::{Discard, Logger, o};
 
 /// Called with the response of the state machine, or with the reason why the command was refused.
 type Callback = Box<dyn FnOnce(Result<String, ProposeError>) + Send>;
@@ -30,7 +31,7 @@ struct Request {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let (requests, inbox) = unbounded();
-    let client = thread::spawn(move || be_a_client(&requests));
+    let client = thread::spawn(move || run_client(&requests));
     let mut node = Node::new()?;
     node.run(&inbox)?;
     if client.join().is_err() {
@@ -41,7 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Proposes a few commands, one after another. Then it drops the sender, which ends the node's loop.
-fn be_a_client(requests: &Sender<Request>) {
+fn run_client(requests: &Sender<Request>) {
     for command in ["lay the table", "cook the soup", "ring the bell"] {
         while let Err(error) = propose_and_wait(requests, command) {
             println!("client: {command:?} was refused: {error}");
@@ -78,10 +79,8 @@ impl Node {
         let id = NodeId(1);
         // The storage contains the members of the cluster. Here, that is only this node.
         let storage = MemStorage::with_voters([id]);
-        // All random numbers of the core come from this seed. Use a different one for every node and every start.
-        let config = Config::new(id, 42);
         // The core only reads from the storage. This program writes to it.
-        let raw = RawNode::new(config, storage.reader(), Logger::root(Discard, o!()))?;
+        let raw = RawNode::new(Config::with_random_seed(id), storage.reader(), discard_logger())?;
         Ok(Self { raw, storage, waiting: BTreeMap::new(), applied: Vec::new() })
     }
 
@@ -110,7 +109,7 @@ impl Node {
             }
             while self.raw.has_ready() {
                 let ready = self.raw.ready()?;
-                self.carry_out(ready)?;
+                self.handle_ready(ready)?;
             }
         }
     }
@@ -126,26 +125,15 @@ impl Node {
         }
     }
 
-    /// Processes a Ready. The order is important: see the documentation of [`Ready`].
-    fn carry_out(&mut self, ready: Box<Ready>) -> Result<(), Box<dyn Error>> {
+    /// Sends, writes, applies, and gives the Ready back.
+    fn handle_ready(&mut self, ready: Box<Ready>) -> Result<(), Box<dyn Error>> {
         if let Some(leadership) = ready.leadership {
             println!("node: {} in term {}", leadership.role, leadership.term);
         }
-        // 1. Send `ready.messages`. A cluster of one node has none.
-
-        // 2. Write the entries and the hard state, and sync them to disk. Only then do they count as replicated on this
-        //    node.
+        // In a larger cluster, send `ready.messages` here.
         self.storage.write(&ready)?;
-
-        // 3. Send `ready.messages_after_write`, because they acknowledge the data that were just written.
-
-        // 4. Apply the committed entries, and answer the waiting clients. If the Ready contains a snapshot, install
-        //    that first.
-        for entry in ready.committed_entries.iter().flat_map(|run| run.iter()) {
-            // A leader begins its term with a no-op entry, which does not contain a command.
-            if entry.kind() != EntryKind::Normal {
-                continue;
-            }
+        // This log is never compacted. Otherwise, take `ready.restore` here, and replace the state with that snapshot.
+        for entry in ready.commands() {
             let command = String::from_utf8_lossy(entry.data()).into_owned();
             println!("node: apply entry {}: {command:?}", entry.id);
             let response = format!("{command:?} is done, as number {}", self.applied.len() + 1);
@@ -154,9 +142,6 @@ impl Node {
                 callback(Ok(response));
             }
         }
-        // 5. Answer the clients of `ready.reads` and `ready.forwards`. There are none here.
-
-        // 6. Tell the core that the Ready is done.
         self.raw.advance(ready);
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! | page | what it is about |
 //! |---|---|
 //! | [`getting_started`] | A first program: one server, then three on one machine, then three machines. **Start here.** |
+//! | [`raw_node`] | Driving a `RawNode` yourself: a cluster with your own loop, storage and network, step by step |
 //! | [`guarantees`] | Every guarantee, with its assumptions and the tests that check it |
 //! | [`state_machines`] | What you can replicate, what `apply` must not do, snapshots, and how a new version of your program changes the types |
 //! | [`patterns`] | Common uses of consensus, each with a short example to copy: locks, ids, workers, events and more. Also when not to use it |
@@ -26,11 +27,15 @@
 //! | [`from_raft_rs`] | The counterpart of every call of raft-rs, and how to migrate a running cluster |
 //! | [`faq`] | Questions that users of Raft libraries ask |
 //!
-//! The guide is about [`Server`](crate::Server) and [`Client`](crate::Client). Most programs need nothing else.
+//! Most of the guide is about [`Server`](crate::Server) and [`Client`](crate::Client). Most programs need nothing else.
 //! The [crate's front page](crate) lists the layers below them.
 
 pub mod getting_started {
     #![doc = include_str!("getting_started.md")]
+}
+
+pub mod raw_node {
+    #![doc = include_str!("raw_node.md")]
 }
 
 pub mod guarantees {

@@ -1,0 +1,142 @@
+//! A cluster of `RawNode`s that needs only the core and `crossbeam-channel`. Each node has a thread, a channel and a file.
+//!
+//! `node.rs` has the loop, `storage.rs` the log, and this file the network and a client. `raft/src/guide/raw_node.md`
+//! explains them. Run the program with `cargo run --example raw_cluster`. It exits by itself.
+#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+
+mod node;
+mod storage;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::{collections::BTreeMap, env, fs, thread, time::Duration};
+
+use crossbeam_channel::{Sender, bounded};
+use node::{COMPACT_AFTER_ENTRIES, Input, Node, Reply, Request};
+use quorate_consensus::{ChangeStep, Envelope, Membership, Message, NodeId, SnapshotStatus};
+use storage::FileStorage;
+
+type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
+type Network = Arc<RwLock<BTreeMap<NodeId, Sender<Input>>>>;
+/// The inbox and the thread of a node.
+type Running = (Sender<Input>, thread::JoinHandle<Result<u64>>);
+
+fn main() -> Result<()> {
+    let data = env::temp_dir().join(format!("raw_cluster-{:x}", RandomState::new().hash_one(0)));
+    fs::create_dir(&data)?;
+    let network = Network::default();
+    run_scenario(|id, initial| {
+        let storage = FileStorage::open(&data.join(id.to_string()), initial)?;
+        let (sender, inbox) = bounded(4096);
+        network.write().unwrap_or_else(PoisonError::into_inner).insert(id, sender.clone());
+        let network = Arc::clone(&network);
+        let node = Node::new(id, storage, move |messages| send(&network, messages))?;
+        Ok((sender, thread::spawn(move || node.run(&inbox))))
+    })?;
+    Ok(fs::remove_dir_all(data)?)
+}
+
+/// Messages for a node that is stopped or overloaded are lost, as on a real network.
+fn send(network: &Network, messages: &mut Vec<Envelope>) {
+    let inboxes = network.read().unwrap_or_else(PoisonError::into_inner);
+    let deliver = |to, input| inboxes.get(&to).is_some_and(|inbox| inbox.try_send(input).is_ok());
+    for envelope in messages.drain(..) {
+        let (from, to) = (envelope.from, envelope.to);
+        let is_snapshot = matches!(envelope.message, Message::SnapshotRequest { .. });
+        let has_arrived = deliver(to, Input::Message(envelope));
+        if is_snapshot {
+            let status = if has_arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+            deliver(from, Input::SnapshotStatus(to, status));
+        } else if !has_arrived {
+            deliver(from, Input::Unreachable(to));
+        }
+    }
+}
+
+/// `start` starts a node from its files. If there are none, it creates them with the given members.
+fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -> Result<()> {
+    let [n1, n2, n3, n4] = [1, 2, 3, 4].map(NodeId);
+    let (mut cluster, first) = (Cluster(BTreeMap::new()), Membership::of_voters([n1, n2, n3]));
+    cluster.0.extend([(n1, start(n1, &first)?), (n2, start(n2, &first)?), (n3, start(n3, &first)?)]);
+    let leader = cluster.execute(Request::Put(0, 100))?;
+    let (follower, other) = if leader == n3 { (n2, n3) } else { (n3, n2) };
+    assert_eq!(cluster.get(follower, 0)?, Some(100));
+    println!("{leader} was elected and applied a write, and a read on the follower {follower} saw it");
+
+    cluster.stop(follower)?;
+    let keys = 3 * COMPACT_AFTER_ENTRIES;
+    (0..keys).try_for_each(|key| cluster.execute(Request::Put(key, key * key)).map(drop))?;
+    cluster.0.insert(follower, start(follower, &first)?);
+    assert_eq!(cluster.get(follower, 0)?, Some(0));
+    assert!(cluster.stop(follower)? > 0, "{follower} has not received a snapshot");
+    println!("{follower} was stopped, missed {keys} writes, and caught up with a snapshot after its restart");
+
+    cluster.stop(n1)?;
+    cluster.stop(other)?;
+    cluster.0.extend([(n1, start(n1, &first)?), (n2, start(n2, &first)?), (n3, start(n3, &first)?)]);
+    for key in 0..keys {
+        assert_eq!(cluster.get(follower, key)?, Some(key * key));
+    }
+    println!("all nodes were stopped, and came back from their files with all {keys} keys");
+
+    cluster.0.insert(n4, start(n4, &Membership::default())?);
+    cluster.execute(Request::Change(ChangeStep::AddLearner(n4)))?;
+    // The read is answered only when the learner has caught up.
+    assert_eq!(cluster.get(n4, 5)?, Some(25));
+    cluster.execute(Request::Change(ChangeStep::AddVoter(n4)))?;
+    cluster.execute(Request::Change(ChangeStep::Remove(n1)))?;
+    cluster.stop(n1)?;
+    println!("{n4} joined with empty storage, and {n1} was removed");
+
+    cluster.stop(n2)?;
+    cluster.execute(Request::Put(5, 500))?;
+    assert_eq!((cluster.get(n3, 5)?, cluster.get(n4, 5)?), (Some(500), Some(500)));
+    println!("{n2} was stopped too, and {n3} and {n4} still wrote and read: they are a majority now");
+    [n3, n4].into_iter().try_for_each(|id| cluster.stop(id).map(drop))
+}
+
+/// The nodes that are running, and their client.
+struct Cluster(BTreeMap<NodeId, Running>);
+
+impl Cluster {
+    /// Asks the nodes in turn until the request is done, and returns the node that was the leader. This also repeats a
+    /// request after `Reply::Unknown`, which is harmless only because this client is alone and its requests are idempotent.
+    fn execute(&mut self, request: Request) -> Result<NodeId> {
+        loop {
+            for id in self.0.keys().copied().collect::<Vec<_>>() {
+                if self.ask(id, request)? == Reply::Done {
+                    return Ok(id);
+                }
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn get(&mut self, id: NodeId, key: u64) -> Result<Option<u64>> {
+        loop {
+            if let Reply::Value(value) = self.ask(id, Request::Get(key))? {
+                return Ok(value);
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn ask(&mut self, id: NodeId, request: Request) -> Result<Reply> {
+        let (client, reply) = bounded(1);
+        drop(self.0[&id].0.send(Input::Request(request, client)));
+        // A node drops a request only if its thread has ended. `stop` returns the reason.
+        reply.recv().or_else(|error| self.stop(id).and(Err(error.into())))
+    }
+
+    /// Returns the number of snapshots that the node has received since its start.
+    fn stop(&mut self, id: NodeId) -> Result<u64> {
+        let (inbox, thread) = self.0.remove(&id).ok_or("the node is not running")?;
+        drop(inbox.send(Input::Stop));
+        thread.join().map_err(|_| "the node has panicked")?
+    }
+}
+
+#[cfg(test)]
+mod tcp;
+#[cfg(test)]
+mod tests;

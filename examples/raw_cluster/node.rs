@@ -1,0 +1,201 @@
+//! The loop around a `RawNode`, with a key-value store as its state machine. It works with any storage and any network.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use quorate_consensus::{
+    ChangeStep, ConfChange, Config, EntryId, EntryKind, Envelope, NodeId, Proposed, RawNode, ReadId,
+    ReadOutcome, Ready, SnapshotStatus, StateRole, StorageWriter, discard_logger,
+};
+
+use crate::Result;
+
+const TICK: Duration = Duration::from_millis(50);
+/// These are tiny, so that a short run has snapshots. A real program compacts after many thousands of entries.
+pub(crate) const COMPACT_AFTER_ENTRIES: u64 = 10;
+const KEEP_ENTRIES: u64 = 2;
+
+pub(crate) enum Input {
+    Message(Envelope),
+    Unreachable(NodeId),
+    SnapshotStatus(NodeId, SnapshotStatus),
+    Request(Request, Sender<Reply>),
+    Stop,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Request {
+    Put(u64, u64),
+    Get(u64),
+    Change(ChangeStep),
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Reply {
+    /// The command is applied, or the change of members is settled.
+    Done,
+    Value(Option<u64>),
+    /// The request was refused or lost. It has had no effect, and never will.
+    Failed,
+    /// This node cannot find out whether the request takes effect.
+    Unknown,
+}
+
+pub(crate) struct Node<W, S> {
+    pub(crate) raw: RawNode,
+    storage: W,
+    send: S,
+    store: BTreeMap<u64, u64>,
+    uncompacted_entries: u64,
+    snapshots_received: u64,
+    // The clients that wait for a reply.
+    puts: BTreeMap<EntryId, Sender<Reply>>,
+    gets: BTreeMap<ReadId, (u64, Sender<Reply>)>,
+    changes: BTreeMap<EntryId, Sender<Reply>>,
+}
+
+impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
+    /// `send` must not block. It may lose messages.
+    pub(crate) fn new(id: NodeId, storage: W, send: S) -> Result<Self> {
+        // The client looks for the leader itself, so followers refuse its commands.
+        let config = Config { forward_proposals: false, ..Config::with_random_seed(id) };
+        let raw = RawNode::new(config, storage.reader(), discard_logger())?;
+        let (store, uncompacted_entries, snapshots_received, puts, gets, changes) = Default::default();
+        Ok(Self { raw, storage, send, store, uncompacted_entries, snapshots_received, puts, gets, changes })
+    }
+
+    /// Runs until it is stopped. Returns the number of snapshots that leaders have sent to this node.
+    pub(crate) fn run(mut self, inbox: &Receiver<Input>) -> Result<u64> {
+        let mut next_tick = Instant::now() + TICK;
+        loop {
+            match inbox.recv_deadline(next_tick) {
+                Ok(Input::Message(envelope)) => {
+                    if let Err(error) = self.raw.step(envelope) {
+                        eprintln!("{} refused a message: {error}", self.raw.id());
+                    }
+                }
+                Ok(Input::Unreachable(node)) => self.raw.report_unreachable(node),
+                Ok(Input::SnapshotStatus(node, status)) => self.raw.report_snapshot(node, status),
+                Ok(Input::Request(request, client)) => self.on_request(request, client),
+                Ok(Input::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(self.snapshots_received),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            // Look at the clock in every turn. Under steady input, `recv_deadline` never times out.
+            if Instant::now() >= next_tick {
+                self.raw.tick();
+                next_tick = Instant::now() + TICK;
+            }
+            self.handle_readys()?;
+        }
+    }
+
+    pub(crate) fn on_request(&mut self, request: Request, client: Sender<Reply>) {
+        match request {
+            Request::Put(key, value) => match self.raw.propose(encode([(&key, &value)])) {
+                Ok(Proposed::Appended(id)) => drop(self.puts.insert(id, client)),
+                Ok(Proposed::Forwarded(_)) => reply(&client, Reply::Unknown),
+                Err(_) => reply(&client, Reply::Failed),
+            },
+            Request::Get(key) => match self.raw.read_index() {
+                Ok(id) => drop(self.gets.insert(id, (key, client))),
+                Err(_) => reply(&client, Reply::Failed),
+            },
+            Request::Change(step) => match self.raw.propose_conf_change(&ConfChange::single(step)) {
+                Ok(id) => drop(self.changes.insert(id, client)),
+                Err(_) => reply(&client, Reply::Failed),
+            },
+        }
+    }
+
+    pub(crate) fn handle_readys(&mut self) -> Result<()> {
+        while self.raw.has_ready() {
+            let mut ready = self.raw.ready()?;
+            (self.send)(&mut ready.messages);
+            self.storage.write(&ready)?;
+            self.restore(&mut ready)?;
+            self.apply(&ready);
+            self.answer_reads(&ready);
+            self.raw.advance(ready);
+        }
+        self.answer_changes();
+        self.compact()
+    }
+
+    fn restore(&mut self, ready: &mut Ready) -> Result<()> {
+        self.snapshots_received += u64::from(ready.snapshot.is_some());
+        if let Some(snapshot) = ready.restore.take() {
+            self.store = decode(&snapshot.data.to_bytes()?).collect();
+            self.uncompacted_entries = 0;
+            // A snapshot does not say which proposals it contains.
+            while let Some((_, client)) = self.puts.pop_first() {
+                reply(&client, Reply::Unknown);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, ready: &Ready) {
+        for entry in ready.committed_entries.iter().flatten() {
+            if entry.kind() == EntryKind::Normal {
+                self.store.extend(decode(entry.data()));
+            }
+            self.uncompacted_entries += 1;
+            // Ids are ordered by term, then by index. A smaller id than this one can no longer be committed.
+            while let Some(put) = self.puts.first_entry().filter(|put| *put.key() <= entry.id) {
+                let (id, client) = put.remove_entry();
+                reply(&client, if id == entry.id { Reply::Done } else { Reply::Failed });
+            }
+        }
+    }
+
+    fn answer_reads(&mut self, ready: &Ready) {
+        for read in &ready.reads {
+            let Some((key, client)) = self.gets.remove(&read.id) else { continue };
+            match read.outcome {
+                ReadOutcome::At(_) => reply(&client, Reply::Value(self.store.get(&key).copied())),
+                ReadOutcome::Lost => reply(&client, Reply::Failed),
+            }
+        }
+    }
+
+    fn answer_changes(&mut self) {
+        self.changes.retain(|id, client| {
+            // In a later term, another entry may have taken this index.
+            let is_same_term = self.raw.hard_state().term == id.term;
+            let is_settled = is_same_term && self.raw.settled() >= id.index;
+            let is_pending = is_same_term && !is_settled && self.raw.role() == StateRole::Leader;
+            if !is_pending {
+                reply(client, if is_settled { Reply::Done } else { Reply::Unknown });
+            }
+            is_pending
+        });
+    }
+
+    fn compact(&mut self) -> Result<()> {
+        if self.uncompacted_entries >= COMPACT_AFTER_ENTRIES
+            && let Some(snapshot) = self.raw.create_snapshot(encode(&self.store))?
+        {
+            let last = snapshot.last.index;
+            self.storage.compact(snapshot, KEEP_ENTRIES)?;
+            self.raw.release_entries(last);
+            self.uncompacted_entries = 0;
+        }
+        Ok(())
+    }
+}
+
+fn reply(client: &Sender<Reply>, reply: Reply) {
+    // The client may have stopped waiting.
+    let _ = client.try_send(reply);
+}
+
+/// Encodes keys with their values. A command has one such pair, and a snapshot has all of them.
+fn encode<'a>(pairs: impl IntoIterator<Item = (&'a u64, &'a u64)>) -> Vec<u8> {
+    pairs.into_iter().flat_map(|(key, value)| [key, value]).flat_map(|number| number.to_le_bytes()).collect()
+}
+
+fn decode(bytes: &[u8]) -> impl Iterator<Item = (u64, u64)> {
+    let (pairs, _) = bytes.as_chunks().0.as_chunks();
+    pairs.iter().map(|[key, value]| (u64::from_le_bytes(*key), u64::from_le_bytes(*value)))
+}

@@ -1,0 +1,175 @@
+//! A node's storage in one plain file, with a `MemStorage` as the copy from which the core reads.
+//!
+//! The file is a sequence of records. Each has a length and a checksum, and contains the write of one `Ready`. So after
+//! a crash, a `Ready` is either there as a whole, or not at all.
+//!
+//! This is safe against crashes and power failures, but not against a disk that damages synced data: the log is cut off
+//! at the first bad record, wherever that is. `quorate::DiskStorage` tells the two cases apart.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use quorate_consensus::{
+    Bytes, EntryId, LogIndex, MemStorage, Membership, Ready, Snapshot, SnapshotData, Storage as _,
+    StorageError, StorageWriter, wire,
+};
+
+use crate::Result;
+
+// A record consists of parts. Each part begins with one of these tags.
+const INITIAL_MEMBERS: u64 = 1;
+const SNAPSHOT_REPLACING_LOG: u64 = 2;
+const SNAPSHOT_WITHIN_LOG: u64 = 3;
+const ENTRY: u64 = 4;
+const HARD_STATE: u64 = 5;
+
+pub(crate) struct FileStorage {
+    memory: MemStorage,
+    file: File,
+    directory: PathBuf,
+}
+
+impl FileStorage {
+    /// Opens the log in `directory`. If there is none, this creates one for a cluster with the `initial` members.
+    pub(crate) fn open(directory: &Path, initial: &Membership) -> Result<Self> {
+        let path = directory.join("log");
+        let empty_log = record(&frame(INITIAL_MEMBERS, &wire::encode_membership(initial)));
+        let contents = if path.try_exists()? { fs::read(&path)? } else { empty_log };
+        let (mut memory, mut rest) = (MemStorage::new(), contents.as_slice());
+        while let Some((sum, parts, after)) = split_frame(rest)
+            && sum == checksum(parts)
+        {
+            replay(parts, &mut memory)?;
+            rest = after;
+        }
+        if rest.len() == contents.len() {
+            return Err(format!("{} is damaged: no crash can tear its first record", path.display()).into());
+        }
+        fs::create_dir_all(directory)?;
+        sync_directory(&directory.join(".."))?;
+        // This cuts off a torn tail. It also syncs records that a killed process has left in the page cache, which the
+        // node would otherwise acknowledge although they are not durable.
+        let file = replace_log(directory, &contents[..contents.len() - rest.len()])?;
+        Ok(Self { memory, file, directory: directory.to_owned() })
+    }
+
+    /// Encodes everything that is in memory. `snapshot` is the latest one.
+    fn encode_all(&self, snapshot: &Snapshot) -> Result<Vec<u8>, StorageError> {
+        let (mut next, last) = (self.memory.first_index()?, self.memory.last_index()?);
+        let index = next.previous();
+        let base = EntryId { term: self.memory.term(index)?, index };
+        let mut all = Ready { hard_state: Some(self.memory.hard_state()), ..Ready::default() };
+        while next <= last {
+            let run = self.memory.entries(next, last, usize::MAX)?;
+            next = LogIndex(next.0 + run.len() as u64);
+            all.entries.push(run);
+        }
+        if base == snapshot.last {
+            return encode(&Ready { snapshot: Some(Box::new(snapshot.clone())), ..all });
+        }
+        // The log has kept entries that the snapshot contains too. A snapshot without data marks where they begin.
+        let marker = Snapshot { last: base, data: SnapshotData::default(), ..snapshot.clone() };
+        all.snapshot = (base != EntryId::ZERO).then(|| Box::new(marker));
+        Ok([encode(&all)?, frame(SNAPSHOT_WITHIN_LOG, &wire::encode_snapshot(snapshot)?)].concat())
+    }
+}
+
+impl StorageWriter for FileStorage {
+    type Reader = MemStorage;
+
+    fn reader(&self) -> MemStorage {
+        self.memory.clone()
+    }
+
+    fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
+        // Memory comes first, because it refuses entries that would leave a gap.
+        self.memory.stage(ready)?;
+        let parts = encode(ready)?;
+        if !parts.is_empty() {
+            self.file.write_all(&record(&parts))?;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        Ok(self.file.sync_data()?)
+    }
+
+    fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
+        self.memory.compact(snapshot.clone(), keep)?;
+        self.file = replace_log(&self.directory, &record(&self.encode_all(&snapshot)?))?;
+        Ok(())
+    }
+}
+
+/// Replaces the file, and returns it for appending. A crash leaves either the old contents or the new ones.
+fn replace_log(directory: &Path, contents: &[u8]) -> io::Result<File> {
+    let mut file = File::create(directory.join("log.new"))?;
+    file.write_all(contents)?;
+    file.sync_all()?;
+    fs::rename(directory.join("log.new"), directory.join("log"))?;
+    sync_directory(directory)?;
+    Ok(file)
+}
+
+/// Makes the names in a directory durable. The standard library can only do this on Unix.
+fn sync_directory(directory: &Path) -> io::Result<()> {
+    if cfg!(unix) { File::open(directory)?.sync_all() } else { Ok(()) }
+}
+
+fn encode(ready: &Ready) -> Result<Vec<u8>, StorageError> {
+    let mut parts = Vec::new();
+    if let Some(snapshot) = &ready.snapshot {
+        parts.extend(frame(SNAPSHOT_REPLACING_LOG, &wire::encode_snapshot(snapshot)?));
+    }
+    for entry in ready.entries.iter().flatten() {
+        parts.extend(frame(ENTRY, &wire::encode_entry(entry)));
+    }
+    if let Some(hard_state) = &ready.hard_state {
+        parts.extend(frame(HARD_STATE, &wire::encode_hard_state(hard_state)));
+    }
+    Ok(parts)
+}
+
+fn replay(mut parts: &[u8], memory: &mut MemStorage) -> Result<()> {
+    while let Some((tag, bytes, after)) = split_frame(parts) {
+        let bytes = Bytes::copy_from_slice(bytes);
+        match tag {
+            INITIAL_MEMBERS => *memory = MemStorage::with_membership(wire::decode_membership(bytes)?),
+            SNAPSHOT_REPLACING_LOG => {
+                let snapshot = Some(Box::new(wire::decode_snapshot(bytes)?));
+                memory.stage(&Ready { snapshot, ..Ready::default() })?;
+            }
+            SNAPSHOT_WITHIN_LOG => memory.compact(wire::decode_snapshot(bytes)?, u64::MAX)?,
+            ENTRY => memory.append(&vec![wire::decode_entry(bytes)?].try_into()?)?,
+            HARD_STATE => memory.set_hard_state(wire::decode_hard_state(bytes)?),
+            _ => return Err(format!("the log contains the unknown tag {tag}").into()),
+        }
+        parts = after;
+    }
+    Ok(())
+}
+
+fn record(parts: &[u8]) -> Vec<u8> {
+    frame(checksum(parts), parts)
+}
+
+/// Puts a header and the length before `body`. The header of a record is its checksum, and that of a part is its tag.
+fn frame(header: u64, body: &[u8]) -> Vec<u8> {
+    [&header.to_le_bytes(), &(body.len() as u64).to_le_bytes(), body].concat()
+}
+
+/// Returns the header and the body of the first frame, and the bytes after it, unless the frame is incomplete.
+fn split_frame(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
+    let (header, bytes) = bytes.split_first_chunk()?;
+    let (length, bytes) = bytes.split_first_chunk()?;
+    let (body, after) = bytes.split_at_checked(u64::from_le_bytes(*length).try_into().ok()?)?;
+    Some((u64::from_le_bytes(*header), body, after))
+}
+
+/// FNV-1a. It is not 0 for an empty body, so a tail of zeros is not a record.
+fn checksum(bytes: &[u8]) -> u64 {
+    let add = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, add)
+}

@@ -1,0 +1,78 @@
+//! Runs the same loop with `DiskStorage` and `TcpTransport`, in place of the example's file and channels.
+
+use std::{collections::BTreeMap, fs, path::Path, thread};
+
+use crossbeam_channel::{Sender, bounded};
+use quorate::{
+    DiskOptions, DiskStorage, Envelope, Inbox, Membership, NodeId, SnapshotStatus, TcpOptions, TcpTransport,
+    Transport as _, discard_logger,
+    transport::tcp::{Identity, Secret},
+};
+
+use crate::{
+    Result, Running,
+    node::{Input, Node},
+    run_scenario,
+};
+
+struct ChannelInbox(Sender<Input>);
+
+impl Inbox for ChannelInbox {
+    fn deliver(&self, envelope: Envelope) {
+        drop(self.0.try_send(Input::Message(envelope)));
+    }
+
+    fn report_unreachable(&self, node: NodeId) {
+        drop(self.0.try_send(Input::Unreachable(node)));
+    }
+
+    fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {
+        drop(self.0.try_send(Input::SnapshotStatus(node, status)));
+    }
+}
+
+fn start(id: NodeId, initial: Membership, data: &Path, secret: Secret) -> Result<(Running, TcpTransport)> {
+    let storage = DiskStorage::open(data.join("log"), initial, DiskOptions::default(), discard_logger())?;
+    fs::create_dir_all(data.join("incoming"))?;
+    let options = TcpOptions {
+        secret: Some(secret),
+        incarnations: Some(data.join("incarnations")),
+        snapshot_directory: Some(data.join("incoming")),
+        ..TcpOptions::default()
+    };
+    let identity = Identity { cluster: 7, node: id, incarnation: storage.incarnation() };
+    // Port 0 means any free port. A real node needs a port that its peers know.
+    let transport = TcpTransport::bind("127.0.0.1:0", identity, options, discard_logger())?;
+    let (sender, inbox) = bounded(4096);
+    transport.attach(ChannelInbox(sender.clone()));
+
+    let (mut tcp, own_transport) = (transport.sender(), transport.clone());
+    let node = Node::new(id, storage, move |messages| tcp.send(messages))?;
+    let thread = thread::spawn(move || {
+        let result = node.run(&inbox);
+        own_transport.stop();
+        result
+    });
+    Ok(((sender, thread), transport))
+}
+
+/// The scenario includes the transfer of a snapshot, restarts, and a change of members.
+#[test]
+fn the_scenario_runs_with_disk_storage_and_tcp() {
+    let (data, secret) = (tempfile::tempdir().unwrap(), Secret::generate().unwrap());
+    let mut transports = BTreeMap::<NodeId, TcpTransport>::new();
+    run_scenario(|id, initial| {
+        let directory = data.path().join(id.to_string());
+        let (running, transport) = start(id, initial.clone(), &directory, secret.clone())?;
+        transports.remove(&id);
+        for (peer, other) in &transports {
+            // This drops the appends that are still queued for the node. With them, it might not need a snapshot.
+            other.remove_peer(id);
+            other.set_peer(id, transport.local_address().to_string());
+            transport.set_peer(*peer, other.local_address().to_string());
+        }
+        transports.insert(id, transport);
+        Ok(running)
+    })
+    .unwrap();
+}
