@@ -29,8 +29,6 @@ pub(crate) enum Call {
     /// A report that may be repeated, or much too late.
     Applied(u64),
     Written(u64),
-    /// A change that may come at the wrong time.
-    ApplyChange(ConfChange),
     Drive(Drive),
 }
 
@@ -48,6 +46,8 @@ pub(crate) enum Drive {
     /// Does everything, and lets all other nodes give positive answers, so many times.
     Converse(u64),
     Compact(u64),
+    /// Makes one of the mistakes that the node must notice.
+    Misuse(u64),
     /// Restarts the node, with or without the contents of its state machine.
     Restart {
         keeps_machine: bool,
@@ -57,7 +57,8 @@ pub(crate) enum Drive {
 impl Call {
     /// Reads the next call from `choices`. `sent` are the messages of the node that were not answered yet.
     pub(crate) fn next(choices: &mut Choices<'_>, known: &Known, sent: &mut VecDeque<Envelope>) -> Self {
-        match choices.below(64) {
+        let byte = choices.byte();
+        match byte % 64 {
             0..=15 => Self::Step(vec![known.envelope(choices)]),
             16..=23 => {
                 let at = choices.count(16);
@@ -69,7 +70,9 @@ impl Call {
             28 | 29 => Self::Ticks(1 + choices.below(25)),
             30 => Self::Ticks(60),
             31..=33 => Self::Propose(choices.count(60)),
-            34..=36 => Self::ProposeChange(change(choices)),
+            // A misused node does nothing until its restart, so only one call in a thousand is a mistake.
+            48 if byte == 240 && choices.below(4) == 0 => Self::Drive(Drive::Misuse(choices.below(5))),
+            34..=36 | 48 => Self::ProposeChange(change(choices)),
             37 => Self::Read,
             38 => Self::ReadLease,
             39 => Self::ExpireLease,
@@ -85,7 +88,6 @@ impl Call {
             }
             46 => Self::Applied(choices.number(&[known.applied]).min(known.applied)),
             47 => Self::Written(known.written.saturating_sub(choices.below(4))),
-            48 => Self::ApplyChange(change(choices)),
             49..=51 => Self::Drive(Drive::Ready),
             52 | 53 => Self::Drive(Drive::Write(1 + choices.count(3))),
             54 | 55 => Self::Drive(Drive::Apply(1 + choices.count(3))),
@@ -117,9 +119,8 @@ impl Call {
                 raw.report_down(NodeId(node));
             }
             Self::SnapshotReport(node, status) => raw.report_snapshot(NodeId(node), status),
-            Self::Applied(index) => raw.on_applied(LogIndex(index)),
-            Self::Written(number) => raw.on_written(number),
-            Self::ApplyChange(change) => drop(raw.apply_conf_change(&change)),
+            Self::Applied(index) => raw.advance_apply_to(LogIndex(index)),
+            Self::Written(number) => raw.on_persist_ready(number),
             Self::Drive(drive) => return Some(drive),
         }
         None

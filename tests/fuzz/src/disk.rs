@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate::{ConfChange, Entry, EntryKind, Envelope, MemStorage, RawNode, StorageWriter};
+use quorate::{Envelope, MemStorage, RawNode, StorageWriter};
 use slog::{Discard, Logger, o};
 
 use super::{
@@ -43,7 +43,7 @@ pub fn lying_disk(data: &[u8], is_told: bool) {
                 }
             }
             // Crashes are left out, because the contents of a faulty disk after a crash are unknown.
-            Some(Drive::Compact(_) | Drive::Restart { .. }) | None => {}
+            Some(Drive::Compact(_) | Drive::Restart { .. } | Drive::Misuse(_)) | None => {}
             Some(Drive::Ready | Drive::Write(_) | Drive::Apply(_) | Drive::Settle) => {
                 settle(&mut node, &writer, &mut written, &mut sent);
             }
@@ -61,17 +61,9 @@ fn settle(node: &mut RawNode, writer: &MemStorage, written: &mut u64, sent: &mut
         let Ok(mut ready) = node.ready() else { return };
         sent.extend(ready.messages.drain(..));
         drop(writer.write(&ready));
-        sent.extend(ready.messages_after_write.drain(..));
-        for change in ready.committed_entries.iter().flatten().filter_map(change_in) {
-            drop(node.apply_conf_change(&change));
-        }
+        ready.restore = None;
         *written = ready.number;
         node.advance(ready);
     }
     panic!("it would spin");
-}
-
-fn change_in(entry: &Entry) -> Option<ConfChange> {
-    let is_change = entry.kind() == EntryKind::ConfChange;
-    is_change.then(|| ConfChange::from_data(entry.data())).flatten()
 }

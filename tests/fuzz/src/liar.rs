@@ -94,11 +94,13 @@ impl Storage for Liar {
         self.answer(LogIndex::ZERO, Storage::last_index, LogIndex)
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        let nonsense = |number| Snapshot {
-            last: EntryId::new(number, number),
-            membership: Membership::default(),
-            data: Bytes::new().into(),
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let nonsense = |number| {
+            (number != 0).then(|| Snapshot {
+                last: EntryId::new(number, number),
+                membership: Membership::default(),
+                data: Bytes::new().into(),
+            })
         };
         self.answer(LogIndex::ZERO, Storage::snapshot, nonsense)
     }

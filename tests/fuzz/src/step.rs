@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate::{Envelope, MemStorage, Message, NodeId, Ready, Status, Storage, Term};
+use quorate::{Envelope, LogIndex, MemStorage, Message, NodeId, Ready, ReadyError, Status, Storage, Term};
 
 use super::{
     calls::{Call, Drive},
@@ -47,7 +47,7 @@ pub fn step(data: &[u8], is_told: bool) {
 
 fn entries_of(disk: &MemStorage) -> String {
     let last = disk.last_index().expect("memory can be read");
-    let entries = disk.entries(quorate::LogIndex(1), last, usize::MAX);
+    let entries = disk.entries(LogIndex(1), last, usize::MAX);
     entries.map(|entries| entries.to_string()).unwrap_or_default()
 }
 
@@ -58,12 +58,14 @@ struct World {
     before: Status,
     /// The votes of the node. Other nodes remember them, even if this one crashes.
     votes: BTreeMap<Term, NodeId>,
+    /// Whether the driver has made a mistake since the last start.
+    is_misused: bool,
 }
 
 impl World {
     fn around(node: Node) -> Self {
         let before = node.status();
-        Self { node, sent: VecDeque::new(), before, votes: BTreeMap::new() }
+        Self { node, sent: VecDeque::new(), before, votes: BTreeMap::new(), is_misused: false }
     }
 
     fn known(&self) -> Known {
@@ -75,6 +77,8 @@ impl World {
     fn make(&mut self, call: Call) {
         let Some(drive) = call.make(self.node.raw()) else { return };
         match drive {
+            Drive::Misuse(mistake) => self.misuse(mistake),
+            _ if self.is_misused && !matches!(drive, Drive::Restart { .. }) => {}
             Drive::Ready => self.take_readys(),
             Drive::Write(count) => self.finish_writes(count),
             Drive::Apply(count) => self.node.finish_applies(count),
@@ -83,12 +87,29 @@ impl World {
             Drive::Compact(keep) => self.node.compact(keep),
             Drive::Restart { keeps_machine } => {
                 self.node.crash();
+                self.is_misused = false;
                 if keeps_machine {
                     self.node.restart_with_machine();
                 } else {
                     self.node.restart();
                 }
                 self.before = self.node.status();
+            }
+        }
+    }
+
+    fn misuse(&mut self, mistake: u64) {
+        self.is_misused = true;
+        let raw = self.node.raw();
+        match mistake {
+            0 => drop(raw.ready()),
+            1 => raw.advance(Box::default()),
+            2 => raw.on_persist_ready(u64::MAX),
+            3 => raw.advance_apply_to(self.before.last_index.next()),
+            _ => {
+                // Skipping the work is no mistake if the Ready has none, so a second Ready is dropped.
+                drop(raw.ready().map(|ready| raw.advance(ready)));
+                drop(raw.ready());
             }
         }
     }
@@ -152,6 +173,12 @@ impl World {
     }
 
     fn check(&mut self) {
+        if self.is_misused {
+            assert!(
+                matches!(self.node.raw().ready(), Err(ReadyError::Usage(_))),
+                "a mistake is not reported"
+            );
+        }
         let (before, after) = (&self.before, self.node.status());
         let (was, is) = (before.hard_state, after.hard_state);
         assert!(is.term >= was.term, "the term went back: {was:?} → {is:?}");

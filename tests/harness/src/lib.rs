@@ -28,7 +28,9 @@ pub use network::Network;
 pub use node::{IoMode, Node, Task};
 
 use bytes::Bytes;
-use quorate_consensus::{Entries, Entry, EntryId, Envelope, Message, NodeId, Term};
+use quorate_consensus::{
+    Entries, Entry, EntryId, Envelope, MemStorage, Message, NodeId, Snapshot, Storage, StorageWriter, Term,
+};
 
 /// Returns the entries of a log that begins at index 1, from their terms. The figures of the paper show logs in this
 /// way.
@@ -43,6 +45,15 @@ pub fn run_after(before: u64, terms: &[u64]) -> Entries {
     let ids = (before + 1..).zip(terms).map(|(index, term)| EntryId::new(*term, index));
     let entries: Vec<_> = ids.map(|id| Entry::command(id, id.to_string())).collect();
     Entries::try_from(entries).expect("a figure's terms never go down")
+}
+
+/// Replaces the entries up to `last` on a disk by a snapshot with its initial members.
+///
+/// # Panics
+/// Panics if the disk refuses it.
+pub fn compact(disk: &MemStorage, last: EntryId) {
+    let membership = disk.initial_state().unwrap().membership;
+    disk.clone().compact(Snapshot { last, membership, data: command("state").into() }, 0).unwrap();
 }
 
 /// Returns a message from one node to another.

@@ -228,7 +228,7 @@ fn members_are_sorted_and_deduplicated() {
 
     // `Voters` cannot hold an unsorted list, so these inputs are written by hand.
     let sorted = Membership::of_voters([2, 3].map(NodeId));
-    assert_eq!(serde_json::from_str::<Voters>("[3,2,3]").unwrap(), sorted.voters.incoming);
+    assert_eq!(serde_json::from_str::<MajorityConfig>("[3,2,3]").unwrap(), sorted.voters.incoming);
     assert_eq!(wire::decode_membership(Bytes::from_static(&[0x0a, 3, 3, 2, 3])), Ok(sorted));
 }
 

@@ -1,6 +1,6 @@
 //! Restarts after a crash.
 
-use harness::{Cluster, envelope, kind, log_of, remove, run_after};
+use harness::{Cluster, compact, envelope, kind, log_of, remove, run_after};
 use quorate_consensus::{
     Config, EntryId, HardState, LogIndex, MemStorage, Message, NewError, NodeId, RawNode, ReadOutcome,
     StepError, Storage, Term,
@@ -39,10 +39,10 @@ fn c11_state_machine_is_ahead_of_the_commit_index() {
 #[test]
 fn c11_snapshot_is_ahead_of_the_commit_index() {
     let disk = disk(&[1, 1, 1], 1, 0);
-    disk.create_snapshot(LogIndex(2), b"state".to_vec()).unwrap();
-    disk.compact_to(LogIndex(2)).unwrap();
-    let status = start(disk, 0).unwrap().status();
-    assert_eq!((status.hard_state.commit, status.applied), (LogIndex(2), LogIndex(2)));
+    compact(&disk, EntryId::new(1, 2));
+    let mut node = start(disk, 0).unwrap();
+    assert_eq!(node.status().hard_state.commit, LogIndex(2));
+    assert_eq!(node.ready().unwrap().restore.unwrap().last, EntryId::new(1, 2));
 }
 
 /// In another implementation, the stored commit index was beyond the end of the log, and the node panicked. It must

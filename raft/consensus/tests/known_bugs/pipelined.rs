@@ -189,9 +189,10 @@ fn c7_reports_of_writes_in_the_wrong_order() {
         cluster.node(1).raw().step(append(2, term, previous, run_after(before, &[1]))).unwrap();
         cluster.node(1).take_ready(|ready| numbers.push(ready.number));
     }
-    cluster.node(1).raw().on_written(numbers[1]);
+    cluster.node(1).write_without_report(2);
+    cluster.node(1).raw().on_persist_ready(numbers[1]);
     assert_eq!(cluster.status(1).durable, LogIndex(2));
-    cluster.node(1).raw().on_written(numbers[0]);
+    cluster.node(1).raw().on_persist_ready(numbers[0]);
     assert_eq!(cluster.status(1).durable, LogIndex(2));
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{Echo, Envelope, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome};
+use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome};
 
 fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
     cluster.node(id).reads.drain(..).map(|read| read.outcome).collect()
@@ -104,7 +104,7 @@ fn f2_old_answer_takes_nothing_back() {
 fn f2_answer_to_a_round_to_come() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let echo = Echo(1_000_u64.to_be_bytes().to_vec().into());
+    let echo = 1_000_u64.to_be_bytes().to_vec().into();
     cluster.step(envelope(2, 1, 1, Message::HeartbeatResponse { echo }));
     cluster.read(1);
     assert_eq!(outcomes(&mut cluster, 1), [], "nobody was asked yet");

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use harness::{envelope, log_of};
+use harness::{compact, envelope, log_of};
 use quorate_consensus::{
     Config, Entries, EntryId, Envelope, LogIndex, MemStorage, Message, NewError, NodeId, RaftState, RawNode,
     Snapshot, StepError, Storage, StorageError, StorageWriter, Term,
@@ -40,11 +40,17 @@ struct Reader {
     reads_left: Arc<AtomicUsize>,
     /// Whether it always returns all of its entries, whatever it was asked for.
     is_generous: bool,
+    has_lost_snapshot: bool,
 }
 
 impl Reader {
     fn new(disk: &MemStorage) -> Self {
-        Self { disk: disk.clone(), reads_left: Arc::new(usize::MAX.into()), is_generous: false }
+        Self {
+            disk: disk.clone(),
+            reads_left: Arc::new(usize::MAX.into()),
+            is_generous: false,
+            has_lost_snapshot: false,
+        }
     }
 
     fn count(&self) -> Result<(), StorageError> {
@@ -80,8 +86,8 @@ impl Storage for Reader {
         Storage::last_index(&self.disk)
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        Storage::snapshot(&self.disk)
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        Ok(self.disk.snapshot()?.filter(|_| !self.has_lost_snapshot))
     }
 }
 
@@ -139,9 +145,8 @@ fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
                 failures += 1;
                 continue;
             };
-            let mut sent = std::mem::take(&mut ready.messages);
+            let sent = std::mem::take(&mut ready.messages);
             disk.write(&ready).unwrap();
-            sent.append(&mut ready.messages_after_write);
             answers.extend(sent.into_iter().filter_map(|message| follower.answer(message)));
             applied.extend(
                 ready.committed_entries.iter().flat_map(|run| run.iter()).map(|entry| entry.id.index.0),
@@ -185,24 +190,26 @@ fn b14_read_that_fails_is_no_end_of_the_log() {
 #[test]
 fn c5_storage_gives_more_than_it_was_asked_for() {
     let disk = disk(&[1; 6], 1, 3);
-    let generous = || Reader { is_generous: true, ..Reader::new(&disk) };
-    let mut node = RawNode::new(config(), generous(), logger()).unwrap();
+    let generous = |disk| Reader { is_generous: true, ..Reader::new(disk) };
+    let mut node = RawNode::new(config(), generous(&disk), logger()).unwrap();
     let mut pages = Vec::new();
     let (previous, entries) = (EntryId::new(1, 6), Entries::EMPTY);
     node.step(envelope(2, 1, 1, Message::AppendRequest { previous, entries, commit: LogIndex(3) })).unwrap();
     for commit in [3, 6] {
-        let heartbeat =
-            Message::Heartbeat { commit: LogIndex(commit), echo: quorate_consensus::Bytes::new() };
+        let heartbeat = Message::Heartbeat { commit: LogIndex(commit), echo: Bytes::new() };
         node.step(envelope(2, 1, 1, heartbeat)).unwrap();
         while node.has_ready() {
             let ready = node.ready().unwrap();
             pages.extend(ready.committed_entries.iter().map(ToString::to_string));
-            node.on_written(ready.number);
+            disk.clone().write(&ready).unwrap();
+            node.advance_append_async(&ready);
+            node.on_persist_ready(ready.number);
         }
         assert_eq!(node.status().hard_state.commit, LogIndex(commit));
     }
     assert_eq!(pages, ["[1@1 2@1]", "[3@1]", "[4@1 5@1]", "[6@1]"]);
-    lead(disk.clone(), generous(), usize::MAX);
+    let disk = self::disk(&[1; 6], 1, 3);
+    lead(disk.clone(), generous(&disk), usize::MAX);
 }
 
 /// In another implementation, a file of the storage was damaged, incomplete or missing, and the node treated it as an
@@ -227,9 +234,9 @@ fn c21_what_a_disk_has_lost_is_missed() {
         Err(NewError::AppliedBeyondLog { .. })
     ));
     let without_its_beginning = disk(&[1, 1, 1], 1, 3);
-    without_its_beginning.create_snapshot(LogIndex(2), Bytes::new()).unwrap();
-    without_its_beginning.compact_to(LogIndex(2)).unwrap();
-    assert!(matches!(start(&without_its_beginning, 1, never), Err(NewError::AppliedBeforeLog { .. })));
+    compact(&without_its_beginning, EntryId::new(1, 2));
+    let reader = Reader { has_lost_snapshot: true, ..Reader::new(&without_its_beginning) };
+    assert!(matches!(RawNode::new(config(), reader, logger()), Err(NewError::SnapshotMissing { .. })));
     let sound = disk(&[1, 1, 1], 1, 3);
     for reads in 0..2 {
         assert!(

@@ -58,7 +58,7 @@ fn snapshot_knows_its_last_entry() {
     cluster.settle();
     cluster.compact(2);
     let disk = cluster.node(2).disk().clone();
-    assert_eq!(Storage::snapshot(&disk).unwrap().last, EntryId::new(1, 2));
+    assert_eq!(Storage::snapshot(&disk).unwrap().unwrap().last, EntryId::new(1, 2));
     assert!(matches!(disk.entries(LogIndex(2), LogIndex(2), 0), Err(StorageError::Compacted(_))));
     cluster.propose(1, "b");
     cluster.settle();

@@ -10,7 +10,7 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// All that is counted, and must happen.
-    const ALL: [&str; 61] = [
+    const ALL: [&str; 78] = [
         "elections",
         "leaders",
         "entries committed",
@@ -18,6 +18,23 @@ impl Counts {
         "messages lost",
         "messages doubled",
         "reports delayed",
+        "reports of writes repeated or out of order",
+        "reports of entries repeated or out of order",
+        "acknowledgements left to the next Ready",
+        "snapshots created by the core",
+        "restarts: empty, no snapshot",
+        "restarts: empty, the core hands out the snapshot",
+        "restarts: the driver restores the snapshot",
+        "restarts: whole state, no snapshot",
+        "restarts: whole state, with a snapshot",
+        "restarts: earlier state, no snapshot",
+        "restarts: earlier state, before the snapshot",
+        "restarts: earlier state, at or after the snapshot",
+        "restarts with no entries kept before the snapshot",
+        "restarts with entries kept before the snapshot",
+        "restarts that find the membership in the log",
+        "such restarts of a node that began empty",
+        "such restarts of a spare",
         "crashes",
         "crashes in a joint configuration",
         "links cut",

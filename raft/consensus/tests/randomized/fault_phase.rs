@@ -1,6 +1,6 @@
 //! One step of the fault phase: the scheduler's dice.
 
-use quorate_consensus::{Membership, NodeId, RawNode, SnapshotStatus};
+use quorate_consensus::{LogIndex, NodeId, RawNode, SnapshotStatus};
 use rand::Rng;
 
 use crate::{
@@ -122,6 +122,11 @@ impl World {
             let sent = self.nodes[at].report_writes(count);
             self.send(at, sent);
         }
+        if self.chance(10) {
+            self.counts.count("reports of writes repeated or out of order");
+            let number = self.nodes[at].written().saturating_sub(self.random.random_range(0..4));
+            self.nodes[at].raw().on_persist_ready(number);
+        }
         self.perhaps_act(at);
     }
 
@@ -144,6 +149,11 @@ impl World {
         }
         if self.reports_now() {
             self.nodes[at].report_applied();
+        }
+        if self.chance(10) {
+            self.counts.count("reports of entries repeated or out of order");
+            let index = self.nodes[at].machine.index().0.saturating_sub(self.random.random_range(0..4));
+            self.nodes[at].raw().advance_apply_to(LogIndex(index));
         }
         self.perhaps_act(at);
     }
@@ -177,16 +187,6 @@ impl World {
         }
     }
 
-    /// Only who knows who belongs to the cluster can tell others by a snapshot.
-    fn compact(&mut self, at: usize) {
-        let keep = self.random.random_range(0..10);
-        let knows_who_votes = *self.nodes[at].membership() != Membership::default();
-        if self.runs(at) && knows_who_votes {
-            self.note(format_args!("{} compact", self.nodes[at].id()));
-            self.nodes[at].compact(keep);
-        }
-    }
-
     fn crash_or_restart(&mut self, at: usize) {
         if !self.nodes[at].is_up() {
             self.restart(at);
@@ -212,18 +212,6 @@ impl World {
         self.clients.forget(id);
         self.reads.forget(id);
         self.leader_transfers.forget(id);
-    }
-
-    /// A process starts again; its state machine may have kept what it had applied, or not.
-    pub(crate) fn restart(&mut self, at: usize) {
-        self.note(format_args!("{} restart", self.nodes[at].id()));
-        if self.chance(50) {
-            self.nodes[at].restart();
-        } else {
-            self.nodes[at].restart_with_machine();
-        }
-        self.clocks.on_standstill(at);
-        self.oracle.on_restart(&self.nodes[at]);
     }
 
     /// A process stands still for a while: that of a leader more often than others.

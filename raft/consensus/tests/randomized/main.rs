@@ -4,7 +4,8 @@
 //! message arrives, late, twice or never, whose clock ticks, who crashes and loses what it had not written,
 //! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to lead.
 //! It also decides the order of the calls that `docs/ready.md` leaves to the driver: how many writes and entries are
-//! finished together, how late they are reported, and when a change of membership is put in effect.
+//! finished together, how late and how often they are reported, and in which order the parts of a `Ready` are handled.
+//! `restarts.rs` has the ways in which a node takes snapshots and starts again.
 //! After each step the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes.
 //! Then the fault phase ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say but
 //! heartbeats.
@@ -30,6 +31,7 @@ mod memberships;
 mod oracle;
 mod profile;
 mod reads;
+mod restarts;
 mod world;
 
 use std::{panic::resume_unwind, thread};

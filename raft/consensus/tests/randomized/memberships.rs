@@ -116,12 +116,8 @@ impl Memberships {
     /// applied the one before, and whoever takes the new one from it learns that. So a node that has applied what it
     /// knows to be committed stands for election by the latest membership but one at worst.
     pub(crate) fn on_ready(&mut self, node: NodeId, ready: &Ready, counts: &mut Counts) {
-        if let Some(snapshot) = &ready.snapshot {
-            let expected = self.at(snapshot.last.index);
-            assert_eq!(&snapshot.membership, expected, "the snapshot {} is wrong", snapshot.last);
-            if expected.voters.is_joint() {
-                counts.count("snapshots in a joint configuration");
-            }
+        if ready.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.voters.is_joint()) {
+            counts.count("snapshots in a joint configuration");
         }
         let (committed, changes) = self.uncommitted.entry(node).or_default();
         if ready.snapshot.is_some() {
@@ -141,7 +137,20 @@ impl Memberships {
     }
 
     /// A node starts again: what is committed, and not known to be there, is found again.
-    pub(crate) fn on_restart(&mut self, node: &Node) {
+    pub(crate) fn on_restart(&mut self, node: &Node, counts: &mut Counts) {
+        let (id, snapshot) = (node.id(), node.snapshot_index());
+        let start = node.machine.index().max(snapshot);
+        let knows_none = self.is_uninitialized(id) && self.position(start) == 0 && snapshot == LogIndex::ZERO;
+        let expected = if knows_none { &Membership::default() } else { self.at(start) };
+        assert_eq!(&node.status().membership, expected, "{id} starts at {start} with the wrong membership");
+        if self.position(start) > self.position(snapshot) {
+            counts.count("restarts that find the membership in the log");
+            if snapshot == LogIndex::ZERO && self.is_uninitialized(id) {
+                counts.count("such restarts of a node that began empty");
+            } else if snapshot == LogIndex::ZERO && self.spares.contains(&id) {
+                counts.count("such restarts of a spare");
+            }
+        }
         self.delivered.remove(&node.id());
         // The changes that its log holds are forgotten here: those that it takes from now on are looked at.
         self.uncommitted.insert(node.id(), (node.disk().hard_state().commit, Vec::new()));
@@ -155,13 +164,9 @@ impl Memberships {
                 && self.position(index) == 0
                 && *membership == Membership::default()
         };
-        let with_machine = node.membership();
-        assert!(
-            with_machine == self.at(node.machine.index())
-                || is_uninitialized(with_machine, node.machine.index()),
-            "{id} has applied up to {}, and keeps {with_machine}",
-            node.machine.index()
-        );
+        if let Some(kept) = node.membership() {
+            assert_eq!(kept, self.at(node.machine.index()), "{id} was told a wrong result of a change");
+        }
         let delivered = self.delivered.get(&id).into_iter().flatten();
         let is_snapshot = |membership: &Membership| {
             delivered.clone().any(|last| *last > status.applied && membership == self.at(*last))
@@ -216,9 +221,9 @@ impl Memberships {
         assert!(applied + 1 >= committed, "{id} leads term {term} by an outdated membership: {in_force}");
     }
 
-    /// Whether the node knows that a change is committed, and has not put it in effect.
+    /// Whether the node knows that a change is committed, and has not applied it.
     pub(crate) fn has_change_to_apply(&self, node: &Node) -> bool {
-        self.position(node.status().hard_state.commit) > self.position(node.changes_applied())
+        self.position(node.status().hard_state.commit) > self.position(node.machine.index())
     }
 
     pub(crate) fn is_uninitialized(&self, node: NodeId) -> bool {

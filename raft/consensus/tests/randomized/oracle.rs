@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use harness::Node;
 use quorate_consensus::{
-    Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, Ready, StateRole, Status,
-    Storage, Term,
+    Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, Ready, Snapshot, StateRole,
+    Status, Storage, Term,
 };
 
 use crate::{
@@ -57,12 +57,18 @@ impl Oracle {
     /// A node says what it wants done.
     pub(crate) fn on_ready(&mut self, id: NodeId, ready: &Ready, counts: &mut Counts) {
         self.memberships.on_ready(id, ready, counts);
-        if let Some(snapshot) = &ready.snapshot {
+        if let Some(snapshot) = &ready.restore {
             assert!(
                 ready.committed_entries.is_empty(),
                 "d4: entries are applied in the same Ready as a snapshot"
             );
-            self.expect_committed(snapshot.last);
+            self.check_snapshot(snapshot);
+        }
+        if ready.messages.iter().any(|sent| matches!(sent.message, Message::AppendAccepted { .. })) {
+            counts.count("acknowledgements left to the next Ready");
+        }
+        if let Some(snapshot) = &ready.snapshot {
+            self.check_snapshot(snapshot);
             self.logs.insert(id, vec![snapshot.last]);
             counts.count("snapshots installed");
         }
@@ -105,7 +111,9 @@ impl Oracle {
         }
     }
 
-    fn expect_committed(&self, last: EntryId) {
+    /// A snapshot ends at a committed entry, and has the membership as of that entry.
+    pub(crate) fn check_snapshot(&self, &Snapshot { last, ref membership, .. }: &Snapshot) {
+        assert_eq!(membership, self.memberships.at(last.index), "the snapshot {last} is wrong");
         let known = usize::try_from(last.index.0).ok().and_then(|index| self.committed.get(index - 1));
         assert_eq!(known.map(|(entry, _)| entry.id), Some(last), "a snapshot holds what nobody committed");
     }
@@ -252,11 +260,16 @@ impl Oracle {
     }
 
     /// A node starts again, and knows what its disk holds.
-    pub(crate) fn on_restart(&mut self, node: &Node) {
+    pub(crate) fn on_restart(&mut self, node: &Node, counts: &mut Counts) {
         self.progress.remove(&node.id());
-        self.memberships.on_restart(node);
+        self.memberships.on_restart(node, counts);
         let disk = node.disk();
         let (first, last) = (disk.first_index().unwrap(), disk.last_index().unwrap());
+        if first <= node.snapshot_index() {
+            counts.count("restarts with entries kept before the snapshot");
+        } else if first > LogIndex(1) {
+            counts.count("restarts with no entries kept before the snapshot");
+        }
         let id_at = |index| EntryId { term: disk.term(LogIndex(index)).unwrap(), index: LogIndex(index) };
         self.logs.insert(node.id(), (first.0 - 1..=last.0).map(id_at).collect());
     }

@@ -75,6 +75,7 @@ pub(crate) struct NetworkConditions {
     pub(crate) cuts: u32,
     pub(crate) quick_disks: u32,
     pub(crate) late_reports: u32,
+    pub(crate) compactions: u32,
 }
 
 impl NetworkConditions {
@@ -89,6 +90,7 @@ impl NetworkConditions {
             cuts: random.random_range(0..8) * force,
             quick_disks: random.random_range(30..=100),
             late_reports: random.random_range(0..50),
+            compactions: [0, 10, 100, 100, 100][random.random_range(0..5)],
         }
     }
 }

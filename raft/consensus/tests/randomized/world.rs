@@ -2,9 +2,9 @@
 
 use std::fmt::Display;
 
-use harness::{ChangeTiming, IoMode, Network, Node};
-use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId, StepError};
-use rand::{Rng, SeedableRng};
+use harness::{IoMode, Machine, Network, Node};
+use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId};
+use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_pcg::Pcg64Mcg;
 
 use crate::{
@@ -27,6 +27,8 @@ pub(crate) struct World {
     /// Of all nodes.
     election_ticks: u32,
     pub(crate) nodes: Vec<Node>,
+    /// The state that each node's state machine has last saved.
+    pub(crate) checkpoints: Vec<Machine>,
     /// How many more steps each node's process stands still.
     pub(crate) standstill: Vec<u32>,
     pub(crate) clocks: Clocks,
@@ -67,9 +69,8 @@ impl World {
                 let is_at_once = random.random_bool(f64::from(are_at_once) / 2.0);
                 let io_mode = if is_at_once { IoMode::AtOnce } else { IoMode::OnRequest };
                 let mut node = Node::new(config, MemStorage::with_membership(membership), io_mode);
-                if random.random_bool(0.5) {
-                    node.set_change_timing(ChangeTiming::OnReady);
-                }
+                node.order.shuffle(&mut random);
+                node.takes_persisted_messages = random.random_bool(0.5);
                 node
             })
             .collect();
@@ -82,6 +83,7 @@ impl World {
             conditions,
             is_lull: true,
             election_ticks: shared.election_ticks,
+            checkpoints: vec![Machine::default(); nodes.len()],
             standstill: vec![0; nodes.len()],
             oracle: Oracle::of(&nodes, Memberships::of(&bootstrap)),
             nodes,
@@ -138,14 +140,8 @@ impl World {
             self.oracle.memberships.on_snapshot_delivered(message.to, snapshot.last.index);
         }
         let text = message.to_string();
-        match self.nodes[at].raw().step(message) {
-            // Somebody who was removed, and does not know it or is not known to be back.
-            Err(StepError::UnknownPeer { from }) => {
-                let membership = self.nodes[at].status().membership;
-                assert!(!membership.voters.contains(from), "{from} is a voter: {text}");
-            }
-            Err(error) => panic!("no correct node sends what is refused: {text}: {error}"),
-            Ok(()) => {}
+        if let Err(error) = self.nodes[at].raw().step(message) {
+            panic!("no correct node sends what is refused: {text}: {error}");
         }
     }
 
@@ -155,21 +151,26 @@ impl World {
             // Before it goes on: what it was elected by may soon be no longer in effect.
             self.oracle.check_node(&self.nodes[at], &mut self.counts);
         }
-        let id = self.nodes[at].id();
+        let (id, disk) = (self.nodes[at].id(), self.nodes[at].disk().clone());
+        let mut checked = 0;
         let Self { oracle, clients, reads, leader_transfers, counts, .. } = self;
         let sent = self.nodes[at].take_ready(|ready| {
             oracle.on_ready(id, ready, counts);
+            // A driver may send these before it writes.
+            ready.messages.iter().for_each(|message| oracle.on_sent(message, &disk, counts));
+            checked = ready.messages.len();
             clients.on_ready(id, ready, counts);
             reads.on_ready(id, ready, counts);
             leader_transfers.on_ready(id, ready, counts);
         });
         self.oracle.check_durability(&self.nodes);
-        let Some(sent) = sent else {
+        let Some(mut sent) = sent else {
             if self.nodes[at].leads() {
                 self.leader_transfers.check_at_rest(&self.nodes[at], self.election_ticks);
             }
             return false;
         };
+        self.network.send(sent.drain(..checked));
         self.send(at, sent);
         true
     }

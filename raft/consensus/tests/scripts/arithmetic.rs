@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::{JointConfig, MajorityConfig, Membership, NodeId, VoteResult};
+use quorate_consensus::{JointConfig, MajorityConfig, Membership, NodeId};
 
 use crate::{
     arguments::{Arguments, Parse, Refusal},
@@ -46,16 +46,19 @@ impl Arithmetic {
     pub(crate) fn vote(arguments: &mut Arguments<'_>) -> Result<String, Refusal> {
         let voters = voters(arguments)?;
         let answers = answers::<Answer>(&voters, arguments, "votes")?;
-        let result = match voters.vote_result(|node| answers.get(&node).map(|answer| answer.granted)) {
-            VoteResult::Won => "won",
-            VoteResult::Lost => "lost",
-            VoteResult::Pending => "pending",
+        let has_quorum = |if_silent| {
+            voters.is_quorum(|node| answers.get(&node).map_or(if_silent, |answer| answer.granted))
+        };
+        let result = match (has_quorum(false), has_quorum(true)) {
+            (true, _) => "won",
+            (false, true) => "pending",
+            (false, false) => "lost",
         };
         Ok(format!("{} -> {result}", show_answers(&voters, arguments, "votes")?))
     }
 }
 
-fn voters(arguments: &mut Arguments<'_>) -> Result<Joint, Refusal> {
+fn voters(arguments: &mut Arguments<'_>) -> Result<JointConfig, Refusal> {
     let incoming = arguments.require("who votes")?;
     let outgoing = arguments.option("outgoing")?.unwrap_or_default();
     Ok(JointConfig { incoming: MajorityConfig::new(incoming), outgoing: MajorityConfig::new(outgoing) })

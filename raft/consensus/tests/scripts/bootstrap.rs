@@ -42,7 +42,7 @@ pub(crate) fn found(
     // The options of one node were asked for once for each of the others too.
     arguments.finish()?;
     for server in servers.values_mut() {
-        server.start(None, journal)?;
+        server.start(Some(server.storage.initial_state()?.snapshot_index), journal)?;
     }
     Ok(servers)
 }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use quorate_consensus::{
-    ConfChange, Config, Entries, Entry, EntryKind, Envelope, ForwardOutcome, LogIndex, MemStorage,
-    Membership, NodeId, RawNode, ReadOutcome, Ready, Snapshot, Storage, StorageWriter, Term,
+    Config, Entries, EntryKind, Envelope, ForwardOutcome, LogIndex, MemStorage, Membership, NodeId, RawNode,
+    ReadOutcome, Ready, Snapshot, Storage, StorageWriter, Term,
 };
 
 use crate::{
@@ -35,8 +35,6 @@ pub(crate) struct Server {
 
 /// What a slow state machine still has to do.
 struct Apply {
-    /// The Ready it came with.
-    number: u64,
     snapshot: Option<Box<Snapshot>>,
     committed: Vec<Entries>,
 }
@@ -72,15 +70,10 @@ impl Server {
         self.lives += 1;
         self.config.seed = self.config.id.0 + 1000 * (self.lives - 1);
         self.config.applied = applied.unwrap_or_default();
-        if let Some(applied) = applied {
-            self.machine.forget_after(applied);
-            self.storage.set_membership(self.machine.membership_at(applied)?);
-        } else {
-            let start = self.storage.first_index()?.previous();
-            let membership = self.storage.initial_state()?.membership;
-            self.machine = Machine { memberships: vec![(start, membership)], commands: Vec::new() };
-        }
+        self.machine.forget_after(self.config.applied);
         let raw = RawNode::new(self.config.clone(), self.storage.clone(), self.decisions.logger())?;
+        let since = self.config.applied.max(self.storage.initial_state()?.snapshot_index);
+        self.machine.memberships.push((since, raw.membership().clone()));
         self.raw = Some(raw);
         self.tell_decisions(journal);
         Ok(())
@@ -137,12 +130,13 @@ impl Server {
         let mut sent = Vec::new();
         while !self.is_slow && self.raw.as_ref().is_some_and(RawNode::has_ready) {
             let mut ready = self.call(journal, RawNode::ready)??;
+            self.note_changes(&ready, journal);
             sent.append(&mut ready.messages);
             self.storage.write(&ready)?;
-            sent.append(&mut ready.messages_after_write);
-            self.apply(ready.snapshot.as_deref(), &ready.committed_entries, journal)?;
+            self.apply(ready.restore.take().as_deref(), &ready.committed_entries, journal);
             self.tell_answers(&ready, journal);
             self.call(journal, |raw| raw.advance(ready))?;
+            self.call(journal, |raw| sent.extend(raw.persisted_messages()))?;
         }
         Ok(sent)
     }
@@ -154,16 +148,14 @@ impl Server {
         }
         let mut ready = self.call(journal, RawNode::ready)??;
         self.tell(show::ready(&ready), journal);
+        self.note_changes(&ready, journal);
         self.tell_answers(&ready, journal);
         let sent = std::mem::take(&mut ready.messages);
         let committed = std::mem::take(&mut ready.committed_entries);
-        if ready.snapshot.is_some() || !committed.is_empty() {
-            self.applies.push_back(Apply {
-                number: ready.number,
-                snapshot: ready.snapshot.clone(),
-                committed,
-            });
+        if ready.restore.is_some() || !committed.is_empty() {
+            self.applies.push_back(Apply { snapshot: ready.restore.take(), committed });
         }
+        self.call(journal, |raw| raw.advance_append_async(&ready))?;
         self.writes.push_back(ready);
         Ok(Some(sent))
     }
@@ -173,34 +165,23 @@ impl Server {
         let Some(ready) = self.writes.pop_front() else { return Ok(None) };
         self.storage.write(&ready)?;
         self.tell(format_args!("the write of Ready {} is durable", ready.number), journal);
-        self.call(journal, |raw| raw.on_written(ready.number))?;
-        Ok(Some(ready.messages_after_write))
+        self.call(journal, |raw| raw.on_persist_ready(ready.number))?;
+        self.call(journal, |raw| Some(raw.persisted_messages().collect()))
     }
 
     /// The state machine does the next that is waiting for it. Whether there was anything.
     pub(crate) fn finish_apply(&mut self, journal: &Journal) -> Result<bool, Refusal> {
-        let is_unwritten = |apply: &Apply| {
-            apply.snapshot.is_some() && self.writes.iter().any(|ready| ready.number == apply.number)
-        };
-        if self.applies.front().is_none_or(is_unwritten) {
-            return Ok(false);
-        }
         let Some(apply) = self.applies.pop_front() else { return Ok(false) };
-        self.apply(apply.snapshot.as_deref(), &apply.committed, journal)?;
+        self.apply(apply.snapshot.as_deref(), &apply.committed, journal);
         let last = apply.committed.last().and_then(Entries::last_id);
         let last = last.max(apply.snapshot.map(|snapshot| snapshot.last));
         if let Some(last) = last {
-            self.call(journal, |raw| raw.on_applied(last.index))?;
+            self.call(journal, |raw| raw.advance_apply_to(last.index))?;
         }
         Ok(true)
     }
 
-    fn apply(
-        &mut self,
-        snapshot: Option<&Snapshot>,
-        committed: &[Entries],
-        journal: &Journal,
-    ) -> Result<(), Refusal> {
+    fn apply(&mut self, snapshot: Option<&Snapshot>, committed: &[Entries], journal: &Journal) {
         if let Some(snapshot) = snapshot {
             self.machine.restore(snapshot);
             let membership = &snapshot.membership;
@@ -211,31 +192,23 @@ impl Server {
             let shown: Vec<_> = entries.iter().map(|entry| show::entry(entry)).collect();
             self.tell(format_args!("applies {}", shown.join(", ")), journal);
         }
-        for entry in entries {
-            self.apply_entry(entry, journal)?;
+        for entry in entries.into_iter().filter(|entry| entry.kind() == EntryKind::Normal) {
+            self.machine.commands.push((entry.id.index, String::from_utf8_lossy(entry.data()).into_owned()));
         }
-        Ok(())
     }
 
-    fn apply_entry(&mut self, entry: &Entry, journal: &Journal) -> Result<(), Refusal> {
-        let index = entry.id.index;
-        match entry.kind() {
-            EntryKind::Normal => {
-                self.machine.commands.push((index, String::from_utf8_lossy(entry.data()).into_owned()));
-            }
-            EntryKind::Noop => {}
-            EntryKind::ConfChange => {
-                let change = ConfChange::from_data(entry.data()).ok_or("the log holds no change there")?;
-                match self.call(journal, |raw| raw.apply_conf_change(&change))? {
-                    Ok(membership) => self.machine.memberships.push((index, membership)),
-                    Err(error) => self.tell(
-                        format_args!("{error} -> leave out {}", membership::show_change(&change)),
-                        journal,
-                    ),
-                }
+    /// Keeps the memberships for later snapshots.
+    fn note_changes(&mut self, ready: &Ready, journal: &Journal) {
+        let restored =
+            ready.restore.iter().map(|snapshot| (snapshot.last.index, snapshot.membership.clone()));
+        self.machine.memberships.extend(restored);
+        for applied in &ready.conf_changes {
+            let change = membership::show_change(&applied.change);
+            match &applied.result {
+                Ok(membership) => self.machine.memberships.push((applied.id.index, membership.clone())),
+                Err(error) => self.tell(format_args!("{error} -> leave out {change}"), journal),
             }
         }
-        Ok(())
     }
 
     fn tell_answers(&mut self, ready: &Ready, journal: &Journal) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::{
-    ConfChange, Entry, EntryKind, Inflight, LogIndex, NodeId, Progress, ProgressState, Ready, Status, Storage,
+    ConfChange, Entry, EntryKind, LogIndex, NodeId, Progress, ProgressState, Ready, Status, Storage,
 };
 
 use crate::{arguments::Refusal, membership, node::Server};
@@ -21,7 +21,7 @@ fn text(data: &Bytes) -> String {
     String::from_utf8_lossy(data).into_owned()
 }
 
-/// Everything in a Ready but the messages that leave at once, in its order.
+/// Everything in a Ready but the messages, in its order.
 pub(crate) fn ready(ready: &Ready) -> String {
     let mut lines = vec![format!("takes Ready {}", ready.number)];
     if let Some(snapshot) = &ready.snapshot {
@@ -37,8 +37,8 @@ pub(crate) fn ready(ready: &Ready) -> String {
     if ready.must_sync {
         lines.push("wait until that is durable".to_owned());
     }
-    for envelope in &ready.messages_after_write {
-        lines.push(format!("after the write, send {envelope}"));
+    if let Some(snapshot) = &ready.restore {
+        lines.push(format!("restore snapshot {}", snapshot.last));
     }
     for run in &ready.committed_entries {
         lines.push(format!("apply {run}"));
@@ -66,19 +66,19 @@ pub(crate) fn status(status: &Status) -> String {
 
 fn progress(node: NodeId, progress: &Progress) -> String {
     let Progress { matched, next, .. } = progress;
-    let state = match &progress.state {
-        ProgressState::Probe { sent: None } => "probe".to_owned(),
-        ProgressState::Probe { sent: Some(_) } => "probe, waiting".to_owned(),
-        ProgressState::Replicate { inflight, .. } => format!("replicate{}", window(inflight)),
-        ProgressState::Snapshot { .. } => format!("snapshot {}, waiting", progress.covered()),
+    let state = match progress.state {
+        ProgressState::Probe if progress.paused => "probe, waiting".to_owned(),
+        ProgressState::Probe => "probe".to_owned(),
+        ProgressState::Replicate => format!("replicate{}", window(progress)),
+        ProgressState::Snapshot => format!("snapshot {}, waiting", progress.covered()),
     };
     let silent = if progress.recent_active { "" } else { ", silent" };
     format!("{node} matched={matched} next={next} {state}{silent}")
 }
 
-fn window(inflight: &Inflight) -> String {
-    let full = if inflight.is_full() { ", full" } else { "" };
-    match inflight.len() {
+fn window(progress: &Progress) -> String {
+    let full = if progress.paused { ", full" } else { "" };
+    match progress.inflight_messages {
         0 => String::new(),
         count => format!(", {count} under way{full}"),
     }

@@ -33,6 +33,5 @@ impl Machine {
         let bytes = snapshot.data.to_bytes().unwrap_or_default();
         let commands = String::from_utf8_lossy(&bytes);
         self.commands = commands.split_whitespace().map(|command| (index, command.to_owned())).collect();
-        self.memberships = vec![(index, snapshot.membership.clone())];
     }
 }

@@ -5,8 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use bytes::Bytes;
-use harness::{envelope, kind, log_of};
+use harness::{compact, envelope, kind, log_of};
 use quorate::{
     Config, Entries, EntryId, HardState, LogIndex, MemStorage, Message, NewError, NodeId, RaftState, RawNode,
     Snapshot, Storage, StorageError, StorageWriter, Term,
@@ -19,14 +18,14 @@ fn compacted() -> MemStorage {
     let disk = MemStorage::with_voters((1..=3).map(NodeId));
     disk.append(&log_of(&[2; 5])).unwrap();
     disk.set_hard_state(HardState { term: Term(2), vote: None, commit: LogIndex(5), ..HardState::default() });
-    disk.create_snapshot(LogIndex(3), Bytes::from_static(b"state")).unwrap();
-    disk.compact_to(LogIndex(3)).unwrap();
+    compact(&disk, EntryId::new(2, 3));
     disk
 }
 
 fn config() -> Config {
     let mut config = Config::new(NodeId(1), 7);
     config.pre_vote = false;
+    config.applied = LogIndex(3);
     config
 }
 
@@ -53,7 +52,10 @@ fn what_no_crash_leaves_behind_is_refused_with_the_reason() {
     assert!(matches!(set(u64::MAX, 5), NewError::BeyondLast { .. }));
     let applied = |index| refused(|config, _| config.applied = LogIndex(index));
     assert!(matches!(applied(6), NewError::AppliedBeyondLog { applied: LogIndex(6), last: LogIndex(5) }));
-    assert!(matches!(applied(2), NewError::AppliedBeforeLog { applied: LogIndex(2), first: LogIndex(4) }));
+    assert!(
+        start(Config { applied: LogIndex(2), ..config() }, compacted()).is_ok(),
+        "the snapshot fills the gap"
+    );
 }
 
 /// A disk that needs time to make a snapshot.
@@ -83,7 +85,7 @@ impl Storage for Slow {
         Storage::last_index(&self.disk)
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         let is_made = self.is_made.load(Ordering::Relaxed);
         if is_made {
             Storage::snapshot(&self.disk)
@@ -98,8 +100,7 @@ fn sent_to_the_third(node: &mut RawNode, disk: &mut MemStorage) -> Vec<&'static 
     let mut sent = Vec::new();
     while node.has_ready() {
         let ready = node.ready().unwrap();
-        let messages = ready.messages.iter().chain(&ready.messages_after_write);
-        sent.extend(messages.filter(|message| message.to == NodeId(3)).map(kind));
+        sent.extend(ready.messages.iter().filter(|message| message.to == NodeId(3)).map(kind));
         disk.write(&ready).unwrap();
         node.advance(ready);
     }

@@ -2,8 +2,8 @@
 
 use harness::{Cluster, command, envelope, kind};
 use quorate_consensus::{
-    ChangeStep, ConfChange, ForwardOutcome, Message, NodeId, ProposeError, Proposed, StepError,
-    TransferOutcome, Transition,
+    ChangeStep, ConfChange, ForwardOutcome, Message, NodeId, ProposeError, Proposed, TransferOutcome,
+    Transition,
 };
 
 const ELECTION: u32 = 10;
@@ -151,8 +151,9 @@ fn g4_target_was_promoted_just_now() {
     }
     cluster.network.take(|m| m.from == NodeId(1));
     assert_eq!([2, 3, 4].map(|id| knows(&cluster, id)), [false, false, true]);
+    let ignored = cluster.status(4).ignored;
     cluster.step(envelope(9, 4, 2, Message::VoteResponse { granted: true, committed: None }));
-    assert!(matches!(cluster.refused.pop(), Some(StepError::UnknownPeer { from: NodeId(9) })));
+    assert_eq!(cluster.status(4).ignored, ignored + 1);
     cluster.settle();
     assert!(cluster.leads(4));
     cluster.pass(2);

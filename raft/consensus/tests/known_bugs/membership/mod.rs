@@ -5,11 +5,11 @@ pub(crate) mod joint;
 pub(crate) mod settled_changes;
 pub(crate) mod snapshots;
 
-use harness::{Cluster, IoMode, Node, add_learner, add_voter, envelope, kind, remove};
+use harness::{Cluster, IoMode, Node, add_learner, add_voter, envelope, remove};
 use quorate_consensus::{
     CampaignError, ChangeError, ConfChange, ConfChangeError, Config, Entries, EntryId, EntryKind, LogIndex,
     MemStorage, Membership, Message, NodeId, Proposal, ProposeError, RawNode, ReadError, ReadOutcome,
-    StateRole, StepError, TransferError, Transition,
+    StateRole, TransferError, Transition,
 };
 
 /// A change of one step.
@@ -132,13 +132,13 @@ fn e6_leader_that_removed_itself_tells_the_others_and_steps_down() {
     let late = cluster.network.take(|m| m.from == NodeId(3)).remove(0);
     cluster.deliver(|_| true);
     cluster.finish_write(1);
-    assert_eq!(cluster.take_sent(), ["n1@1 → n2 CommitNotice commit=2"]);
-    // The response of n3 arrives while the change is being applied.
+    assert_eq!(cluster.take_sent()[0], "n1@1 → n2 CommitNotice commit=2");
+    // These messages are lost. The response of n3 arrives while the change is being applied.
     cluster.node(1).raw().step(late).unwrap();
     cluster.node(1).finish_apply();
     cluster.process(1);
     assert!(cluster.leads(1), "the others do not know yet that it is done");
-    cluster.settle();
+    cluster.pass(3);
     assert_eq!(cluster.role(1), StateRole::Follower);
     cluster.finish_writes(1);
     cluster.pass(40);
@@ -284,13 +284,9 @@ fn e14_removed_member_still_answers() {
     assert_eq!(late.len(), 2, "an acknowledgement and the answer to a heartbeat");
     cluster.change(1, [remove(3)]);
     cluster.settle();
-    cluster.refused.clear();
+    let ignored = cluster.status(1).ignored;
     late.into_iter().for_each(|answer| cluster.step(answer));
-    let refused = &cluster.refused;
-    assert!(
-        matches!(refused[..], [StepError::UnknownPeer { .. }, StepError::UnknownPeer { .. }]),
-        "{refused:?}"
-    );
+    assert_eq!((cluster.status(1).ignored, cluster.refused.len()), (ignored + 2, 0));
     assert!(cluster.leads(1));
 }
 
@@ -307,10 +303,9 @@ fn e15_smaller_quorum_ends_what_waits() {
     cluster.propose(1, "waits");
     cluster.read(1);
     (0..3).for_each(|_| cluster.finish_write(1));
-    cluster.deliver(|m| kind(m) == "append_accepted");
-    assert_eq!((cluster.status(1).durable, cluster.committed(1)), (LogIndex(3), 2));
-    cluster.node(1).finish_apply();
-    cluster.process(1);
+    assert_eq!((cluster.status(1).durable, cluster.committed(1)), (LogIndex(3), 1));
+    // n2 acknowledges only the change.
+    assert_eq!(cluster.deliver(|m| m.message == Message::AppendAccepted { matched: LogIndex(2) }), 1);
     assert_eq!((cluster.membership(1), cluster.committed(1)), ("voters=[n1]".to_owned(), 3));
     let reads: Vec<_> = cluster.node(1).reads.iter().map(|read| read.outcome).collect();
     assert_eq!(reads, [ReadOutcome::At(LogIndex(1))]);
@@ -327,7 +322,7 @@ fn e18_operations_on_a_node_without_a_cluster_are_refused() {
     assert_eq!((cluster.role(1), cluster.term(1), cluster.take_sent()), (StateRole::Follower, 0, vec![]));
     let add = single(add_voter(1));
     assert_eq!(cluster.try_change(1, &add), Err(ConfChangeError::NotLeader { leader: None }));
-    assert_eq!(cluster.on(1, |raw| raw.apply_conf_change(&add)), Err(ChangeError::NotBootstrapped));
+    assert_eq!(cluster.status(1).membership.after(&add), Err(ChangeError::NotBootstrapped));
     assert!(matches!(cluster.on(1, RawNode::campaign), Err(CampaignError::NotVoter)));
     assert_eq!(cluster.on(1, |raw| raw.propose("a")), Err(ProposeError::NoLeader));
     assert_eq!(cluster.on(1, RawNode::read_index), Err(ReadError::NoLeader));

@@ -55,7 +55,11 @@ fn d7_change_that_was_never_committed_ends_with_the_log() {
     cluster.compact(2);
     cluster.heal();
     cluster.pass(5);
-    assert_eq!(cluster.node(1).disk().snapshot().unwrap().last, EntryId::new(2, 3), "it was installed");
+    assert_eq!(
+        cluster.node(1).disk().snapshot().unwrap().unwrap().last,
+        EntryId::new(2, 3),
+        "it was installed"
+    );
     assert_eq!((cluster.changes(1), cluster.membership(1)), (vec![], "voters=[n1 n2 n3]".to_owned()));
     // It does not prevent an election either, when the log is as long as before.
     ["b", "c"].into_iter().for_each(|text| propose(&mut cluster, 2, text));
@@ -142,7 +146,11 @@ fn d12_learner_stays_one_when_a_snapshot_tells_of_another_promotion() {
     cluster.compact(1);
     cluster.heal();
     cluster.pass(3);
-    assert_eq!(cluster.node(5).disk().snapshot().unwrap().last, EntryId::new(1, 7), "it was installed");
+    assert_eq!(
+        cluster.node(5).disk().snapshot().unwrap().unwrap().last,
+        EntryId::new(1, 7),
+        "it was installed"
+    );
     assert_eq!(cluster.membership(5), "voters=[n1 n2 n3 n4] learners=[n5]");
     cluster.isolate(5);
     cluster.tick(5, 50);

@@ -2,15 +2,15 @@
 
 use harness::{Cluster, command, envelope, kind};
 use quorate_consensus::{
-    ChangeStep, ConfChange, ConfChangeError, EntryId, Inflight, LogIndex, Message, NodeId, ProgressState,
+    ChangeStep, ConfChange, ConfChangeError, EntryId, LogIndex, Message, NodeId, Progress, ProgressState,
     ProposeError, Proposed, SnapshotStatus, Transition,
 };
 
-/// Returns the unanswered appends to a follower that is in the state `Replicate`.
-fn window(cluster: &Cluster, leader: u64, follower: u64) -> Inflight {
-    let state = cluster.progress(leader, follower).state;
-    let window = if let ProgressState::Replicate { inflight, .. } = state { Some(inflight) } else { None };
-    window.unwrap()
+/// Returns the progress of a follower that is in the state `Replicate`.
+fn window(cluster: &Cluster, leader: u64, follower: u64) -> Progress {
+    let progress = cluster.progress(leader, follower);
+    assert_eq!(progress.state, ProgressState::Replicate);
+    progress
 }
 
 /// In another implementation, the counter for the size of uncommitted entries was not decreased correctly. It grew
@@ -132,11 +132,11 @@ fn h2_window_of_bytes_is_empty_after_a_reset() {
         cluster.lose("append_request");
         (0..4)
             .for_each(|_| assert!(cluster.on(1, |raw| raw.propose(command("weighs thirty bytes"))).is_ok()));
-        assert!(window(&cluster, 1, 2).is_full(), "round {round}");
+        assert!(window(&cluster, 1, 2).paused, "round {round}");
         cluster.on(1, |raw| raw.report_unreachable(NodeId(2)));
         cluster.heal();
         cluster.pass(3);
-        assert_eq!((window(&cluster, 1, 2).bytes(), window(&cluster, 1, 3).bytes()), (0, 0));
+        assert_eq!((window(&cluster, 1, 2).inflight_bytes, window(&cluster, 1, 3).inflight_bytes), (0, 0));
     }
     cluster.assert_agreement();
 }
@@ -155,7 +155,7 @@ fn h3_and_h10_full_window_opens_after_losses() {
     for text in &texts {
         cluster.propose(1, text);
     }
-    assert!(window(&cluster, 1, 2).is_full());
+    assert!(window(&cluster, 1, 2).paused);
     cluster.heal();
     cluster.pass(4);
     cluster.assert_agreement();
@@ -169,7 +169,7 @@ fn h4_follower_that_has_everything_leaves_probing() {
     cluster.elect(1);
     cluster.lose("append_request");
     cluster.on(1, |raw| raw.report_unreachable(NodeId(2)));
-    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Probe { sent: Some(_) }));
+    assert!(matches!(cluster.progress(1, 2), Progress { state: ProgressState::Probe, paused: true, .. }));
     cluster.heal();
     cluster.pass(2);
     assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate { .. }));
@@ -228,7 +228,7 @@ fn h5_late_acknowledgement_ends_no_probe() {
     cluster.on(1, |raw| raw.report_unreachable(NodeId(2)));
     cluster.lose_in_flight();
     cluster.step(late);
-    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Probe { sent: Some(_) }));
+    assert!(matches!(cluster.progress(1, 2), Progress { state: ProgressState::Probe, paused: true, .. }));
     cluster.pass(2);
     assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate { .. }));
 }
@@ -331,7 +331,11 @@ fn h9_burst_of_errors_leaves_no_trace() {
     cluster.pass(2);
     for number in 1..=3 {
         cluster.propose(1, "afterwards");
-        assert_eq!(window(&cluster, 1, 2).len(), number, "each leaves at once, and waits for none");
+        assert_eq!(
+            window(&cluster, 1, 2).inflight_messages,
+            number,
+            "each leaves at once, and waits for none"
+        );
     }
     cluster.settle();
     cluster.assert_agreement();

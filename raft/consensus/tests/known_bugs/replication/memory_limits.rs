@@ -41,7 +41,7 @@ impl Storage for WatchedDisk {
         self.disk.last_index()
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         Storage::snapshot(&self.disk)
     }
 }
@@ -90,10 +90,9 @@ fn h11_window_of_large_entries() {
         cluster.propose(1, &large);
         cluster.settle();
     }
-    let ProgressState::Replicate { inflight, .. } = cluster.progress(1, 3).state else {
-        panic!("nobody has told the leader that n3 is cut off");
-    };
-    assert!((100_000..=110_100).contains(&inflight.bytes()), "{inflight:?}");
+    let progress = cluster.progress(1, 3);
+    assert_eq!(progress.state, ProgressState::Replicate, "nobody has told the leader that n3 is cut off");
+    assert!((100_000..=110_100).contains(&progress.inflight_bytes), "{progress:?}");
     cluster.heal();
     cluster.pass(4);
     assert_eq!(cluster.applied(3).len(), 100);

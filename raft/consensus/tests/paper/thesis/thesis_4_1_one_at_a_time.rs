@@ -44,11 +44,11 @@ fn removed_voter_neither_counts_nor_receives() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.change_by(1, Remove(NodeId(3)));
-    cluster.refused.clear();
+    let ignored = cluster.status(1).ignored;
     cluster.propose(1, "a");
     assert!(cluster.network.in_flight.iter().all(|m| m.to.0 == 2));
-    cluster.step(envelope(3, 1, 1, Message::AppendAccepted { matched: LogIndex(3) }));
-    assert_eq!((cluster.applied(1).len(), cluster.refused.len()), (0, 1));
+    cluster.step(envelope(3, 1, 1, Message::AppendAccepted { matched: LogIndex(4) }));
+    assert_eq!((cluster.applied(1).len(), cluster.status(1).ignored), (0, ignored + 1));
 }
 
 /// 4.1: a second change is refused until the first one is committed and, here, also applied.

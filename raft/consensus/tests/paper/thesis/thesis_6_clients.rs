@@ -157,8 +157,10 @@ fn read_index_may_be_ahead_of_what_is_applied() {
     cluster.network.take(|m| m.to.0 == 3);
     cluster.read(3);
     cluster.settle();
+    assert_eq!((outcomes(&mut cluster, 3), cluster.status(3).applied), (vec![], LogIndex(1)));
+    cluster.heal();
+    cluster.pass(3);
     assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::At(LogIndex(2))]);
-    assert_eq!(cluster.status(3).applied, LogIndex(1));
 }
 
 /// 6.4: many reads can share one round of heartbeats.

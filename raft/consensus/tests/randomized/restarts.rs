@@ -1,0 +1,65 @@
+//! Snapshots, and all the states with which a state machine may come back after a crash.
+
+use std::cmp::Ordering;
+
+use harness::Machine;
+use quorate_consensus::Storage;
+use rand::Rng;
+
+use crate::world::World;
+
+impl World {
+    /// A state machine saves its state, or a node compacts its log.
+    pub(crate) fn compact(&mut self, at: usize) {
+        if !self.runs(at) {
+            return;
+        }
+        let keep = if self.chance(30) { 0 } else { self.random.random_range(1..10) };
+        let (saves, compacts) = (self.chance(30), self.chance(self.conditions.compactions));
+        self.note(format_args!("{} saves: {saves}, compacts: {compacts}", self.nodes[at].id()));
+        let node = &mut self.nodes[at];
+        if let Some(snapshot) = node.raw().create_snapshot(Vec::new()).unwrap() {
+            self.counts.count("snapshots created by the core");
+            assert_eq!(snapshot.last, node.machine.last(), "{} labels its state wrongly", node.id());
+            self.oracle.check_snapshot(&snapshot);
+        }
+        if saves {
+            self.checkpoints[at] = node.machine.clone();
+        }
+        if compacts {
+            node.compact(keep);
+        }
+    }
+
+    /// A process starts again, with more or less of the state that it had.
+    pub(crate) fn restart(&mut self, at: usize) {
+        let (way, node) = (self.dice(4), &mut self.nodes[at]);
+        let snapshot = node.disk().snapshot().unwrap();
+        if way < 2 {
+            node.machine = Machine::default();
+        }
+        let what = match (way, &snapshot) {
+            (0 | 1, None) => "restarts: empty, no snapshot",
+            (0, Some(_)) => "restarts: empty, the core hands out the snapshot",
+            (1, Some(snapshot)) => {
+                node.machine.restore(snapshot);
+                "restarts: the driver restores the snapshot"
+            }
+            (2, None) => "restarts: whole state, no snapshot",
+            (2, Some(_)) => "restarts: whole state, with a snapshot",
+            _ => {
+                node.machine = self.checkpoints[at].clone();
+                match snapshot.map(|snapshot| node.machine.index().cmp(&snapshot.last.index)) {
+                    None => "restarts: earlier state, no snapshot",
+                    Some(Ordering::Less) => "restarts: earlier state, before the snapshot",
+                    Some(_) => "restarts: earlier state, at or after the snapshot",
+                }
+            }
+        };
+        node.restart_with_machine();
+        self.oracle.on_restart(node, &mut self.counts);
+        self.counts.count(what);
+        self.note(format_args!("{} {what}", self.nodes[at].id()));
+        self.clocks.on_standstill(at);
+    }
+}
