@@ -21,7 +21,9 @@ const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 /// All other data, by these names.
 const REST: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("rest");
 const HARD_STATE: &str = "hard state";
+/// The membership and the last index of the snapshot have their own rows, so that they can be read without its data.
 const MEMBERSHIP: &str = "membership";
+const SNAPSHOT_INDEX: &str = "snapshot index";
 const SNAPSHOT: &str = "snapshot";
 
 type Attempt<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -44,6 +46,7 @@ impl RedbLog {
             if log.first()?.is_none() {
                 log.insert(0, &*wire::encode_entry(&Entry::noop(EntryId::ZERO)))?;
                 put(transaction, HARD_STATE, &wire::encode_hard_state(&HardState::default()))?;
+                put(transaction, SNAPSHOT_INDEX, &0_u64.to_le_bytes())?;
                 put(transaction, MEMBERSHIP, &wire::encode_membership(initial_members))?;
             }
             Ok(())
@@ -80,9 +83,10 @@ impl StorageWriter for RedbLog {
                 put_snapshot(transaction, snapshot)?;
             }
             for run in &ready.entries {
+                let Some(first) = run.first_id() else { continue };
+                log.get(first.index.previous().0)?.ok_or("the entries would leave a gap in the log")?;
                 // They replace all entries of the log from the first new one on.
-                let first = run.first().map_or(u64::MAX, |entry| entry.id.index.0);
-                log.retain_in(first.., |_, _| false)?;
+                log.retain_in(first.index.0.., |_, _| false)?;
                 for entry in run {
                     log.insert(entry.id.index.0, &*wire::encode_entry(entry))?;
                 }
@@ -97,10 +101,20 @@ impl StorageWriter for RedbLog {
     }
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
+        // Sync first, so that the reader sees a staged snapshot from the leader. Check outside of `change`, because the node
+        // goes on after `Compacted`.
+        self.sync()?;
+        let (reader, EntryId { term, index }) = (self.reader(), snapshot.last);
+        if index <= reader.initial_state()?.snapshot_index {
+            return Err(StorageError::Compacted(index));
+        }
+        if reader.term(index)? != term {
+            return Err(StorageError::Other("the snapshot does not belong to this log".into()));
+        }
         self.change(|transaction| {
             put_snapshot(transaction, &snapshot)?;
             let mut log = transaction.open_table(LOG)?;
-            let last = snapshot.last.index.0.saturating_sub(keep);
+            let last = index.0.saturating_sub(keep);
             // If there is no such row, the log already begins after it.
             let is_there = log.get(last)?.is_some();
             Ok(log.retain_in(..last, |_, _| !is_there)?)
@@ -126,7 +140,8 @@ impl Storage for RedbReader {
                 |name| -> Attempt<Bytes> { Ok(get(transaction, name)?.ok_or("the database is not a log")?) };
             let hard_state = wire::decode_hard_state(required(HARD_STATE)?)?;
             let membership = wire::decode_membership(required(MEMBERSHIP)?)?;
-            Ok(RaftState { hard_state, membership })
+            let snapshot_index = LogIndex(u64::from_le_bytes(required(SNAPSHOT_INDEX)?[..].try_into()?));
+            Ok(RaftState { hard_state, snapshot_index, membership })
         })
     }
 
@@ -168,11 +183,8 @@ impl Storage for RedbReader {
         self.read(|transaction| index_of(transaction.open_table(LOG)?.last()?))
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        self.read(|transaction| {
-            let bytes = get(transaction, SNAPSHOT)?.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
-            Ok(wire::decode_snapshot(bytes)?)
-        })
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        self.read(|transaction| Ok(get(transaction, SNAPSHOT)?.map(wire::decode_snapshot).transpose()?))
     }
 }
 
@@ -196,5 +208,6 @@ fn put(transaction: &WriteTransaction, name: &str, bytes: &[u8]) -> Attempt {
 /// After a restart, the state machine and the membership are restored from this snapshot.
 fn put_snapshot(transaction: &WriteTransaction, snapshot: &Snapshot) -> Attempt {
     put(transaction, SNAPSHOT, &wire::encode_snapshot(snapshot)?)?;
+    put(transaction, SNAPSHOT_INDEX, &snapshot.last.index.0.to_le_bytes())?;
     put(transaction, MEMBERSHIP, &wire::encode_membership(&snapshot.membership))
 }

@@ -57,6 +57,14 @@ pub(super) fn same_snapshot(what: &str, found: Option<&Snapshot>, expected: &Sna
     holds(bytes == written, || format!("the contents of {what} are not what was written"))
 }
 
+/// Checks that the snapshot `made` is in effect with its membership.
+pub(super) fn has_snapshot(reader: &impl Storage, when: &str, made: &Snapshot) -> Finding {
+    let state = reader.initial_state()?;
+    same(&format!("`snapshot_index` {when}"), &state.snapshot_index, &made.last.index)?;
+    same(&format!("the members {when}"), &state.membership, &made.membership)?;
+    same_snapshot(&format!("the snapshot {when}"), reader.snapshot()?.as_ref(), made)
+}
+
 /// Checks a condition. `otherwise` describes what was seen if it is false.
 pub(super) fn holds(condition: bool, otherwise: impl FnOnce() -> String) -> Finding {
     if condition { Ok(()) } else { Err(Difference(otherwise())) }
@@ -76,6 +84,12 @@ pub(super) fn unavailable<T: fmt::Debug>(what: &str, answer: Result<T, StorageEr
         Err(StorageError::Unavailable(_)) => Ok(()),
         other => Err(Difference(format!("{what} is {other:?}, not `Unavailable`"))),
     }
+}
+
+/// Checks that a call was refused, with an error that does not make the node try again or ignore it.
+pub(super) fn refused(what: &str, answer: &Result<(), StorageError>) -> Finding {
+    let is_refused = !matches!(answer, Ok(()) | Err(StorageError::Full(_) | StorageError::Compacted(_)));
+    holds(is_refused, || format!("the answer to {what} is {answer:?}"))
 }
 
 /// Returns the ids of the entries, for example `1@1 2@1`, after checking their contents.

@@ -22,14 +22,16 @@
 //! ```
 //!
 //! Every rule of the contract is checked with a new storage. The result lists all rules that are broken, and what was
-//! seen instead. If the storage panics, the rule that was being checked counts as broken. The checks only do what a
-//! correct node does: terms and commit indexes never go down, and committed entries are never replaced.
+//! seen instead. If the storage panics, the rule that was being checked counts as broken. Terms and commit indexes never
+//! go down in these checks, and committed entries are never replaced. Some checks make calls that a storage must refuse.
 //!
-//! These checks do not simulate power failures. Use [`SimulatedFileSystem`](crate::disk::SimulatedFileSystem) for that.
+//! These checks do not simulate power failures, full disks or damage. Use
+//! [`SimulatedFileSystem`](crate::disk::SimulatedFileSystem) for that.
 
 mod comparison;
 mod reading;
 mod reopening;
+mod restarts;
 mod snapshots;
 mod subject;
 mod writing;
@@ -49,49 +51,42 @@ use subject::Subject;
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
 pub fn check<W: StorageWriter>(mut new: impl FnMut(Membership) -> W) -> Result<(), Broken> {
-    run(&of_every_storage(), &mut |_, initial_members| new(initial_members))
+    run(false, &mut |_, initial_members| new(initial_members))
 }
 
 /// Checks a durable storage. `open` opens the storage with this name, or creates it for a cluster with these initial
 /// members. The name is short and can be used for a directory.
 ///
-/// A storage is opened again only after the earlier one and all its readers were dropped.
+/// A storage is opened again only after the earlier one and all its readers were dropped. It must then keep the members
+/// with which it was created, even if others are passed.
 ///
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
 pub fn check_durable<W: StorageWriter>(mut open: impl FnMut(&str, Membership) -> W) -> Result<(), Broken> {
-    let mut sentences = of_every_storage();
-    sentences.extend(reopening::sentences());
-    run(&sentences, &mut open)
+    run(true, &mut open)
 }
 
 /// One rule of the contract, with the function that checks it.
-struct Rule<W> {
-    words: &'static str,
-    check: fn(&mut Subject<'_, W>) -> Finding,
-}
-
-/// Returns the rules for all storages, durable or not.
-fn of_every_storage<W: StorageWriter>() -> Vec<Rule<W>> {
-    [reading::sentences(), writing::sentences(), snapshots::sentences()].into_iter().flatten().collect()
-}
+struct Rule<W>(&'static str, fn(&mut Subject<'_, W>) -> Finding);
 
 fn run<W: StorageWriter>(
-    sentences: &[Rule<W>],
+    is_durable: bool,
     open: &mut dyn FnMut(&str, Membership) -> W,
 ) -> Result<(), Broken> {
+    let common = [reading::sentences(), writing::sentences(), snapshots::sentences(), restarts::sentences()];
+    let rules: Vec<_> = common.into_iter().chain(is_durable.then(reopening::sentences)).flatten().collect();
     let mut broken = Vec::new();
-    for (number, sentence) in sentences.iter().enumerate() {
-        let mut subject = Subject::new(format!("{:02}", number + 1), open);
-        let finding = catch_unwind(AssertUnwindSafe(|| (sentence.check)(&mut subject)));
+    for (number, Rule(words, check)) in rules.iter().enumerate() {
+        let mut subject = Subject::new(format!("{:02}", number + 1), is_durable, open);
+        let finding = catch_unwind(AssertUnwindSafe(|| check(&mut subject)));
         let difference = match finding {
             Ok(Ok(())) => continue,
             Ok(Err(difference)) => difference,
             Err(payload) => Difference::panicked(payload.as_ref()),
         };
-        broken.push(BrokenRule { words: sentence.words, seen: difference.to_string() });
+        broken.push(BrokenRule { words, seen: difference.to_string() });
     }
-    if broken.is_empty() { Ok(()) } else { Err(Broken { sentences: broken, checked: sentences.len() }) }
+    if broken.is_empty() { Ok(()) } else { Err(Broken { sentences: broken, checked: rules.len() }) }
 }
 
 /// The rules of the contract that a storage breaks.

@@ -10,26 +10,17 @@ use super::{
 
 pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule {
-            words: "a new log is empty: it begins at 1, ends at 0, and remembers nothing but the initial members",
-            check: new_log,
-        },
-        Rule { words: "a new log has no snapshot: `snapshot` returns `None`", check: no_snapshot },
-        Rule { words: "`entries` gives those from `first` to `last`, both included", check: bounds },
-        Rule { words: "`entries` gives as many as weigh no more than `max_bytes`", check: weight },
-        Rule { words: "`entries` gives at least one, however heavy", check: at_least_one },
-        Rule {
-            words: "`entries` is `Compacted` if `first` is before the log's first, never a shorter answer",
-            check: entries_before_first,
-        },
-        Rule {
-            words: "`entries` is `Unavailable` if `first` is after the log's last, never a shorter answer",
-            check: entries_after_last,
-        },
-        Rule { words: "`term` knows every entry, and the one before the first", check: terms },
-        Rule { words: "`term` is `Compacted` before that", check: term_before_first },
-        Rule { words: "`term` is `Unavailable` after the log's last", check: term_after_last },
-        Rule { words: "an entry comes back as it was written: id, kind, context and data", check: contents },
+        Rule("a new log is empty: it begins at 1, ends at 0, and has the initial members", new_log),
+        Rule("a new log has no snapshot: `snapshot` returns `None`", no_snapshot),
+        Rule("`entries` gives those from `first` to `last`, both included", bounds),
+        Rule("`entries` gives as many as weigh no more than `max_bytes`", weight),
+        Rule("`entries` gives at least one, however heavy", at_least_one),
+        Rule("`entries` is `Compacted` if `first` is before the log's first", entries_before_first),
+        Rule("`entries` is `Unavailable` if `first` is after the log's last", entries_after_last),
+        Rule("`term` knows every entry, and the one before the first", terms),
+        Rule("`term` is `Compacted` before that", term_before_first),
+        Rule("`term` is `Unavailable` after the log's last", term_after_last),
+        Rule("an entry comes back as it was written: id, kind, context and data", contents),
     ]
 }
 

@@ -5,24 +5,20 @@ use quorate::{HardState, LogIndex, Storage, StorageWriter, Term};
 use super::{
     Rule,
     comparison::{Finding, compacted, holds, log, same, same_snapshot},
-    subject::{Subject, compact, hard_state, initial_members, install, joint, ready, save, snapshot, write},
+    subject::{Subject, compact, hard_state, initial_members, install, ready, save, snapshot, write},
 };
 
 pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule { words: "entries and hard state are there when it is opened again", check: written },
-        Rule { words: "term and vote are there when it is opened again, also without entries", check: vote },
-        Rule { words: "replaced entries do not come back when it is opened again", check: replaced },
-        Rule {
-            words: "a snapshot from the leader, and what followed it, is there when it is opened again",
-            check: installed,
-        },
-        Rule { words: "what was dropped does not come back, and what was kept is there", check: compaction },
-        Rule { words: "a snapshot's membership is there when it is opened again", check: membership },
-        Rule { words: "a saved snapshot that was not put in force leaves no trace", check: saved },
-        Rule { words: "what was staged and not synced is there whole, or not at all", check: staged },
-        Rule { words: "opening it changes nothing", check: opening },
-        Rule { words: "it goes on where it was, however often it is opened", check: goes_on },
+        Rule("entries and hard state are there when it is opened again", written),
+        Rule("term and vote are there when it is opened again, also without entries", vote),
+        Rule("replaced entries do not come back when it is opened again", replaced),
+        Rule("a snapshot from the leader, and what followed it, is there when it is opened again", installed),
+        Rule("what was dropped does not come back, and what was kept is there", compaction),
+        Rule("a saved snapshot that was not put in force leaves no trace", saved),
+        Rule("what was staged and not synced is there whole, or not at all", staged),
+        Rule("opening it changes nothing", opening),
+        Rule("it goes on where it was, however often it is opened", goes_on),
     ]
 }
 
@@ -60,8 +56,7 @@ fn installed<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.with_log(&[1, 1, 1])?;
     let made = snapshot(4, 9);
     write(&mut storage, &install(&made, &[4], hard_state(4, Some(1), 9)))?;
-    let storage = subject.reopen(storage);
-    let reader = storage.reader();
+    let reader = subject.reopen(storage).reader();
     same("the log", &log(&reader)?.as_str(), &"10@4")?;
     same("the term before the first entry", &reader.term(LogIndex(9))?, &Term(4))?;
     same_snapshot("the snapshot", reader.snapshot()?.as_ref(), &made)?;
@@ -79,17 +74,6 @@ fn compaction<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same_snapshot("the snapshot", reader.snapshot()?.as_ref(), &made)
 }
 
-fn membership<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
-    let mut storage = subject.with_committed_log(&[1, 1], 2)?;
-    compact(&mut storage, &snapshot(1, 2), 0)?;
-    storage = subject.reopen(storage);
-    same("the membership after `compact`", &storage.reader().initial_state()?.membership, &joint())?;
-    let other = quorate::Snapshot { membership: initial_members(), ..snapshot(2, 7) };
-    write(&mut storage, &install(&other, &[], hard_state(2, None, 7)))?;
-    let reader = subject.reopen(storage).reader();
-    same("the membership after an install", &reader.initial_state()?.membership, &initial_members())
-}
-
 fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let storage = subject.with_committed_log(&[1, 1, 1], 2)?;
     save(&storage, &snapshot(1, 2))?;
@@ -105,12 +89,14 @@ fn staged<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.with_log(&[1, 1])?;
     storage.stage(&ready(1, &[2, 2], Some(hard_state(2, Some(1), 0))))?;
     storage.stage(&ready(3, &[3], Some(hard_state(3, Some(2), 1))))?;
+    storage.stage(&install(&snapshot(4, 9), &[4], hard_state(4, None, 9)))?;
     let reader = subject.reopen(storage).reader();
     let found = (log(&reader)?, reader.initial_state()?.hard_state);
-    let possible: [(&str, HardState); 3] = [
+    let possible: [(&str, HardState); 4] = [
         ("1@1 2@1", hard_state(1, None, 0)),
         ("1@1 2@2 3@2", hard_state(2, Some(1), 0)),
         ("1@1 2@2 3@2 4@3", hard_state(3, Some(2), 1)),
+        ("10@4", hard_state(4, None, 9)),
     ];
     let is_possible = possible.iter().any(|(log, hard_state)| found == ((*log).to_owned(), *hard_state));
     holds(is_possible, || format!("{found:?} is none of what there was at any time: {possible:?}"))

@@ -6,35 +6,27 @@ use quorate::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
 
 use super::{
     Rule,
-    comparison::{Finding, compacted, holds, log, same, same_snapshot},
+    comparison::{Finding, compacted, has_snapshot, holds, log, refused, same, same_snapshot},
     subject::{Subject, compact, hard_state, initial_members, install, ready, save, snapshot, write},
 };
 
 pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule { words: "a snapshot from the leader stands in the log's place", check: installed },
-        Rule { words: "a snapshot from the leader drops entries of another history", check: conflicting },
-        Rule { words: "the entries and the hard state of a Ready follow its snapshot", check: followed },
-        Rule { words: "a snapshot's membership is that of the log, in every part", check: membership },
-        Rule { words: "a snapshot comes back as it was written", check: contents },
-        Rule { words: "a saved snapshot is not in force before `compact`", check: saved },
-        Rule {
-            words: "a snapshot that could not be written fails to be saved, and changes nothing",
-            check: not_saved,
-        },
-        Rule {
-            words: "a snapshot that is being read stays readable when newer ones come, and can be opened again",
-            check: being_read,
-        },
-        Rule {
-            words: "`compact` drops the entries that its snapshot contains, and no others",
-            check: compaction,
-        },
-        Rule { words: "`compact` keeps the last `keep` of them", check: kept },
-        Rule { words: "`compact` with more to keep than there is drops nothing", check: all_kept },
-        Rule { words: "`compact` does not bring back what an earlier one dropped", check: not_brought_back },
-        Rule { words: "`compact` leaves the hard state as it is", check: hard_state_left },
-        Rule { words: "a log of which a snapshot contains everything goes on behind it", check: goes_on },
+        Rule("a snapshot from the leader stands in the log's place", installed),
+        Rule("a snapshot from the leader drops entries of another history", conflicting),
+        Rule("the entries and the hard state of a Ready follow its snapshot", followed),
+        Rule("a snapshot comes back as it was written, with its membership", contents),
+        Rule("a saved snapshot is not in force before `compact`", saved),
+        Rule("a snapshot that could not be written fails to be saved, and changes nothing", not_saved),
+        Rule("a snapshot stays readable when newer ones come, and can be opened again", being_read),
+        Rule("`compact` drops the entries that its snapshot contains, and no others", compaction),
+        Rule("`compact` keeps the last `keep` of them", kept),
+        Rule("`compact` with more to keep than there is drops nothing", all_kept),
+        Rule("`compact` does not bring back what an earlier one dropped", not_brought_back),
+        Rule("`compact` leaves the hard state as it is", hard_state_left),
+        Rule("a log of which a snapshot contains everything goes on behind it", goes_on),
+        Rule("`compact` is `Compacted` for a snapshot that is not newer, and does nothing", old),
+        Rule("`compact` refuses a snapshot of another log, and changes nothing", foreign),
     ]
 }
 
@@ -46,7 +38,7 @@ fn begins_behind<W: StorageWriter>(storage: &W, snapshot: &Snapshot) -> Finding 
     same("the term of the snapshot's last entry", &reader.term(last.index)?, &last.term)?;
     compacted("that entry", reader.entries(last.index, last.index, usize::MAX))?;
     compacted("the term of the one before", reader.term(last.index.previous()))?;
-    same_snapshot("the snapshot", reader.snapshot()?.as_ref(), snapshot)
+    has_snapshot(&reader, "in the end", snapshot)
 }
 
 fn installed<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -77,31 +69,18 @@ fn followed<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the hard state", &reader.initial_state()?.hard_state, &hard_state(4, Some(2), 8))
 }
 
-fn membership<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
-    let mut storage = subject.with_committed_log(&[1, 1, 1, 1], 4)?;
-    let reader = storage.reader();
-    let mut made = snapshot(1, 2);
-    compact(&mut storage, &made, 0)?;
-    same("the membership after `compact`", &reader.initial_state()?.membership, &made.membership)?;
-    made = Snapshot { membership: initial_members(), ..snapshot(2, 6) };
-    write(&mut storage, &install(&made, &[], hard_state(2, None, 6)))?;
-    same("the membership after an install", &reader.initial_state()?.membership, &initial_members())?;
-    made = snapshot(3, 8);
-    write(&mut storage, &install(&made, &[], hard_state(3, None, 8)))?;
-    same("the membership after another install", &reader.initial_state()?.membership, &made.membership)
-}
-
 fn contents<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.with_committed_log(&[1, 1, 1, 1], 4)?;
+    let reader = storage.reader();
     let empty = Snapshot { data: SnapshotData::default(), ..snapshot(1, 1) };
     let large = Snapshot { data: vec![7; 300_000].into(), ..snapshot(1, 3) };
     for made in [empty, snapshot(1, 2), large] {
         compact(&mut storage, &made, 0)?;
-        same_snapshot("the snapshot", storage.reader().snapshot()?.as_ref(), &made)?;
+        has_snapshot(&reader, "after `compact`", &made)?;
     }
-    let installed = snapshot(2, 50);
+    let installed = Snapshot { membership: initial_members(), ..snapshot(2, 50) };
     write(&mut storage, &install(&installed, &[], hard_state(2, None, 50)))?;
-    same_snapshot("the snapshot", storage.reader().snapshot()?.as_ref(), &installed)
+    has_snapshot(&reader, "after an install", &installed)
 }
 
 fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -109,7 +88,7 @@ fn saved<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let made = save(&storage, &snapshot(1, 3))?;
     same_snapshot("what the saver gives", Some(&made), &snapshot(1, 3))?;
     let reader = storage.reader();
-    same("the snapshot", &storage.reader().snapshot()?, &None)?;
+    same("the snapshot", &reader.snapshot()?, &None)?;
     same("the first index", &reader.first_index()?, &LogIndex(1))?;
     same("the membership", &reader.initial_state()?.membership, &initial_members())?;
     write(&mut storage, &ready(4, &[1], None))?;
@@ -206,4 +185,30 @@ fn goes_on<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the log", &log(&storage.reader())?.as_str(), &"4@2 5@3")?;
     write(&mut storage, &ready(3, &[4], Some(hard_state(4, None, 3))))?;
     same("the log", &log(&storage.reader())?.as_str(), &"4@4")
+}
+
+fn old<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let mut storage = subject.with_committed_log(&[1; 5], 5)?;
+    compact(&mut storage, &snapshot(1, 4), 2)?;
+    // The log still has entries 4 and 3, but not entry 1.
+    for index in [4, 3, 1] {
+        compacted(&format!("the answer to snapshot {index}"), storage.compact(snapshot(1, index), 0))?;
+        same("the log", &log(&storage.reader())?.as_str(), &"3@1 4@1 5@1")?;
+        same_snapshot("the snapshot", storage.reader().snapshot()?.as_ref(), &snapshot(1, 4))?;
+    }
+    // The leader's snapshot arrives while the node saves its own.
+    let own = save(&storage, &snapshot(1, 5))?;
+    write(&mut storage, &install(&snapshot(2, 9), &[], hard_state(2, None, 9)))?;
+    compacted("the answer after a snapshot from the leader", storage.compact(own, 0))?;
+    begins_behind(&storage, &snapshot(2, 9))
+}
+
+fn foreign<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let mut storage = subject.with_committed_log(&[1, 1, 2], 3)?;
+    for wrong in [snapshot(2, 2), snapshot(2, 4)] {
+        refused(&format!("snapshot {}", wrong.last), &storage.compact(wrong, 0))?;
+        same("the log", &log(&storage.reader())?.as_str(), &"1@1 2@1 3@2")?;
+        same("the snapshot", &storage.reader().snapshot()?, &None)?;
+    }
+    Ok(())
 }

@@ -1,10 +1,9 @@
 //! The storage under test, and the data that is written to it.
 
-use bytes::Bytes;
-
 use quorate::{
-    ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId,
-    Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term, consensus::MajorityConfig,
+    Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
+    Membership, NodeId, Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term,
+    consensus::MajorityConfig,
 };
 
 use super::comparison::Finding;
@@ -12,12 +11,17 @@ use super::comparison::Finding;
 /// The name of a storage, and the function that opens it.
 pub(super) struct Subject<'a, W> {
     place: String,
+    is_durable: bool,
     open: &'a mut dyn FnMut(&str, Membership) -> W,
 }
 
 impl<'a, W: StorageWriter> Subject<'a, W> {
-    pub(super) fn new(place: String, open: &'a mut dyn FnMut(&str, Membership) -> W) -> Self {
-        Self { place, open }
+    pub(super) fn new(
+        place: String,
+        is_durable: bool,
+        open: &'a mut dyn FnMut(&str, Membership) -> W,
+    ) -> Self {
+        Self { place, is_durable, open }
     }
 
     /// Opens the storage. The first call creates it.
@@ -25,8 +29,17 @@ impl<'a, W: StorageWriter> Subject<'a, W> {
         (self.open)(&self.place, initial_members())
     }
 
-    /// Closes the storage and opens it again.
+    /// Creates another storage, with these initial members. Later calls open that one.
+    pub(super) fn create(&mut self, members: Membership) -> W {
+        self.place.push('x');
+        (self.open)(&self.place, members)
+    }
+
+    /// Closes a durable storage and opens it again. Any other storage stays open.
     pub(super) fn reopen(&mut self, storage: W) -> W {
+        if !self.is_durable {
+            return storage;
+        }
         drop(storage);
         self.open()
     }
@@ -71,7 +84,7 @@ pub(super) fn entry(id: EntryId) -> Entry {
         }
         4 => {
             proposal.kind = EntryKind::ConfChange;
-            proposal.data = ConfChange::leave_joint().to_data();
+            proposal.data = ConfChange::single(ChangeStep::AddLearner(NodeId(id.index.0))).to_data();
         }
         _ => {}
     }
@@ -109,8 +122,7 @@ pub(super) fn install(snapshot: &Snapshot, terms: &[u64], hard_state: HardState)
 
 /// Writes one `Ready` and syncs it.
 pub(super) fn write<W: StorageWriter>(storage: &mut W, ready: &Ready) -> Finding {
-    storage.write(ready)?;
-    Ok(())
+    Ok(storage.write(ready)?)
 }
 
 /// Saves a snapshot, written in pieces as a state machine does, and returns the result.
@@ -124,6 +136,5 @@ pub(super) fn save<W: StorageWriter>(storage: &W, snapshot: &Snapshot) -> Findin
 /// Saves a snapshot and compacts the log with it.
 pub(super) fn compact<W: StorageWriter>(storage: &mut W, snapshot: &Snapshot, keep: u64) -> Finding {
     let saved = save(storage, snapshot)?;
-    storage.compact(saved, keep)?;
-    Ok(())
+    Ok(storage.compact(saved, keep)?)
 }

@@ -1,30 +1,28 @@
 //! The rules of the contract for writing.
 
-use quorate::{HardState, LogIndex, Ready, Storage, StorageWriter};
+use quorate::{HardState, LogIndex, Ready, Storage, StorageWriter, Term};
 
 use super::{
     Rule,
-    comparison::{Finding, log, same, unavailable},
-    subject::{Subject, hard_state, ready, run, write},
+    comparison::{Finding, log, refused, same, unavailable},
+    subject::{Subject, hard_state, initial_members, install, ready, run, snapshot, write},
 };
 
 pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule { words: "what was synced can be read, also by readers made before", check: readers },
-        Rule {
-            words: "entries replace whatever the log holds from the first of them on",
-            check: replaced_tail,
-        },
-        Rule { words: "entries may replace the whole log", check: replaced_log },
-        Rule { words: "the runs of a Ready are appended in their order", check: runs },
-        Rule {
-            words: "several Readys may be staged before one `sync`, in their order",
-            check: several_staged,
-        },
-        Rule { words: "term, vote and commit are those last written, each of them", check: hard_states },
-        Rule { words: "what a Ready does not have is left as it is", check: parts },
-        Rule { words: "what need not be synced is written with the next that must", check: unsynced },
-        Rule { words: "syncing what is synced changes nothing", check: nothing_staged },
+        Rule("what was synced can be read, also by readers made before", readers),
+        Rule("entries replace whatever the log holds from the first of them on", replaced_tail),
+        Rule("entries may replace the whole log", replaced_log),
+        Rule("the runs of a Ready are appended in their order", runs),
+        Rule("several Readys may be staged before one `sync`, in their order", several_staged),
+        Rule("term, vote and commit are those last written, each of them", hard_states),
+        Rule("what a Ready does not have is left as it is", parts),
+        Rule("what need not be synced is written with the next that must", unsynced),
+        Rule("syncing what is synced changes nothing", nothing_staged),
+        Rule("`term` and `initial_state` show a write as soon as `sync` returns", visible),
+        Rule("`stage` refuses entries that would leave a gap", gaps),
+        Rule("writing a Ready twice is harmless, or an error", twice),
+        Rule("a small log has room, and `reclaim_space` loses nothing", room),
     ]
 }
 
@@ -117,4 +115,54 @@ fn nothing_staged<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = storage.reader();
     same("the log", &log(&reader)?.as_str(), &"1@1 2@2")?;
     same("the hard state", &reader.initial_state()?.hard_state, &hard_state(2, Some(1), 1))
+}
+
+/// The node asks these two when a write is reported, and stops if they do not show it. It makes no other call before.
+fn visible<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let mut storage = subject.open();
+    let reader = storage.reader();
+    for (term, commit, must_sync) in [(1, 0, true), (2, 0, true), (2, 1, false)] {
+        let written = hard_state(term, Some(2), commit);
+        let terms: &[u64] = if must_sync { &[term] } else { &[] };
+        storage.stage(&Ready { must_sync, ..ready(0, terms, Some(written)) })?;
+        storage.sync()?;
+        same("the term of the entry", &reader.term(LogIndex(1))?, &Term(term))?;
+        same("the hard state", &reader.initial_state()?.hard_state, &written)?;
+    }
+    Ok(())
+}
+
+fn gaps<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let after_snapshot = install(&snapshot(1, 5), &[], hard_state(1, None, 5));
+    for (what, wrong) in [
+        ("a gap after the log", ready(3, &[1], None)),
+        ("a gap between runs", Ready { entries: vec![run(2, &[1]), run(4, &[1])], ..ready(0, &[], None) }),
+        ("a gap after the snapshot", Ready { entries: vec![run(6, &[1])], ..after_snapshot }),
+    ] {
+        // Nothing may be written after an error, so each case has its own storage.
+        let mut storage = subject.create(initial_members());
+        write(&mut storage, &ready(0, &[1, 1], Some(hard_state(1, None, 0))))?;
+        refused(what, &storage.stage(&wrong))?;
+    }
+    Ok(())
+}
+
+fn twice<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let appended = ready(0, &[1, 1], Some(hard_state(1, None, 0)));
+    let installed = install(&snapshot(1, 5), &[1], hard_state(1, None, 5));
+    for (repeated, expected) in [(appended, "1@1 2@1"), (installed, "6@1")] {
+        let mut storage = subject.create(initial_members());
+        write(&mut storage, &repeated)?;
+        if storage.write(&repeated).is_ok() {
+            same("the log", &log(&storage.reader())?.as_str(), &expected)?;
+        }
+    }
+    Ok(())
+}
+
+fn room<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let mut storage = subject.with_committed_log(&[1, 1], 2)?;
+    storage.check_space()?;
+    storage.reclaim_space();
+    same("the log", &log(&storage.reader())?.as_str(), &"1@1 2@1")
 }

@@ -29,11 +29,9 @@ impl Cluster {
                 while node.has_ready() {
                     let mut ready = node.ready().unwrap();
                     disk.stage(&ready).unwrap();
-                    network.extend(ready.messages.drain(..).chain(ready.messages_after_write.drain(..)));
-                    node.on_written(ready.number);
-                    if let Some(last) = ready.committed_entries.last().and_then(|entries| entries.last_id()) {
-                        node.on_applied(last.index);
-                    }
+                    network.extend(ready.messages.drain(..));
+                    node.advance(ready);
+                    network.extend(node.persisted_messages());
                 }
             }
             let Some(envelope) = network.pop_front() else { break };

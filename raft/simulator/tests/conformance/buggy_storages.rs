@@ -5,11 +5,12 @@
     reason = "each place knows its flaws, and does what is right for the others"
 )]
 
-use std::io;
+use std::{cell::RefCell, io};
 
 use quorate::{
-    Entries, EntryId, HardState, LogIndex, MemStorage, Membership, Proposal, RaftState, Ready, Snapshot,
-    SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter, Storage, StorageError, StorageWriter, Term,
+    ConfChange, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, MemStorage, Membership, Proposal,
+    RaftState, Ready, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter, Storage,
+    StorageError, StorageWriter, Term,
 };
 
 /// A bug of a storage.
@@ -28,6 +29,7 @@ pub(crate) enum Flaw {
     PanicsAfterLast,
     ContextIsLost,
     NewLogBeginsAtZero,
+    EmptyLogHasSnapshot,
     // Writing.
     VoteIsForgotten,
     CommitIsForgotten,
@@ -38,6 +40,11 @@ pub(crate) enum Flaw {
     UnsyncedIsDropped,
     EarlierReadersSeeNothing,
     EntriesResetHardState,
+    TermIsCached,
+    SyncNeedsMustSync,
+    GapIsIgnored,
+    RepeatedEntriesAreDropped,
+    ReclaimingDropsEntries,
     // Snapshots.
     SnapshotMembershipIsLost,
     SnapshotLearnersAreLost,
@@ -52,11 +59,21 @@ pub(crate) enum Flaw {
     KeepingMoreThanThereIsFails,
     CompactionForgetsVote,
     SnapshotDataIsLost,
+    OldSnapshotIsOk,
+    OldSnapshotIsUnavailable,
+    SnapshotTermIsIgnored,
+    // The state with which a node starts.
+    SnapshotIndexIsBeforeFirst,
+    CommittedChangesAreApplied,
+    EmptyMembershipIsReplaced,
+    LostEntriesAreForgotten,
+    BaseOfChangeIsLost,
     // Opening again.
     VoteDoesNotSurvive,
     SnapshotDoesNotSurvive,
     MembershipDoesNotSurvive,
     StagedIsTorn,
+    SnapshotIsWrittenFirst,
 }
 
 /// Each bug, with a part of the rule that it violates.
@@ -81,8 +98,8 @@ pub(crate) const ALL: &[(Flaw, &str)] = &[
     (Flaw::UnsyncedIsDropped, "what need not be synced"),
     (Flaw::EarlierReadersSeeNothing, "also by readers made before"),
     (Flaw::EntriesResetHardState, "what a Ready does not have"),
-    (Flaw::SnapshotMembershipIsLost, "a snapshot's membership is that of the log"),
-    (Flaw::SnapshotLearnersAreLost, "a snapshot's membership is that of the log"),
+    (Flaw::SnapshotMembershipIsLost, "with its membership"),
+    (Flaw::SnapshotLearnersAreLost, "with its membership"),
     (Flaw::InstallKeepsEntriesBehind, "drops entries of another history"),
     (Flaw::InstallDropsEntriesOfReady, "of a Ready follow its snapshot"),
     (Flaw::SavedIsInForce, "a saved snapshot is not in force"),
@@ -96,8 +113,27 @@ pub(crate) const ALL: &[(Flaw, &str)] = &[
     (Flaw::SnapshotDataIsLost, "a snapshot comes back as it was written"),
     (Flaw::VoteDoesNotSurvive, "term and vote are there"),
     (Flaw::SnapshotDoesNotSurvive, "and what followed it, is there when"),
-    (Flaw::MembershipDoesNotSurvive, "a snapshot's membership is there"),
+    (Flaw::MembershipDoesNotSurvive, "`RaftState` describes"),
     (Flaw::StagedIsTorn, "there whole, or not at all"),
+];
+
+/// More bugs. Each of them violates only this rule, so that it would go unnoticed without it.
+pub(crate) const FOUND_BY_ONE_RULE: &[(Flaw, &str)] = &[
+    (Flaw::EmptyLogHasSnapshot, "a new log has no snapshot"),
+    (Flaw::TermIsCached, "as soon as `sync` returns"),
+    (Flaw::SyncNeedsMustSync, "as soon as `sync` returns"),
+    (Flaw::GapIsIgnored, "would leave a gap"),
+    (Flaw::RepeatedEntriesAreDropped, "a Ready twice"),
+    (Flaw::ReclaimingDropsEntries, "`reclaim_space` loses nothing"),
+    (Flaw::OldSnapshotIsOk, "that is not newer"),
+    (Flaw::OldSnapshotIsUnavailable, "that is not newer"),
+    (Flaw::SnapshotTermIsIgnored, "a snapshot of another log"),
+    (Flaw::SnapshotIndexIsBeforeFirst, "`RaftState` describes"),
+    (Flaw::CommittedChangesAreApplied, "`RaftState` describes"),
+    (Flaw::EmptyMembershipIsReplaced, "`RaftState` describes"),
+    (Flaw::LostEntriesAreForgotten, "`has_lost_entries`"),
+    (Flaw::BaseOfChangeIsLost, "finds the members in the log"),
+    (Flaw::SnapshotIsWrittenFirst, "there whole, or not at all"),
 ];
 
 /// An in-memory storage with a bug.
@@ -105,6 +141,9 @@ pub(crate) struct Flawed {
     disk: MemStorage,
     flaw: Flaw,
     initial_members: Membership,
+    is_new: bool,
+    /// Whether one of the staged `Ready`s must be synced.
+    must_sync: bool,
     /// The `Ready`s that were staged, as far as a bug needs them.
     staged: Vec<(Vec<Entries>, Option<HardState>, Option<Snapshot>)>,
 }
@@ -114,22 +153,37 @@ pub(crate) struct FlawedReader {
     disk: MemStorage,
     flaw: Flaw,
     last_when_made: LogIndex,
+    /// The members that were passed when the storage was opened.
+    initial_members: Membership,
+    is_new: bool,
+    /// The last answer of `term`, until the reader is asked for the last index.
+    cached_term: RefCell<Option<(LogIndex, Term)>>,
 }
 
 impl Flawed {
     pub(crate) fn open(disk: MemStorage, flaw: Flaw, initial_members: Membership, is_new: bool) -> Self {
-        let state = disk.hard_state();
-        match flaw {
-            Flaw::VoteDoesNotSurvive => disk.set_hard_state(HardState { vote: None, ..state }),
-            Flaw::MembershipDoesNotSurvive if !is_new => disk.set_membership(initial_members.clone()),
-            _ => {}
+        if flaw == Flaw::VoteDoesNotSurvive {
+            disk.set_hard_state(HardState { vote: None, ..disk.hard_state() });
         }
         let disk = if flaw == Flaw::SnapshotDoesNotSurvive && !is_new {
             without_snapshot(&disk, initial_members.clone())
         } else {
             disk
         };
-        Self { disk, flaw, initial_members, staged: Vec::new() }
+        Self { disk, flaw, initial_members, is_new, must_sync: false, staged: Vec::new() }
+    }
+
+    /// Whether the entries of `ready` would leave a gap after those that are written or staged.
+    fn has_gap(&self, ready: &Ready) -> Result<bool, StorageError> {
+        let end = |entries: &[Entries], snapshot: Option<&Snapshot>| {
+            entries.last().and_then(Entries::last_id).or(snapshot.map(|snapshot| snapshot.last))
+        };
+        let staged =
+            self.staged.iter().rev().find_map(|(entries, _, snapshot)| end(entries, snapshot.as_ref()));
+        let last = end(&[], ready.snapshot.as_deref()).or(staged);
+        let mut last = last.map_or(self.disk.last_index()?, |last| last.index);
+        let mut indexes = ready.entries.iter().flatten().map(|entry| entry.id.index);
+        Ok(indexes.any(|index| index > std::mem::replace(&mut last, index).next()))
     }
 
     fn write_staged(&mut self) -> Result<(), StorageError> {
@@ -149,7 +203,7 @@ impl Flawed {
         mut snapshot: Option<Snapshot>,
     ) -> Result<(), StorageError> {
         let before = self.disk.hard_state();
-        let last = Storage::last_index(&self.disk)?;
+        let last = self.disk.last_index()?;
         let behind = snapshot.as_ref().map(|snapshot| snapshot.last.index.next());
         let kept =
             behind.filter(|behind| *behind <= last).map(|behind| self.disk.entries(behind, last, usize::MAX));
@@ -158,6 +212,10 @@ impl Flawed {
             Flaw::InstallDropsEntriesOfReady if snapshot.is_some() => entries.clear(),
             Flaw::TailIsKept => entries = self.with_tail(entries)?,
             Flaw::ContextIsLost => entries = entries.iter().map(without_context).collect(),
+            Flaw::BaseOfChangeIsLost => entries = entries.iter().map(without_base).collect(),
+            Flaw::RepeatedEntriesAreDropped if snapshot.is_some() && snapshot == self.disk.snapshot()? => {
+                entries.clear();
+            }
             _ => {}
         }
         snapshot = snapshot.map(|snapshot| self.spoilt(snapshot));
@@ -165,6 +223,7 @@ impl Flawed {
             Flaw::VoteIsForgotten => HardState { vote: None, ..written },
             Flaw::CommitIsForgotten => HardState { commit: LogIndex::ZERO, ..written },
             Flaw::VoteIsKeptIntoNextTerm => HardState { vote: written.vote.or(before.vote), ..written },
+            Flaw::LostEntriesAreForgotten => HardState { has_lost_entries: false, ..written },
             _ => written,
         });
         if self.flaw == Flaw::EntriesResetHardState && !entries.is_empty() && hard_state.is_none() {
@@ -176,7 +235,7 @@ impl Flawed {
         if let Some(kept) = kept.filter(|_| self.flaw == Flaw::InstallKeepsEntriesBehind && !has_entries) {
             // The terms of these entries are lower than that of the snapshot, which the correct storage would refuse.
             // So they get new terms.
-            let term = self.disk.term(Storage::last_index(&self.disk)?)?;
+            let term = self.disk.term(self.disk.last_index()?)?;
             let kept = kept?;
             let anew = kept.iter().cloned().map(|mut entry| {
                 entry.id.term = term;
@@ -189,8 +248,7 @@ impl Flawed {
 
     /// Returns the entries, followed by the ones that are in the log after them.
     fn with_tail(&self, mut entries: Vec<Entries>) -> Result<Vec<Entries>, StorageError> {
-        let (Some(end), last) = (entries.last().and_then(Entries::last_id), Storage::last_index(&self.disk)?)
-        else {
+        let (Some(end), last) = (entries.last().and_then(Entries::last_id), self.disk.last_index()?) else {
             return Ok(entries);
         };
         if end.index < last {
@@ -218,9 +276,8 @@ impl Flawed {
 /// Returns the contents of a storage that has lost its snapshot.
 fn without_snapshot(disk: &MemStorage, initial_members: Membership) -> MemStorage {
     let bare = MemStorage::with_membership(initial_members);
-    if disk.first_index().unwrap() == LogIndex(1) && Storage::last_index(disk).unwrap() > LogIndex(0) {
-        bare.append(&disk.entries(LogIndex(1), Storage::last_index(disk).unwrap(), usize::MAX).unwrap())
-            .unwrap();
+    if disk.first_index().unwrap() == LogIndex(1) && disk.last_index().unwrap() > LogIndex(0) {
+        bare.append(&disk.entries(LogIndex(1), disk.last_index().unwrap(), usize::MAX).unwrap()).unwrap();
     }
     bare.set_hard_state(disk.hard_state());
     bare
@@ -233,15 +290,43 @@ fn without_context(run: &Entries) -> Entries {
     Entries::try_from(entries.collect::<Vec<_>>()).unwrap()
 }
 
+/// Returns the entries as they come from a storage that keeps only the steps of a change of membership.
+fn without_base(run: &Entries) -> Entries {
+    let entries = run.iter().map(|entry| {
+        let Some(change) = change_in(entry) else { return entry.clone() };
+        let data = ConfChange { base: None, ..change }.to_data();
+        Proposal { kind: entry.kind(), ..Proposal::command(data) }.into_entry(entry.id)
+    });
+    Entries::try_from(entries.collect::<Vec<_>>()).unwrap()
+}
+
+fn change_in(entry: &Entry) -> Option<ConfChange> {
+    ConfChange::from_data(entry.data()).filter(|_| entry.kind() == EntryKind::ConfChange)
+}
+
 impl StorageWriter for Flawed {
     type Reader = FlawedReader;
 
     fn reader(&self) -> FlawedReader {
-        let last_when_made = Storage::last_index(&self.disk).unwrap();
-        FlawedReader { disk: self.disk.clone(), flaw: self.flaw, last_when_made }
+        FlawedReader {
+            disk: self.disk.clone(),
+            flaw: self.flaw,
+            last_when_made: self.disk.last_index().unwrap(),
+            initial_members: self.initial_members.clone(),
+            is_new: self.is_new,
+            cached_term: RefCell::default(),
+        }
     }
 
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
+        if self.has_gap(ready)? {
+            let gap = StorageError::Other("the entries would leave a gap".into());
+            return if self.flaw == Flaw::GapIsIgnored { Ok(()) } else { Err(gap) };
+        }
+        self.must_sync |= ready.must_sync;
+        if self.flaw == Flaw::SnapshotIsWrittenFirst {
+            self.disk.stage(&Ready { snapshot: ready.snapshot.clone(), ..Ready::default() })?;
+        }
         if self.flaw == Flaw::StagedIsTorn
             && let Some(hard_state) = ready.hard_state
         {
@@ -256,7 +341,19 @@ impl StorageWriter for Flawed {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
+        if !std::mem::take(&mut self.must_sync) && self.flaw == Flaw::SyncNeedsMustSync {
+            return Ok(());
+        }
         self.write_staged()
+    }
+
+    fn reclaim_space(&mut self) {
+        if self.flaw == Flaw::ReclaimingDropsEntries {
+            let index = self.disk.hard_state().commit;
+            let last = EntryId { term: self.disk.term(index).unwrap(), index };
+            let membership = self.initial_members.clone();
+            self.disk.compact(Snapshot { last, membership, data: SnapshotData::default() }, 0).unwrap();
+        }
     }
 
     fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
@@ -271,11 +368,18 @@ impl StorageWriter for Flawed {
         self.sync()?;
         let (index, snapshot) = (snapshot.last.index, self.spoilt(snapshot));
         let hard_state = self.disk.hard_state();
+        let is_old = index <= self.disk.initial_state()?.snapshot_index;
         match self.flaw {
+            Flaw::OldSnapshotIsOk if is_old => Ok(()),
+            Flaw::OldSnapshotIsUnavailable if is_old => Err(StorageError::Unavailable(index)),
+            Flaw::SnapshotTermIsIgnored if !is_old => {
+                let last = EntryId { term: self.disk.term(index)?, index };
+                self.disk.compact(Snapshot { last, ..snapshot }, keep)
+            }
             Flaw::NothingIsKept => self.disk.compact(snapshot, 0),
             Flaw::OneTooFewIsKept => self.disk.compact(snapshot, keep.saturating_sub(1)),
             Flaw::KeepingMoreThanThereIsFails if keep > index.0 => Err(StorageError::Unavailable(index)),
-            Flaw::OneTooManyIsDropped if index < Storage::last_index(&self.disk)? => {
+            Flaw::OneTooManyIsDropped if index < self.disk.last_index()? => {
                 let mut last = snapshot.last;
                 last.index = index.next();
                 last.term = self.disk.term(last.index)?;
@@ -288,19 +392,31 @@ impl StorageWriter for Flawed {
             _ => self.disk.compact(snapshot, keep),
         }
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        StorageWriter::snapshot(&self.disk)
-    }
 }
 
 impl Storage for FlawedReader {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
-        self.disk.initial_state()
+        let mut state = self.disk.initial_state()?;
+        match self.flaw {
+            Flaw::MembershipDoesNotSurvive if !self.is_new => state.membership = self.initial_members.clone(),
+            Flaw::SnapshotIndexIsBeforeFirst => state.snapshot_index = self.disk.first_index()?.previous(),
+            Flaw::EmptyMembershipIsReplaced if state.membership == Membership::default() => {
+                state.membership = self.initial_members.clone();
+            }
+            Flaw::CommittedChangesAreApplied if state.snapshot_index == LogIndex::ZERO => {
+                let committed = (1..=state.hard_state.commit.0).map(LogIndex);
+                for run in committed.filter_map(|index| self.disk.entries(index, index, 0).ok()) {
+                    let next = change_in(&run[0]).and_then(|change| state.membership.after(&change).ok());
+                    state.membership = next.unwrap_or(state.membership);
+                }
+            }
+            _ => {}
+        }
+        Ok(state)
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
-        let is_after_last = first > Storage::last_index(&self.disk)?;
+        let is_after_last = first > self.disk.last_index()?;
         match self.flaw {
             Flaw::LastIsExcluded if first < last => self.disk.entries(first, last.previous(), max_bytes),
             Flaw::BeforeFirstIsSkipped => {
@@ -321,31 +437,42 @@ impl Storage for FlawedReader {
         let first = self.disk.first_index()?;
         match self.flaw {
             Flaw::TermBeforeFirstIsForgotten if index.next() == first => Err(StorageError::Compacted(index)),
-            Flaw::TermAfterLastIsZero if index > Storage::last_index(&self.disk)? => Ok(Term::ZERO),
+            Flaw::TermAfterLastIsZero if index > self.disk.last_index()? => Ok(Term::ZERO),
             Flaw::TermLongCompactedIsZero if index.next() < first => Ok(Term::ZERO),
+            Flaw::TermIsCached => {
+                let cached = self.cached_term.take().filter(|(cached, _)| *cached == index);
+                let term = cached.map_or_else(|| self.disk.term(index), |(_, term)| Ok(term))?;
+                self.cached_term.replace(Some((index, term)));
+                Ok(term)
+            }
             _ => self.disk.term(index),
         }
     }
 
     fn first_index(&self) -> Result<LogIndex, StorageError> {
         let first = self.disk.first_index()?;
-        let is_empty = Storage::last_index(&self.disk)? == LogIndex::ZERO;
+        let is_empty = self.disk.last_index()? == LogIndex::ZERO;
         if self.flaw == Flaw::NewLogBeginsAtZero && is_empty { Ok(LogIndex::ZERO) } else { Ok(first) }
     }
 
     fn last_index(&self) -> Result<LogIndex, StorageError> {
+        self.cached_term.take();
         if self.flaw == Flaw::EarlierReadersSeeNothing {
             return Ok(self.last_when_made);
         }
-        Storage::last_index(&self.disk)
+        self.disk.last_index()
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        let mut snapshot = Storage::snapshot(&self.disk)?;
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        if self.flaw == Flaw::EmptyLogHasSnapshot && self.disk.last_index()? == LogIndex::ZERO {
+            let membership = self.initial_members.clone();
+            return Ok(Some(Snapshot { last: EntryId::ZERO, membership, data: SnapshotData::default() }));
+        }
+        let Some(mut snapshot) = self.disk.snapshot()? else { return Ok(None) };
         if self.flaw == Flaw::SnapshotChangesWhileRead {
             snapshot.data = SnapshotData::from_source(Newest(self.disk.clone(), snapshot.data.size()));
         }
-        Ok(snapshot)
+        Ok(Some(snapshot))
     }
 }
 
@@ -402,7 +529,7 @@ struct NewestReader {
 
 impl io::Read for NewestReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes = Storage::snapshot(&self.disk).unwrap().data.to_bytes()?;
+        let bytes = self.disk.snapshot().unwrap().unwrap().data.to_bytes().unwrap();
         let mut rest = bytes.get(self.offset..).unwrap_or_default();
         let count = rest.read(buffer)?;
         self.offset += count;

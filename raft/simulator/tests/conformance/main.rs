@@ -9,7 +9,7 @@ use std::{cell::RefCell, collections::HashMap, sync::Arc};
 use buggy_storages::{Flaw, Flawed};
 use quorate::{DiskOptions, DiskStorage, MemStorage, Membership};
 use quorate_simulator::{
-    conformance::{check, check_durable},
+    conformance::{Broken, check, check_durable},
     disk::SimulatedFileSystem,
 };
 use slog::{Discard, Logger, o};
@@ -50,15 +50,24 @@ fn storage_without_flaw_conforms() {
     check_durable(with_flaw(Flaw::None)).unwrap();
 }
 
+fn broken_rules(flaw: Flaw) -> Vec<&'static str> {
+    let broken = check_durable(with_flaw(flaw)).err();
+    broken.iter().flat_map(Broken::sentences).map(|sentence| sentence.words).collect()
+}
+
 #[test]
 fn each_flaw_breaks_its_sentence() {
     let mut missed = Vec::new();
     for (flaw, words) in buggy_storages::ALL {
-        let broken = check_durable(with_flaw(*flaw)).err();
-        let sentences = broken.iter().flat_map(|broken| broken.sentences());
-        let found: Vec<_> = sentences.map(|sentence| sentence.words).collect();
+        let found = broken_rules(*flaw);
         if !found.iter().any(|found| found.contains(words)) {
             missed.push(format!("{flaw:?} should break `{words}`, and breaks {found:#?}"));
+        }
+    }
+    for (flaw, words) in buggy_storages::FOUND_BY_ONE_RULE {
+        let found = broken_rules(*flaw);
+        if !matches!(found[..], [only] if only.contains(words)) {
+            missed.push(format!("{flaw:?} should break only `{words}`, and breaks {found:#?}"));
         }
     }
     assert!(missed.is_empty(), "{}", missed.join("\n"));

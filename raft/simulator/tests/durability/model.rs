@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use quorate::{
     DiskStorage, Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot,
-    Storage as _, StorageError, StorageWriter,
+    Storage as _, StorageError, StorageWriter as _,
 };
 
 /// The complete contents of a log.
@@ -74,7 +74,7 @@ impl State {
         Ok(Self {
             hard_state: state.hard_state,
             membership: state.membership,
-            snapshot: StorageWriter::snapshot(storage)?.map(in_memory).transpose()?,
+            snapshot: reader.snapshot()?.map(in_memory).transpose()?,
             base: EntryId { index: base, term: reader.term(base)? },
             log,
         })

@@ -152,7 +152,7 @@ fn c23_tail_is_replaced_across_files() {
     // The next entry must follow the new end, and not the old one.
     assert!(storage.stage(&entries(3, 121, 121)).is_err());
     storage.write(&entries(3, 13, 13)).unwrap();
-    assert_eq!(storage.last_index().unwrap(), LogIndex(13));
+    assert_eq!(storage.reader().last_index().unwrap(), LogIndex(13));
 }
 
 /// In another implementation, a full file was closed while writes to it were not finished, and they were lost.

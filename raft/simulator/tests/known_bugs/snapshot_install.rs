@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use harness::{log_of, run_after};
 use quorate::{
-    Config, EntryId, HardState, LogIndex, MemStorage, NodeId, Options, Storage, Term,
+    Config, EntryId, HardState, LogIndex, MemStorage, Membership, NodeId, Options, Snapshot, Storage as _,
+    StorageWriter as _, Term,
     internals::Driver,
     runtime::{StartError, StopReason},
 };
@@ -104,19 +105,23 @@ fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
 /// If a bit of its snapshot has flipped, the node does not start without the snapshot, and changes nothing.
 #[test]
 fn c21_damaged_snapshot_is_no_empty_one() {
-    let disk = MemStorage::with_voters((1..=3).map(NodeId));
-    disk.append(&log_of(&[1, 1, 1])).unwrap();
-    disk.set_hard_state(HardState { term: Term(1), commit: LogIndex(3), ..HardState::default() });
-    let start = || {
+    let disk_with = |data: &'static [u8]| {
+        let membership = Membership::of_voters((1..=3).map(NodeId));
+        let mut disk = MemStorage::with_membership(membership.clone());
+        disk.append(&log_of(&[1, 1, 1])).unwrap();
+        disk.set_hard_state(HardState { term: Term(1), commit: LogIndex(3), ..HardState::default() });
+        let data = Bytes::from_static(data).into();
+        disk.compact(Snapshot { last: EntryId::new(1, 2), membership, data }, 0).unwrap();
+        disk
+    };
+    let start = |disk: &MemStorage| {
         let (config, logger) = (Config::new(NodeId(1), 1), Logger::root(Discard, o!()));
         Driver::open(config, Options::default(), Texts::default(), disk.clone(), logger).map(|_| ())
     };
-    disk.create_snapshot(LogIndex(2), Bytes::from_static(b"2\nsound")).unwrap();
-    disk.compact_to(LogIndex(2)).unwrap();
-    assert!(start().is_ok());
-    let damaged = Bytes::from_static(b"2\nso\xf5nd");
-    disk.create_snapshot(LogIndex(2), damaged.clone()).unwrap();
-    assert!(matches!(start(), Err(StartError::Restore(_))));
-    assert_eq!(Storage::snapshot(&disk).unwrap().data, damaged.into());
-    assert_eq!(Storage::last_index(&disk).unwrap(), LogIndex(3));
+    assert!(start(&disk_with(b"2\nsound")).is_ok());
+    let damaged = b"2\nso\xf5nd";
+    let disk = disk_with(damaged);
+    assert!(matches!(start(&disk), Err(StartError::Restore(_))));
+    assert_eq!(disk.snapshot().unwrap().unwrap().data, Bytes::from_static(damaged).into());
+    assert_eq!(disk.last_index().unwrap(), LogIndex(3));
 }

@@ -1,0 +1,82 @@
+//! The rules of the contract for the state with which a node starts. A durable storage is also opened again for them.
+
+use quorate::{
+    ChangeStep, ConfChange, Config, Entries, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId,
+    Proposal, RawNode, Ready, Snapshot, Storage, StorageWriter, discard_logger,
+};
+
+use super::{
+    Rule,
+    comparison::{Finding, has_snapshot, same},
+    subject::{Subject, hard_state, initial_members, install, ready, snapshot, write},
+};
+
+pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
+    vec![
+        Rule("`RaftState` describes the snapshot, or else has the initial members", raft_state),
+        Rule("`has_lost_entries` is stored with the rest of the hard state", lost_entries),
+        Rule("a node that starts with `Config::applied` finds the members in the log", node),
+    ]
+}
+
+fn raft_state<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    // A node that joins a running cluster begins without members.
+    for members in [initial_members(), Membership::default()] {
+        let mut storage = subject.create(members.clone());
+        let mut check = |storage: W, when: &str, made: Option<&Snapshot>| -> Finding<W> {
+            has_state(&storage.reader(), when, made, &members)?;
+            let storage = subject.reopen(storage);
+            has_state(&storage.reader(), &format!("{when} and a restart"), made, &members).map(|()| storage)
+        };
+        storage = check(storage, "after its creation", None)?;
+        write(&mut storage, &ready(0, &[1; 6], Some(hard_state(1, None, 6))))?;
+        storage = check(storage, "after a committed change of membership", None)?;
+        // These snapshots were not saved before, like those from `RawNode::create_snapshot`.
+        let plain = |term, index| Snapshot { membership: initial_members(), ..snapshot(term, index) };
+        for (made, keep) in [(plain(1, 2), 0), (snapshot(1, 5), 2)] {
+            storage.compact(made.clone(), keep)?;
+            storage = check(storage, &format!("after `compact` with keep={keep}"), Some(&made))?;
+        }
+        write(&mut storage, &install(&plain(2, 8), &[2], hard_state(2, None, 9)))?;
+        check(storage, "after a snapshot from the leader", Some(&plain(2, 8)))?;
+    }
+    Ok(())
+}
+
+/// Checks that the snapshot `made` is in effect, or the `initial` members if there is none.
+fn has_state(reader: &impl Storage, when: &str, made: Option<&Snapshot>, initial: &Membership) -> Finding {
+    if let Some(made) = made {
+        return has_snapshot(reader, when, made);
+    }
+    let state = reader.initial_state()?;
+    same(&format!("`snapshot_index` {when}"), &state.snapshot_index, &LogIndex::ZERO)?;
+    same(&format!("the members {when}"), &state.membership, initial)
+}
+
+fn lost_entries<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let mut storage = subject.with_log(&[1])?;
+    for has_lost_entries in [true, false] {
+        let written = HardState { has_lost_entries, ..hard_state(1, Some(2), 0) };
+        write(&mut storage, &ready(0, &[], Some(written)))?;
+        storage = subject.reopen(storage);
+        same("the hard state", &storage.reader().initial_state()?.hard_state, &written)?;
+    }
+    Ok(())
+}
+
+/// Node 4 joins with empty storage. Its state machine has applied two of three changes, and there is no snapshot.
+fn node<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let mut storage = subject.create(Membership::default());
+    let voters = |count| Membership::of_voters((1..=count).map(NodeId));
+    for index in 1..=3 {
+        let base = Some(Box::new(voters(index + 2)));
+        let change = ConfChange { base, ..ConfChange::single(ChangeStep::AddVoter(NodeId(index + 3))) };
+        let proposal = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(change.to_data()) };
+        let entries = Vec::from_iter(Entries::try_from(vec![proposal.into_entry(EntryId::new(1, index))]));
+        write(&mut storage, &Ready { entries, ..ready(0, &[], Some(hard_state(1, None, index))) })?;
+    }
+    let storage = subject.reopen(storage);
+    let config = Config { applied: LogIndex(2), ..Config::new(NodeId(4), 1) };
+    let node = RawNode::new(config, storage.reader(), discard_logger()).map_err(|error| error.to_string());
+    same("the membership of the node", &node.as_ref().map(RawNode::membership), &Ok(&voters(5)))
+}
