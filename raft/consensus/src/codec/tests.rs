@@ -1,5 +1,7 @@
 //! Tests that protobuf, JSON and postcard restore the same values, and refuse the same ones.
 
+#![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
+
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};

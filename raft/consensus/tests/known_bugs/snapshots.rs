@@ -37,7 +37,7 @@ fn d1_receiver_dies() {
     let mut cluster = n3_needs_a_snapshot();
     cluster.lose("snapshot_request");
     cluster.pass(5);
-    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Snapshot { .. }));
+    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Snapshot));
     cluster.crash(3);
     cluster.restart(3);
     cluster.heal();
@@ -71,7 +71,7 @@ fn lost_snapshot_is_sent_again_though_there_is_a_newer_one() {
     cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Failure));
     cluster.pass(2);
     let progress = cluster.progress(1, 3);
-    assert!(matches!(progress.state, ProgressState::Snapshot { .. }));
+    assert!(matches!(progress.state, ProgressState::Snapshot));
     assert_eq!(progress.covered(), LogIndex(3), "the log goes on from there");
 }
 
@@ -82,7 +82,7 @@ fn d2_snapshot_up_to_the_last_entry() {
     let mut cluster = n3_needs_a_snapshot();
     cluster.pass(3);
     assert_eq!(cluster.progress(1, 3).matched, LogIndex(3));
-    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
 /// In another implementation, while the leader was sending a snapshot, the follower received the missing entries in
@@ -101,13 +101,13 @@ fn d3_follower_catches_up_short_of_the_snapshot() {
     cluster.lose("snapshot_request");
     cluster.pass(3);
     let progress = cluster.progress(1, 3);
-    assert!(matches!(progress.state, ProgressState::Snapshot { .. }) && progress.covered() == LogIndex(5));
+    assert!(matches!(progress.state, ProgressState::Snapshot) && progress.covered() == LogIndex(5));
     // An older snapshot arrives at n3 in the end. It reaches up to the entry with which the leader's log now begins.
     cluster.heal();
     cluster.step(snapshot(1, 3, 1, EntryId::new(1, 3)));
     cluster.settle();
     assert_eq!(cluster.progress(1, 3).matched, LogIndex(5));
-    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
 /// In another implementation, a single Ready contained both a snapshot and committed entries. It was not defined which
@@ -188,7 +188,7 @@ fn d8_leader_without_entries_meets_an_unknown_follower() {
     }
     cluster.heal();
     assert_eq!(snapshots_sent(&mut cluster, 20), 1);
-    assert!(matches!(cluster.progress(1, 4).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 4).state, ProgressState::Replicate));
     cluster.assert_agreement();
     // A new leader does not know the positions of the followers, all of which have the whole log.
     cluster.succeed(1, 2);
@@ -254,7 +254,7 @@ fn d13_snapshot_of_an_earlier_term_in_office() {
     assert_eq!(cluster.progress(1, 3).matched, LogIndex::ZERO);
     cluster.step(new);
     cluster.pass(5);
-    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
     cluster.assert_agreement();
 }
 

@@ -101,7 +101,7 @@ fn follower_far_behind_gets_a_snapshot() {
     cluster.pass(3);
     cluster.assert_agreement();
     assert_eq!(cluster.applied(3).len(), 0, "it applied no command: it has the state");
-    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
     assert!(cluster.network.take(|m| kind(m) == "snapshot_request").is_empty());
 }
 

@@ -172,7 +172,7 @@ fn h4_follower_that_has_everything_leaves_probing() {
     assert!(matches!(cluster.progress(1, 2), Progress { state: ProgressState::Probe, paused: true, .. }));
     cluster.heal();
     cluster.pass(2);
-    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
 /// In another implementation, appends were lost without a connection error. The leader sent them again only together
@@ -208,7 +208,7 @@ fn h5_heartbeats_of_reads_send_nothing_again() {
         cluster.settle();
     }
     assert_eq!(cluster.node(1).reads.len(), 50);
-    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
 /// When the leader began to probe, a delayed acknowledgement from before opened the whole window at once.
@@ -230,7 +230,7 @@ fn h5_late_acknowledgement_ends_no_probe() {
     cluster.step(late);
     assert!(matches!(cluster.progress(1, 2), Progress { state: ProgressState::Probe, paused: true, .. }));
     cluster.pass(2);
-    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate { .. }));
+    assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
 /// An earlier version of this library sent every entry several times to a follower with a slow disk.

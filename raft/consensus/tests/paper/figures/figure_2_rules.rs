@@ -171,7 +171,7 @@ fn accepted_append_moves_both_indexes() {
     cluster.settle();
     let progress = cluster.progress(1, 2);
     assert_eq!((progress.matched, progress.next), (LogIndex(2), LogIndex(3)));
-    assert!(matches!(progress.state, ProgressState::Replicate { .. }));
+    assert!(matches!(progress.state, ProgressState::Replicate));
 }
 
 /// Leaders: a rejected append decreases nextIndex, and the leader tries again immediately.
