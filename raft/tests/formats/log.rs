@@ -77,7 +77,7 @@ fn expect_log(storage: &DiskStorage) {
     assert_eq!(storage.incarnation(), 7);
     let initial = reader.initial_state().unwrap();
     assert_eq!(initial.hard_state, hard_state(2, 37));
-    let snapshot = storage.snapshot().unwrap().unwrap();
+    let snapshot = reader.snapshot().unwrap().unwrap();
     assert_eq!(snapshot.last, EntryId::new(1, 30));
     assert_eq!(snapshot.membership, initial.membership);
     assert_eq!(snapshot.membership.learners, [NodeId(5)]);

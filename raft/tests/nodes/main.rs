@@ -17,6 +17,7 @@ mod failures;
 mod log;
 mod metrics;
 mod program_versions;
+mod raw_node;
 mod roles;
 mod runtime;
 mod server;

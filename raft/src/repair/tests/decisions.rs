@@ -160,7 +160,7 @@ fn compacted(node: u64, last: u64, snapshot: u64, keep: u64) -> Image {
 }
 
 fn state(server: &Server) -> String {
-    String::from_utf8(server.reader().snapshot().unwrap().data.to_bytes().unwrap().to_vec()).unwrap()
+    String::from_utf8(server.reader().snapshot().unwrap().unwrap().data.to_bytes().unwrap().to_vec()).unwrap()
 }
 
 #[test]

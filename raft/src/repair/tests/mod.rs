@@ -202,8 +202,12 @@ impl Peers for Others<'_> {
     }
 
     fn snapshot(&self, server: NodeId, group: GroupId, _least: u64) -> io::Result<Export> {
-        let Snapshot { last, membership, data } =
-            self.reader(server, group).snapshot().map_err(io::Error::other)?;
-        Ok(Export { last, membership, write: Box::new(move |output| output.write_all(&data.to_bytes()?)) })
+        let Snapshot { last, membership, data } = self
+            .reader(server, group)
+            .snapshot()
+            .map_err(io::Error::other)?
+            .ok_or(io::ErrorKind::NotFound)?;
+        let write = move |output: &mut dyn io::Write| io::copy(&mut data.open()?, output).map(drop);
+        Ok(Export { last, membership, write: Box::new(write) })
     }
 }

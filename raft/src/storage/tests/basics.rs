@@ -11,7 +11,7 @@ fn a_new_log_is_empty_and_has_its_initial_members() {
     let state = storage.reader().initial_state().unwrap();
     assert_eq!((state.hard_state, state.membership), (HardState::default(), initial_members()));
     assert_eq!(held(&storage), "nothing after 0");
-    assert!(storage.snapshot().unwrap().is_none());
+    assert!(storage.reader().snapshot().unwrap().is_none());
 }
 
 #[test]

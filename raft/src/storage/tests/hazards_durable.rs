@@ -132,7 +132,7 @@ fn hazard_12_a_snapshot_counts_when_the_log_says_so() {
     save(&storage, &snapshot_at(1, 5)).unwrap();
     kill(storage);
     let storage = open(directory.path());
-    assert!(storage.snapshot().unwrap().is_none());
+    assert!(storage.reader().snapshot().unwrap().is_none());
     assert_eq!(held(&storage).split(' ').count(), 9);
     assert!(!names(directory.path()).iter().any(|name| name.starts_with("snapshot")), "it is removed");
 }
@@ -166,7 +166,7 @@ fn hazard_12_a_damaged_snapshot_is_refused() {
         bad[offset] ^= 4;
         fs::write(&path, bad).unwrap();
         assert!(try_open(directory.path()).is_err(), "offset {offset}");
-        let read = reader.snapshot().map(|snapshot| snapshot.data.to_bytes());
+        let read = reader.snapshot().map(|snapshot| snapshot.unwrap().data.to_bytes());
         assert!(!matches!(read, Ok(Ok(_))), "offset {offset}");
     }
     fs::write(&path, &good[..good.len() - 9]).unwrap();

@@ -110,7 +110,7 @@ fn snapshot_at(term: u64, index: u64) -> Snapshot {
 
 /// Returns the current snapshot, with its contents in memory.
 fn snapshot_in(storage: &DiskStorage) -> Snapshot {
-    let snapshot = storage.snapshot().unwrap().unwrap();
+    let snapshot = storage.reader().snapshot().unwrap().unwrap();
     Snapshot { data: snapshot.data.to_bytes().unwrap().into(), ..snapshot }
 }
 

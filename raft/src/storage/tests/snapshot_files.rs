@@ -35,7 +35,7 @@ fn many_pieces_come_back_whichever_way_they_came() {
     storage.compact(saved, 0).unwrap();
     assert_eq!(snapshot_in(&storage), made);
     // This snapshot comes from the leader, and is copied from one log to the other.
-    let (elsewhere, installed) = (super::directory(), storage.snapshot().unwrap().unwrap());
+    let (elsewhere, installed) = (super::directory(), storage.reader().snapshot().unwrap().unwrap());
     let mut other = open(elsewhere.path());
     other.write(&Ready { snapshot: Some(Box::new(installed)), must_sync: true, ..Ready::default() }).unwrap();
     drop(other);
@@ -60,7 +60,7 @@ fn a_snapshot_that_is_being_read_outlives_its_place() {
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
     storage.compact(large(2), 0).unwrap();
-    let mut reader = storage.snapshot().unwrap().unwrap().data.open().unwrap();
+    let mut reader = storage.reader().snapshot().unwrap().unwrap().data.open().unwrap();
     let mut read = vec![0; 1000];
     reader.read_exact(&mut read).unwrap();
     for index in 3..6 {
@@ -115,7 +115,7 @@ fn hazard_14_a_piece_of_another_length_is_refused_though_its_checksum_is_right()
         forge_length(directory.path(), |length| length.checked_add_signed(change).unwrap());
         let error = try_open(directory.path()).err().unwrap().to_string();
         assert!(error.contains(what), "{error}");
-        let error = reader.snapshot().unwrap().data.to_bytes().unwrap_err().to_string();
+        let error = reader.snapshot().unwrap().unwrap().data.to_bytes().unwrap_err().to_string();
         assert!(error.contains(what), "{error}");
     }
 }

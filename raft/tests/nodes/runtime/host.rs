@@ -46,10 +46,6 @@ impl<W: StorageWriter> StorageWriter for Disk<W> {
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.inner.compact(snapshot, keep)
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        self.inner.snapshot()
-    }
 }
 
 /// Starts every group, as the only member of each.

@@ -101,10 +101,6 @@ impl StorageWriter for Disk {
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.inner.compact(snapshot, keep)
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        self.inner.snapshot()
-    }
 }
 
 /// A state machine whose commands go through a gate; it counts them.

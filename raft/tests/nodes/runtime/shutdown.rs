@@ -124,10 +124,6 @@ impl StorageWriter for FailingStorage {
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.inner.compact(snapshot, keep)
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        self.inner.snapshot()
-    }
 }
 
 fn stop_reason_with_storage_that(panics: bool) -> StopReason {

@@ -6,8 +6,8 @@ use std::{
 };
 
 use quorate::{
-    DiskOptions, DiskStorage, Envelope, Membership, Message, NodeId, Ready, Snapshot, StorageWriter as _,
-    TcpOptions, Term,
+    DiskOptions, DiskStorage, Envelope, Membership, Message, NodeId, Ready, Snapshot, Storage as _,
+    StorageWriter as _, TcpOptions, Term,
 };
 
 use crate::tcp::{
@@ -62,7 +62,7 @@ fn assert_whole(snapshot: Box<Snapshot>, byte: u8) {
     };
     let ready = Ready { snapshot: Some(snapshot), must_sync: true, ..Ready::default() };
     open().write(&ready).unwrap();
-    let stored = open().snapshot().unwrap().unwrap();
+    let stored = open().reader().snapshot().unwrap().unwrap();
     assert!(is_whole(&stored.data.to_bytes().unwrap()), "it does not load after a restart");
 }
 

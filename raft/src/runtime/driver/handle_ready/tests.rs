@@ -8,8 +8,8 @@ use slog::{Discard, Logger, o};
 use super::*;
 use crate::{
     consensus::{
-        Config, Entry, Forward, ForwardId, ForwardOutcome, LogIndex, MemStorage, Membership, Message, NodeId,
-        Snapshot, SnapshotSaver, StorageError, StorageWriter, Term,
+        Config, Entry, EntryId, LogIndex, MemStorage, Membership, Message, NodeId, Snapshot, SnapshotSaver,
+        StorageError, StorageWriter, Term,
     },
     runtime::{
         Completion, Options, Outcome, UnknownReason,
@@ -54,10 +54,6 @@ impl StorageWriter for Recorder {
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.inner.compact(snapshot, keep)
-    }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        StorageWriter::snapshot(&self.inner)
     }
 }
 
@@ -173,7 +169,7 @@ fn an_acknowledgement_that_writes_nothing_waits_for_the_writes_before_it() {
         node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
         assert!(node.handle_ready().is_empty(), "nothing of it is durable");
     }
-    assert_eq!(node.write(), ["write", "sync", "append_accepted", "append_accepted"]);
+    assert_eq!(node.write(), ["write", "sync", "append_accepted"], "equal answers are held only once");
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
     assert_eq!(node.handle_ready(), ["append_accepted"], "now it is");
 }
@@ -209,22 +205,23 @@ fn a_commit_index_alone_wakes_no_disk_and_is_written_with_what_comes_next() {
 }
 
 #[test]
-fn a_forward_that_is_appended_and_committed_in_one_ready_is_answered() {
+fn a_forward_that_is_appended_and_committed_in_one_message_is_answered() {
     let mut node = Node::new();
-    let (mut completion, mut ticket) = Completion::<usize>::ticket();
-    completion.mark_in_doubt();
-    let id = ForwardId { origin: NodeId(1), sequence: 7 };
-    node.driver.pending_proposals.wait_for_forwards(id, Term(1), completion.into());
-    let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, 1), "a")]).unwrap();
-    let ready = Ready {
-        number: 1,
-        committed: vec![entries],
-        forwards: vec![Forward { id, outcome: ForwardOutcome::Appended(EntryId::new(1, 1)) }],
-        ..Ready::default()
-    };
+    node.deliver(1, append(1, EntryId::ZERO, &[], 0));
+    node.handle_ready();
+    node.write();
+    let (completion, mut ticket) = Completion::<usize>::ticket();
+    node.driver.propose("a".into(), completion);
     let mut outbox = Vec::new();
-    node.driver.handle_ready(Box::new(ready), &mut outbox);
-    node.recorder.send(outbox);
+    node.driver.run(&mut outbox).unwrap();
+    let Some(Message::Propose { mut proposals }) = outbox.pop().map(|envelope| envelope.message) else {
+        panic!("the proposal is not forwarded");
+    };
+    let entries = Entries::try_from(vec![proposals.remove(0).into_entry(EntryId::new(1, 1))]).unwrap();
+    node.deliver(1, Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(1) });
+    node.handle_ready();
+    node.write();
+    node.handle_ready();
     node.apply();
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
 }
@@ -243,6 +240,7 @@ fn a_state_machine_is_restored_when_the_snapshot_is_durable() {
     assert!(node.handle_ready().is_empty());
     assert_eq!(node.driver.take_apply_jobs().len(), 0, "a crash would leave it ahead of its log");
     assert_eq!(node.write(), ["write", "sync", "append_accepted"]);
+    node.handle_ready();
     node.apply();
     assert_eq!(node.lines(), ["a", "b"]);
     assert_eq!(node.driver.status().core.applied, LogIndex(5));
@@ -258,6 +256,7 @@ fn what_was_handed_out_before_a_snapshot_came_is_applied_before_it_is_restored()
     node.deliver(2, snapshot());
     node.handle_ready();
     node.write();
+    node.handle_ready();
     let jobs: Vec<_> = node.driver.take_apply_jobs().collect();
     assert!(matches!(jobs[..], [ApplyJob::Apply(_), ApplyJob::Restore { .. }]));
     let report = node.applier.run(jobs).unwrap();
@@ -273,6 +272,7 @@ fn who_waits_for_what_a_snapshot_contains_is_told() {
     node.deliver(2, snapshot());
     node.handle_ready();
     node.write();
+    node.handle_ready();
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::PassedBySnapshot)));
 }
 

@@ -269,7 +269,7 @@ impl Compaction {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::{MemStorage, StorageWriter};
+    use crate::consensus::{Config, MemStorage, RawNode, StorageWriter, discard_logger};
 
     fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
         Compaction::new(after_bytes, 1, kept, kept, MemStorage::with_voters([]).snapshot_saver())
@@ -350,8 +350,16 @@ mod tests {
 
     /// Returns a follower that has everything up to `matched`.
     fn follower(matched: u64) -> (NodeId, Progress) {
-        let mut progress = Progress::new(LogIndex(matched + 1));
-        progress.matched = LogIndex(matched);
+        // Only a leader can create a `Progress`.
+        let membership = Membership { learners: vec![NodeId(2)], ..Membership::of_voters([NodeId(1)]) };
+        let mut storage = MemStorage::with_membership(membership);
+        let mut leader = RawNode::new(Config::new(NodeId(1), 1), storage.clone(), discard_logger()).unwrap();
+        leader.campaign().unwrap();
+        let ready = leader.ready().unwrap();
+        storage.write(&ready).unwrap();
+        leader.advance(ready);
+        let (_, mut progress) = leader.status().progress.pop().unwrap();
+        (progress.matched, progress.next) = (LogIndex(matched), LogIndex(matched + 1));
         (NodeId(2), progress)
     }
 

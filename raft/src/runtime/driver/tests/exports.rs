@@ -79,7 +79,7 @@ fn a_copy_has_the_membership_of_its_last_entry_while_a_snapshot_arrives() {
     assert_eq!(text(change.try_take()), "voters=[n1 n2 n3 n4]");
     cluster.propose_many(1);
     let last = cluster.make_snapshot(1).unwrap();
-    let snapshot = Box::new(StorageWriter::snapshot(&cluster.storages[0]).unwrap().unwrap());
+    let snapshot = Box::new(cluster.storages[0].snapshot().unwrap().unwrap());
     let answer = Message::ReadIndexResponse { token, index: LogIndex(1) };
     for message in [Message::SnapshotRequest { snapshot }, answer] {
         cluster.node(3).on_message(Envelope { from: NodeId(1), to: NodeId(3), term, message }).unwrap();

@@ -130,7 +130,7 @@ fn j26_read_of_an_index_that_a_snapshot_brings() {
     cluster.propose_many(1);
     let index = cluster.make_snapshot(1).unwrap();
     let mut read = cluster.query_at(3, Consistency::AtLeast(index));
-    let snapshot = Box::new(StorageWriter::snapshot(&cluster.storages[0]).unwrap().unwrap());
+    let snapshot = Box::new(cluster.storages[0].snapshot().unwrap().unwrap());
     let term = cluster.node(1).status().core.hard_state.term;
     let message = Message::SnapshotRequest { snapshot };
     cluster.node(3).on_message(Envelope { from: NodeId(1), to: NodeId(3), term, message }).unwrap();

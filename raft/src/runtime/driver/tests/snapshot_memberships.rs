@@ -72,6 +72,6 @@ fn node_with_empty_storage_makes_no_snapshot_until_it_knows_the_members() {
     cluster.change(1, &add_voter(4)).on_done(drop);
     cluster.tick(3);
     cluster.make_snapshot(4).unwrap();
-    let snapshot = StorageWriter::snapshot(&storage).unwrap().unwrap();
+    let snapshot = storage.snapshot().unwrap().unwrap();
     assert_eq!(snapshot.membership.to_string(), "voters=[n1 n2 n3 n4]");
 }

@@ -26,7 +26,7 @@ impl Cluster {
         if !self.nodes[id - 1].make_snapshot() {
             return None;
         }
-        let snapshot = StorageWriter::snapshot(&self.storages[id - 1]).unwrap();
+        let snapshot = self.storages[id - 1].snapshot().unwrap();
         snapshot.map(|snapshot| snapshot.last.index)
     }
 }

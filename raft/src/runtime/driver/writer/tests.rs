@@ -63,10 +63,6 @@ impl StorageWriter for Disk {
         self.calls.lock().push("compact");
         Err(StorageError::SnapshotTemporarilyUnavailable)
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        Ok(None)
-    }
 }
 
 fn write(number: u64, must_sync: bool) -> WriteJob {

@@ -73,10 +73,6 @@ impl StorageWriter for Disk {
     fn compact(&mut self, _snapshot: Snapshot, _keep: u64) -> Result<(), StorageError> {
         Ok(())
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        Ok(None)
-    }
 }
 
 /// Returns a write job for one entry of `bytes` bytes.

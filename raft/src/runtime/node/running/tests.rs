@@ -179,7 +179,7 @@ impl Bench {
     }
 
     fn heartbeat() -> Message {
-        Message::Heartbeat { commit: LogIndex::ZERO, echo: crate::Bytes::new() }
+        Message::Heartbeat { commit: LogIndex::ZERO, echo: Bytes::new() }
     }
 }
 
