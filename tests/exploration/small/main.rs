@@ -77,7 +77,7 @@ fn refusals_that_leave_before_their_term_is_written_do_no_harm() {
 /// The counterpart of the test above: with votes, the same crashes do harm.
 #[test]
 fn votes_that_leave_before_they_are_written_are_found() {
-    let flaw = Some(Flaw::SendsBeforeWriting);
+    let flaw = Some(Flaw::ReportsVotesTooEarly);
     let found = explore(Cluster::with_flaw(Start::New, FORGOTTEN_TERM, flaw).checker());
     assert_eq!(broken(&found), [Guarantee::OneVoteATerm]);
 }

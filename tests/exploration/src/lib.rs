@@ -15,8 +15,8 @@
 //! beginning.
 //!
 //! If two sequences of inputs lead to the same state, they count as one. States are the same if everything is equal
-//! that influences the future of the node ([`node::Node::key`]). A test checks that nothing is missing there, with an
-//! exploration that does not use this.
+//! that influences the future of the node ([`node::Node::into_key`]). A test checks that nothing is missing there,
+//! with an exploration that does not use this.
 
 #![expect(clippy::expect_used, reason = "the exploration must stop if an assumption is wrong")]
 

@@ -5,9 +5,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_consensus::{
     Config, EntryId, Envelope, HardState, LogIndex, MemStorage, Message, NodeId, RawNode, Ready, StateRole,
-    Storage, StorageWriter, Term,
+    Storage, StorageWriter, Term, discard_logger,
 };
-use slog::{Discard, Logger, o};
 
 use crate::Start;
 
@@ -33,11 +32,11 @@ pub enum Input {
 /// A bug around the core, which the exploration must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Flaw {
-    /// Votes and acknowledgements are sent before they are durable.
-    SendsBeforeWriting,
-    /// The core is told that a write is durable when it has only begun.
+    /// The storage reports a vote as durable when it is only in the cache. So votes are sent as early as refusals.
+    ReportsVotesTooEarly,
+    /// The storage reports every write as durable when it is only in the cache.
     ReportsTooEarly,
-    /// A vote is stored without the candidate.
+    /// The storage keeps the candidate of a vote only in memory.
     ForgetsVotes,
 }
 
@@ -68,6 +67,9 @@ pub struct Node {
     id: NodeId,
     raw: RawNode,
     disk: MemStorage,
+    /// With a flaw that reports writes too early, the core reads from this copy of the disk, which also has the
+    /// unfinished writes. If it read from the disk, it would notice the flaw.
+    cache: Option<MemStorage>,
     /// The hard state of the last write that had to be durable. A crash may lose everything after it.
     synced: HardState,
     /// The unfinished writes, oldest first.
@@ -82,8 +84,10 @@ impl Node {
     #[must_use]
     pub fn new(id: NodeId, start: Start, flaw: Option<Flaw>) -> Self {
         let disk = start.disk(id);
-        let (raw, synced) = (core(id, &disk), disk.hard_state());
-        Self { id, raw, disk, synced, writes: VecDeque::new(), ballot: Vec::new(), flaw }
+        let cache =
+            matches!(flaw, Some(Flaw::ReportsVotesTooEarly | Flaw::ReportsTooEarly)).then(|| copy(&disk));
+        let (raw, synced) = (core(id, cache.as_ref().unwrap_or(&disk)), disk.hard_state());
+        Self { id, raw, disk, cache, synced, writes: VecDeque::new(), ballot: Vec::new(), flaw }
     }
 
     /// Passes an input to the node. Returns the messages that it sends.
@@ -128,14 +132,11 @@ impl Node {
             let mut ready = self.raw.ready().map_err(|error| error.to_string())?;
             sent.append(&mut ready.messages);
             let applied = ready.committed_entries.last().and_then(|run| run.last_id());
-            match self.flaw {
-                Some(Flaw::SendsBeforeWriting) => sent.append(&mut ready.messages_after_write),
-                Some(Flaw::ReportsTooEarly) => self.raw.on_written(ready.number),
-                Some(Flaw::ForgetsVotes) | None => {}
-            }
+            self.raw.advance_append_async(&ready);
             self.writes.push_back(ready);
+            self.report_too_early();
             if let Some(id) = applied {
-                self.raw.on_applied(id.index);
+                self.raw.advance_apply_to(id.index);
             }
             // If a write does not have to be durable, it is finished before anything else happens.
             if self.writes.len() == 1 && !self.writes[0].must_sync {
@@ -145,26 +146,36 @@ impl Node {
         Ok(())
     }
 
-    fn finish_write(&mut self, sent: &mut Vec<Envelope>) {
-        let Some(mut ready) = self.writes.pop_front() else { return };
-        if self.flaw == Some(Flaw::ForgetsVotes)
-            && let Some(hard_state) = &mut ready.hard_state
+    /// If there is a cache, puts the latest write into it, and may report the write as durable.
+    fn report_too_early(&mut self) {
+        let (Some(cache), Some(ready)) = (&mut self.cache, self.writes.back()) else { return };
+        cache.stage(ready).expect("the write fits what the cache holds");
+        if self.flaw == Some(Flaw::ReportsTooEarly)
+            || self.writes.iter().all(|write| write.entries.is_empty())
         {
-            hard_state.vote = None;
+            self.raw.on_persist_ready(ready.number);
         }
+    }
+
+    fn finish_write(&mut self, sent: &mut Vec<Envelope>) {
+        let Some(ready) = self.writes.pop_front() else { return };
         self.disk.stage(&ready).expect("the write fits what the disk holds");
         if ready.must_sync {
             self.synced = self.disk.hard_state();
         }
-        sent.append(&mut ready.messages_after_write);
-        self.raw.on_written(ready.number);
+        if self.flaw == Some(Flaw::ForgetsVotes) {
+            self.synced.vote = None;
+        }
+        self.raw.on_persist_ready(ready.number);
+        sent.extend(self.raw.persisted_messages());
     }
 
     fn crash(&mut self) {
         self.writes.clear();
         self.ballot.clear();
         self.disk.set_hard_state(self.synced);
-        self.raw = core(self.id, &self.disk);
+        self.cache = self.cache.take().map(|_| copy(&self.disk));
+        self.raw = core(self.id, self.cache.as_ref().unwrap_or(&self.disk));
     }
 
     /// Returns the visible state.
@@ -192,18 +203,32 @@ impl Node {
     ///
     /// The other fields of the core follow from these, or are not used here. There are no timers except for those of
     /// the schedule, no reads, no forwarding, no transfers of leadership, and no changes of membership.
+    ///
+    /// This uses up the node, because the core shows the messages that it holds back only when their writes finish.
     #[must_use]
-    pub fn key(&self) -> String {
+    pub fn into_key(mut self) -> String {
         let mut status = self.raw.status();
         status.ignored = 0;
-        let writes: Vec<_> = self
-            .writes
-            .iter()
-            .map(|ready| (&ready.entries, ready.hard_state, ready.must_sync, &ready.messages_after_write))
-            .collect();
         let disk = (lines(&self.disk), self.disk.hard_state(), self.synced);
+        let mut writes = Vec::new();
+        while let Some(ready) = self.writes.front() {
+            let (write, mut held) = ((ready.entries.clone(), ready.hard_state, ready.must_sync), Vec::new());
+            self.finish_write(&mut held);
+            writes.push((write, held));
+        }
         format!("{status:?} {disk:?} {writes:?} {:?}", self.ballot)
     }
+}
+
+fn copy(disk: &MemStorage) -> MemStorage {
+    let copy = MemStorage::with_voters(crate::cluster::NODES);
+    // This fails only if the log is empty.
+    if let Ok(entries) = disk.entries(LogIndex(1), disk.last_index().expect("memory can be read"), usize::MAX)
+    {
+        copy.append(&entries).expect("the log begins at index 1");
+    }
+    copy.set_hard_state(disk.hard_state());
+    copy
 }
 
 fn core(id: NodeId, disk: &MemStorage) -> RawNode {
@@ -216,11 +241,11 @@ fn core(id: NodeId, disk: &MemStorage) -> RawNode {
     config.forward_proposals = false;
     // With a single entry in each append, there are more possible orders.
     config.max_message_bytes = 0;
-    RawNode::new(config, disk.clone(), Logger::root(Discard, o!())).expect("a crash leaves a sound disk")
+    RawNode::new(config, disk.clone(), discard_logger()).expect("a crash leaves a sound disk")
 }
 
 fn lines(disk: &MemStorage) -> Vec<Line> {
-    let last = Storage::last_index(disk).expect("memory can be read");
+    let last = disk.last_index().expect("memory can be read");
     if last == LogIndex::ZERO {
         return Vec::new();
     }

@@ -89,7 +89,7 @@ impl Table {
     /// Returns a node in its initial state.
     pub fn first(&mut self, id: NodeId) -> NodeState {
         let node = Node::new(id, self.start, self.flaw);
-        self.intern(id, &node, None)
+        self.intern(id, node, None)
     }
 
     /// Returns the visible state of a node.
@@ -156,7 +156,7 @@ impl Table {
             Ok((node, Ok(sent))) => {
                 let mut sent: Vec<_> = sent.into_iter().map(|envelope| self.number(envelope)).collect();
                 sent.sort_unstable();
-                Outcome { node: self.intern(id, &node, Some((from, step))), sent, failure: None }
+                Outcome { node: self.intern(id, node, Some((from, step))), sent, failure: None }
             }
             Ok((_, Err(refused))) => failed(refused),
             Err(_) => failed("it panics".to_owned()),
@@ -175,15 +175,16 @@ impl Table {
         }
     }
 
-    fn intern(&mut self, id: NodeId, node: &Node, came_by: Option<(NodeState, Step)>) -> NodeState {
+    fn intern(&mut self, id: NodeId, node: Node, came_by: Option<(NodeState, Step)>) -> NodeState {
         let next = NodeState::try_from(self.states.len()).expect("fewer states than there is memory for");
+        let view = node.view();
         if self.merges {
-            let known = *self.by_key.entry((id, digest(&node.key()))).or_insert(next);
+            let known = *self.by_key.entry((id, digest(&node.into_key()))).or_insert(next);
             if known != next {
                 return known;
             }
         }
-        self.states.push(Known { id, view: Arc::new(node.view()), came_by });
+        self.states.push(Known { id, view: Arc::new(view), came_by });
         next
     }
 

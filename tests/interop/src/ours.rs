@@ -3,10 +3,9 @@
 use bytes::{Bytes, BytesMut};
 use quorate::{
     ConfChange, Config, Entries, Entry, EntryId, EntryKind, Envelope, ForwardOutcome, HardState, LogIndex,
-    MemStorage, Membership, NodeId, RawNode, ReadId, ReadOutcome, StateRole, Snapshot, SnapshotStatus,
-    Storage, StorageWriter, Term, wire,
+    MemStorage, NodeId, RawNode, ReadId, ReadOutcome, Snapshot, SnapshotStatus, StateRole, Storage,
+    StorageWriter, Term, discard_logger, wire,
 };
-use slog::{Discard, Logger, o};
 
 use crate::{
     Machine, Members, Node, Packet, Settings, View,
@@ -19,7 +18,6 @@ pub(crate) struct Ours {
     raw: Option<RawNode>,
     disk: MemStorage,
     machine: Machine,
-    membership: Membership,
     reads: Vec<(ReadId, u64)>,
     ended: Vec<(u64, Option<u64>)>,
     known_forwards: usize,
@@ -38,8 +36,7 @@ impl Ours {
         config.snapshot_ticks = settings.snapshot_ticks;
         // Compacted entries must not be available from memory either.
         config.max_log_bytes_in_memory = 0;
-        let membership = Membership::of_voters(voters.iter().copied().map(NodeId));
-        let disk = MemStorage::with_membership(membership.clone());
+        let disk = MemStorage::with_voters(voters.iter().copied().map(NodeId));
         let entry =
             |(index, term): (u64, &u64)| Entry::command(EntryId::new(*term, index), format!("of {term}"));
         let entries: Vec<_> = (1..).zip(terms).map(entry).collect();
@@ -48,7 +45,7 @@ impl Ours {
         disk.set_hard_state(HardState { term, ..HardState::default() });
         let machine = Machine::default();
         let (reads, ended) = (Vec::new(), Vec::new());
-        let mut node = Self { config, raw: None, disk, machine, membership, reads, ended, known_forwards: 0 };
+        let mut node = Self { config, raw: None, disk, machine, reads, ended, known_forwards: 0 };
         node.restart();
         node
     }
@@ -57,21 +54,9 @@ impl Ours {
         self.raw.as_mut().expect("the node is up")
     }
 
-    fn apply(&mut self, entry: &Entry) {
-        self.machine.apply(entry.id.term.0, entry.id.index.0, &what(entry));
-        if entry.kind() == EntryKind::ConfChange {
-            let change = ConfChange::from_data(entry.data()).expect("it was checked when it came");
-            // An invalid change has no effect on any node.
-            if let Ok(membership) = self.raw().apply_conf_change(&change) {
-                self.membership = membership;
-            }
-        }
-    }
-
     fn restore(&mut self, snapshot: &Snapshot) {
         let last = snapshot.last;
         self.machine = Machine::restored(last.term.0, last.index.0, &snapshot.data.to_bytes().unwrap());
-        self.membership = snapshot.membership.clone();
     }
 }
 
@@ -105,12 +90,11 @@ impl Node for Ours {
             let mut ready = self.raw().ready().expect("the log can be read");
             sent.extend(ready.messages.drain(..).map(|message| packet(&message)));
             self.disk.write(&ready).expect("the write fits what the disk holds");
-            sent.extend(ready.messages_after_write.drain(..).map(|message| packet(&message)));
-            if let Some(snapshot) = &ready.snapshot {
-                self.restore(snapshot);
+            if let Some(snapshot) = ready.restore.take() {
+                self.restore(&snapshot);
             }
             for entry in ready.committed_entries.iter().flat_map(|run| run.iter()) {
-                self.apply(entry);
+                self.machine.apply(entry.id.term.0, entry.id.index.0, &what(entry));
             }
             for read in ready.reads.drain(..) {
                 let position = self.reads.iter().position(|(id, _)| *id == read.id).expect("it was begun");
@@ -124,6 +108,7 @@ impl Node for Ours {
             let is_appended = |outcome| matches!(outcome, ForwardOutcome::Appended(_));
             self.known_forwards += ready.forwards.iter().filter(|f| is_appended(f.outcome)).count();
             self.raw().advance(ready);
+            sent.extend(self.raw().persisted_messages().map(|message| packet(&message)));
         }
         sent
     }
@@ -162,11 +147,8 @@ impl Node for Ours {
     }
 
     fn compact(&mut self, keep: u64) {
-        let held = Storage::snapshot(&self.disk).map_or(0, |snapshot| snapshot.last.index.0);
-        if self.machine.index() > held {
-            let last = EntryId::new(self.machine.term, self.machine.index());
-            let data = Bytes::from(self.machine.to_bytes());
-            let snapshot = Snapshot { last, membership: self.membership.clone(), data: data.into() };
+        let data = Bytes::from(self.machine.to_bytes());
+        if let Some(snapshot) = self.raw().create_snapshot(data).expect("the log can be read") {
             self.disk.compact(snapshot, keep).expect("the disk takes a newer snapshot");
         }
     }
@@ -181,9 +163,7 @@ impl Node for Ours {
         // Each start uses another seed.
         self.config.seed = self.config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         self.config.applied = LogIndex(self.machine.index());
-        self.disk.set_membership(self.membership.clone());
-        let logger = Logger::root(Discard, o!());
-        let raw = RawNode::new(self.config.clone(), self.disk.clone(), logger);
+        let raw = RawNode::new(self.config.clone(), self.disk.clone(), discard_logger());
         self.raw = Some(raw.expect("a crash leaves a sound disk"));
     }
 
@@ -212,7 +192,7 @@ impl Node for Ours {
     }
 
     fn log(&self) -> Vec<String> {
-        let (first, last) = (self.disk.first_index().unwrap(), Storage::last_index(&self.disk).unwrap());
+        let (first, last) = (self.disk.first_index().unwrap(), self.disk.last_index().unwrap());
         if last < first {
             return Vec::new();
         }

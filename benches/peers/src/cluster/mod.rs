@@ -5,7 +5,7 @@ mod raft_rs;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use quorate_benches::{
+use quorate_core_benches::{
     groups::Groups,
     lockstep::{self, Case, Lockstep},
 };

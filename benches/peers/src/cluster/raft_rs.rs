@@ -1,6 +1,8 @@
 //! The crate `raft`, known as raft-rs, driven as its own examples do.
 
-use quorate_benches::lockstep::{Applied, Lockstep, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, position_of};
+use quorate_core_benches::lockstep::{
+    Applied, Lockstep, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, position_of,
+};
 use raft::{
     Config, RawNode, StateRole,
     eraftpb::{ConfState, Entry, EntryType, Message},

@@ -1,7 +1,9 @@
 //! A node of this library.
 
-use quorate::{Config, Envelope, LogIndex, MemStorage, NodeId, Proposed, RawNode, StateRole, StorageWriter};
-use slog::{Discard, Logger, o};
+use quorate::{
+    Config, Envelope, LogIndex, MemStorage, NodeId, Proposed, RawNode, StateRole, StorageWriter,
+    discard_logger,
+};
 
 use super::member::{ELECTION_TICKS, HEARTBEAT_TICKS, IDS, Member};
 use crate::Failure;
@@ -23,7 +25,7 @@ impl Member for Node {
     fn start(id: u64, disk: MemStorage, seed: u64) -> Result<Self, Failure> {
         let mut config = Config::new(NodeId(id), seed);
         (config.election_ticks, config.heartbeat_ticks) = (ELECTION_TICKS, HEARTBEAT_TICKS);
-        let raw = RawNode::new(config, disk.clone(), Logger::root(Discard, o!()))?;
+        let raw = RawNode::new(config, disk.clone(), discard_logger())?;
         Ok(Self { raw, disk, applied: LogIndex::ZERO })
     }
 
@@ -44,10 +46,10 @@ impl Member for Node {
             let mut ready = self.raw.ready()?;
             sent.append(&mut ready.messages);
             self.disk.write(&ready)?;
-            sent.append(&mut ready.messages_after_write);
             let last = ready.committed_entries.last().and_then(|run| run.last_id());
             self.applied = last.map_or(self.applied, |last| last.index);
             self.raw.advance(ready);
+            sent.extend(self.raw.persisted_messages());
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::{env, path::Path};
 
 use clap::{Args, ValueEnum};
-use quorate_benches::{callgrind, lockstep::Case};
+use quorate_core_benches::{callgrind, lockstep::Case};
 
 use crate::{
     Failure,

@@ -4,7 +4,7 @@ mod instructions;
 
 use std::time::Duration;
 
-use quorate_benches::lockstep::Case;
+use quorate_core_benches::lockstep::Case;
 
 pub use instructions::Workload;
 

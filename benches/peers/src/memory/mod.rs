@@ -16,7 +16,7 @@
 use std::{env, process::Command};
 
 use clap::{Args, ValueEnum};
-use quorate_benches::lockstep::Case;
+use quorate_core_benches::lockstep::Case;
 
 use crate::{
     Failure, Options,
