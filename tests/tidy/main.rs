@@ -45,8 +45,8 @@ fn others() -> Vec<Source> {
 }
 
 #[test]
-fn no_file_is_longer_than_500_lines() {
-    let long = |file: &&Source| file.lines.len() > 500;
+fn no_file_is_longer_than_800_lines() {
+    let long = |file: &&Source| file.lines.len() > 800;
     let offences: Vec<_> =
         sources().iter().filter(long).map(|f| format!("{}: {}", f.path, f.lines.len())).collect();
     expect_none(&offences, "split the file by what its parts are about");

@@ -8,6 +8,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test a broken premise must stop it")]
 
 mod clients;
+mod drivers;
 mod elections;
 mod leases;
 mod lost_disks;
