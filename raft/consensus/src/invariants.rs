@@ -252,7 +252,7 @@ pub(super) fn check_ready(raft: &Raft, ready: &Ready) {
         assert!(!is_promise(&envelope.message), "{envelope} is sent before what it promises is durable");
         check_message(raft, envelope);
     }
-    for envelope in raft.outbox.after_write.iter() {
+    for envelope in raft.outbox.held_for(number) {
         assert!(is_promise(&envelope.message), "{envelope} promises nothing, and waits for a write");
         check_message(raft, envelope);
     }

@@ -20,7 +20,6 @@ use super::{
     quorum::ConfChange,
     raft::Raft,
     ready::{Leadership, Proposed, ReadId, Ready},
-    small_queue::SmallQueue,
     storage::{HardState, Snapshot, SnapshotData, Storage, StorageError},
     tracer::{Call, Tracers},
     types::{EntryId, LogIndex, NodeId, Term},
@@ -129,12 +128,8 @@ pub struct RawNode {
     usage_error: Option<Box<UsageError>>,
     /// The memory of the last `Ready`, for the next one.
     spare: Option<Box<Ready>>,
-    /// The number of the last `Ready`, until it is given back.
-    unadvanced: Option<u64>,
-    /// The writes of all `Ready`s up to this number are durable.
-    persisted: u64,
-    /// Votes and acknowledgements, oldest first, each with the number of the write that makes it true.
-    held_messages: SmallQueue<(u64, Envelope)>,
+    /// The number of the last `Ready` that was given back.
+    advanced: u64,
     /// The number of the latest write that changes the term or the vote, until it is reported.
     unverified_vote: Option<u64>,
     /// As the last Ready said.
@@ -170,9 +165,7 @@ impl RawNode {
             may_have_ready: true,
             usage_error: None,
             spare: None,
-            unadvanced: None,
-            persisted: 0,
-            held_messages: SmallQueue::EMPTY,
+            advanced: 0,
             unverified_vote: None,
             hard_state: HardState { commit, ..raft.hard_state() },
             leadership: raft.leadership(),
@@ -348,15 +341,16 @@ impl RawNode {
 
     /// Whether [`ready`](Self::ready) would return any work, or an error.
     #[must_use]
+    #[inline]
     pub fn has_ready(&self) -> bool {
         debug_assert!(self.may_have_ready || !self.has_work(), "what gave it something to do did not say so");
-        self.may_have_ready && self.has_work() || self.has_persisted_message() || self.usage_error.is_some()
+        self.may_have_ready && self.has_work() || self.raft.outbox.has_persisted()
     }
 
     fn has_work(&self) -> bool {
         let raft = &self.raft;
         !raft.outbox.immediate.is_empty()
-            || !raft.outbox.after_write.is_empty()
+            || raft.outbox.waits_for(raft.log.next_write())
             || raft.log.has_unwritten()
             || raft.log.has_applicable()
             || raft.log.has_restore()
@@ -365,6 +359,7 @@ impl RawNode {
             || raft.log.committed() != self.hard_state.commit
             || raft.state_changed && self.has_state_changed()
             || raft.has_unsent()
+            || self.usage_error.is_some()
     }
 
     fn has_state_changed(&self) -> bool {
@@ -378,8 +373,8 @@ impl RawNode {
     /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop the node then. An
     /// error of storage loses nothing: if `ready` is called again all the same, it returns everything.
     pub fn ready(&mut self) -> Result<Box<Ready>, ReadyError> {
-        if let Some(number) = self.unadvanced {
-            self.fail(UsageError::NotAdvanced { number });
+        if self.advanced + 1 != self.raft.log.next_write() {
+            self.fail(UsageError::NotAdvanced { number: self.advanced + 1 });
         }
         if let Some(error) = &self.usage_error {
             return Err(ReadyError::Usage(**error));
@@ -395,7 +390,12 @@ impl RawNode {
             check_ready(&self.raft, &ready);
         }
         self.notify_tracers_of_ready(&ready);
-        self.hold_messages(&mut ready);
+        if self.raft.outbox.has_persisted() {
+            self.add_persisted_messages(&mut ready);
+        }
+        if !ready.must_sync && self.raft.outbox.waits_for(ready.number) {
+            self.raft.outbox.drop_repeated(ready.number);
+        }
         // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`, and reads that
         // needed its entries. If any are left, another Ready follows.
         self.may_have_ready =
@@ -403,7 +403,6 @@ impl RawNode {
         if has_conf_change {
             self.apply_conf_changes(&mut ready);
         }
-        self.unadvanced = Some(ready.number);
         Ok(ready)
     }
 
@@ -437,24 +436,16 @@ impl RawNode {
         );
     }
 
-    /// Holds back the messages that depend on the write of `ready`, and adds those whose writes are durable.
-    fn hold_messages(&mut self, ready: &mut Ready) {
-        if self.has_persisted_message() {
-            let later = ready.messages.len();
-            ready.messages.extend(self.persisted_messages());
-            ready.messages.rotate_left(later);
-        }
-        while let Some(envelope) = self.raft.outbox.after_write.pop_front() {
-            // A leader repeats its question to a follower whose disk hangs, and gets the same answer each time. Keep the
-            // answer only once, so that memory does not grow for as long as this takes.
-            let is_same = |(number, held): &(u64, Envelope)| *number < ready.number && *held == envelope;
-            if ready.must_sync || !self.held_messages.iter().any(is_same) {
-                self.held_messages.push_back((ready.number, envelope));
-            }
-        }
+    /// Adds the messages that the driver has not taken by itself. They are older than the others, so they come first.
+    #[inline(never)]
+    fn add_persisted_messages(&mut self, ready: &mut Ready) {
+        let later = ready.messages.len();
+        ready.messages.extend(self.persisted_messages());
+        ready.messages.rotate_left(later);
     }
 
     /// Puts the changes of membership among the committed entries in effect. What follows from them is in the next `Ready`.
+    #[cold]
     fn apply_conf_changes(&mut self, ready: &mut Ready) {
         self.may_have_ready = true;
         for entry in ready.committed_entries.iter().flatten().filter(|entry| entry.is_change()) {
@@ -467,6 +458,7 @@ impl RawNode {
 
     /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state machine is
     /// restored, and the entries are applied. A mistake is reported by the next call of [`ready`](Self::ready).
+    #[inline]
     pub fn advance(&mut self, mut ready: Box<Ready>) {
         self.advance_append_async(&ready);
         self.on_persist_ready(ready.number);
@@ -481,8 +473,10 @@ impl RawNode {
     ///
     /// Report the write with [`on_persist_ready`](Self::on_persist_ready) when it is durable, and the entries with
     /// [`advance_apply_to`](Self::advance_apply_to) when they are applied.
+    #[inline]
     pub fn advance_append_async(&mut self, ready: &Ready) {
-        if self.unadvanced.take() != Some(ready.number) {
+        self.advanced += 1;
+        if ready.number != self.advanced || ready.number >= self.raft.log.next_write() {
             self.fail(UsageError::UnexpectedReady { number: ready.number });
         } else if let Some(snapshot) = &ready.restore {
             self.fail(UsageError::NotRestored { last: snapshot.last });
@@ -494,21 +488,31 @@ impl RawNode {
     ///
     /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were overwritten in the
     /// meantime do not count as durable.
+    #[inline]
     pub fn on_persist_ready(&mut self, number: u64) {
-        if number <= self.persisted || self.usage_error.is_some() {
+        if number <= self.raft.outbox.persisted || self.usage_error.is_some() {
             return;
         }
         if number >= self.raft.log.next_write() {
             return self.fail(UsageError::UnexpectedReady { number });
         }
+        if self.raft.awaits_write() || self.unverified_vote.is_some() {
+            self.verify_and_count_write(number);
+        } else {
+            self.raft.outbox.persisted = number;
+        }
+        self.notify_tracers(&Call::Written(number));
+    }
+
+    #[inline(never)]
+    fn verify_and_count_write(&mut self, number: u64) {
         // The node is about to make promises about this write. So look whether the driver has really executed it.
         let vote = self.unverified_vote.take_if(|write| *write <= number).map(|_| &self.hard_state);
         if self.raft.log.storage_lacks(number, vote) {
             return self.fail(UsageError::NotWritten { number });
         }
-        self.persisted = number;
+        self.raft.outbox.persisted = number;
         self.may_have_ready |= self.checked(|raft| raft.on_written(number));
-        self.notify_tracers(&Call::Written(number));
     }
 
     /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now: votes, and
@@ -516,17 +520,12 @@ impl RawNode {
     ///
     /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the next `Ready`.
     pub fn persisted_messages(&mut self) -> impl Iterator<Item = Envelope> {
-        core::iter::from_fn(|| {
-            self.has_persisted_message().then(|| self.held_messages.pop_front())?.map(|(_, held)| held)
-        })
-    }
-
-    fn has_persisted_message(&self) -> bool {
-        self.held_messages.front().is_some_and(|(number, _)| *number <= self.persisted)
+        core::iter::from_fn(|| self.raft.outbox.take_persisted())
     }
 
     /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot up to
     /// there. Indexes may be left out, or be repeated.
+    #[inline]
     pub fn advance_apply_to(&mut self, index: LogIndex) {
         let handed_out = self.raft.log.applying();
         if index > handed_out {
@@ -542,7 +541,7 @@ impl RawNode {
     fn fail(&mut self, error: UsageError) {
         if self.usage_error.is_none() {
             error!(self.raft.logger, "{error}");
-            self.usage_error = Some(Box::new(error));
+            (self.usage_error, self.may_have_ready) = (Some(Box::new(error)), true);
         }
     }
 

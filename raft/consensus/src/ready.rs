@@ -96,7 +96,9 @@ impl Ready {
         self.hard_state = None;
         self.restore = None;
         self.committed_entries.clear();
-        self.conf_changes.clear();
+        if !self.conf_changes.is_empty() {
+            self.conf_changes = Vec::new();
+        }
         self.reads.clear();
         self.forwards.clear();
         self.transfers.clear();

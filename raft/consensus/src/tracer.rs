@@ -83,7 +83,7 @@ impl RawNode {
     #[inline]
     pub(super) fn notify_tracers_of_ready(&mut self, ready: &Ready) {
         if self.is_traced() {
-            let held: Vec<_> = self.raft.outbox.after_write.iter().cloned().collect();
+            let held: Vec<_> = self.raft.outbox.held_for(ready.number).cloned().collect();
             self.notify_tracers(&Call::Ready { ready, held: &held });
         }
     }

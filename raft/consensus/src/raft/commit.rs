@@ -18,7 +18,7 @@ impl Raft {
         }
     }
 
-    // Kept out of its callers, as `on_awaited_write` is. The two save 2 % of the instructions for a single entry.
+    // Kept out of its callers, as `RawNode::verify_and_count_write` is. The two save 2 % of the instructions for a single entry.
     #[inline(never)]
     fn count_copies(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
@@ -53,6 +53,7 @@ impl Raft {
     }
 
     /// The state machine has applied all entries up to `index`. Returns whether this has produced new work.
+    #[inline]
     pub(crate) fn on_applied(&mut self, index: LogIndex) -> bool {
         self.log.on_applied(index);
         self.leave_joint_if_due() || self.log.has_applicable()
@@ -63,17 +64,15 @@ impl Raft {
         self.is_changing_membership() || self.log.is_held_back()
     }
 
+    /// Whether a write is in progress that changes the log or the vote. Other writes have no consequences.
+    #[inline]
+    pub(crate) fn awaits_write(&self) -> bool {
+        self.log.has_writes_in_progress() || self.awaits_own_vote() || self.vote_write.is_some()
+    }
+
     /// The write with this number is durable, and so are all earlier ones. Returns whether this has produced new work.
     #[inline]
     pub(crate) fn on_written(&mut self, number: u64) -> bool {
-        // A write that changes neither the log nor the vote has no consequences.
-        let is_awaited =
-            self.log.has_writes_in_progress() || self.awaits_own_vote() || self.vote_write.is_some();
-        is_awaited && self.on_awaited_write(number)
-    }
-
-    #[inline(never)]
-    fn on_awaited_write(&mut self, number: u64) -> bool {
         let is_more_durable = self.log.on_written(number);
         let is_vote_durable = self.count_own_vote(number);
         self.on_vote_written(number);

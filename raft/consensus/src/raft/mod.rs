@@ -6,6 +6,7 @@ pub(crate) mod election;
 pub(crate) mod failover;
 pub(crate) mod leader_transfer;
 pub(crate) mod lost_entries;
+pub(crate) mod outbox;
 pub(crate) mod proposals;
 pub(crate) mod quiesce;
 pub(crate) mod read_index;
@@ -27,7 +28,6 @@ use super::{
     message::{Envelope, Message},
     quorum::Membership,
     ready::{Leadership, Transfer},
-    small_queue::SmallQueue,
     status::Elections,
     storage::{HardState, RaftState, Storage},
     types::{LogIndex, NodeId, Term, Tick},
@@ -35,6 +35,7 @@ use super::{
 use failover::Failover;
 use leader_transfer::PendingTransfer;
 use lost_entries::{LostEntries, MatchedPrefix};
+use outbox::Outbox;
 use proposals::forwards::PendingForwards;
 use read_index::pending::PendingReads;
 use role::Role;
@@ -89,14 +90,6 @@ pub(super) struct Raft {
     /// How many messages were ignored because they came too late.
     pub(super) ignored: u64,
     pub(super) elections: Elections,
-}
-
-/// Messages for the next `Ready`.
-#[derive(Default)]
-pub(super) struct Outbox {
-    pub(super) immediate: Vec<Envelope>,
-    /// These wait until the write of that `Ready` is durable. On a follower, this usually is one acknowledgement.
-    pub(super) after_write: SmallQueue<Envelope>,
 }
 
 impl Raft {
@@ -209,7 +202,7 @@ impl Raft {
     /// Sends a message that promises that something is durable. It leaves when the next write is.
     pub(super) fn send_after_write(&mut self, to: NodeId, message: Message) {
         let envelope = Envelope { from: self.id, to, term: self.term, message };
-        self.outbox.after_write.push_back(envelope);
+        self.outbox.hold(self.log.next_write(), envelope);
     }
 
     /// Ignores a message that came too late, and counts it.

@@ -215,6 +215,16 @@ struct AskedRead {
     since: Tick,
 }
 
+impl OwnReads {
+    #[inline(never)]
+    fn release(&mut self, handed_out: LogIndex) -> bool {
+        let count = self.confirmed.partition_point(|(index, _)| *index <= handed_out);
+        let released = self.confirmed.drain(..count);
+        self.ended.extend(released.map(|(index, id)| Read { id, outcome: ReadOutcome::At(index) }));
+        count > 0
+    }
+}
+
 impl PendingReads {
     /// `next` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
     pub(crate) fn starting_at(next: u64) -> Self {
@@ -264,11 +274,7 @@ impl PendingReads {
     /// Ends the reads that need no entry after `handed_out`. Returns whether there were any.
     #[inline]
     pub(crate) fn release(&mut self, handed_out: LogIndex) -> bool {
-        let Some(own) = &mut self.own else { return false };
-        let count = own.confirmed.partition_point(|(index, _)| *index <= handed_out);
-        let released = own.confirmed.drain(..count);
-        own.ended.extend(released.map(|(index, id)| Read { id, outcome: ReadOutcome::At(index) }));
-        count > 0
+        self.own.as_mut().is_some_and(|own| own.release(handed_out))
     }
 
     pub(crate) fn lose(&mut self, ids: impl IntoIterator<Item = ReadId>) {
