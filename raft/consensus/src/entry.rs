@@ -131,7 +131,7 @@ impl Proposal {
     #[must_use]
     pub fn into_entry(self, id: EntryId) -> Entry {
         let size = self.size();
-        let entry = if self.kind == EntryKind::Normal && self.context.is_none() {
+        let entry = if self.kind == EntryKind::Normal && self.context.is_empty() {
             Entry::command(id, self.data)
         } else {
             Entry { id, content: Content::Other(Arc::new(self)) }
@@ -161,22 +161,16 @@ impl Context {
         if bytes.is_empty() { Self::NONE } else { Self(Some(Arc::new(bytes))) }
     }
 
-    /// Whether there is no context.
-    #[must_use]
-    pub fn is_none(&self) -> bool {
-        self.0.is_none()
-    }
-
     /// Its length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.as_bytes().len()
     }
 
-    /// Whether it has no bytes: the same as [`is_none`](Self::is_none).
+    /// Whether there is no context.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.is_none()
+        self.0.is_none()
     }
 
     /// The bytes, shared.

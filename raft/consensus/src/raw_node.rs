@@ -21,7 +21,7 @@ use super::{
     raft::Raft,
     ready::{Leadership, Proposed, ReadId, Ready},
     storage::{HardState, Snapshot, SnapshotData, Storage, StorageError},
-    tracer::{Call, Tracers},
+    tracer::{Call, Tracer},
     types::{EntryId, LogIndex, NodeId, Term},
 };
 
@@ -137,7 +137,8 @@ pub struct RawNode {
     pub(super) raft: Raft,
     /// As the last Ready said.
     leadership: Leadership,
-    pub(super) tracers: Tracers,
+    /// Always empty in release builds.
+    pub(super) tracers: Vec<Box<dyn Tracer>>,
 }
 
 impl RawNode {
@@ -170,7 +171,7 @@ impl RawNode {
             hard_state: HardState { commit, ..raft.hard_state() },
             leadership: raft.leadership(),
             raft,
-            tracers: Tracers::default(),
+            tracers: Vec::new(),
         })
     }
 
@@ -200,7 +201,7 @@ impl RawNode {
     /// lost, so it is safe to log the error and to go on.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         self.may_have_ready = true;
-        let copy = self.copy_for_tracers(&envelope);
+        let copy = self.is_traced().then(|| envelope.clone());
         let result = self.checked(|raft| raft.step(envelope));
         if let Some(envelope) = copy {
             self.notify_tracers(&Call::Step { envelope: &envelope, is_sound: result.is_ok() });
@@ -590,9 +591,7 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     if raft.log.has_restore() {
         ready.restore = raft.log.take_restore();
     }
-    let write = raft.log.take_unwritten(&mut ready.entries);
-    ready.number = write.number;
-    ready.snapshot = write.snapshot;
+    (ready.number, ready.snapshot) = raft.log.take_unwritten(&mut ready.entries);
     if is_leader || !raft.outbox.immediate.is_empty() {
         swap(&mut raft.outbox.immediate, &mut ready.messages);
     }

@@ -5,7 +5,7 @@ use alloc::{sync::Arc, vec::Vec};
 use super::{
     progress,
     quorum::Membership,
-    raft::role::{Role, StateRole},
+    raft::role::StateRole,
     raw_node::RawNode,
     storage::{HardState, Snapshot},
     types::{LogIndex, NodeId},
@@ -141,10 +141,7 @@ impl RawNode {
     /// 0.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> usize {
-        match &self.raft.role {
-            Role::Leader(leader) => leader.uncommitted_bytes,
-            Role::Follower { .. } | Role::PreCandidate(_) | Role::Candidate(_) => 0,
-        }
+        self.raft.role.as_leader().map_or(0, |leader| leader.uncommitted_bytes)
     }
 
     /// The current term, vote and commit index. They may not be durable yet.
@@ -202,7 +199,7 @@ impl RawNode {
             durable: raft.log.durable(),
             applied: raft.log.applied(),
             progress: progress.unwrap_or_default(),
-            uncommitted_bytes: leader.map_or(0, |leader| leader.uncommitted_bytes),
+            uncommitted_bytes: self.uncommitted_bytes(),
             pending_reads: raft.pending_reads(),
             ignored: raft.ignored,
             elections: raft.elections,

@@ -43,41 +43,18 @@ pub enum Call<'a> {
     Other,
 }
 
-/// The tracers of a node. Release builds do not have any.
-#[derive(Default)]
-pub(super) struct Tracers {
-    #[cfg(debug_assertions)]
-    all: Vec<Box<dyn Tracer>>,
-}
-
 impl RawNode {
     /// Adds a tracer to this node. Release builds ignore it.
     #[doc(hidden)]
-    #[cfg_attr(
-        not(debug_assertions),
-        expect(clippy::unused_self, reason = "release builds have no witnesses")
-    )]
     pub fn add_tracer(&mut self, tracer: Box<dyn Tracer>) {
-        #[cfg(debug_assertions)]
-        {
-            self.tracers.all.push(tracer);
+        if cfg!(debug_assertions) {
+            self.tracers.push(tracer);
         }
-        #[cfg(not(debug_assertions))]
-        drop(tracer);
     }
 
     #[inline]
-    fn is_traced(&self) -> bool {
-        #[cfg(debug_assertions)]
-        return !self.tracers.all.is_empty();
-        #[cfg(not(debug_assertions))]
-        false
-    }
-
-    /// Returns a copy of the message for the tracers, if there are any.
-    #[inline]
-    pub(super) fn copy_for_tracers(&self, envelope: &Envelope) -> Option<Envelope> {
-        self.is_traced().then(|| envelope.clone())
+    pub(super) fn is_traced(&self) -> bool {
+        cfg!(debug_assertions) && !self.tracers.is_empty()
     }
 
     #[inline]
@@ -91,14 +68,11 @@ impl RawNode {
     /// Passes a call that has just ended to the tracers.
     #[inline]
     pub(super) fn notify_tracers(&mut self, call: &Call<'_>) {
-        #[cfg(debug_assertions)]
-        if !self.tracers.all.is_empty() {
-            let mut tracers = core::mem::take(&mut self.tracers.all);
+        if self.is_traced() {
+            let mut tracers = core::mem::take(&mut self.tracers);
             let last = self.raft.log.last_id();
             tracers.iter_mut().for_each(|tracer| tracer.after(call, self, last));
-            self.tracers.all = tracers;
+            self.tracers = tracers;
         }
-        #[cfg(not(debug_assertions))]
-        let _ = call;
     }
 }

@@ -68,12 +68,6 @@ pub(super) struct Log {
     storage: Box<dyn Storage>,
 }
 
-/// The write of one `Ready`.
-pub(super) struct Write {
-    pub(super) number: u64,
-    pub(super) snapshot: Option<Box<Snapshot>>,
-}
-
 impl Log {
     /// Creates the log from what `storage` has. `initial` is its [`Storage::initial_state`].
     pub(super) fn new(
@@ -380,8 +374,9 @@ impl Log {
         self.snapshot.is_some() || self.writes.handed_out() < self.last_index()
     }
 
-    /// Hands out everything that is to be written with the next `Ready`. The entries are added to `entries`.
-    pub(super) fn take_unwritten(&mut self, entries: &mut Vec<Entries>) -> Write {
+    /// Hands out everything that is to be written with the next `Ready`. The entries are added to `entries`. Returns the
+    /// number of the write, and its snapshot.
+    pub(super) fn take_unwritten(&mut self, entries: &mut Vec<Entries>) -> (u64, Option<Box<Snapshot>>) {
         let first = self.writes.handed_out().next();
         let has_entries = first <= self.last_index();
         if has_entries {
@@ -405,7 +400,7 @@ impl Log {
             "write {number} does not contain the last entry {}",
             self.last_id()
         );
-        Write { number, snapshot }
+        (number, snapshot)
     }
 
     pub(super) fn has_writes_in_progress(&self) -> bool {

@@ -3,8 +3,6 @@
 //! In the order of the conversation: what the leader sends, how a follower answers, and how the leader handles the
 //! answers.
 
-use alloc::vec::Vec;
-
 use bytes::Bytes;
 use slog::debug;
 
@@ -62,16 +60,13 @@ impl Raft {
         }
         leader.reads.close_round();
         let echo = leader.reads.echo();
-        let mut heartbeats = Vec::new();
         for (node, progress) in leader.progress.iter_mut() {
             // Beyond `matched`, the log of the follower may differ from the leader's, so nothing beyond it may be
             // called committed.
             let commit = committed.min(progress.matched);
             progress.commit_sent = progress.commit_sent.max(commit);
-            heartbeats.push((node, Message::Heartbeat { commit, echo: echo.clone() }));
-        }
-        for (node, heartbeat) in heartbeats {
-            self.send(node, heartbeat);
+            let message = Message::Heartbeat { commit, echo: echo.clone() };
+            self.outbox.immediate.push(Envelope { from: self.id, to: node, term: self.term, message });
         }
     }
 
@@ -80,13 +75,10 @@ impl Raft {
     pub(crate) fn announce_commit(&mut self) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
-        let mut notices = Vec::new();
         for (node, progress) in leader.progress.iter_mut().filter(|(_, p)| p.wants_commit_notice(committed)) {
             progress.commit_sent = committed.min(progress.matched);
-            notices.push((node, Message::CommitNotice { commit: progress.commit_sent }));
-        }
-        for (node, notice) in notices {
-            self.send(node, notice);
+            let message = Message::CommitNotice { commit: progress.commit_sent };
+            self.outbox.immediate.push(Envelope { from: self.id, to: node, term: self.term, message });
         }
     }
 

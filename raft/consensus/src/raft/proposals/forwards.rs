@@ -141,7 +141,7 @@ impl PendingForwards {
 
 impl SentForwards {
     fn match_own_entries(&mut self, own: NodeId, entries: &Entries) {
-        for entry in entries.iter().filter(|entry| !entry.context().is_none()) {
+        for entry in entries.iter().filter(|entry| !entry.context().is_empty()) {
             match ForwardId::from_context(entry.context()) {
                 Some(id) if id.origin == own => self.end(id.sequence, ForwardOutcome::Appended(entry.id)),
                 Some(_) | None => {}
