@@ -9,14 +9,12 @@ use super::format::{FormatError, Reader, put_number};
 use crate::{
     consensus::{LogIndex, Term},
     state_machine::Timestamp,
-    util::serde_index,
 };
 
 /// The id of a session. No two sessions have the same id, not even in different clusters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SessionId {
     /// The index of the entry that has opened the session. It distinguishes the sessions of one log.
-    #[serde(with = "serde_index")]
     pub index: LogIndex,
     /// The random number in that entry. It distinguishes sessions that were opened at the same index of different logs,
     /// for example before and after a backup was restored.

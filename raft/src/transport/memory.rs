@@ -86,11 +86,6 @@ impl MemNetwork {
         self.hub.write().cuts.extend([(one, other), (other, one)]);
     }
 
-    /// Drops messages from `from` to `to`. The other direction does not change.
-    pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
-        self.hub.write().cuts.insert((from, to));
-    }
-
     /// Heals the link between two nodes, in both directions.
     pub fn heal(&self, one: NodeId, other: NodeId) {
         self.hub.write().cuts.retain(|cut| *cut != (one, other) && *cut != (other, one));

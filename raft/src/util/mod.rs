@@ -9,5 +9,4 @@ pub(crate) mod notifier;
 pub(crate) mod pipe;
 pub(crate) mod push_exact;
 pub(crate) mod resource_errors;
-pub(crate) mod serde_index;
 pub(crate) mod small_bytes;

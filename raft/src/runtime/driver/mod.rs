@@ -39,7 +39,7 @@ use self::{
     },
     snapshot::{
         SnapshotTask,
-        checkpoint::{RecoveredState, recover_checkpoint},
+        checkpoint::recover_checkpoint,
         compaction::Compaction,
         rebuild::Rebuild,
         streaming::{StreamedSnapshots, StreamingStorage},
@@ -179,12 +179,10 @@ impl Driver {
     ) -> Result<(Self, Writer<W>, Applier<S>), StartError> {
         let options = options.into();
         options.validate()?;
-        let RecoveredState { contains, kept } = recover_checkpoint(
-            &mut state_machine,
-            &storage.reader(),
-            storage.reader().snapshot()?,
-            &mut config.applied,
-        )?;
+        let snapshot = storage.reader().snapshot()?;
+        let kept = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
+        let contains =
+            recover_checkpoint(&mut state_machine, &storage.reader(), snapshot, &mut config.applied)?;
         let machine = Machine {
             epoch: state_machine.epoch(),
             is_durable: state_machine.is_durable(),

@@ -63,11 +63,6 @@ impl CommitNotices {
         let is_due = |(_, turns): &mut (Envelope, u32)| is_tick || *turns >= TURNS;
         self.held.extract_if(.., is_due).map(|(notice, _)| notice).collect()
     }
-
-    /// Returns all notices, because nothing else is going to be sent soon.
-    pub(crate) fn take_all(&mut self) -> Vec<Envelope> {
-        self.held.drain(..).map(|(notice, _)| notice).collect()
-    }
 }
 
 /// Returns whether `node` learns from this message that the log is committed up to `least`, or further.

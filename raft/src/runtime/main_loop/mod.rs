@@ -194,7 +194,8 @@ impl MainLoop {
     /// # Errors
     /// Returns an error if the transport panicked.
     pub fn send_notices<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Halt> {
-        let mut all = self.notices.take_all();
+        // Nothing else is going to be sent soon, as after a tick.
+        let mut all = self.notices.end_turn(true);
         if all.is_empty() { Ok(()) } else { effects.send(&mut all) }
     }
 

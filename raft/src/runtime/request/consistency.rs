@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{consensus::LogIndex, util::serde_index};
+use crate::consensus::LogIndex;
 
 /// How current the answer to a query must be. A stronger level costs more.
 ///
@@ -46,5 +46,5 @@ pub enum Consistency {
     /// return it in its response, so that clients know it.
     ///
     /// This needs no messages. The query waits until this node has applied the entry at the index.
-    AtLeast(#[serde(with = "serde_index")] LogIndex),
+    AtLeast(LogIndex),
 }

@@ -141,8 +141,8 @@ impl<S: StateMachine> Applier<S> {
             }
             supervisor.begin_reload(&mut self.state_machine)?;
             let mut loaded = LogIndex::ZERO;
-            let recovered = recover_checkpoint(&mut self.state_machine, &*log, snapshot, &mut loaded)?;
-            (self.contains, self.durability) = (recovered.contains, Durability::Committed);
+            let contains = recover_checkpoint(&mut self.state_machine, &*log, snapshot, &mut loaded)?;
+            (self.contains, self.durability) = (contains, Durability::Committed);
             self.on_loaded(loaded.max(self.contains.index));
             reloaded = self.replay(&*log, loaded, last)?.then_some(last);
         }

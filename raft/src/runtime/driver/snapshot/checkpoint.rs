@@ -76,39 +76,30 @@ pub(crate) fn apply_and_commit<S: StateMachine>(
     Ok(response)
 }
 
-/// The state that a node finds when it starts.
-pub(crate) struct RecoveredState {
-    /// The last entry that the stored state of the state machine contains. Index 0 if the state machine does not store
-    /// its state itself.
-    pub(crate) contains: EntryId,
-    /// The index of the last entry in the current snapshot or checkpoint marker.
-    pub(crate) kept: LogIndex,
-}
-
 /// Prepares the state machine for the start. It begins with its own stored state, or with `snapshot` if
 /// that contains more. Sets `applied` to the last entry that need not be applied again.
+///
+/// Returns the last entry that the stored state of the state machine contains. Index 0 if the state machine does not store
+/// its state itself.
 pub(crate) fn recover_checkpoint(
     state_machine: &mut impl StateMachine,
     log: &dyn Storage,
     snapshot: Option<Snapshot>,
     applied: &mut LogIndex,
-) -> Result<RecoveredState, StartError> {
+) -> Result<EntryId, StartError> {
     let contains = recover(state_machine, log, snapshot.as_ref())?;
     *applied = (*applied).max(contains.index.min(log.last_index()?));
-    let Some(Snapshot { last, data, .. }) = snapshot else {
-        return Ok(RecoveredState { contains, kept: LogIndex::ZERO });
+    let Some(Snapshot { last, data, .. }) = snapshot.filter(|snapshot| snapshot.last.index > *applied) else {
+        return Ok(contains);
     };
-    if *applied >= last.index {
-        return Ok(RecoveredState { contains, kept: last.index });
-    }
     state_machine.restore(&mut *data.open().map_err(StorageError::Io)?)?;
     *applied = last.index;
     if !state_machine.is_durable() {
-        return Ok(RecoveredState { contains, kept: last.index });
+        return Ok(contains);
     }
     commit(state_machine, last)?.require_done()?;
     state_machine.sync()?;
-    Ok(RecoveredState { contains: last, kept: last.index })
+    Ok(last)
 }
 
 /// Returns the last entry that the state machine's own stored state contains, and checks that it fits the log.
