@@ -41,16 +41,12 @@ impl ProgressTracker {
         self.followers.retain(|(node, _)| keep(*node));
     }
 
-    fn position(&self, node: NodeId) -> Option<usize> {
-        self.followers.iter().position(|(follower, _)| *follower == node)
-    }
-
     pub(crate) fn of(&self, node: NodeId) -> Option<&Progress> {
-        self.position(node).map(|position| &self.followers[position].1)
+        self.iter().find(|(follower, _)| *follower == node).map(|(_, progress)| progress)
     }
 
     pub(crate) fn of_mut(&mut self, node: NodeId) -> Option<&mut Progress> {
-        self.position(node).map(|position| &mut self.followers[position].1)
+        self.iter_mut().find(|(follower, _)| *follower == node).map(|(_, progress)| progress)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Progress)> {

@@ -79,7 +79,7 @@ impl Raft {
         if snapshot.membership.voters.incoming.nodes().is_empty() {
             return Err(StepError::SnapshotWithoutVoters { from: leader, last });
         }
-        let matched = if self.is_stale(&snapshot) {
+        let matched = if last.index <= self.log.committed() {
             debug!(self.logger, "snapshot {last} holds nothing new -> ignore"; "commit" => %self.log.committed());
             self.log.committed()
         } else if self.log.contains(last)? {
@@ -105,11 +105,6 @@ impl Raft {
         };
         self.acknowledge(leader, matched);
         Ok(())
-    }
-
-    /// Whether a snapshot contains nothing that is not committed here already.
-    fn is_stale(&self, snapshot: &Snapshot) -> bool {
-        snapshot.last.index <= self.log.committed() || snapshot.last.index == LogIndex::ZERO
     }
 
     /// The transport reports the progress of a snapshot for `node`.
