@@ -145,14 +145,6 @@ impl TcpStream {
         }
     }
 
-    /// Returns the address of this end.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        match &self.0 {
-            Socket::Real(stream) => stream.local_addr(),
-            Socket::Simulated(own) => network()?.local_address(own.descriptor),
-        }
-    }
-
     /// Ends one direction or both, and wakes the threads that are blocked in it.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         match &self.0 {

@@ -23,10 +23,6 @@ pub struct RwLock<T: ?Sized>(parking_lot::RwLock<T>);
 #[derive(Default, Debug)]
 pub struct Condvar(parking_lot::Condvar);
 
-/// Tells why a wait has ended.
-#[derive(Clone, Copy, Debug)]
-pub struct WaitTimeoutResult(bool);
-
 /// On a simulated thread, waits until a lock is free, so that taking it does not block the real thread. No other thread
 /// can take it first, because simulated threads take turns only where they block.
 #[cold]
@@ -42,11 +38,6 @@ impl<T> Mutex<T> {
     /// Creates a lock that is free.
     pub const fn new(value: T) -> Self {
         Self(parking_lot::Mutex::new(value))
-    }
-
-    /// Returns the value.
-    pub fn into_inner(self) -> T {
-        self.0.into_inner()
     }
 }
 
@@ -158,46 +149,37 @@ impl Condvar {
     }
 
     /// Releases the lock until this thread is notified, or for `timeout`.
-    pub fn wait_for<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>, timeout: Duration) -> WaitTimeoutResult {
-        WaitTimeoutResult(match simulated() {
+    /// Returns whether the time has run out.
+    pub fn wait_for<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>, timeout: Duration) -> bool {
+        match simulated() {
             Some(env) => !unlocked(guard, || env.wait(self.key(), Some(timeout))),
             None => self.0.wait_for(guard, timeout).timed_out(),
-        })
+        }
     }
 
     /// Releases the lock until this thread is notified, or until `deadline`.
-    pub fn wait_until<T: ?Sized>(
-        &self,
-        guard: &mut MutexGuard<'_, T>,
-        deadline: Instant,
-    ) -> WaitTimeoutResult {
+    /// Returns whether the time has run out.
+    pub fn wait_until<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>, deadline: Instant) -> bool {
         match simulated() {
             Some(_) => self.wait_for(guard, deadline - Instant::now()),
-            None => WaitTimeoutResult(self.0.wait_until(guard, deadline.0).timed_out()),
+            None => self.0.wait_until(guard, deadline.0).timed_out(),
         }
     }
 
     /// Waits while `condition` holds, but for `timeout` at most.
+    /// Returns whether the time has run out.
     pub fn wait_while_for<T: ?Sized>(
         &self,
         guard: &mut MutexGuard<'_, T>,
         mut condition: impl FnMut(&mut T) -> bool,
         timeout: Duration,
-    ) -> WaitTimeoutResult {
+    ) -> bool {
         let start = Instant::now();
         while condition(guard) {
-            if self.wait_for(guard, timeout.saturating_sub(start.elapsed())).timed_out() {
-                return WaitTimeoutResult(true);
+            if self.wait_for(guard, timeout.saturating_sub(start.elapsed())) {
+                return true;
             }
         }
-        WaitTimeoutResult(false)
-    }
-}
-
-impl WaitTimeoutResult {
-    /// Returns whether the wait has ended because its time was over.
-    #[must_use]
-    pub fn timed_out(self) -> bool {
-        self.0
+        false
     }
 }

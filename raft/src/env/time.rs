@@ -40,18 +40,6 @@ impl Instant {
         self.0.saturating_duration_since(earlier.0)
     }
 
-    /// Does the same as [`saturating_duration_since`](Self::saturating_duration_since).
-    #[must_use]
-    pub fn duration_since(&self, earlier: Self) -> Duration {
-        self.saturating_duration_since(earlier)
-    }
-
-    /// Returns the time from `earlier` to this instant, or `None` if `earlier` is later.
-    #[must_use]
-    pub fn checked_duration_since(&self, earlier: Self) -> Option<Duration> {
-        self.0.checked_duration_since(earlier.0)
-    }
-
     /// Returns a later instant, or `None` if it cannot be represented.
     #[must_use]
     pub fn checked_add(&self, duration: Duration) -> Option<Self> {

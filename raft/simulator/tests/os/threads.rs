@@ -61,8 +61,8 @@ fn locks_exclude_other_threads_while_their_holder_is_blocked() {
             });
         }
         let mut count = shared.0.lock();
-        assert!(!shared.1.wait_while_for(&mut count, |count| *count < 4, 60 * SECOND).timed_out());
-        assert!(shared.1.wait_for(&mut count, SECOND).timed_out());
+        assert!(!shared.1.wait_while_for(&mut count, |count| *count < 4, 60 * SECOND));
+        assert!(shared.1.wait_for(&mut count, SECOND));
         assert!(*shared.2.read() > 1);
     });
 }

@@ -299,15 +299,8 @@ impl<T> LoopSender<T> {
     }
 
     /// Returns the number of waiting items.
-    #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.sender.len()
-    }
-
-    /// Returns whether no items are waiting.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 }
 

@@ -111,7 +111,7 @@ impl<T: Item> Queue<T> {
     pub(crate) fn wait(&self, deadline: Deadline) -> Woken {
         let mut state = self.state.lock();
         while !(state.is_delegated || state.is_interrupted || state.is_closed) {
-            if self.changed.wait_until(&mut state, deadline.instant()).timed_out() {
+            if self.changed.wait_until(&mut state, deadline.instant()) {
                 return Woken::Time;
             }
         }
