@@ -79,14 +79,6 @@ impl<T> Default for SmallQueue<T> {
     }
 }
 
-impl<T: PartialEq> PartialEq for SmallQueue<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl<T: Eq> Eq for SmallQueue<T> {}
-
 impl<T: fmt::Debug> fmt::Debug for SmallQueue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()

@@ -94,8 +94,7 @@ impl Unstable {
     /// Starts a write of all entries up to `last`, and returns its number.
     pub(super) fn begin(&mut self, last: LogIndex) -> u64 {
         debug_assert!(last >= self.handed_out, "a write up to {last} follows one up to {}", self.handed_out);
-        let number = self.next_number;
-        self.next_number += 1;
+        let number = self.begin_without_entries();
         self.pending.push_back(PendingWrite { number, last });
         self.handed_out = last;
         number

@@ -3,7 +3,7 @@
 use crate::{small_queue::SmallQueue, types::LogIndex};
 
 /// The appends that were sent and are not acknowledged yet. Their number and their size are limited.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Inflight {
     /// The last index and the size of each append, oldest first.
     appends: SmallQueue<(LogIndex, usize)>,

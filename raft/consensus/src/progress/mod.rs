@@ -14,7 +14,7 @@ use super::{
 };
 
 /// A follower, as its leader sees it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Progress {
     /// Up to this index, the follower's log is equal to the leader's, and durable.
     pub(crate) matched: LogIndex,
@@ -40,7 +40,7 @@ pub(crate) struct Progress {
 }
 
 /// How a leader sends appends to one follower.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum ProgressState {
     /// The leader does not know up to where the logs are equal. It sends one append at a time to find out.
     Probe {

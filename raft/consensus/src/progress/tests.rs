@@ -73,9 +73,9 @@ fn a_rejection_never_sends_the_leader_below_what_matches() {
 #[test]
 fn a_follower_that_lost_what_it_had_acknowledged_counts_for_no_more_than_it_holds() {
     let mut progress = replicating(5, 6);
-    let before = progress.clone();
+    let before = format!("{progress:?}");
     assert_eq!(progress.on_rejected(LogIndex(5), LogIndex(2)), Rejection::Acknowledged);
-    assert_eq!(progress, before, "the rejection may be late");
+    assert_eq!(format!("{progress:?}"), before, "the rejection may be late");
     assert!(progress.on_entries_lost(0, LogIndex(2)));
     assert_eq!((progress.matched, progress.next), (LogIndex::ZERO, LogIndex(3)));
     progress.on_accepted(LogIndex(5));
@@ -86,9 +86,9 @@ fn a_follower_that_lost_what_it_had_acknowledged_counts_for_no_more_than_it_hold
 #[test]
 fn a_rejection_changes_nothing_while_a_snapshot_is_under_way() {
     let mut progress = receiving();
-    let before = progress.clone();
+    let before = format!("{progress:?}");
     assert_eq!(progress.on_rejected(LogIndex(9), LogIndex(3)), Rejection::Stale);
-    assert_eq!(progress, before);
+    assert_eq!(format!("{progress:?}"), before);
 }
 
 #[test]

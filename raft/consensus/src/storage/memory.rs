@@ -114,12 +114,6 @@ impl Inner {
         debug_assert!(base.term <= last.term, "the log begins after {base}, and the snapshot ends at {last}");
     }
 
-    fn install(&mut self, snapshot: &Snapshot) {
-        self.log = InMemoryLog::after(snapshot.last);
-        self.snapshot = Some(snapshot.clone());
-        self.check();
-    }
-
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         match self.log.term(index) {
             Some(term) => Ok(term),
@@ -182,7 +176,9 @@ impl StorageWriter for MemStorage {
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         let mut inner = self.inner();
         if let Some(snapshot) = &ready.snapshot {
-            inner.install(snapshot);
+            inner.log = InMemoryLog::after(snapshot.last);
+            inner.snapshot = Some(Snapshot::clone(snapshot));
+            inner.check();
         }
         for run in &ready.entries {
             inner.append(run)?;

@@ -143,10 +143,9 @@ impl Raft {
         self.reads.tick(now, timeout);
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
-            match asked.reader {
-                Reader::Here(id) => self.reads.lose([id]),
-                // The node that has asked gives the read up by itself.
-                Reader::At(..) => {}
+            // If another node has asked, it gives the read up by itself.
+            if let Reader::Here(id) = asked.reader {
+                self.reads.lose([id]);
             }
         }
     }
