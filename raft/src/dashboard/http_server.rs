@@ -84,7 +84,7 @@ impl HttpServer {
                 self.accept();
                 round();
             }
-            match self.poll.poll(&mut events, Some(next_round.saturating_duration_since(Instant::now()))) {
+            match self.poll.poll(&mut events, Some(next_round - Instant::now())) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
                 _ => {}
             }

@@ -33,13 +33,6 @@ impl Instant {
         Self::now() - *self
     }
 
-    /// Returns the time from `earlier` to this instant, or zero if `earlier` is later.
-    #[inline]
-    #[must_use]
-    pub fn saturating_duration_since(&self, earlier: Self) -> Duration {
-        self.0.saturating_duration_since(earlier.0)
-    }
-
     /// Returns a later instant, or `None` if it cannot be represented.
     #[must_use]
     pub fn checked_add(&self, duration: Duration) -> Option<Self> {
@@ -67,14 +60,7 @@ impl AddAssign<Duration> for Instant {
     }
 }
 
-impl Sub<Duration> for Instant {
-    type Output = Self;
-
-    fn sub(self, duration: Duration) -> Self {
-        Self(self.0 - duration)
-    }
-}
-
+/// Returns zero if `earlier` is later.
 impl Sub for Instant {
     type Output = Duration;
 

@@ -162,7 +162,7 @@ impl Connection {
     /// If the client is slow to send a request or to read its responses, returns how many of the bytes in this account of the
     /// connection it has yet to transfer, and whether it has transferred any lately.
     pub(super) fn lag(&self, account: &Account, now: Instant) -> Option<(usize, bool)> {
-        let is_old = |since: Instant| now.saturating_duration_since(since) >= SLOW_AFTER;
+        let is_old = |since: Instant| now - since >= SLOW_AFTER;
         let (done, is_moving) = match (&self.responses, &self.admitted) {
             (Some(responses), _) if is_old(responses.since) => {
                 (responses.size - responses.rest.len(), !self.stalled_since.is_some_and(is_old))
@@ -201,7 +201,7 @@ impl Connection {
 
     /// Returns why the connection must be closed, if the client has not done anything for too long.
     pub(super) fn overdue(&self, now: Instant) -> Option<&'static str> {
-        let is_over = |since: Instant, timeout| now.saturating_duration_since(since) >= timeout;
+        let is_over = |since: Instant, timeout| now - since >= timeout;
         if self.stalled_since.is_some_and(|since| is_over(since, WRITE_TIMEOUT)) {
             Some("it does not read its responses")
         } else if self.is_incomplete && is_over(self.last_used, READ_TIMEOUT) {

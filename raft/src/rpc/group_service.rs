@@ -167,7 +167,7 @@ impl PendingRead {
     }
 
     async fn await_change(self, change: NextChange) -> Serving {
-        match timeout(self.watch_end.saturating_duration_since(Instant::now()), change.wait()).await {
+        match timeout(self.watch_end - Instant::now(), change.wait()).await {
             Some(Outcome::Applied(())) => self.queue(),
             Some(refused) => {
                 Serving::Ready(self.service.cluster.response_of(refused, |()| Response::Unknown))

@@ -23,7 +23,7 @@ impl SystemClock {
 
     /// Returns the time between the start of `earlier` and the start of this clock.
     pub(crate) fn since(&self, earlier: &Self) -> Duration {
-        self.start.saturating_duration_since(earlier.start)
+        self.start - earlier.start
     }
 }
 

@@ -175,12 +175,6 @@ impl fmt::Display for Damage {
 
 impl std::error::Error for Damage {}
 
-impl From<Damage> for StorageError {
-    fn from(damage: Damage) -> Self {
-        Self::Io(io::Error::new(io::ErrorKind::InvalidData, damage))
-    }
-}
-
 impl From<Damage> for io::Error {
     fn from(damage: Damage) -> Self {
         Self::new(io::ErrorKind::InvalidData, damage)

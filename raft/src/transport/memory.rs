@@ -32,7 +32,7 @@ use crate::{
 /// let transport = network.transport(NodeId(1)); // for Node::start
 /// // once the node runs: network.attach(NodeId(1), node.handle());
 /// network.cut(NodeId(1), NodeId(2));
-/// network.heal(NodeId(1), NodeId(2));
+/// network.heal_all();
 /// # drop(transport);
 /// ```
 #[derive(Clone, Default)]
@@ -84,11 +84,6 @@ impl MemNetwork {
     /// Cuts the link between two nodes, in both directions.
     pub fn cut(&self, one: NodeId, other: NodeId) {
         self.hub.write().cuts.extend([(one, other), (other, one)]);
-    }
-
-    /// Heals the link between two nodes, in both directions.
-    pub fn heal(&self, one: NodeId, other: NodeId) {
-        self.hub.write().cuts.retain(|cut| *cut != (one, other) && *cut != (other, one));
     }
 
     /// Cuts all links between `node` and the nodes that are attached now.

@@ -143,7 +143,7 @@ impl Watchdog {
     /// that time does not count.
     fn advance(&mut self) -> CheckTime {
         let before = std::mem::replace(&mut self.last_check, Instant::now());
-        self.time.now += self.last_check.saturating_duration_since(before).min(2 * INTERVAL);
+        self.time.now += (self.last_check - before).min(2 * INTERVAL);
         self.time
     }
 }

@@ -95,7 +95,7 @@ impl<J: Send + 'static> Worker<J> {
 
     /// Waits for jobs or for the time to flush. Returns whether the thread continues.
     fn step(work: &mut impl Work<J>, queue: &Receiver<J>) -> bool {
-        let until_flush = work.flush_at().map(|due| due.saturating_duration_since(Instant::now()));
+        let until_flush = work.flush_at().map(|due| due - Instant::now());
         if work.has_backlog() && until_flush != Some(Duration::ZERO) {
             return work.run(&mut queue.try_iter().take(queue.len()));
         }

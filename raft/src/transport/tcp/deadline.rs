@@ -23,7 +23,7 @@ impl Deadline {
     /// Returns the remaining time, or `None` if the deadline has passed. The result is never zero, which sockets would
     /// take for "no limit".
     pub(super) fn remaining(self) -> Option<Duration> {
-        Some(self.0.saturating_duration_since(Instant::now())).filter(|remaining| !remaining.is_zero())
+        Some(self.0 - Instant::now()).filter(|remaining| !remaining.is_zero())
     }
 
     pub(crate) fn has_passed(self) -> bool {
