@@ -41,10 +41,6 @@ impl StorageWriter for SlowDisk {
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.0.compact(snapshot, keep)
     }
-
-    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        self.0.snapshot()
-    }
 }
 
 fn main() -> Result<(), Failure> {

@@ -15,7 +15,7 @@
 use std::{
     collections::HashMap,
     error::Error,
-    io::{self, Write as _},
+    io::{self, BufRead as _, Write as _},
     thread,
     time::Duration,
 };
@@ -76,7 +76,7 @@ fn main() -> Result {
         }
     });
     thread::spawn(move || {
-        for line in io::stdin().split(b'\n').map_while(io::Result::ok) {
+        for line in io::stdin().lock().split(b'\n').map_while(io::Result::ok) {
             match serde_json::from_slice(&line) {
                 Ok(message) => sender.send(Input::Message(message))?,
                 Err(error) => eprintln!("ignored a line that is not a message: {error}"),

@@ -63,14 +63,14 @@
 //! no-op entry, so that it need not wait for a client's command (§8). Followers learn the commit index from the next
 //! message.
 //!
-//! # Proposals and reads: `proposals.rs`, `reads.rs`
+//! # Proposals and reads: `proposals`, `read_index`
 //!
 //! Commands of clients are **proposals**. A leader appends them, and a follower forwards them to the leader. A read
 //! does not have to be written to the log. The leader notes its commit index, and confirms with a round of heartbeats
 //! that no other leader has replaced it. The read is then answered by a state machine that has applied everything up to
 //! the noted index (thesis §6.4).
 //!
-//! # Who belongs to the cluster: `membership.rs`, and handing over: `transfer.rs`
+//! # Who belongs to the cluster: `conf_change.rs`, and handing over: `leader_transfer.rs`
 //!
 //! Changes of membership are entries in the log, too ([`ConfChange`]). Adding or removing a single voter is safe
 //! without further steps, because every majority before the change has a node in common with every majority after it.
@@ -86,7 +86,7 @@
 //! contains the term, the vote in that term, and the commit index. Before other nodes can rely on something, it must be
 //! durable. This applies above all to votes, and to acknowledgements of entries. But the core itself writes and sends
 //! nothing. It is a plain state machine: it takes messages, ticks and proposals, and returns a [`Ready`], which says
-//! what to send, to write and to apply, in which order. This makes every execution repeatable, and the core is the same
+//! what to send, to write and to apply. It holds each promise back until its write is durable. This makes every execution repeatable, and the core is the same
 //! in a server, in a test and in a simulation.
 //!
 //! # How to read the code
@@ -114,8 +114,8 @@
 //!
 //! # What is not here
 //!
-//! There are no threads, clocks, sockets, files or locks here, and no random numbers that do not come from the seed.
-//! These belong to the runtime. There is no state machine.
+//! A node has no threads, clocks, sockets, files or locks, and no random numbers that do not come from the seed.
+//! These belong to the runtime. There is no state machine. Without the default feature `std`, the crate is `no_std`.
 //!
 //! Byzantine faults are out of scope by design. A message that no correct node would send is refused ([`StepError`]),
 //! but a peer that lies consistently can break the agreement.
@@ -176,7 +176,6 @@ pub use bytes::{Bytes, BytesMut};
 pub use slog::Logger;
 
 /// Returns a logger that drops everything, for [`RawNode::new`].
-#[must_use]
 pub fn discard_logger() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }

@@ -306,6 +306,15 @@ impl RawNode {
         self.call(Raft::read_lease)
     }
 
+    /// Asks a quorum whether this node still leads. This is a [read](Self::read_index) that needs no state, so it does not
+    /// wait for a state machine that is behind. It ends with `ReadOutcome::At(LogIndex::ZERO)` if the node led when it asked.
+    ///
+    /// # Errors
+    /// [`ReadError::NoLeader`] if this node does not lead, or [`ReadError::Busy`].
+    pub fn verify_leader(&mut self) -> Result<ReadId, ReadError> {
+        self.call(Raft::verify_leader)
+    }
+
     /// Ends the lease of a leader. Call this when time has passed without ticks, for example because the process was
     /// suspended. Another leader may have been elected meanwhile.
     pub fn expire_lease(&mut self) {
@@ -541,7 +550,10 @@ impl RawNode {
     #[cold]
     fn fail(&mut self, error: UsageError) {
         if self.usage_error.is_none() {
-            error!(self.raft.logger, "{error}");
+            error!(
+                self.raft.logger,
+                "the program that drives this node has made a mistake, so the node stops: {error}"
+            );
             (self.usage_error, self.may_have_ready) = (Some(Box::new(error)), true);
         }
     }
@@ -564,7 +576,8 @@ impl RawNode {
         Ok(last.map(|last| Snapshot { last, membership: membership.clone(), data: data.into() }))
     }
 
-    /// Drops the applied entries up to `last` from memory. If storage has compacted them too, followers get a snapshot instead.
+    /// Drops the applied entries up to `last` from memory. This is optional. Without it, the node keeps up to
+    /// [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after storage has compacted them.
     pub fn release_entries(&mut self, last: LogIndex) {
         self.checked(|raft| raft.log.release(last));
     }

@@ -217,7 +217,8 @@ impl core::fmt::Display for TransferOutcome {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Proposed {
     /// This node leads, and has appended the proposal as this entry. It is committed when the entry with this id is
-    /// among [`Ready::committed_entries`]. It is lost if another entry is committed at that index.
+    /// among [`Ready::committed_entries`]. It is lost if a greater [id](EntryId) comes first, such as the no-op of a new leader.
+    /// After a [restore](Ready::restore), its outcome is unknown.
     Appended(EntryId),
     /// Another node leads, and the proposal is on its way there. A later [`Forward`] reports the outcome.
     Forwarded(ForwardId),

@@ -170,9 +170,12 @@ impl RawNode {
         !self.has_ready() && self.raft.can_quiesce(is_silent)
     }
 
-    /// The index up to which all changes of membership are settled. Compare it with the index of a change's entry. Once
+    /// The index up to which all changes of membership are settled. Once
     /// a change is settled, any majority of the new voters can elect a leader, and servers that were removed may be
     /// switched off.
+    ///
+    /// Compare it with the index of a change that was among [`Ready::conf_changes`](crate::Ready::conf_changes). The index of a
+    /// change that was only proposed is not enough, because the leader of a later term may put another entry there.
     ///
     /// A change is settled soon after the leader has [put it in effect](crate::Ready::conf_changes). Tell an operator only
     /// then that it is done. A node that loses leadership before that does not learn of it. In that case, look at the

@@ -32,7 +32,7 @@ use crate::{
 /// let transport = network.transport(NodeId(1)); // for Node::start
 /// // once the node runs: network.attach(NodeId(1), node.handle());
 /// network.cut(NodeId(1), NodeId(2));
-/// network.heal_all();
+/// network.heal(NodeId(1), NodeId(2));
 /// # drop(transport);
 /// ```
 #[derive(Clone, Default)]
@@ -84,6 +84,16 @@ impl MemNetwork {
     /// Cuts the link between two nodes, in both directions.
     pub fn cut(&self, one: NodeId, other: NodeId) {
         self.hub.write().cuts.extend([(one, other), (other, one)]);
+    }
+
+    /// Drops messages from `from` to `to`. The other direction does not change.
+    pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
+        self.hub.write().cuts.insert((from, to));
+    }
+
+    /// Heals the link between two nodes, in both directions.
+    pub fn heal(&self, one: NodeId, other: NodeId) {
+        self.hub.write().cuts.retain(|cut| *cut != (one, other) && *cut != (other, one));
     }
 
     /// Cuts all links between `node` and the nodes that are attached now.

@@ -94,7 +94,7 @@ impl Log {
         let last = EntryId { term: storage.term(last)?, index: last };
         let mut latest_change = LogIndex::ZERO;
         for_stored_changes(&*storage, applied.max(snapshot), last.index, |entry| {
-            latest_change = entry.id.index
+            latest_change = entry.id.index;
         })?;
         Ok(Self {
             storage,

@@ -116,7 +116,8 @@ pub trait Storage: Send {
     /// starts, and a leader sends it to a follower if the log no longer has the entries that the follower needs.
     ///
     /// # Errors
-    /// [`StorageError::SnapshotTemporarilyUnavailable`] if it is still being created. A leader then tries again later.
+    /// [`StorageError::SnapshotTemporarilyUnavailable`] if it is still being created. A leader then tries again later. A
+    /// node that needs the snapshot to start fails with this error.
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError>;
 }
 

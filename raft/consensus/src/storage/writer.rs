@@ -10,8 +10,8 @@ use crate::ready::Ready;
 /// A writer and the [`Storage`] of the core are two handles to the same log: the core reads what the writer has
 /// written.
 ///
-/// If you implement these traits, test them with `conformance::check` of the crate `quorate-simulator`. It checks every
-/// sentence of their documentation.
+/// If you implement these traits, test them with the module `conformance` of the crate `quorate-simulator`. It checks their
+/// documentation, except for what a power failure leaves behind.
 pub trait StorageWriter: Send {
     /// The read side of the same log.
     type Reader: Storage + 'static;

@@ -51,7 +51,7 @@ impl Driver {
             self.on_transfer(transfer);
         }
         for read in ready.reads.drain(..) {
-            self.guards.on_read(read, self.applied);
+            self.guards.on_read(read, self.applied, self.raw.hard_state().commit);
             self.queries.on_read(read);
             self.exports.iter_mut().for_each(|exports| exports.on_read(read));
         }

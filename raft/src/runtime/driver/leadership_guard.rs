@@ -71,13 +71,12 @@ impl GuardIssuer {
     }
 
     /// Handles the followers' answer to the question whether this node is still the leader, or a timeout. The state
-    /// machine contains all entries up to `applied`.
-    pub(crate) fn on_read(&mut self, read: Read, applied: LogIndex) {
+    /// machine contains all entries up to `applied`, and the log is committed up to `committed`.
+    pub(crate) fn on_read(&mut self, read: Read, applied: LogIndex, committed: LogIndex) {
         let Some(leading) = &mut self.leading else { return };
         let Some(position) = leading.asked.iter().position(|(id, _)| *id == read.id) else { return };
         let Some((_, asked_at)) = leading.asked.remove(position) else { return };
-        let ReadOutcome::At(committed) = read.outcome else { return };
-        if applied < *leading.must_apply.get_or_insert(committed) {
+        if read.outcome == ReadOutcome::Lost || applied < *leading.must_apply.get_or_insert(committed) {
             return;
         }
         let token = FencingToken { epoch: self.epoch, term: leading.term };
@@ -113,7 +112,7 @@ impl Driver {
         let term = (self.raw.role() == StateRole::Leader).then(|| self.raw.hard_state().term);
         // If this fails, too many reads are waiting. The next tick tries again.
         if self.guards.may_ask(term, self.counters.ticks)
-            && let Ok(id) = self.raw.read_index()
+            && let Ok(id) = self.raw.verify_leader()
             && let Some(leading) = &mut self.guards.leading
         {
             leading.asked.push_back((id, now));
@@ -122,10 +121,8 @@ impl Driver {
 
     /// If this node is the leader, makes it confirm that with a round of heartbeats, as for a linearizable read.
     pub fn confirm_leadership(&mut self) {
-        if self.raw.role() == StateRole::Leader {
-            // This fails if too many reads are waiting. Each of them confirms the leadership too.
-            let _refused = self.raw.read_index();
-        }
+        // This fails on a follower, or if too many reads are waiting. Each of them confirms the leadership too.
+        let _refused = self.raw.verify_leader();
     }
 
     /// Returns the latest leadership guard of this node. It may have expired.

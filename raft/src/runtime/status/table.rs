@@ -124,8 +124,8 @@ fn row(member: MemberReport) -> Row {
 
 fn describe_state(progress: &Progress) -> &'static str {
     match progress.state {
-        ProgressState::Probe { .. } => "probing",
-        ProgressState::Replicate { .. } => "replicating",
-        ProgressState::Snapshot { .. } => "receiving a snapshot",
+        ProgressState::Probe => "probing",
+        ProgressState::Replicate => "replicating",
+        ProgressState::Snapshot => "receiving a snapshot",
     }
 }

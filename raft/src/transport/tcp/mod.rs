@@ -45,7 +45,6 @@
 //! # A cluster of three
 //! ```
 //! use std::{
-//!     hash::{BuildHasher as _, RandomState},
 //!     io::Read,
 //! };
 //!
@@ -103,7 +102,7 @@
 //!         transport.set_peer(peer, other.local_address().to_string());
 //!     }
 //!     // The seed must be different for every node and every start.
-//!     let config = Config::new(node, RandomState::new().hash_one(node));
+//!     let config = Config::with_random_seed(node);
 //!     let sender = transport.sender();
 //!     let started = Node::start(config, Options::default(), Count(0), storage, sender, logger.clone())?;
 //!     transport.attach(started.handle());
@@ -371,7 +370,7 @@ impl TcpTransport {
         TcpSender::new(Arc::clone(&self.running.0), group)
     }
 
-    /// Delivers received messages to `inbox`, which is the [`Handle`](crate::Handle) of the node. Messages that arrive
+    /// Delivers received messages to `inbox`, such as the [`Handle`](crate::Handle) of a node. Messages that arrive
     /// before this call are dropped.
     pub fn attach(&self, inbox: impl Inbox) {
         self.attach_group(GroupId::MAIN, self.running.0.identity.node, inbox);

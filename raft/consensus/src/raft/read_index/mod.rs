@@ -41,6 +41,15 @@ impl Raft {
         Ok(id)
     }
 
+    /// Starts a read that needs no entries, on a leader.
+    pub(crate) fn verify_leader(&mut self) -> Result<ReadId, ReadError> {
+        self.role.as_leader().ok_or(ReadError::NoLeader)?;
+        self.check_read_limit()?;
+        let id = self.reads.next_id();
+        self.begin_read(SentRead { reader: Reader::Stateless(id), follows: false, since: self.now });
+        Ok(id)
+    }
+
     fn check_read_limit(&self) -> Result<(), ReadError> {
         let pending = self.pending_reads();
         if pending < self.config.max_pending_reads { Ok(()) } else { Err(ReadError::Busy { pending }) }
@@ -144,7 +153,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
             // If another node has asked, it gives the read up by itself.
-            if let Reader::Here(id) = asked.reader {
+            if let Reader::Here(id) | Reader::Stateless(id) = asked.reader {
                 self.reads.lose([id]);
             }
         }
@@ -186,6 +195,7 @@ impl Raft {
             debug_assert!(index <= committed, "a read sees entry {index}, and only {committed} is committed");
             match asked.reader {
                 Reader::Here(id) => self.reads.confirm(id, index, self.log.applying()),
+                Reader::Stateless(id) => self.reads.confirm(id, LogIndex::ZERO, self.log.applying()),
                 Reader::At(node, token) => self.send(node, Message::ReadIndexResponse { token, index }),
             }
         }

@@ -45,6 +45,8 @@ pub(crate) struct WaitingRead {
 /// Where the read comes from: a client of this node, or another node.
 pub(crate) enum Reader {
     Here(ReadId),
+    /// A client of this node that only asks whether the node still leads.
+    Stateless(ReadId),
     At(NodeId, Bytes),
 }
 
@@ -186,7 +188,7 @@ impl LeaderReads {
     pub(crate) fn local_ids(&self) -> impl Iterator<Item = ReadId> {
         let asked = self.waiting.iter().map(|read| &read.asked).chain(&self.early);
         asked.filter_map(|asked| match &asked.reader {
-            Reader::Here(id) => Some(*id),
+            Reader::Here(id) | Reader::Stateless(id) => Some(*id),
             Reader::At(..) => None,
         })
     }

@@ -257,8 +257,7 @@ impl MembershipOperation {
         let progress_of = |node| status.progress.iter().find(|(member, _)| *member == node);
         let has_round = |node| progress_of(node).is_some_and(|(_, progress)| progress.matched >= round.last);
         let is_receiving = |node: &NodeId| {
-            progress_of(*node)
-                .is_some_and(|(_, progress)| matches!(progress.state, ProgressState::Snapshot { .. }))
+            progress_of(*node).is_some_and(|(_, progress)| matches!(progress.state, ProgressState::Snapshot))
         };
         if self.new_voters.iter().any(is_receiving) {
             // The time for receiving a snapshot does not count. If the transfer stalls, the leader notices that by

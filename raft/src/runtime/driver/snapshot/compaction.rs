@@ -210,7 +210,7 @@ impl Compaction {
         let is_catching_up = |(_, progress): &(NodeId, Progress)| {
             // It has not even reached the previous snapshot. A follower that is only a moment behind does not count.
             let is_far_behind =
-                matches!(progress.state, ProgressState::Replicate { .. }) && progress.matched < self.kept;
+                matches!(progress.state, ProgressState::Replicate) && progress.matched < self.kept;
             progress.covered() >= base && (progress.snapshot.is_some() || is_far_behind)
         };
         let retention_bytes =

@@ -169,3 +169,25 @@ fn the_epoch_of_the_options_counts_if_the_state_machine_has_none() {
     (0..2 * ELECTION).for_each(|_| timed.tick());
     assert_eq!(timed.holder(), Some((NodeId(1), FencingToken { epoch: 7, term: Term(1) })));
 }
+
+/// A guard needs only the answers of the followers. A program that has overloaded its leader must not lose it.
+#[test]
+fn a_leader_keeps_its_guard_while_its_state_machine_is_far_behind() {
+    let mut timed = Timed::new();
+    for ((node, storage), id) in timed.cluster.nodes.iter_mut().zip(&timed.cluster.storages).zip(1..) {
+        let config = Config { max_applying_bytes: 1, ..Config::new(NodeId(id), id) };
+        *node = Member::new(config, storage, &options());
+    }
+    timed.cluster.settle();
+    timed.cluster.node(1).campaign();
+    timed.cluster.settle();
+    (0..2 * ELECTION).for_each(|_| timed.tick());
+    assert_eq!(timed.holder(), Some((NodeId(1), token(2))));
+    timed.cluster.stalled.insert(1);
+    for tick in 0..ELECTION {
+        timed.cluster.propose(1, "a").on_done(drop);
+        timed.tick();
+        assert_eq!(timed.cluster.node(1).raw().role(), StateRole::Leader);
+        assert_eq!(timed.holder(), Some((NodeId(1), token(2))), "after {tick} ticks");
+    }
+}

@@ -106,7 +106,7 @@ impl Cluster {
     fn snapshot_under_way(&mut self) -> Option<LogIndex> {
         let status = self.node(1).status().core;
         let (_, progress) = status.progress.iter().find(|(node, _)| *node == NodeId(3)).unwrap();
-        matches!(progress.state, ProgressState::Snapshot { .. }).then(|| progress.covered())
+        matches!(progress.state, ProgressState::Snapshot).then(|| progress.covered())
     }
 
     /// Delivers the snapshot. From now on, no messages are lost.
