@@ -45,7 +45,7 @@ const PRECONDITION_FAILED: u32 = 22;
 enum Input {
     Message(Message),
     Tick,
-    EndOfInput,
+    End,
 }
 
 /// One line of Maelstrom's protocol. A client's request is also what the log stores, so an entry says whom to answer.
@@ -82,7 +82,7 @@ fn main() -> Result {
                 Err(error) => eprintln!("ignored a line that is not a message: {error}"),
             }
         }
-        sender.send(Input::EndOfInput)
+        sender.send(Input::End)
     });
     // The first message of Maelstrom names the nodes. Messages of faster nodes may come before it, and are dropped.
     for input in &inputs {
@@ -93,7 +93,7 @@ fn main() -> Result {
                 }
             }
             Input::Tick => {}
-            Input::EndOfInput => break,
+            Input::End => break,
         }
     }
     Ok(())
@@ -140,7 +140,7 @@ impl Node {
             match input {
                 Input::Message(message) => self.on_message(message)?,
                 Input::Tick => self.raw.tick(),
-                Input::EndOfInput => break,
+                Input::End => break,
             }
             while self.raw.has_ready() {
                 self.handle_ready()?;

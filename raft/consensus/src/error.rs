@@ -116,7 +116,7 @@ pub enum UsageError {
         /// The number of the last `Ready`.
         number: u64,
     },
-    /// A `Ready` was given back twice, or reported before the node had returned it.
+    /// A `Ready` was given back twice or to another node, or reported before the node had returned it.
     #[error(
         "this node does not wait for Ready {number}: give each Ready back once, to the node that has returned it"
     )]
@@ -327,7 +327,7 @@ pub enum CampaignError {
 
 crate::debug_as_display!(CampaignError);
 
-/// Why a message was refused. The node has not changed, and can go on.
+/// Why a message was refused. The node can go on, though it may have adopted the term of the message and followed its sender.
 ///
 /// Only messages that no correct node could have sent are errors. Late messages, such as the answers of a node that was
 /// removed, are ignored, and counted in [`Status::ignored`](super::Status::ignored).

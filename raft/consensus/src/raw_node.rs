@@ -20,6 +20,7 @@ use super::{
     quorum::ConfChange,
     raft::Raft,
     ready::{Leadership, Proposed, ReadId, Ready},
+    small_queue::SmallQueue,
     storage::{HardState, Snapshot, SnapshotData, Storage, StorageError},
     tracer::{Call, Tracer},
     types::{EntryId, LogIndex, NodeId, Term},
@@ -130,8 +131,8 @@ pub struct RawNode {
     spare: Option<Box<Ready>>,
     /// The number of the last `Ready` that was given back.
     advanced: u64,
-    /// The number of the latest write that changes the term or the vote, until it is reported.
-    unverified_vote: Option<u64>,
+    /// The writes that change the term or the vote, with their numbers, until they are reported.
+    unverified_votes: SmallQueue<(u64, HardState)>,
     /// As the last Ready said.
     hard_state: HardState,
     pub(super) raft: Raft,
@@ -167,7 +168,7 @@ impl RawNode {
             usage_error: None,
             spare: None,
             advanced: 0,
-            unverified_vote: None,
+            unverified_votes: SmallQueue::EMPTY,
             hard_state: HardState { commit, ..raft.hard_state() },
             leadership: raft.leadership(),
             raft,
@@ -197,8 +198,8 @@ impl RawNode {
     /// Handles a message from another node.
     ///
     /// # Errors
-    /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. The message then counts as
-    /// lost, so it is safe to log the error and to go on.
+    /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. It is safe to log the
+    /// error and to go on.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         self.may_have_ready = true;
         let copy = self.is_traced().then(|| envelope.clone());
@@ -349,12 +350,12 @@ impl RawNode {
         self.call(|raft| raft.is_storage_full = is_full);
     }
 
-    /// Whether [`ready`](Self::ready) would return any work, or an error.
+    /// Whether [`ready`](Self::ready) has work, or a mistake to report. A `Ready` that was dropped shows after the next input.
     #[must_use]
     #[inline]
     pub fn has_ready(&self) -> bool {
         debug_assert!(self.may_have_ready || !self.has_work(), "what gave it something to do did not say so");
-        self.may_have_ready && self.has_work() || self.raft.outbox.has_persisted()
+        self.may_have_ready && (self.has_work() || self.awaits_advance()) || self.raft.outbox.has_persisted()
     }
 
     fn has_work(&self) -> bool {
@@ -372,6 +373,10 @@ impl RawNode {
             || self.usage_error.is_some()
     }
 
+    fn awaits_advance(&self) -> bool {
+        self.advanced + 1 != self.raft.log.next_write()
+    }
+
     fn has_state_changed(&self) -> bool {
         self.raft.hard_state() != self.hard_state || self.raft.leadership() != self.leadership
     }
@@ -383,7 +388,7 @@ impl RawNode {
     /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop the node then. An
     /// error of storage loses nothing: if `ready` is called again all the same, it returns everything.
     pub fn ready(&mut self) -> Result<Box<Ready>, ReadyError> {
-        if self.advanced + 1 != self.raft.log.next_write() {
+        if self.awaits_advance() {
             self.fail(UsageError::NotAdvanced { number: self.advanced + 1 });
         }
         if let Some(error) = &self.usage_error {
@@ -428,7 +433,9 @@ impl RawNode {
             let HardState { term, vote, has_lost_entries, .. } = self.hard_state;
             votes_changed = (self.raft.term, self.raft.vote, self.raft.has_lost_entries())
                 != (term, vote, has_lost_entries);
-            self.unverified_vote = votes_changed.then_some(ready.number).or(self.unverified_vote);
+            if votes_changed {
+                self.unverified_votes.push_back((ready.number, self.raft.hard_state()));
+            }
         }
         // If a change of membership is among the committed entries, the commit index must be durable too. Otherwise,
         // after a crash, this node would not know that the change is in effect, and would ask removed members for their
@@ -485,8 +492,10 @@ impl RawNode {
     /// [`advance_apply_to`](Self::advance_apply_to) when they are applied.
     #[inline]
     pub fn advance_append_async(&mut self, ready: &Ready) {
+        let is_expected =
+            self.awaits_advance() && (ready.number, ready.seed) == (self.advanced + 1, self.raft.config.seed);
         self.advanced += 1;
-        if ready.number != self.advanced || ready.number >= self.raft.log.next_write() {
+        if !is_expected {
             self.fail(UsageError::UnexpectedReady { number: ready.number });
         } else if let Some(snapshot) = &ready.restore {
             self.fail(UsageError::NotRestored { last: snapshot.last });
@@ -506,7 +515,7 @@ impl RawNode {
         if number >= self.raft.log.next_write() {
             return self.fail(UsageError::UnexpectedReady { number });
         }
-        if self.raft.awaits_write() || self.unverified_vote.is_some() {
+        if self.raft.awaits_write() || !self.unverified_votes.is_empty() {
             self.verify_and_count_write(number);
         } else {
             self.raft.outbox.persisted = number;
@@ -517,8 +526,12 @@ impl RawNode {
     #[inline(never)]
     fn verify_and_count_write(&mut self, number: u64) {
         // The node is about to make promises about this write. So look whether the driver has really executed it.
-        let vote = self.unverified_vote.take_if(|write| *write <= number).map(|_| &self.hard_state);
-        if self.raft.log.storage_lacks(number, vote) {
+        let mut is_missing = self.raft.log.storage_lacks_entries(number);
+        while let Some(&(_, written)) = self.unverified_votes.front().filter(|(write, _)| *write <= number) {
+            is_missing |= self.raft.log.storage_lacks_vote(written);
+            self.unverified_votes.pop_front();
+        }
+        if is_missing {
             return self.fail(UsageError::NotWritten { number });
         }
         self.raft.outbox.persisted = number;
@@ -604,6 +617,7 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     if raft.log.has_restore() {
         ready.restore = raft.log.take_restore();
     }
+    ready.seed = raft.config.seed;
     (ready.number, ready.snapshot) = raft.log.take_unwritten(&mut ready.entries);
     if is_leader || !raft.outbox.immediate.is_empty() {
         swap(&mut raft.outbox.immediate, &mut ready.messages);

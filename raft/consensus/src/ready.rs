@@ -32,6 +32,9 @@ pub struct Ready {
     /// The number of this `Ready`, for [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready). It counts up from 1.
     pub number: u64,
 
+    /// The [seed](crate::Config::seed) of the node, by which it recognizes its own `Ready`s.
+    pub seed: u64,
+
     /// The leader and the role of this node, if either has changed since the last `Ready`.
     pub leadership: Option<Leadership>,
 

@@ -417,19 +417,27 @@ impl Log {
         self.writes.next_number()
     }
 
-    /// Whether storage certainly lacks something that was handed out to be written up to the write `number`: the last
-    /// entry, or the term and the vote of `hard_state`. Later writes may have been executed too.
+    /// Whether storage certainly lacks the first or the last entry of a write up to `number` that is not reported yet. Later
+    /// writes may have been executed too. Entries that this log has replaced since then are not looked for.
     #[inline]
-    pub(super) fn storage_lacks(&self, number: u64, hard_state: Option<&HardState>) -> bool {
-        let lacks_entry = |index| match self.storage.term(index) {
+    pub(super) fn storage_lacks_entries(&self, number: u64) -> bool {
+        let lacks = |index| match self.storage.term(index) {
             Ok(term) => self.runs.term(index).is_some_and(|expected| expected != term),
             Err(error) => matches!(error, StorageError::Unavailable(_)),
         };
-        let lacks_vote = |expected: &HardState| {
-            let stored = self.storage.initial_state().map(|state| state.hard_state);
-            stored.is_ok_and(|stored| (stored.term, stored.vote) != (expected.term, expected.vote))
-        };
-        self.writes.newly_durable(number).is_some_and(lacks_entry) || hard_state.is_some_and(lacks_vote)
+        let mut before = self.durable();
+        self.writes.ends_up_to(number).any(|last| {
+            let first = core::mem::replace(&mut before, last).next();
+            first <= last && lacks(last) || first < last && lacks(first)
+        })
+    }
+
+    /// Whether storage certainly has neither the term and the vote of `written`, nor later ones.
+    pub(super) fn storage_lacks_vote(&self, written: HardState) -> bool {
+        self.storage.initial_state().is_ok_and(|RaftState { hard_state: stored, .. }| {
+            let has_other_vote = written.vote.is_some() && stored.vote != written.vote;
+            stored.term < written.term || stored.term == written.term && has_other_vote
+        })
     }
 
     /// All writes up to this number are durable. Returns whether more of the log is durable than before.

@@ -107,11 +107,10 @@ impl Unstable {
         number
     }
 
-    /// The last entry that [`finish`](Self::finish) would make durable, if it is not durable yet.
+    /// The last entry of each write in progress up to this number.
     #[inline]
-    pub(super) fn newly_durable(&self, number: u64) -> Option<LogIndex> {
-        let done = self.pending.iter().take_while(|write| write.number <= number);
-        done.last().map(|write| write.last).filter(|last| *last > self.durable)
+    pub(super) fn ends_up_to(&self, number: u64) -> impl Iterator<Item = LogIndex> {
+        self.pending.iter().take_while(move |write| write.number <= number).map(|write| write.last)
     }
 
     /// All writes up to this number are durable. Numbers may be left out, or be reported twice. Returns whether more of

@@ -361,9 +361,6 @@ impl Raft {
         granted: bool,
         committed: Option<EntryId>,
     ) -> Result<(), StepError> {
-        if self.ignore_non_voter(voter) {
-            return Ok(());
-        }
         self.learn_commit(voter, committed)?;
         if granted && term != self.term.next() {
             // This grant belongs to an earlier round of pre-votes.
@@ -381,22 +378,9 @@ impl Raft {
         granted: bool,
         committed: Option<EntryId>,
     ) -> Result<(), StepError> {
-        if self.ignore_non_voter(voter) {
-            return Ok(());
-        }
         self.learn_commit(voter, committed)?;
         self.count_vote(voter, granted);
         Ok(())
-    }
-
-    /// Ignores the answer of a node without a vote, and returns whether it was one. The node may have lost its vote since it
-    /// was asked.
-    fn ignore_non_voter(&mut self, node: NodeId) -> bool {
-        let is_ignored = !self.membership.voters.contains(node);
-        if is_ignored {
-            self.ignore(node, "a vote", "the sender is no voter");
-        }
-        is_ignored
     }
 
     fn count_pre_vote(&mut self, voter: NodeId, granted: bool) {

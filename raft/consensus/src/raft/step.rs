@@ -165,6 +165,9 @@ impl Raft {
                 Message::VoteRequest { last, priority, committed, transfer },
                 Follower | PreCandidate | Candidate | Leader,
             ) => return self.on_vote_request(from, Candidacy { last, priority, committed }, transfer),
+            // The sender may have lost its vote since it was asked.
+            (Message::PreVoteResponse { .. } | Message::VoteResponse { .. }, PreCandidate | Candidate)
+                if !self.membership.voters.contains(from) => self.ignore(from, name, "the sender is no voter"),
             (Message::PreVoteResponse { granted, committed }, PreCandidate) => {
                 return self.on_pre_vote_response(from, term, granted, committed);
             }

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use harness::{envelope, run_after};
 use quorate_consensus::{
-    ChangeStep, ConfChange, Config, Envelope, LogIndex, MemStorage, Membership, Message, NodeId, RawNode,
-    ReadOutcome, Ready, ReadyError, StateRole, Storage as _, StorageError, StorageWriter as _, UsageError,
-    discard_logger,
+    ChangeStep, ConfChange, Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId,
+    RawNode, ReadOutcome, Ready, ReadyError, StateRole, Storage as _, StorageError, StorageWriter as _,
+    UsageError, discard_logger,
 };
 
 /// A node whose state is the text of all commands.
@@ -263,25 +264,60 @@ fn entries_or_snapshot_that_were_not_written_are_an_error() {
 }
 
 #[test]
-fn vote_that_was_not_written_is_an_error() {
-    let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
-    let mut node = Node::start(3, storage, LogIndex::ZERO);
-    let last = quorate_consensus::EntryId::ZERO;
-    let request = Message::VoteRequest { last, priority: 0, committed: None, transfer: true };
-    node.raw.step(harness::envelope(1, 3, 1, request)).unwrap();
-    let ready = node.raw.ready().unwrap();
-    assert_eq!(ready.hard_state.unwrap().vote, Some(NodeId(1)));
-    node.raw.advance(ready);
+fn vote_that_was_not_written_is_an_error_even_if_a_later_one_is_in_progress() {
+    let mut node = Node::start(3, MemStorage::with_voters([1, 2, 3].map(NodeId)), LogIndex::ZERO);
+    for candidate in [1, 2] {
+        let request =
+            Message::VoteRequest { last: EntryId::ZERO, priority: 0, committed: None, transfer: true };
+        node.raw.step(envelope(candidate, 3, candidate, request)).unwrap();
+        let ready = node.raw.ready().unwrap();
+        assert_eq!(ready.hard_state.unwrap().vote, Some(NodeId(candidate)));
+        node.raw.advance_append_async(&ready);
+    }
+    node.raw.on_persist_ready(1);
     assert_eq!(node.usage_error(), UsageError::NotWritten { number: 1 });
 }
 
+/// The storage has an older entry at the same index, so the next write leaves no gap.
 #[test]
-fn dropped_ready_is_an_error() {
+fn skipped_replacement_of_an_entry_is_an_error() {
+    for is_one_ready in [false, true] {
+        let mut node = Node::start(3, MemStorage::with_voters([1, 2, 3].map(NodeId)), LogIndex::ZERO);
+        let append = |term, previous: EntryId| {
+            let entries = run_after(previous.index.0, &[term]);
+            envelope(term, 3, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
+        };
+        node.raw.step(append(1, EntryId::ZERO)).unwrap();
+        node.run();
+        node.raw.step(append(2, EntryId::ZERO)).unwrap();
+        node.storage.set_hard_state(node.raw.hard_state());
+        if !is_one_ready {
+            let skipped = node.raw.ready().unwrap();
+            node.raw.advance_append_async(&skipped);
+        }
+        node.raw.step(append(2, EntryId::new(2, 1))).unwrap();
+        let ready = node.raw.ready().unwrap();
+        node.storage.append(&run_after(1, &[2])).unwrap();
+        node.raw.advance(ready);
+        assert!(matches!(node.usage_error(), UsageError::NotWritten { .. }));
+    }
+}
+
+#[test]
+fn dropped_ready_is_an_error_after_the_next_tick() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     let number = cluster.ready_with_entry().number;
     let node = cluster.node(3);
-    assert!(node.raw.ready().is_err());
+    node.raw.tick();
     assert_eq!(node.usage_error(), UsageError::NotAdvanced { number });
+}
+
+#[test]
+fn ready_of_another_node_is_an_error() {
+    let [mut one, mut other] = [1, 2].map(|id| Node::start(id, MemStorage::new(), LogIndex::ZERO));
+    drop(one.raw.ready().unwrap());
+    one.raw.advance(other.raw.ready().unwrap());
+    assert_eq!(one.usage_error(), UsageError::UnexpectedReady { number: 1 });
 }
 
 #[test]
