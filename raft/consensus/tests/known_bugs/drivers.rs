@@ -178,6 +178,18 @@ fn restart_with_empty_state_restores_the_snapshot_and_repeats_no_kept_entry() {
 }
 
 #[test]
+fn restart_behind_the_snapshot_repeats_no_kept_change() {
+    let mut cluster = Cluster::with_voters(&[1]);
+    let applied = cluster.change(ChangeStep::AddVoter(NodeId(2)));
+    cluster.change(ChangeStep::Remove(NodeId(2)));
+    let old = cluster.node(1);
+    old.compact(10);
+    let mut node = Node::start(1, old.storage.clone(), applied);
+    node.run();
+    assert_eq!(*node.raw.membership(), voters(&[1]));
+}
+
+#[test]
 fn removal_takes_effect_without_help_and_late_answers_are_ignored() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     cluster.node(1).raw.propose("a").unwrap();

@@ -41,6 +41,8 @@ struct Reader {
     /// Whether it always returns all of its entries, whatever it was asked for.
     is_generous: bool,
     has_lost_snapshot: bool,
+    /// The index that it reports for its snapshot, instead of the true one.
+    snapshot_index: Option<LogIndex>,
 }
 
 impl Reader {
@@ -50,6 +52,7 @@ impl Reader {
             reads_left: Arc::new(usize::MAX.into()),
             is_generous: false,
             has_lost_snapshot: false,
+            snapshot_index: None,
         }
     }
 
@@ -63,7 +66,8 @@ impl Reader {
 
 impl Storage for Reader {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
-        self.disk.initial_state()
+        let state = self.disk.initial_state()?;
+        Ok(RaftState { snapshot_index: self.snapshot_index.unwrap_or(state.snapshot_index), ..state })
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
@@ -237,6 +241,11 @@ fn c21_what_a_disk_has_lost_is_missed() {
     compact(&without_its_beginning, EntryId::new(1, 2));
     let reader = Reader { has_lost_snapshot: true, ..Reader::new(&without_its_beginning) };
     assert!(matches!(RawNode::new(config(), reader, logger()), Err(NewError::SnapshotMissing { .. })));
+    // The log has only entry 3.
+    for index in [1, 4] {
+        let reader = Reader { snapshot_index: Some(LogIndex(index)), ..Reader::new(&without_its_beginning) };
+        assert!(matches!(RawNode::new(config(), reader, logger()), Err(NewError::SnapshotOutsideLog { .. })));
+    }
     let sound = disk(&[1, 1, 1], 1, 3);
     for reads in 0..2 {
         assert!(
