@@ -319,7 +319,7 @@ fn programs(bug: Option<Bug>, refusals: &Rc<Cell<usize>>) -> Typed {
 fn no_write_is_lost_while_slots_move() {
     let refusals = Rc::default();
     let checked = Simulation::check(
-        1..=3,
+        1..=4,
         |simulation| short(simulation).restores().extreme_arguments(),
         || programs(None, &refusals),
     );
