@@ -68,16 +68,6 @@ pub(crate) mod sync {
     #[derive(Default)]
     pub(crate) struct Condvar(loom::sync::Condvar);
 
-    /// Tells that a wait has not timed out.
-    pub(crate) struct Notified;
-
-    impl Notified {
-        #[expect(clippy::unused_self, reason = "the real type has this method")]
-        pub(crate) fn timed_out(&self) -> bool {
-            false
-        }
-    }
-
     impl Condvar {
         pub(crate) fn new() -> Self {
             Self::default()
@@ -96,14 +86,14 @@ pub(crate) mod sync {
             guard.0 = Some(self.0.wait(waiting).unwrap_or_else(PoisonError::into_inner));
         }
 
-        pub(crate) fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, _timeout: Duration) -> Notified {
+        pub(crate) fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, _timeout: Duration) -> bool {
             self.wait(guard);
-            Notified
+            false
         }
 
-        pub(crate) fn wait_until<T>(&self, guard: &mut MutexGuard<'_, T>, _deadline: Instant) -> Notified {
+        pub(crate) fn wait_until<T>(&self, guard: &mut MutexGuard<'_, T>, _deadline: Instant) -> bool {
             self.wait(guard);
-            Notified
+            false
         }
     }
 }
