@@ -8,7 +8,6 @@ use slog::{Logger, error};
 
 use super::{
     config::Config,
-    entries::Entries,
     entry::{Entry, Proposal},
     error::{
         CampaignError, ConfChangeError, NewError, ProposeError, ReadError, ReadyError, StepError,
@@ -184,15 +183,12 @@ impl RawNode {
         result
     }
 
+    #[inline(always)]
     fn checked<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
-        if cfg!(debug_assertions) {
-            let before = StateBeforeCall::capture(&self.raft);
-            let result = call(&mut self.raft);
-            before.check(&self.raft);
-            result
-        } else {
-            call(&mut self.raft)
-        }
+        let before = cfg!(debug_assertions).then(|| StateBeforeCall::capture(&self.raft));
+        let result = call(&mut self.raft);
+        before.inspect(|before| before.check(&self.raft));
+        result
     }
 
     /// Handles a message from another node.
@@ -394,11 +390,9 @@ impl RawNode {
         if let Some(error) = &self.usage_error {
             return Err(ReadyError::Usage(**error));
         }
-        let mut ready = self.spare.take().unwrap_or_default();
+        let (mut ready, handed_out) = (self.spare.take().unwrap_or_default(), self.raft.log.applying());
         self.checked(|raft| take_work(raft, &mut ready))?;
-        let log = &self.raft.log;
-        let first = ready.committed_entries.first().and_then(Entries::first_index);
-        let has_conf_change = first.is_some_and(|first| first <= log.latest_change())
+        let has_conf_change = handed_out < self.raft.log.latest_change()
             && ready.committed_entries.iter().flatten().any(Entry::is_change);
         self.add_state_changes(&mut ready, has_conf_change);
         if cfg!(debug_assertions) {

@@ -91,6 +91,7 @@ impl Ready {
     }
 
     /// Empties it, and keeps the memory of the vectors for the next `Ready`.
+    #[inline]
     pub(super) fn clear(&mut self) {
         self.leadership = None;
         self.messages.clear();

@@ -62,7 +62,6 @@ impl InMemoryLog {
     }
 
     /// The term of the entry at `index`, if that is in memory or is the base.
-    #[inline]
     pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
         // Usually the entry is one of these, and no run has to be searched.
         for known in [self.last, self.closed_last, self.base] {
@@ -70,11 +69,6 @@ impl InMemoryLog {
                 return Some(known.term);
             }
         }
-        self.search_term(index)
-    }
-
-    #[inline(never)]
-    fn search_term(&self, index: LogIndex) -> Option<Term> {
         if !self.holds(index) {
             return None;
         }

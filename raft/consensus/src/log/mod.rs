@@ -417,18 +417,26 @@ impl Log {
         self.writes.next_number()
     }
 
-    /// Whether storage certainly lacks the first or the last entry of a write up to `number` that is not reported yet. Later
-    /// writes may have been executed too. Entries that this log has replaced since then are not looked for.
+    /// Whether storage certainly lacks a write up to `number` that is not reported yet. Later writes may have been executed
+    /// too. Entries that this log has replaced since then are not looked for.
     #[inline]
     pub(super) fn storage_lacks_entries(&self, number: u64) -> bool {
+        let mut ends = self.writes.ends_up_to(number);
+        if !self.writes.are_replacing() {
+            // Storage refuses gaps, so its length is enough.
+            return ends
+                .last()
+                .is_some_and(|last| self.storage.last_index().is_ok_and(|stored| stored < last));
+        }
+        // Storage may still have the replaced entries. So compare the first and the last entry of each write.
         let lacks = |index| match self.storage.term(index) {
             Ok(term) => self.runs.term(index).is_some_and(|expected| expected != term),
             Err(error) => matches!(error, StorageError::Unavailable(_)),
         };
         let mut before = self.durable();
-        self.writes.ends_up_to(number).any(|last| {
+        ends.any(|last| {
             let first = core::mem::replace(&mut before, last).next();
-            first <= last && lacks(last) || first < last && lacks(first)
+            first <= last && (lacks(first) || lacks(last))
         })
     }
 

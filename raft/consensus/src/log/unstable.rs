@@ -18,6 +18,8 @@ pub(super) struct Unstable {
     pending: SmallQueue<PendingWrite>,
     /// The log is durable up to this index.
     durable: LogIndex,
+    /// The number of the latest write that replaces entries.
+    replacing: u64,
     /// The oldest write at the last tick: its number, and the tick in which it was first the oldest.
     oldest: (u64, Tick),
 }
@@ -36,6 +38,7 @@ impl Unstable {
             handed_out: last,
             pending: SmallQueue::EMPTY,
             durable: last,
+            replacing: 0,
             oldest: (0, Tick::default()),
         }
     }
@@ -58,8 +61,14 @@ impl Unstable {
         !self.pending.is_empty()
     }
 
+    /// Whether a write that replaces entries is in progress, or will follow those that are.
+    pub(super) fn are_replacing(&self) -> bool {
+        self.pending.front().is_some_and(|write| write.number <= self.replacing)
+    }
+
     /// The entries from `index` on are replaced.
     pub(super) fn truncate(&mut self, index: LogIndex) {
+        self.replacing = self.next_number;
         self.handed_out = self.handed_out.min(index.previous());
         self.durable = self.durable.min(index.previous());
         // Writes that are in progress now only count for the entries before `index`.
