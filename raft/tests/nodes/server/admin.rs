@@ -34,7 +34,11 @@ fn admin_tells_of_all_servers_though_it_was_given_one_and_one_is_down() {
     assert_eq!(report.address, addresses[0]);
     // The servers have commands of their own.
     assert!(report.totals.commands >= 1 && report.totals.command_times.count() >= 1);
-    assert!(report.applied > 0 && report.totals.entries_applied > 0);
+    // The applier answers a call first, and tells the main loop afterwards.
+    wait_until("the report counts the applied entries", || {
+        let report = admin.reports().unwrap().remove(0).report.unwrap();
+        report.applied > 0 && report.totals.entries_applied > 0
+    });
     wait_until("the size of the log is known", || first.report().disk.allocated_bytes >= 1 << 20);
 
     third.stop().unwrap();

@@ -37,19 +37,19 @@ pub(crate) enum Effect {
     Forgetful,
 }
 
-/// Chooses a bit of a log. Zeros at the end of a file are left out, because most of a log file is not written yet.
+/// Chooses a bit of a log, in a byte that is not zero or shortly after one. Most of a segment is not written yet, so
+/// a bit that is drawn from the whole file would hardly ever matter.
 pub(crate) fn choose(files: &SimulatedFileSystem, choice: u64) -> Option<BitPosition> {
-    let length = |path: &PathBuf| {
-        let contents = files.contents(path).ok()?;
-        contents.iter().rposition(|byte| *byte != 0).map(|last| last as u64 + 1)
-    };
     let of_log = files.files().into_iter().filter(|path| path.starts_with(DIRECTORY));
-    let all: Vec<(PathBuf, u64)> =
-        of_log.filter_map(|path| length(&path).map(|length| (path, length))).collect();
-    let file = usize::try_from(choice % all.len().max(1) as u64).ok()?;
-    let (path, length) = all.into_iter().nth(file)?;
-    let choice = choice.rotate_right(16);
-    Some(BitPosition { path, offset: choice % length, bit: u8::try_from((choice >> 40) % 8).ok()? })
+    let all: Vec<_> = of_log
+        .filter_map(|path| Some((files.contents(&path).ok()?, path)))
+        .filter(|(contents, _)| contents.iter().any(|byte| *byte != 0))
+        .collect();
+    let below = |bound: usize, shift: u32| usize::try_from((choice >> shift) % bound.max(1) as u64).ok();
+    let (contents, path) = all.get(below(all.len(), 0)?)?;
+    let written: Vec<usize> = (0..contents.len()).filter(|offset| contents[*offset] != 0).collect();
+    let offset = (written[below(written.len(), 16)?] + below(16, 48)?).min(contents.len() - 1);
+    Some(BitPosition { path: path.clone(), offset: offset as u64, bit: u8::try_from(below(8, 56)?).ok()? })
 }
 
 impl BitPosition {

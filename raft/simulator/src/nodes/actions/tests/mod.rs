@@ -164,10 +164,7 @@ fn flipped_bits_are_noticed_or_do_not_matter() {
     let mut counts = Counts::default();
     for choice in 0..8_u64 {
         let choice = choice.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut plan = plan(3, [(10, flip(choice))]);
-        // With frequent compactions, nearly all bits on the disk belong to entries that are not needed any more.
-        plan.nodes.compact_after_bytes = 50_000;
-        counts += &execute(plan).counts;
+        counts += &execute(plan(3, [(10, flip(choice))])).counts;
     }
     let [flipped, refused, replaced] =
         [Count::FaultBitFlip, Count::FaultLogRefused, Count::NodesReplaced].map(|count| counts.of(count));
