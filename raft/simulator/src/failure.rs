@@ -100,10 +100,10 @@ fn test_name() -> Option<String> {
     thread::current().name().filter(|name| *name != "main").map(str::to_owned)
 }
 
-/// Returns the directory for the files of a failure, for example `target/simulation/17`. In a test it is for example
-/// `target/simulation/tests.transfers/17`, because other tests may fail at the same time.
+/// Returns the directory for the files of a failure, for example `target/failures/17`. In a test it is for example
+/// `target/failures/tests.transfers/17`, because other tests may fail at the same time.
 fn directory_of(seed: u64) -> PathBuf {
-    let directory = build_directory().join("simulation");
+    let directory = build_directory().join("failures");
     let directory = match test_name() {
         Some(test) => directory.join(test.replace("::", ".")),
         None => directory,

@@ -19,7 +19,7 @@ use simulations::{
 };
 
 /// The directory for violations.
-const STORE: &str = "target/simulation";
+const STORE: &str = "target/failures";
 
 fn main() -> ExitCode {
     let options = CommandLine::parse();

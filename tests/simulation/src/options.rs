@@ -43,8 +43,7 @@ pub struct CommandLine {
     #[arg(long)]
     pub trace: bool,
     /// Write what the nodes do to this file, for the model checker TLC. Only for a single seed, without the faults and
-    /// settings that etcd's TLA+ specification does not have. Needs a debug build: cargo run -p simulate -- --seeds 1
-    /// --tla FILE.
+    /// settings that etcd's TLA+ specification does not have.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["plan", "trace"])]
     pub tla: Option<PathBuf>,
 }
@@ -64,7 +63,7 @@ impl CommandLine {
             return Err(Self::command().error(ErrorKind::ArgumentConflict, advice));
         }
         if self.tla.is_some() && !cfg!(debug_assertions) {
-            let advice = "--tla needs a debug build: cargo run -p simulate -- --seeds 1 --tla FILE";
+            let advice = "--tla needs a build with debug assertions: cargo simulate --seeds 1 --tla FILE";
             return Err(Self::command().error(ErrorKind::ArgumentConflict, advice));
         }
         Ok(())

@@ -90,7 +90,7 @@ impl TlaEvents {
         self.events.len()
     }
 
-    /// Returns whether there are none. This is always so in release builds, where nodes cannot be observed so closely.
+    /// Returns whether there are none. This is always so without debug assertions, because nodes cannot be observed then.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
