@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use quorate::{
-    runtime::StopReason,
+    runtime::{StartError, StopReason},
     server::{GroupError, JoinError, ServerError},
+    storage::OpenError,
 };
 
 use super::{ServerCluster, api::Bootstrap, hosts::Directory, program::Exit};
@@ -18,6 +19,38 @@ const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::fro
 
 /// After this time, the cluster has told an operator which group keeps it from replacing a server that has lost its data.
 const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
+
+impl Exit {
+    /// Returns whether the error says that an operation on a file has failed.
+    fn blames_disk(&self) -> bool {
+        let of_log = |error: &OpenError| matches!(error, OpenError::Io { .. } | OpenError::Gone(_));
+        let of_node = |error: &StartError| matches!(error, StartError::Storage(_) | StartError::State(_));
+        match self {
+            Self::NotStarted(ServerError::Directory { .. }) => true,
+            Self::NotStarted(ServerError::Log(error)) | Self::GroupNotStarted(GroupError::Log(error)) => {
+                of_log(error)
+            }
+            Self::NotStarted(ServerError::Node(error)) | Self::GroupNotStarted(GroupError::Node(error)) => {
+                of_node(error)
+            }
+            Self::NotStarted(ServerError::Stopped(reason)) | Self::Stopped(reason) => {
+                matches!(reason, StopReason::Storage(_) | StopReason::State(_))
+            }
+            Self::NotStarted(_) | Self::GroupNotStarted(_) => false,
+        }
+    }
+}
+
+/// Returns whether the error says that files of the directory are damaged or missing.
+const fn reports_damage(error: &ServerError) -> bool {
+    matches!(
+        error,
+        ServerError::Damaged(_)
+            | ServerError::IdentityMissing(_)
+            | ServerError::LogReplaced(_)
+            | ServerError::Log(OpenError::Damaged(_))
+    )
+}
 
 impl ServerCluster {
     /// Removes each group that was created on one or two servers, of which one had lost its data. Such a group never has a
@@ -41,6 +74,8 @@ impl ServerCluster {
         }
     }
 
+    /// Does what the error of an exit says. Each kind of exit is excused only by its own cause, and only if that cause
+    /// has affected the program that exits. Any other exit is a violation.
     pub(super) fn follow_advice(&mut self, at: usize, exit: &Exit) {
         let text = match exit {
             Exit::Stopped(StopReason::Requested) => return,
@@ -58,7 +93,8 @@ impl ServerCluster {
                 self.on_removed(at)
             }
             Exit::NotStarted(ServerError::ProgramTooOld(_))
-            | Exit::GroupNotStarted(GroupError::ProgramTooOld { .. }) => {
+            | Exit::GroupNotStarted(GroupError::ProgramTooOld { .. })
+            | Exit::Stopped(StopReason::UnknownCommand { .. }) => {
                 !std::mem::replace(&mut host.options.is_latest, true)
             }
             Exit::NotStarted(ServerError::Join(error)) => self.on_join_error(at, error),
@@ -78,23 +114,25 @@ impl ServerCluster {
                 self.correct_addresses(at);
                 self.may_wait_for_repair()
             }
-            Exit::Stopped(_) if text.contains("start this server again to repair it") => true,
-            _ if host.has_bad_block && text.contains("cannot write to") => true,
-            Exit::Stopped(StopReason::Hung(_)) if host.has_stalled => true,
-            _ if host.has_disk_fault && !matches!(host.directory, Directory::Damaged(_)) => true,
-            // The error says: "Start it with `rejoin_if_damaged`."
-            _ if matches!(host.directory, Directory::Damaged(_)) && !host.options.rejoins => {
-                host.options.rejoins = true;
+            Exit::Stopped(StopReason::Storage(_))
+                if text.contains("start this server again to repair it") =>
+            {
                 true
             }
-            // A version may have begun that the program does not support. Otherwise, the error will come again.
-            _ if !host.options.is_latest => {
-                host.options.is_latest = true;
+            Exit::Stopped(StopReason::Hung(_)) => host.disk_history.has_stalled,
+            _ if exit.blames_disk() && host.has_disk_fault() => true,
+            _ if exit.blames_disk()
+                && host.disk_history.has_bad_block
+                && text.contains("cannot write to") =>
+            {
                 true
             }
-            // A running server has found the damage. It will rejoin when it starts.
-            Exit::Stopped(_) | Exit::GroupNotStarted(_) => matches!(host.directory, Directory::Damaged(_)),
-            Exit::NotStarted(_) => host.has_disk_fault,
+            // The error says: "Start it with `rejoin_if_damaged`." Then it must not come again.
+            Exit::NotStarted(error) if reports_damage(error) => {
+                matches!(host.directory, Directory::Damaged(_))
+                    && !std::mem::replace(&mut host.options.rejoins, true)
+            }
+            _ => false,
         };
         if !is_explained {
             self.violate(0, "servers stop only for a reason", format!("m{}: {text}", at + 1));

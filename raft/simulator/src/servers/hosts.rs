@@ -18,11 +18,12 @@ use super::{
 };
 use crate::{
     counts::Count,
-    disk::{SimulatedFileSystem, Unsynced},
+    disk::{self, SimulatedFileSystem, Unsynced},
     os::{Machine, Process},
     plan::{PowerLoss, Target},
     random::Random,
     trace::What,
+    world::Fault,
 };
 
 /// The first port of each server. It gets the next one whenever it moves.
@@ -50,12 +51,22 @@ pub(super) struct Host {
     pub(super) start_at: Option<Duration>,
     /// How long it is down after its program has ended by itself.
     pub(super) downtime: Option<Duration>,
-    /// Whether its disk may have been full or broken, which is a reason for its program to end.
-    pub(super) has_disk_fault: bool,
-    /// Whether a page has become unreadable since its program has started. A write to a part of that page fails.
-    pub(super) has_bad_block: bool,
-    /// Whether its disk has ever stalled. Then a server may not be able to sync while it stops.
+    pub(super) disk_history: DiskHistory,
+}
+
+/// What has happened to the disk of a host since its program was last started. Nothing earlier is a reason to exit.
+#[derive(Clone, Copy, Default)]
+pub(super) struct DiskHistory {
+    /// Whether the disk was full, or the process got no file descriptors.
+    pub(super) was_exhausted: bool,
+    /// Whether the disk has stalled. Then a server may not be able to sync while it stops.
     pub(super) has_stalled: bool,
+    /// Whether a page has become unreadable. A write to a part of that page fails.
+    pub(super) has_bad_block: bool,
+    /// Whether the server's files were deleted.
+    pub(super) was_deleted: bool,
+    /// The number of operations that the disk had failed before the start.
+    failures_before: u64,
 }
 
 /// What has happened to the directory of a server.
@@ -117,9 +128,7 @@ impl Host {
                 running: None,
                 start_at: Some(random.duration(Duration::from_millis(1), start_max)),
                 downtime: None,
-                has_disk_fault: false,
-                has_bad_block: false,
-                has_stalled: false,
+                disk_history: DiskHistory::default(),
             }
         };
         (1..=initial_members + spares).map(host).collect()
@@ -127,6 +136,16 @@ impl Host {
 
     pub(super) fn address(&self) -> String {
         self.options.address.clone()
+    }
+
+    /// Returns whether the disk has failed or refused an operation of the current program, or may have.
+    pub(super) fn has_disk_fault(&self) -> bool {
+        let history = self.disk_history;
+        history.was_exhausted || history.was_deleted || self.disk_failures() > history.failures_before
+    }
+
+    fn disk_failures(&self) -> u64 {
+        self.machine.disk().statistics().injected(disk::Fault::Broken)
     }
 
     /// Returns the latest status of the server, if it is running.
@@ -257,8 +276,14 @@ impl ServerCluster {
         } else {
             context.lock().earlier_programs.insert(host.machine.host());
         }
-        host.has_disk_fault &= self.network.is_unreliable;
-        host.has_bad_block = false;
+        host.disk_history = DiskHistory {
+            was_exhausted: [Fault::FullDisk(at), Fault::NoDescriptors(at)]
+                .iter()
+                .any(|it| self.faults.contains(it)),
+            has_stalled: self.faults.contains(&Fault::StallDisk(at)),
+            failures_before: host.disk_failures(),
+            ..DiskHistory::default()
+        };
         let since = context.now();
         let process = host.machine.start_process(&format!("server on m{}", at + 1));
         let of_program = Arc::clone(&output);

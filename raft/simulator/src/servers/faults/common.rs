@@ -150,18 +150,20 @@ impl Cluster for ServerCluster {
     }
 
     fn expect_exit(&mut self, at: usize, down: Duration) {
-        (self.hosts[at].downtime, self.hosts[at].has_disk_fault) = (Some(down), true);
+        self.hosts[at].downtime = Some(down);
     }
 
     fn jump_clock(&mut self, at: usize, by: Duration) {
         self.hosts[at].machine.jump_clock(by);
     }
 
-    fn on_fault(&mut self, _number: usize, fault: &Fault, _has_begun: bool) {
+    fn on_fault(&mut self, _number: usize, fault: &Fault, has_begun: bool) {
         match *fault {
-            Fault::FullDisk(at) | Fault::NoDescriptors(at) => self.hosts[at].has_disk_fault = true,
+            Fault::FullDisk(at) | Fault::NoDescriptors(at) => {
+                self.hosts[at].disk_history.was_exhausted |= has_begun;
+            }
             Fault::StallDisk(at) => {
-                self.hosts[at].has_stalled = true;
+                self.hosts[at].disk_history.has_stalled |= has_begun;
                 self.update_machine(at);
             }
             Fault::Pause(at)

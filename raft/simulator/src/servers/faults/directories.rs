@@ -126,7 +126,7 @@ impl ServerCluster {
         {
             let _deleted = disk.remove(path);
         }
-        self.hosts[at].has_disk_fault = true;
+        self.hosts[at].disk_history.was_deleted = true;
         if !self.run_until(Duration::from_secs(5), |cluster| cluster.hosts[at].running.is_none())? {
             return Err(self.violate(0, "durability", format!("m{} runs without its directory", at + 1)));
         }

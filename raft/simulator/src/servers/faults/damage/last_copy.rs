@@ -139,7 +139,8 @@ impl ServerCluster {
 
     /// Waits until no running server needs a damaged entry any more.
     fn await_replacement(&mut self, group: GroupId, entry: EntryId) -> Step {
-        let bad_blocks = |cluster: &Self| cluster.hosts.iter().filter(|host| host.has_bad_block).count();
+        let bad_blocks =
+            |cluster: &Self| cluster.hosts.iter().filter(|host| host.disk_history.has_bad_block).count();
         let bad_blocks_before = bad_blocks(self);
         for _ in 0..30 {
             self.run_for(Duration::from_secs(1))?;

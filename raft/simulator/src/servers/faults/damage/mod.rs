@@ -94,7 +94,7 @@ impl ServerCluster {
         let is_whole = |host: &Host| {
             let since =
                 host.running.as_ref().filter(|_| host.status().is_some()).map(|running| running.since);
-            since.is_some_and(|since| since + 2 * CHECK_INTERVAL < self.now()) && !host.has_disk_fault
+            since.is_some_and(|since| since + 2 * CHECK_INTERVAL < self.now()) && !host.has_disk_fault()
         };
         let mut whole: Vec<_> = hosts.iter().copied().filter(|at| is_whole(&self.hosts[*at])).collect();
         if let Some((power, down)) = crash {
@@ -152,7 +152,7 @@ impl ServerCluster {
     fn apply_defect(&mut self, at: usize, defect: &Defect) {
         let host = &mut self.hosts[at];
         if let Ok(count) = defect.apply(&host.machine.disk()) {
-            host.has_bad_block |= defect.kind == Kind::Unreadable && host.running.is_some();
+            host.disk_history.has_bad_block |= defect.kind == Kind::Unreadable && host.running.is_some();
             self.context.note(format!("m{}: {defect:?}", at + 1));
             self.context.count(count);
         }
