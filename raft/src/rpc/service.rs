@@ -120,7 +120,7 @@ impl RpcService {
         let (operations, downloads) = (RemoteOperations::default(), Arc::new(Downloads::new()));
         Self {
             cluster: Arc::clone(cluster),
-            forwarder: Arc::new(Forwarder::new(&cluster.pool.for_groups())),
+            forwarder: Arc::new(Forwarder::new(&cluster.pool.for_forwarding())),
             operations,
             repairs: RepairService::new(Arc::clone(&downloads), max_bytes),
             downloads,

@@ -47,6 +47,8 @@ pub(crate) struct ConnectionPool {
     connections: Mutex<BTreeMap<Endpoint, Arc<Connection>>>,
     /// See [`for_groups`](Self::for_groups).
     for_groups: OnceLock<Arc<Self>>,
+    /// See [`for_forwarding`](Self::for_forwarding).
+    for_forwarding: OnceLock<Arc<Self>>,
 }
 
 /// What all connections of a pool have in common.
@@ -100,7 +102,8 @@ impl ConnectionPool {
     }
 
     fn with(dialer: Arc<Dialer>, seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>) -> Arc<Self> {
-        Arc::new(Self { dialer, seeds, connections: Mutex::default(), for_groups: OnceLock::new() })
+        let (for_groups, for_forwarding) = Default::default();
+        Arc::new(Self { dialer, seeds, connections: Mutex::default(), for_groups, for_forwarding })
     }
 
     /// Returns a pool with further connections to the same servers, for the commands and reads that a server sends to others.
@@ -108,6 +111,13 @@ impl ConnectionPool {
     pub(crate) fn for_groups(&self) -> Arc<Self> {
         let new = || Self::with(Arc::clone(&self.dialer), Arc::clone(&self.seeds));
         Arc::clone(self.for_groups.get_or_init(new))
+    }
+
+    /// Returns a pool for the requests that a server forwards. A request [for a group](Self::for_groups) stays charged to its
+    /// connection while it is forwarded. If such requests filled the connections that forward them, servers would deadlock.
+    pub(crate) fn for_forwarding(&self) -> Arc<Self> {
+        let new = || Self::with(Arc::clone(&self.dialer), Arc::clone(&self.seeds));
+        Arc::clone(self.for_forwarding.get_or_init(new))
     }
 
     pub(in crate::client) fn pin(&self) -> &ClusterPin {
@@ -164,7 +174,7 @@ impl ConnectionPool {
         for connection in connections {
             connection.state.lock().stream.iter().for_each(|stream| stream.close());
         }
-        self.for_groups.get().iter().for_each(|pool| pool.close());
+        self.for_groups.get().into_iter().chain(self.for_forwarding.get()).for_each(|pool| pool.close());
     }
 }
 

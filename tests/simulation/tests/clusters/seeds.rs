@@ -65,7 +65,12 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/commands_are_given_up_early.json"), "the checker asked more than the plan allowed"),
     (include_str!("plans/used_copies_are_deleted.json"), "recovery deleted the copies that it used"),
     (include_str!("plans/last_copy_is_on_a_removed_server.json"), "the checker counted on a former member"),
+    (include_str!("plans/forwarders_wait_for_each_other.json"), FORWARDERS_WAIT_FOR_EACH_OTHER),
 ];
+
+/// The only server of a group was down. Two others filled their connections to each other with their own commands for that
+/// group, and each needed the same connections to forward the commands of the other.
+const FORWARDERS_WAIT_FOR_EACH_OTHER: &str = "a group that was down blocked the reads of a healthy one";
 
 /// Two replicas were rebuilt from each other at the same time.
 const REBUILDS_WAIT_FOR_EACH_OTHER: &str = "two replicas applied nothing for half an hour";
