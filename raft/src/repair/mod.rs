@@ -292,8 +292,8 @@ impl Repairer {
             Evidence::Replaced(server) => format!("the log of {server} shows that it was never committed"),
             Evidence::Minority => "a majority does not have it, so it was never committed".to_owned(),
             Evidence::Unconfirmed => {
-                "no voter has it intact, and it was in the last write before a crash. After a power failure, \
-                this is normal. If the disk has damaged it instead, an acknowledged command may be lost"
+                "no voter has it intact, and it was in the last write before a crash on each server that has it. After a \
+                power failure, this is normal. If the disk has damaged it instead, an acknowledged command may be lost"
                     .to_owned()
             }
         };

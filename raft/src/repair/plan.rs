@@ -42,7 +42,7 @@ pub(super) enum Evidence {
     Replaced(NodeId),
     /// A majority of the voters does not have the entry.
     Minority,
-    /// It is unconfirmed, and no voter has it intact. This is no proof: it may have been committed.
+    /// It is damaged and unconfirmed on each server that has it. This is no proof: it may have been committed.
     Unconfirmed,
 }
 
@@ -173,9 +173,14 @@ pub(super) fn last_step(
                 && !log.contains(index, term)
         })
     };
+    // A holder that has finished its write may have acknowledged the entry, and no power failure explains its damage.
+    let is_torn = |log: &LogSummary| {
+        log.damaged.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
+    };
+    let mut holders = others.values().map(|other| &other.log).filter(|log| log.contains(index, term));
     if electorate.voters.is_quorum(never_had) {
         Step::Discard(index, term, Evidence::Minority)
-    } else if first.is_unconfirmed {
+    } else if is_torn(own) && holders.all(is_torn) {
         Step::Discard(index, term, Evidence::Unconfirmed)
     } else {
         wait(format!(". It may be committed: {RECOVER}"))

@@ -141,6 +141,28 @@ fn an_unconfirmed_entry_stays_if_any_server_knows_that_it_is_committed() {
     assert!(own.repair(&others([&knows, &short])).unwrap().contains("It is committed"));
 }
 
+/// n1 and n2 have both written entry 2, so it may be committed. Only n2 cannot tell that its write was finished.
+#[test]
+fn an_unconfirmed_entry_stays_if_another_holder_has_confirmed_it() {
+    let damaged =
+        |node, is_closed| Server::open(&Image::with_terms(node, is_closed, &[1, 1], 1).damaged("2@1"));
+    for third in [Server::open(&Image::with_terms(3, true, &[1], 1)), damaged(3, false)] {
+        let (mut first, mut second) = (damaged(1, true), damaged(2, false));
+        assert!(second.repair(&others([&first, &third])).unwrap().contains("It may be committed"));
+        assert!(first.repair(&others([&second, &third])).unwrap().contains("It may be committed"));
+        assert_eq!([first.held(), second.held()], ["1@1 !2@1"; 2]);
+    }
+}
+
+#[test]
+fn only_the_confirmation_of_the_same_entry_keeps_an_unconfirmed_one() {
+    let torn = |node| Image::with_terms(node, false, &[1, 1, 2], 1).damaged("3@2");
+    let earlier_entry = Server::open(&torn(2).damaged("2@1"));
+    let other_term = Server::open(&Image::with_terms(3, true, &[1, 1, 1], 1).damaged("3@1"));
+    let mut own = Server::open(&torn(1));
+    assert_eq!((own.repair(&others([&earlier_entry, &other_term])), &*own.held()), (None, "1@1 2@1"));
+}
+
 #[test]
 fn the_log_of_a_later_leader_proves_that_an_entry_is_not_committed() {
     let mut own = Server::open(&Image::with_terms(1, true, &[1, 1, 3], 1).damaged("2@1"));
