@@ -402,11 +402,11 @@ pub enum StepError {
         /// The last entry here.
         last: LogIndex,
     },
-    /// The leader has another entry at an index at which this node's entry is committed. So the leader has lost an
-    /// acknowledged entry.
+    /// An entry of the leader contradicts one that is committed on this node. So the leader lacks an acknowledged entry.
+    /// The node keeps its log, and refuses snapshots until a leader shows that it has the committed entries.
     #[error(
-        "{leader} leads with entry {theirs} in place of {ours}, which is committed here: a node had lost its disk and voted \
-         all the same; keep a copy of this node's data, then remove it from the cluster and add a new one in its place"
+        "this node has committed entries which the leader lacks ({ours} here, {theirs} on {leader}), because a node has \
+         voted after losing data: stop this node and keep its data, which may be the only copy"
     )]
     CommittedDiffers {
         /// The leader.
@@ -418,8 +418,8 @@ pub enum StepError {
     },
     /// The same, as the leader sees it.
     #[error(
-        "{from} holds entry {theirs} as committed, and this leader another one in its place: a node had lost its disk and \
-         voted all the same; {from} cannot follow any more, and may hold writes that were acknowledged and are lost here"
+        "{from} has committed entries which the leader lacks (such as {theirs}), because a node has voted after losing \
+         data: stop {from} and keep its data, which may be the only copy"
     )]
     FollowerDiffers {
         /// The follower.

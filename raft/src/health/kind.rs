@@ -67,6 +67,7 @@ kinds! {
     // Replicas. The first two are logged in detail when they begin, so the registry only reminds of them.
     Stopped: "stopped", Critical, Level, 60 s, "the replica runs again";
     StateFailed: "state_failed", Critical, Level, 60 s, "the replica applies commands again";
+    LogDiverged: "log_diverged", Critical, Edge, 0 s, "no leader has lacked the committed entries of this node for a minute";
     ReplicaStalled: "replica_stalled", Critical, Level, 0 s, "the replica makes progress again";
     NoLeader: "no_leader", Critical, Level, 10 s, "the time without a leader is over, and commands are accepted again";
     LeaderUnreachable: "leader_unreachable", Critical, Level, 0 s, "this server can send to its leader again, or no longer follows it";
@@ -79,6 +80,7 @@ kinds! {
 
     // Other members.
     MemberSilent: "member_silent", Warning, Level, 0 s, "{} is no longer a silent member";
+    FollowerDiverged: "follower_diverged", Warning, Edge, 0 s, "{} has not contradicted the log of this node for a minute";
     FollowerBehind: "follower_behind", Warning, Level, 0 s, "{} is no longer behind this server";
     SnapshotTooSlow: "snapshot_too_slow", Warning, Edge, 0 s, "no snapshot was slower than the log for a minute";
     MembershipDelayed: "membership_delayed", Warning, Level, 10 s, "the delayed changes of members are done";

@@ -30,7 +30,7 @@ use super::{
     ready::{Leadership, Transfer},
     status::Elections,
     storage::{HardState, RaftState, Storage},
-    types::{LogIndex, NodeId, Term, Tick},
+    types::{EntryId, LogIndex, NodeId, Term, Tick},
 };
 use failover::Failover;
 use leader_transfer::PendingTransfer;
@@ -67,6 +67,8 @@ pub(super) struct Raft {
     pub(super) matched_prefix: MatchedPrefix,
     /// Set while the log lacks entries that this node had acknowledged.
     pub(super) lost_entries: Option<Box<LostEntries>>,
+    /// The term of a leader that lacks entries which are committed here, and its entry that has shown this.
+    pub(super) divergence: Option<Box<(Term, EntryId)>>,
     /// The number of the write that makes the latest vote for another node durable, until that write is done.
     pub(super) vote_write: Option<u64>,
     /// Proposals and reads that this node has forwarded to the leader, and that have not ended.
@@ -121,6 +123,7 @@ impl Raft {
             settled: LogIndex::ZERO,
             matched_prefix: MatchedPrefix::default(),
             lost_entries: has_lost_entries.then(|| Box::new(LostEntries::since(term))),
+            divergence: None,
             is_storage_full: false,
             role: Role::Follower { leader: None },
             state_changed: false,

@@ -3,6 +3,8 @@
 //! In the order of the conversation: what the leader sends, how a follower answers, and how the leader handles the
 //! answers.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 use slog::debug;
 
@@ -143,9 +145,8 @@ impl Raft {
         self.check_append(leader, previous, &entries)?;
         let committed = self.log.committed();
         if previous.index < committed {
-            if let Some(entry) = entries.at(committed) {
-                self.require_same_committed(leader, entry.id)?;
-            }
+            let theirs = entries.at(committed).map(|entry| entry.id).or(entries.last_id());
+            self.require_same_committed(leader, theirs.unwrap_or(previous))?;
             // Committed entries are the same in all logs, so the leader can go on from the commit index.
             debug!(self.logger, "{previous} is below the commit {committed} -> accept up to there");
             self.acknowledge(leader, committed);
@@ -160,6 +161,7 @@ impl Raft {
             }
             return Ok(self.reject_append(leader, previous)?);
         }
+        self.divergence = None;
         let last_new = entries.last_id().unwrap_or(previous).index;
         let common = self.log.last_common(previous, &entries)?;
         // §5.3: only conflicting entries are removed. A request that comes late, or twice, may end before the end of
@@ -194,18 +196,25 @@ impl Raft {
         self.send_after_write(leader, Message::AppendAccepted { matched });
     }
 
-    /// Checks that the leader has the same entry at this node's commit index. `theirs` is the leader's entry.
+    /// Checks that the leader's entry `theirs` fits the committed part of this log, in which its index lies.
     ///
     /// The entries can differ only if a node has voted for this leader after it had lost entries, and before any leader
     /// had told it about the loss. This node cannot follow such a leader. It tells the leader about the difference, and
     /// returns an error.
-    fn require_same_committed(&mut self, leader: NodeId, theirs: EntryId) -> Result<(), StepError> {
+    pub(crate) fn require_same_committed(
+        &mut self,
+        leader: NodeId,
+        theirs: EntryId,
+    ) -> Result<(), StepError> {
         let committed = self.log.committed();
         debug_assert!(theirs.index <= committed, "{theirs} is compared, and only {committed} is committed");
-        if self.log.contains(theirs)? {
+        // If that entry is compacted here, it is only known that its term is not later than that of the base.
+        let index = theirs.index.max(self.log.first_index()?.previous());
+        let Some(ours) = self.log.term(index)?.map(|term| EntryId { term, index }) else { return Ok(()) };
+        if ours == theirs || (index > theirs.index && ours.term >= theirs.term) {
             return Ok(());
         }
-        let ours = EntryId { term: self.log.term(theirs.index)?.unwrap_or_default(), index: theirs.index };
+        self.divergence = Some(Box::new((self.term, theirs)));
         // Normally the hint is not beyond the rejected index. If it is, it tells the leader that this entry is
         // committed here.
         let rejected = ours.index.previous();
@@ -250,6 +259,10 @@ impl Raft {
             "{leader} sends heartbeats in term {}, and does not lead it",
             self.term
         );
+        // Without a response, the leader sends no more entries or snapshots, which this node would only refuse.
+        if let Some(&(_, theirs)) = self.divergence.as_deref().filter(|(term, _)| *term == self.term) {
+            self.require_same_committed(leader, theirs)?;
+        }
         let learned = self.on_commit_notice(leader, commit);
         self.send(leader, Message::HeartbeatResponse { echo });
         learned

@@ -79,6 +79,11 @@ impl Raft {
         if snapshot.membership.voters.incoming.nodes().is_empty() {
             return Err(StepError::SnapshotWithoutVoters { from: leader, last });
         }
+        // A later snapshot does not show which entries it contains, so only an append can end a known divergence.
+        let known = self.divergence.as_deref().map(|(_, theirs)| *theirs);
+        if let Some(theirs) = Some(last).filter(|last| last.index <= self.log.committed()).or(known) {
+            self.require_same_committed(leader, theirs)?;
+        }
         let matched = if last.index <= self.log.committed() {
             debug!(self.logger, "snapshot {last} holds nothing new -> ignore"; "commit" => %self.log.committed());
             self.log.committed()

@@ -2,8 +2,10 @@
 
 use harness::{Cluster, envelope, kind, log_of};
 use quorate_consensus::{
-    Bytes, CampaignError, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, StepError,
+    Bytes, CampaignError, Entries, EntryId, Envelope, LogIndex, Message, NodeId, RawNode, StepError, Term,
 };
+
+use crate::snapshots::snapshot;
 
 const ELECTION: u32 = 10;
 
@@ -149,6 +151,47 @@ fn loss_that_nobody_was_told_of_is_named_by_both_sides() {
     assert!(says(|error| matches!(error, StepError::FollowerDiffers { from: NodeId(1), .. })));
     assert!(cluster.leads(2) && cluster.applied(3).ends_with(&["b".to_owned()]));
     assert_eq!(cluster.committed(1), 3, "it keeps what it has");
+}
+
+/// Returns a cluster in which n1 has committed five entries, and has met a leader whose log has only three.
+fn with_a_leader_that_lacks_committed_entries() -> Cluster {
+    let mut cluster = Cluster::with_logs(&[&[1, 1, 1, 1, 1], &[1, 1], &[1, 1]]);
+    cluster.crash(1);
+    cluster.elect(2);
+    cluster.restart_with(1, 1, None, 5);
+    cluster.pass(2);
+    cluster
+}
+
+#[test]
+fn committed_entries_beyond_the_end_of_the_leaders_log_are_named_by_both_sides() {
+    let cluster = with_a_leader_that_lacks_committed_entries();
+    let said: Vec<_> = cluster.refused.iter().map(ToString::to_string).collect();
+    for who in ["this node", "n1"] {
+        let words = format!("{who} has committed entries which the leader lacks");
+        assert!(said.iter().any(|text| text.starts_with(&words)), "{said:?}");
+    }
+}
+
+#[test]
+fn no_snapshot_replaces_committed_entries_which_the_leader_lacks() {
+    let mut cluster = with_a_leader_that_lacks_committed_entries();
+    for term in [2, 3] {
+        cluster.step(snapshot(2, 1, term, EntryId::new(2, 9)));
+        assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1; 5], 5));
+    }
+}
+
+#[test]
+fn a_later_leader_that_has_the_committed_entries_is_followed() {
+    let mut cluster = with_a_leader_that_lacks_committed_entries();
+    cluster.crash(2);
+    cluster.crash(3);
+    let (previous, entries, commit) = (EntryId::new(1, 5), Entries::EMPTY, LogIndex(5));
+    let message = Message::AppendRequest { previous, entries, commit };
+    cluster.step(Envelope { from: NodeId(3), to: NodeId(1), term: Term(3), message });
+    cluster.step(snapshot(3, 1, 3, EntryId::new(3, 9)));
+    assert_eq!(cluster.committed(1), 9);
 }
 
 /// It also refuses a vote request, even from a candidate that the leader has asked to start an election.

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     consensus::{NodeId, StateRole, Term},
     group::{GroupId, server_of},
-    health::{Kind, raise},
+    health::{Condition, Kind, raise},
     replica::Replica,
     runtime::{NodeStatus, TimedCall},
 };
@@ -163,9 +163,11 @@ impl Check<'_> {
                 core.hard_state.commit.0,
                 self.time,
             );
-            // A follower that does not answer is probably down, and advice about its disk would mislead.
+            // Advice about its disk would mislead if a follower is down, or refuses the log of this leader.
             let is_silent = status.silent_members.contains(node);
-            if is_late && !is_silent {
+            let is_about_it =
+                |it: &Condition| it.name == Kind::FollowerDiverged.name() && it.subject == node.to_string();
+            if is_late && !is_silent && !status.conditions().iter().any(is_about_it) {
                 self.behind.entry(server_of(*node)).or_default().push(group);
             }
             if is_late || is_silent {

@@ -107,15 +107,25 @@ impl Driver {
         }
     }
 
-    /// Counts an invalid message, and warns about it.
+    /// Counts a message that the core has refused, and warns about it.
     pub(super) fn on_wrong_message(&mut self, error: &StepError) {
         self.counters.messages_rejected += 1;
-        raise!(
-            self.conditions,
-            Kind::InvalidMessage,
-            "ignored an invalid message: {error}; check that no two nodes have the same id or address";
-            "ignored" => self.counters.messages_rejected
-        );
+        if let StepError::CommittedDiffers { .. } = error {
+            raise!(self.conditions, Kind::LogDiverged, "cannot follow the leader: {error}");
+        } else if let StepError::FollowerDiffers { from, .. } = error {
+            raise!(
+                self.conditions.about(from),
+                Kind::FollowerDiverged,
+                "a follower refuses the log: {error}"
+            );
+        } else {
+            raise!(
+                self.conditions,
+                Kind::InvalidMessage,
+                "ignored an invalid message: {error}; check that no two nodes have the same id or address";
+                "ignored" => self.counters.messages_rejected
+            );
+        }
     }
 
     /// Handles a snapshot that could not be made or saved.

@@ -4,6 +4,7 @@ mod admin;
 mod backup;
 mod bootstrap;
 mod client;
+mod damage;
 mod data_dirs;
 mod digests;
 mod groups;

@@ -11,7 +11,7 @@ use self::disk::Disk;
 use super::{client::liveness::release, *};
 use crate::{log::Log, tcp::support::proxy::Proxy, wait::eventually};
 
-fn admin(addresses: &[String]) -> Admin {
+pub(super) fn admin(addresses: &[String]) -> Admin {
     Admin::builder(addresses).secret(secret()).timeout(PATIENCE).connect()
 }
 

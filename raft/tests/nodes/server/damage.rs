@@ -1,0 +1,68 @@
+//! Servers whose data are damaged, contradict those of the leader, or cannot be saved.
+
+use std::fs;
+
+use quorate::recovery::{Plan, inspect};
+
+use super::{data_dirs::copy, health::admin, *};
+use crate::{log::Log, wait::eventually};
+
+/// Returns a word of 2,000 bytes that can be found in a log.
+fn long(number: usize) -> String {
+    format!("{:.<2000}", format!("<{number}>"))
+}
+
+#[test]
+fn a_server_with_committed_entries_that_the_leader_lacks_says_so_and_keeps_them() {
+    let (data, addresses, log) = (tempfile::tempdir().unwrap(), free_addresses::<3>(), Log::default());
+    let path = |at: usize| directory(data.path(), &addresses[at]);
+    let again = |at: usize| {
+        let builder = server(data.path(), &addresses[at]).logger(log.logger()).configure(|config| {
+            (config.node.compact_after_bytes, config.node.keep_entries) = (100_000, 0);
+            config.node.catch_up_log_bytes = 0;
+        });
+        builder.start(Words::default()).unwrap().with_timeout(PATIENCE)
+    };
+    drop(cluster(data.path(), &addresses));
+    let [one, two] = [0, 1].map(again);
+    // The copy has the current term, so the next leader has a later one.
+    two.call(add("on both")).unwrap();
+    copy(&path(1), &data.path().join("old"));
+    for _ in 0..20 {
+        one.call(add("only on n1")).unwrap();
+    }
+    drop((one, two));
+    fs::remove_dir_all(path(1)).unwrap();
+    fs::rename(data.path().join("old"), path(1)).unwrap();
+    let [two, _three] = [1, 2].map(again);
+    two.call(add("later")).unwrap();
+
+    // The leader's log is shorter than the committed part of this one.
+    let (one, admin) = (again(0), admin(&addresses));
+    let await_problems = || {
+        eventually("both sides report it", || {
+            let problems = admin.health().ok()?.problems.join("\n");
+            let is_told =
+                |who| problems.contains(&format!("{who} has committed entries which the leader lacks"));
+            (is_told("n1 says: cannot follow the leader: this node") && is_told("refuses the log: n1"))
+                .then_some(problems)
+        })
+    };
+    assert!(await_problems().contains("keep its data"));
+    assert!(log.count("has committed entries which the leader lacks") >= 2);
+    // Now the leader compacts its log, and sends a snapshot.
+    for _ in 0..200 {
+        two.call(add(&long(0))).unwrap();
+    }
+    // A follower counts as behind after five seconds.
+    thread::sleep(Duration::from_secs(7));
+    let problems = await_problems();
+    assert!(!problems.contains("its disk and its network") && !problems.contains("invalid"), "{problems}");
+    assert_eq!(log.count("its disk and its network") + log.count("invalid message"), 0);
+
+    drop(one);
+    let new = data.path().join("new");
+    Plan::of(vec![inspect(path(0)).unwrap()]).unwrap().execute(&new, |_, _| ()).unwrap();
+    let recovered = Server::open(new).start(Words::default()).unwrap().with_timeout(PATIENCE);
+    assert_eq!(recovered.read(|words| words.0["only on n1"]).unwrap(), 20);
+}
