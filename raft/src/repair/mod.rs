@@ -156,6 +156,9 @@ impl Repairer {
             };
             let (from, fetched) = match step {
                 Step::Done => return Ok(Progress::Repaired),
+                Step::Wait(_) if self.revert_snapshot(log, group, &reader, &others, peers) => {
+                    continue;
+                }
                 Step::Wait(reason) => return Ok(Progress::Waiting(reason)),
                 Step::MakeSnapshot(index) => {
                     let in_other_state = LogIndex(plan::last_in_other_state(&own, &others));
@@ -265,6 +268,29 @@ impl Repairer {
         log.replace_snapshot(reader, last, membership, write, entries).map_err(io::Error::other)?;
         self.metrics.snapshots_repaired.add(1);
         Ok(format!("a snapshot up to entry {} was", last.index))
+    }
+
+    /// Replaces the snapshot with the one before it, if it is damaged. Returns `false` if that is damaged too, or if
+    /// neither this log nor another one has the entries that follow it.
+    fn revert_snapshot(
+        &self,
+        log: &DiskLog,
+        group: GroupId,
+        reader: &DiskReader,
+        others: &Summaries,
+        peers: &dyn Peers,
+    ) -> bool {
+        let (own, previous) = (reader.summary(), reader.previous_snapshot());
+        let Some(previous) = previous.filter(|_| own.is_snapshot_damaged) else { return false };
+        let fetch = |first| {
+            // A log with the entry before this one's first also has the same earlier entries (§5.3).
+            let mut sources =
+                others.iter().filter(|(_, other)| other.log.term(own.base) == own.term(own.base));
+            let entries = sources.find_map(|(from, _)| peers.entries(*from, group, first, own.base).ok());
+            Ok(entries.unwrap_or_default())
+        };
+        let stored = self.store_snapshot(log, reader, 0, Export::of(previous), fetch);
+        stored.map(|what| self.record(group, &format!("{what} still on its disk"))).is_ok()
     }
 
     fn record_fetch(&self, group: GroupId, own: &LogSummary, what: &str) {

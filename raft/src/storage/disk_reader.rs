@@ -50,6 +50,12 @@ impl DiskReader {
         snapshot::current(&self.shared, &self.group)
     }
 
+    /// Returns the snapshot before the current one, if its file can be opened.
+    pub(crate) fn previous_snapshot(&self) -> Option<Snapshot> {
+        let current = self.group.state.read().mark.snapshot;
+        snapshot::open(&self.shared, &self.group, self.group.snapshot_before(current.index)?).ok()
+    }
+
     pub(crate) fn summary(&self) -> LogSummary {
         LogSummary::of(&self.group.state.read())
     }

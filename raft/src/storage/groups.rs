@@ -89,15 +89,16 @@ impl GroupLog {
         self.snapshots.lock().contains(&last)
     }
 
+    /// Returns the latest snapshot before `index`.
+    pub(super) fn snapshot_before(&self, index: LogIndex) -> Option<EntryId> {
+        self.snapshots.lock().iter().copied().filter(|last| last.index < index).max_by_key(|last| last.index)
+    }
+
     /// Removes the snapshots before `index` from the list, except for the latest of them, and returns them. The latest
-    /// is kept for readers that still use it, and for repairs by hand.
+    /// is kept for readers that still use it, and for repairs.
     pub(super) fn take_older_snapshots(&self, index: LogIndex) -> Vec<EntryId> {
-        let mut snapshots = self.snapshots.lock();
-        let older = |last: &EntryId| last.index < index;
-        let Some(kept) = snapshots.iter().copied().filter(older).max_by_key(|last| last.index) else {
-            return Vec::new();
-        };
-        snapshots.extract_if(.., |last| older(last) && *last != kept).collect()
+        let kept = self.snapshot_before(index);
+        self.snapshots.lock().extract_if(.., |last| last.index < index && Some(*last) != kept).collect()
     }
 
     /// Removes all snapshots from the list and returns them, because the group was removed.

@@ -1,9 +1,6 @@
 //! Gives another server what it needs for a repair. These functions read the disk, so they may block.
 
-use std::{
-    io::{self, Write},
-    sync::Arc,
-};
+use std::{io::Write, sync::Arc};
 
 use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT, state_copy},
@@ -74,14 +71,8 @@ impl RepairSource {
         let (stored, replica) = (self.stored_snapshot(group), self.replica(group));
         // The download must not keep the log open.
         drop(self);
-        let export = if let Some(Snapshot { last, membership, data }) =
-            stored.filter(|stored| stored.last.index.0 >= least)
-        {
-            Export {
-                last,
-                membership,
-                write: Box::new(move |output| io::copy(&mut data.open()?, output).map(drop)),
-            }
+        let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least) {
+            Export::of(stored)
         } else {
             let export = replica
                 .and_then(|replica| block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_applied())));

@@ -222,6 +222,39 @@ fn an_older_snapshot_is_fetched_together_with_the_entries_up_to_the_log() {
     );
 }
 
+/// Returns a log with six entries, whose snapshots end at 2 and at 5. The second one is damaged.
+fn with_two_snapshots(node: u64, keep: u64) -> Image {
+    let image = Image::written(node, true, |_, storage| {
+        append(storage, (1..=6).map(|index| (index, 1)), 5);
+        compact(storage, 2, 0);
+        compact(storage, 5, keep);
+    });
+    image.damaged("state 5")
+}
+
+#[test]
+fn the_previous_snapshot_replaces_a_damaged_one_unless_it_is_damaged_too() {
+    let mut own = Server::open(&with_two_snapshots(1, 3));
+    assert_eq!(own.repair(&others([])), None);
+    let again = Server::open(&own.image());
+    assert_eq!(
+        (&*again.held(), &*state(&again), again.summary().commit),
+        ("3@1 4@1 5@1 6@1", "<state 2>", 5)
+    );
+    let mut both = Server::open(&with_two_snapshots(1, 3).damaged("state 2"));
+    assert!(both.repair(&others([])).unwrap().contains("its snapshot is damaged"));
+}
+
+#[test]
+fn the_entries_after_the_previous_snapshot_may_come_from_another_server() {
+    let mut own = Server::open(&with_two_snapshots(1, 0));
+    assert!(own.repair(&others([])).unwrap().contains("its snapshot is damaged"));
+    let other = Server::open(&with_two_snapshots(2, 3).damaged("state 2"));
+    assert_eq!(own.repair(&others([&other])), None);
+    let again = Server::open(&own.image());
+    assert_eq!((&*again.held(), &*state(&again)), ("3@1 4@1 5@1 6@1", "<state 2>"));
+}
+
 #[test]
 fn entries_that_the_own_snapshot_contains_need_no_other_server() {
     let mut own = Server::open(&compacted(1, 6, 5, 4).damaged("3@1"));

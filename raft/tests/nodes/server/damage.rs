@@ -4,12 +4,66 @@ use std::fs;
 
 use quorate::recovery::{Plan, inspect};
 
-use super::{data_dirs::copy, health::admin, *};
+use super::{
+    data_dirs::{copy, edit},
+    health::admin,
+    *,
+};
 use crate::{log::Log, wait::eventually};
+
+/// Returns the files in a server's log whose names begin with `prefix`, in the order of their names.
+fn log_files(directory: &Path, prefix: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(directory.join("log")).unwrap().map(Result::unwrap);
+    let files = files.filter(|file| file.file_name().to_string_lossy().starts_with(prefix));
+    let mut paths: Vec<_> = files.map(|file| file.path()).collect();
+    paths.sort();
+    paths
+}
 
 /// Returns a word of 2,000 bytes that can be found in a log.
 fn long(number: usize) -> String {
     format!("{:.<2000}", format!("<{number}>"))
+}
+
+fn start_with_damaged_snapshots<const N: usize>() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<N>());
+    let start_all = || {
+        let builders = addresses.each_ref().map(|address| {
+            server(data.path(), address).cluster(&addresses).configure(|config| {
+                (config.node.compact_after_bytes, config.node.keep_entries) = (8000, 40);
+            })
+        });
+        start(builders).map(|server| server.unwrap().with_timeout(PATIENCE))
+    };
+    let servers = start_all();
+    for number in 0..70 {
+        servers[number % N].call(add(&long(0))).unwrap();
+    }
+    drop(servers);
+    for (at, address) in addresses.iter().enumerate() {
+        let mut snapshots = log_files(&directory(data.path(), address), "snapshot-");
+        snapshots.sort_by_key(|path| fs::metadata(path).unwrap().modified().unwrap());
+        snapshots.retain(|path| path.extension().is_none());
+        // Only the first server keeps the snapshot before the current one.
+        for path in &snapshots[usize::from(at == 0)..] {
+            edit(path, |bytes| bytes.fill(0));
+        }
+    }
+    for _ in 0..2 {
+        for server in &start_all() {
+            assert_eq!(server.read(|words| words.0[&long(0)]).unwrap(), 70);
+        }
+    }
+}
+
+#[test]
+fn the_previous_snapshot_replaces_one_that_is_damaged_on_a_single_server() {
+    start_with_damaged_snapshots::<1>();
+}
+
+#[test]
+fn the_previous_snapshot_replaces_one_that_is_damaged_on_all_servers() {
+    start_with_damaged_snapshots::<3>();
 }
 
 #[test]

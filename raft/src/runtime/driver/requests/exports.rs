@@ -4,11 +4,11 @@
 //! for a read index, as for queries (thesis §6.4). When the applier has been given all entries up to it, the state
 //! machine begins the copy. The client's own thread then writes it.
 
-use std::fmt;
+use std::{fmt, io};
 
 use super::queries::Queries;
 use crate::{
-    consensus::{EntryId, Membership, SnapshotWriter},
+    consensus::{EntryId, Membership, Snapshot, SnapshotWriter},
     runtime::{
         driver::{Driver, jobs::ApplyJob},
         request::{
@@ -29,6 +29,17 @@ pub struct Export {
     /// long, because the node goes on applying commands. The old state stays in memory until this has finished or is
     /// dropped.
     pub write: SnapshotWriter,
+}
+
+impl Export {
+    /// Returns the state in a stored snapshot.
+    pub(crate) fn of(Snapshot { last, membership, data }: Snapshot) -> Self {
+        Self {
+            last,
+            membership,
+            write: Box::new(move |output| io::copy(&mut data.open()?, output).map(drop)),
+        }
+    }
 }
 
 impl fmt::Debug for Export {
