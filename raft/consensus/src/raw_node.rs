@@ -607,7 +607,12 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     raft.send_forwards();
     // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
     raft.replicate()?;
-    raft.log.take_applicable(raft.config.max_committed_bytes_per_ready, &mut ready.committed_entries)?;
+    let max_bytes = raft.config.max_committed_bytes_per_ready;
+    if let Err(error) = raft.log.take_applicable(max_bytes, &mut ready.committed_entries) {
+        ready.committed_entries.clear();
+        let Snapshot { last, membership, .. } = raft.log.restore_stored(error)?;
+        raft.put_in_force(membership, last.index);
+    }
     if raft.log.has_restore() {
         ready.restore = raft.log.take_restore();
     }

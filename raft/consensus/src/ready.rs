@@ -57,8 +57,8 @@ pub struct Ready {
     /// the nodes that could tell may be gone by then.
     pub must_sync: bool,
 
-    /// A snapshot that replaces the state of the state machine: one from the leader, or after a start the one in storage.
-    /// If there is one, this `Ready` has no committed entries.
+    /// A snapshot that replaces the state of the state machine: one from the leader, or the one in storage if that
+    /// has replaced entries which are not applied, as after a start. If there is one, this `Ready` has no committed entries.
     ///
     /// **[Take](Option::take) it.** If it is still here when the `Ready` is given back, the node concludes that it was
     /// forgotten, and stops with [`UsageError::NotRestored`](crate::UsageError::NotRestored).

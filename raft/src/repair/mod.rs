@@ -76,9 +76,9 @@ pub(crate) enum Progress {
     NeedsSnapshot {
         /// The entry that it must contain.
         index: LogIndex,
-        /// The last damaged entry that is in the state of another server, or zero. Only a replica that is not running
-        /// can fetch such a state.
-        in_other_state: LogIndex,
+        /// Another server, and the last damaged entry that its state contains. A node that cannot apply this entry needs
+        /// a copy of that state.
+        in_other_state: Option<(NodeId, u64)>,
     },
 }
 
@@ -161,7 +161,7 @@ impl Repairer {
                 }
                 Step::Wait(reason) => return Ok(Progress::Waiting(reason)),
                 Step::MakeSnapshot(index) => {
-                    let in_other_state = LogIndex(plan::last_in_other_state(&own, &others));
+                    let in_other_state = plan::last_in_other_state(&own, &others);
                     return Ok(Progress::NeedsSnapshot { index: LogIndex(index), in_other_state });
                 }
                 Step::Compact(last) => {

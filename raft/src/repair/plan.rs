@@ -80,10 +80,10 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
         .or_else(|| fetch_state(index, others))
 }
 
-/// Returns the last damaged entry that is in the state of another server, or 0.
-pub(super) fn last_in_other_state(own: &LogSummary, others: &Summaries) -> u64 {
-    let state = others.values().map(|other| other.state).max().unwrap_or_default();
-    own.damaged.iter().rfind(|run| run.first <= state).map_or(0, |run| run.last.min(state))
+/// Returns the server with the newest state, and the last damaged entry that this state contains.
+pub(super) fn last_in_other_state(own: &LogSummary, others: &Summaries) -> Option<(NodeId, u64)> {
+    let (from, ReplicaSummary { state, .. }) = others.iter().max_by_key(|(_, other)| other.state)?;
+    own.damaged.iter().rfind(|run| run.first <= *state).map(|run| (*from, run.last.min(*state)))
 }
 
 /// Returns a step that fetches a state with the entries up to `least`.

@@ -119,6 +119,18 @@ impl Log {
         Ok(())
     }
 
+    /// Handles `error`, with which the next entries could not be read. If storage has compacted them, for example because
+    /// one was damaged, the state machine is restored from the stored snapshot instead. Returns that snapshot.
+    #[cold]
+    pub(crate) fn restore_stored(&mut self, error: StorageError) -> Result<Snapshot, StorageError> {
+        let StorageError::Compacted(_) = error else { return Err(error) };
+        let next = self.applying.next()..=self.applicable();
+        let snapshot =
+            self.storage.snapshot()?.filter(|stored| next.contains(&stored.last.index)).ok_or(error)?;
+        (self.restoring, self.restore) = (Some(snapshot.last.index), Some(Box::new(snapshot.clone())));
+        Ok(snapshot)
+    }
+
     /// Records that entries up to `last`, of `bytes` in all, were handed out to be applied.
     fn record_applying(&mut self, last: LogIndex, bytes: usize) {
         debug_assert!(

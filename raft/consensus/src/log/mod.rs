@@ -171,7 +171,7 @@ impl Log {
         let mut next = self.restoring.unwrap_or(self.applied).next();
         while next <= self.committed {
             let entries = match self.entries(next, CHUNK_BYTES) {
-                Err(StorageError::Damaged(_)) => return Ok(true),
+                Err(StorageError::Damaged(_) | StorageError::Compacted(_)) => return Ok(true),
                 entries => entries?.slice(next, self.committed),
             };
             if entries.iter().any(Entry::is_change) {

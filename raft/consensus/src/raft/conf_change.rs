@@ -25,7 +25,7 @@ use crate::{
     entry::{Entry, EntryKind, Proposal},
     error::ConfChangeError,
     progress::Progress,
-    quorum::{ChangeError, ConfChange},
+    quorum::{ChangeError, ConfChange, Membership},
     ready::AppliedConfChange,
     types::{EntryId, LogIndex, NodeId},
 };
@@ -104,10 +104,7 @@ impl Raft {
         match &result {
             Ok(membership) => {
                 debug!(self.logger, "a change of membership is committed -> put it in force"; "membership" => %membership);
-                self.membership = membership.clone();
-                self.adjust_progress();
-                self.begin_settling(entry.id.index);
-                self.on_membership_changed();
+                self.put_in_force(membership.clone(), entry.id.index);
             }
             Err(ChangeError::NotBootstrapped) => error!(
                 self.logger,
@@ -139,8 +136,11 @@ impl Raft {
         );
     }
 
-    /// The voters have changed, so everything that waits for a quorum has to be checked again.
-    fn on_membership_changed(&mut self) {
+    /// Begins to use the membership as of the entry at `index`. Everything that waits for a quorum is checked again.
+    pub(crate) fn put_in_force(&mut self, membership: Membership, index: LogIndex) {
+        self.membership = membership;
+        self.adjust_progress();
+        self.begin_settling(index);
         self.recount_votes();
         self.advance_commit(self.log.last_index());
         self.finish_reads();

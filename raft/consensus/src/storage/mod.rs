@@ -140,7 +140,8 @@ pub enum StorageError {
     #[error("the log ends before entry {0}")]
     Unavailable(LogIndex),
     /// The entry is in the log, but cannot be read until the storage has repaired it. The core goes on without it, and asks
-    /// again later. A storage that cannot repair entries returns [`Io`](Self::Io) instead.
+    /// again later. A storage that cannot repair entries returns [`Io`](Self::Io) instead. If the storage compacts the entry
+    /// before it was applied, the next `Ready` restores the state machine from the stored snapshot.
     #[error("entry {0} is damaged: ask again when it is repaired")]
     Damaged(LogIndex),
     /// The snapshot is still being created.

@@ -1,10 +1,11 @@
 //! Snapshots and compaction.
 
 use bytes::Bytes;
-use harness::{Cluster, add_learner, envelope, kind, run_after};
+use harness::{Cluster, add_learner, envelope, kind, log_of, run_after};
 use quorate_consensus::{
-    CampaignError, Config, EntryId, Envelope, ForwardOutcome, LogIndex, Membership, Message, NodeId,
-    ProgressState, RawNode, Snapshot, SnapshotStatus, StateRole, StepError,
+    CampaignError, Config, EntryId, Envelope, ForwardOutcome, HardState, LogIndex, MemStorage, Membership,
+    Message, NodeId, ProgressState, RawNode, Ready, Snapshot, SnapshotStatus, StateRole, StepError,
+    StorageWriter as _, Term, discard_logger,
 };
 
 pub(crate) fn snapshot(from: u64, to: u64, term: u64, last: EntryId) -> Envelope {
@@ -389,4 +390,25 @@ fn j5_candidate_takes_the_snapshot_of_the_winner() {
     assert_eq!((cluster.role(3), cluster.status(3).leader), (StateRole::Follower, Some(NodeId(2))));
     assert_eq!(cluster.status(3).applied, LogIndex(5));
     assert_eq!(cluster.take_sent(), ["n3@1 → n2 AppendAccepted matched=5"]);
+}
+
+/// A storage replaces an entry that it cannot read with the snapshot of another node.
+#[test]
+fn entries_that_were_compacted_before_they_were_applied_are_restored_from_storage() {
+    let mut storage = MemStorage::with_voters((1..=3).map(NodeId));
+    let hard_state = Some(HardState { term: Term(1), commit: LogIndex(4), ..HardState::default() });
+    storage.append(&log_of(&[1, 1, 1, 1, 1])).unwrap();
+    storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
+    let mut node = RawNode::new(Config::new(NodeId(1), 1), storage.clone(), discard_logger()).unwrap();
+    let (last, membership) = (EntryId::new(1, 3), Membership::of_voters((1..=4).map(NodeId)));
+    storage.compact(Snapshot { last, membership: membership.clone(), data: Bytes::new().into() }, 1).unwrap();
+
+    let mut ready = node.ready().unwrap();
+    assert_eq!((ready.restore.take().unwrap().last, ready.committed_entries.len()), (last, 0));
+    storage.write(&ready).unwrap();
+    node.advance(ready);
+    let applied: Vec<_> =
+        node.ready().unwrap().committed_entries.iter().flatten().map(|entry| entry.id).collect();
+    assert_eq!((applied, node.membership()), (vec![EntryId::new(1, 4)], &membership));
+    assert_eq!(node.status().last_index, LogIndex(5), "it keeps what it has acknowledged");
 }

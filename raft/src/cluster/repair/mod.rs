@@ -16,11 +16,12 @@ use std::{
 pub(crate) use self::{peers::RemotePeers, source::RepairSource};
 use super::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::{
-    consensus::{LogIndex, StorageError},
+    consensus::{LogIndex, NodeId, StorageError},
     env::{Instant, thread},
     group::GroupId,
     health::{Kind, raise},
-    repair::{Progress, Repairer, Scrubber},
+    repair::{Peers, Progress, Repairer, Scrubber},
+    runtime::Outcome,
     storage::DiskLog,
     task::{block_on, timeout},
     util::latch::{Ended, LatchGuard},
@@ -35,7 +36,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The number of groups that one request asks about.
 const GROUPS_PER_ROUND: usize = 256;
 
-/// A replica stops if it has been held up for this time by a damaged entry that only a restart can repair.
+/// A leader stops if it has been held up for this time by a damaged entry that only a restart can repair.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The thread that repairs the log of a running server.
@@ -104,14 +105,15 @@ impl Repairs {
         groups = self.damaged.keys().copied().collect();
         let (mut waiting, mut is_underway) = (Vec::new(), false);
         for groups in groups.chunks(GROUPS_PER_ROUND) {
-            let peers = RemotePeers::new(&self.cluster.pool, &self.cluster.context, &self.seeds);
+            let (cluster, seeds) = (Arc::clone(&self.cluster), self.seeds.clone());
+            let peers = RemotePeers::new(&cluster.pool, &cluster.context, &seeds);
             for (group, progress) in self.repairer.round(log, groups, &peers) {
                 match progress {
                     Progress::Repaired => self.finish(group),
                     Progress::Underway => is_underway = true,
                     Progress::Waiting(reason) => waiting.push((group, reason)),
                     Progress::NeedsSnapshot { index, in_other_state } => {
-                        waiting.push((group, self.request_snapshot(group, index, in_other_state)));
+                        waiting.push((group, self.request_snapshot(group, index, in_other_state, &peers)));
                     }
                 }
             }
@@ -132,8 +134,15 @@ impl Repairs {
         self.cluster.context.metadata.mark_changed(group);
     }
 
-    /// Has the running node replace the damaged data with a snapshot of the state in its memory. Returns what it waits for.
-    fn request_snapshot(&mut self, group: GroupId, index: LogIndex, in_other_state: LogIndex) -> String {
+    /// Has the running node replace the damaged data with a snapshot of its own state, or else of another server's. Returns
+    /// what it waits for.
+    fn request_snapshot(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        in_other_state: Option<(NodeId, u64)>,
+        peers: &dyn Peers,
+    ) -> String {
         let Some(replica) = self.cluster.running_replica(group) else {
             return "its replica is starting or stopping".to_owned();
         };
@@ -142,15 +151,25 @@ impl Repairs {
             block_on(timeout(PROBE_TIMEOUT, replica.node.discard_log(index, true)));
             return "it is making a snapshot to replace them".to_owned();
         }
+        // The leader sends no snapshot, because this log matches its own.
+        if let Some((from, least)) = in_other_state.filter(|(_, least)| replica.node.reached().0 < *least) {
+            // The node refuses the pause while it still saves the copy of an earlier round.
+            if let Some(Outcome::Applied(pause)) =
+                block_on(timeout(PROBE_TIMEOUT, replica.node.pause_for_rebuild()))
+                && pause.after.0 < least
+                && let Ok(copy) = peers.snapshot(from, group, least)
+            {
+                self.snapshotting.insert(group);
+                block_on(timeout(PROBE_TIMEOUT, replica.node.rebuild(pause, copy)));
+            }
+            return format!("it is fetching the state of {from}, which contains them");
+        }
         let status = replica.node.status().core;
         // No follower can get this entry, so nothing is committed any more. A replica that is not running can discard it.
         let blocks_commit = replica.leads() && index > status.hard_state.commit;
-        // The leader sends no snapshot, because this log matches its own.
-        let blocks_apply = replica.node.reached() < in_other_state;
         if index > status.last_index {
             self.cluster.extend_log(&replica);
-        } else if (blocks_commit || blocks_apply) && self.damaged[&group].elapsed() >= STUCK_TIMEOUT {
-            let index = if blocks_apply { in_other_state } else { index };
+        } else if blocks_commit && self.damaged[&group].elapsed() >= STUCK_TIMEOUT {
             let reason = format!(
                 "entry {index} is damaged, and is in the log of no other server; start this server again to repair it"
             );

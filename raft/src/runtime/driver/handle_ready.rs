@@ -144,7 +144,7 @@ impl Driver {
         }
     }
 
-    /// Has the applier restore a snapshot from the leader, which is durable now.
+    /// Has the applier restore a snapshot from another node, which is durable now.
     fn schedule_restore(&mut self, Snapshot { last, data, .. }: Snapshot) {
         info!(
             self.logger,

@@ -1,11 +1,14 @@
 //! Servers whose data are damaged, contradict those of the leader, or cannot be saved.
 
-use std::fs;
+use std::{
+    fs,
+    sync::{Arc, Mutex},
+};
 
 use quorate::recovery::{Plan, inspect};
 
 use super::{
-    data_dirs::{copy, edit},
+    data_dirs::{copy, damage_entry, edit},
     health::admin,
     *,
 };
@@ -64,6 +67,65 @@ fn the_previous_snapshot_replaces_one_that_is_damaged_on_a_single_server() {
 #[test]
 fn the_previous_snapshot_replaces_one_that_is_damaged_on_all_servers() {
     start_with_damaged_snapshots::<3>();
+}
+
+/// Counts commands, but only while its gate is not locked.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Gated {
+    count: u64,
+    #[serde(skip)]
+    gate: Arc<Mutex<()>>,
+}
+
+impl Replicated for Gated {
+    type Command = String;
+    type Reply = u64;
+
+    fn apply(&mut self, _word: String) -> u64 {
+        drop(self.gate.lock());
+        self.count += 1;
+        self.count
+    }
+}
+
+#[test]
+fn a_running_replica_gets_past_a_damaged_entry_that_the_others_have_compacted() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
+    let start = |at: usize, state: Gated| {
+        let builder = server_in(&directory(data.path(), &addresses[at]), &addresses[at]);
+        let builder = if at == 0 { builder } else { builder.join(&addresses[0]) };
+        let builder = builder.configure(|config| {
+            config.node.keep_entries = 0;
+            config.node.compact_after_bytes = if at == 1 { usize::MAX } else { 4000 };
+            (config.raft.max_applying_bytes, config.raft.max_committed_bytes_per_ready) = (1000, 1000);
+        });
+        builder.start(state).unwrap().with_timeout(PATIENCE)
+    };
+    let voters = |server: &Server<Gated>| server.status().core.membership.voters.nodes().count();
+    let [one, two, _three] = [0, 1, 2].map(|at| start(at, Gated::default()));
+    wait_until("all servers vote", || voters(&one) == 3);
+    for number in 0..20 {
+        two.call(long(number)).unwrap();
+    }
+    // The damaged replica never applies this change of the membership.
+    let _four = start(3, Gated::default());
+    wait_until("the new server votes", || voters(&two) == 4);
+    drop(two);
+
+    let state = Gated::default();
+    let gate = Arc::clone(&state.gate);
+    let closed = gate.lock().unwrap();
+    let two = start(1, state);
+    damage_entry(&directory(data.path(), &addresses[1]), "<10>");
+    drop(closed);
+    wait_until("the replica has the state of another one", || {
+        assert!(two.stop_reason().is_none(), "{:?}", two.stop_reason());
+        two.report().conditions.iter().any(|it| it.name == "data_repaired")
+    });
+    assert_eq!((two.call(long(20)).unwrap(), voters(&two)), (21, 4));
+    drop((one, two));
+    let _one = start(0, Gated::default());
+    assert_eq!(start(1, Gated::default()).read(|state| state.count).unwrap(), 21);
 }
 
 #[test]

@@ -9,6 +9,9 @@
 //! 4. The applier **restores** the copy. Then it gets the jobs that were held back, and passes over the entries that the
 //!    copy contains.
 //!
+//! A [repair](crate::repair) uses this too, if the node cannot apply a damaged entry that the others have compacted. It then
+//! removes that entry from the log, and the core continues after the stored snapshot.
+//!
 //! If a step before the installation fails, the node continues with the state that it had.
 //!
 //! The entries that have caused the difference could cause another one if they were applied again. So both this node and
