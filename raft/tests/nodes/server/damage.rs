@@ -5,7 +5,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use quorate::recovery::{Plan, inspect};
+use quorate::{
+    client::Group,
+    recovery::{Plan, inspect},
+};
+use serde_json::{Value, json};
 
 use super::{
     data_dirs::{copy, damage_entry, edit},
@@ -181,4 +185,76 @@ fn a_server_with_committed_entries_that_the_leader_lacks_says_so_and_keeps_them(
     Plan::of(vec![inspect(path(0)).unwrap()]).unwrap().execute(&new, |_, _| ()).unwrap();
     let recovered = Server::open(new).start(Words::default()).unwrap().with_timeout(PATIENCE);
     assert_eq!(recovered.read(|words| words.0["only on n1"]).unwrap(), 20);
+}
+
+/// Stores values, a few levels deeper than they are in a command.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Documents {
+    shelves: Vec<Vec<Vec<Value>>>,
+}
+
+impl Replicated for Documents {
+    type Command = Value;
+    type Reply = usize;
+
+    fn apply(&mut self, document: Value) -> usize {
+        assert!(!document.is_null(), "an empty document");
+        self.shelves.push(vec![vec![document]]);
+        self.shelves.len()
+    }
+}
+
+fn start_with_documents(directory: &Path, address: &str) -> (Server<Words>, Group<Documents>) {
+    let builder = server_in::<Words>(directory, address).configure(|config| {
+        (config.node.compact_after_bytes, config.node.keep_entries) = (500_000, 0);
+    });
+    let server = builder.start(Words::default()).unwrap().with_timeout(PATIENCE);
+    let group = server.group("documents").start(Documents::default()).unwrap().with_timeout(PATIENCE);
+    (server, group)
+}
+
+/// Has the main group write 30 MB beside a group that makes no snapshots. Only that group may have problems.
+fn write_beside_documents(server: &Server<Words>, directory: &Path, address: &str, problem: &str) {
+    let word = "b".repeat(100_000);
+    for _ in 0..300 {
+        server.call(add(&word)).unwrap();
+    }
+    let (admin, is_named) =
+        (admin(&[address.to_owned()]), |text: &String| text.contains(problem) && text.contains("documents"));
+    // A server that has just started counts as catching up until it has reported its last entry as applied.
+    wait_until("only that group has a problem", || {
+        admin.health().is_ok_and(|health| !health.problems.is_empty() && health.problems.iter().all(is_named))
+    });
+    assert_eq!(server.report().readiness_failures().count(), 0);
+    let segments = log_files(directory, "segment-").len();
+    assert!(!COPIES_FORWARD || segments <= 12, "the log has {segments} segments of 1 MiB");
+}
+
+/// Whether the log copies the entries of a group forward if that makes no snapshots. It does not do so yet.
+const COPIES_FORWARD: bool = false;
+
+#[test]
+fn a_state_that_cannot_be_saved_is_a_condition_of_its_group_alone() {
+    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let (server, group) = start_with_documents(data.path(), &address);
+    group.call(json!("a".repeat(100_000))).unwrap();
+    group.call((0..126).fold(json!(1), |inner, _| json!([inner]))).unwrap();
+    write_beside_documents(&server, data.path(), &address, "nested");
+    let failures = group.status().unwrap().counters.snapshots_failed;
+    assert!(failures <= 40, "{failures} attempts are more than one for each segment");
+    assert_eq!(group.call(json!(2)).unwrap(), 3);
+    drop((group, server));
+
+    let (server, group) = start_with_documents(data.path(), &address);
+    assert_eq!(group.call(json!(3)).unwrap(), 4);
+    assert_eq!(server.read(|words| words.0[&"b".repeat(100_000)]).unwrap(), 300);
+}
+
+#[test]
+fn a_state_that_has_failed_is_a_condition_of_its_group_alone() {
+    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let (server, group) = start_with_documents(data.path(), &address);
+    group.call(json!("a".repeat(100_000))).unwrap();
+    group.call(Value::Null).unwrap_err();
+    write_beside_documents(&server, data.path(), &address, "an empty document");
 }
