@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use crossbeam_channel::{Sender, unbounded};
 use quorate::{
-    Config, DiskOptions, DiskStorage, Handle, Membership, Node, NodeId, Options, Outcome, StateRole,
+    Config, DiskLog, DiskOptions, GroupId, Handle, Membership, Node, NodeId, Options, Outcome, StateRole,
     TcpOptions, TcpTransport, transport::tcp::Identity,
 };
 use quorate_benches::{counter::Counter, disk::RawFile};
@@ -176,7 +176,8 @@ impl Cluster {
         for id in ids {
             let initial_members = Membership::of_voters(ids);
             let path = directory.join(id.to_string());
-            let storage = DiskStorage::open(path, initial_members, DiskOptions::default(), logger.clone())?;
+            let log = DiskLog::open(path, DiskOptions::default(), logger.clone())?;
+            let storage = log.group(GroupId::MAIN, id, initial_members)?;
             let identity = Identity { cluster: 1, node: id, incarnation: storage.incarnation() };
             let tcp = TcpOptions { incarnations_in_memory: true, ..TcpOptions::default() };
             let transport = TcpTransport::bind("127.0.0.1:0", identity, tcp, logger.clone())?;

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use clap::Parser;
 use parking_lot::Mutex;
 use quorate::{
-    DiskOptions, DiskStorage, LogIndex, Membership, Options, Replicated as _, RestoreError, SnapshotWriter,
-    StateMachine,
+    DiskLog, DiskOptions, DiskStorage, GroupId, LogIndex, Membership, NodeId, Options, Replicated as _,
+    RestoreError, SnapshotWriter, StateMachine,
     typed::{self, Query, Stored, Typed},
 };
 use quorate_benches::{Failure, in_process::Cluster};
@@ -131,7 +131,9 @@ fn measure(flags: &CommandLine, stores: &[Kept], with_snapshots: bool) -> Result
 }
 
 fn log(path: &Path, initial_members: Membership) -> Result<DiskStorage, Failure> {
-    Ok(DiskStorage::open(path, initial_members, DiskOptions::default(), Logger::root(Discard, o!()))?)
+    // Each log is new, so it does not matter which node it records.
+    let log = DiskLog::open(path, DiskOptions::default(), Logger::root(Discard, o!()))?;
+    Ok(log.group(GroupId::MAIN, NodeId(1), initial_members)?)
 }
 
 fn put(number: u64, value: &str) -> Command {

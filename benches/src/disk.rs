@@ -9,18 +9,19 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    DiskOptions, DiskStorage, Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Term,
+    DiskLog, DiskOptions, DiskStorage, Entries, Entry, EntryId, GroupId, HardState, LogIndex, Membership,
+    NodeId, Ready, Term,
 };
 use slog::{Discard, Logger, o};
 
 use crate::Failure;
 
 /// The size of a frame without its entries.
-const FRAME_HEAD_BYTES: usize = 72;
+const FRAME_HEAD_BYTES: usize = 48;
 /// The size of an entry in the log without its payload.
-const ENTRY_HEAD_BYTES: usize = 32;
+const ENTRY_HEAD_BYTES: usize = 16;
 
-/// Returns how many bytes the log writes for this number of entries of this size.
+/// Returns about how many bytes the log writes to its data zone for this number of entries of this size.
 #[must_use]
 pub fn frame_bytes(entries: usize, entry_bytes: usize) -> usize {
     FRAME_HEAD_BYTES + entries * (ENTRY_HEAD_BYTES + entry_bytes)
@@ -32,7 +33,8 @@ pub fn frame_bytes(entries: usize, entry_bytes: usize) -> usize {
 /// Fails if the log cannot be opened.
 pub fn open(directory: &Path) -> Result<DiskStorage, Failure> {
     let initial_members = Membership::of_voters([1, 2, 3].map(NodeId));
-    Ok(DiskStorage::open(directory, initial_members, DiskOptions::default(), Logger::root(Discard, o!()))?)
+    let log = DiskLog::open(directory, DiskOptions::default(), Logger::root(Discard, o!()))?;
+    Ok(log.group(GroupId::MAIN, NodeId(1), initial_members)?)
 }
 
 /// Returns a `Ready` with an entry for each payload, beginning at index `first`, and a hard state.

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, fs, path::Path, thread};
 
 use crossbeam_channel::{Sender, bounded};
 use quorate::{
-    DiskOptions, DiskStorage, Envelope, Inbox, Membership, NodeId, SnapshotStatus, TcpOptions, TcpTransport,
-    Transport as _, discard_logger,
+    DiskLog, DiskOptions, Envelope, GroupId, Inbox, Membership, NodeId, SnapshotStatus, TcpOptions,
+    TcpTransport, Transport as _, discard_logger,
     transport::tcp::{Identity, Secret},
 };
 
@@ -32,7 +32,8 @@ impl Inbox for ChannelInbox {
 }
 
 fn start(id: NodeId, initial: Membership, data: &Path, secret: Secret) -> Result<(Running, TcpTransport)> {
-    let storage = DiskStorage::open(data.join("log"), initial, DiskOptions::default(), discard_logger())?;
+    let log = DiskLog::open(data.join("log"), DiskOptions::default(), discard_logger())?;
+    let storage = log.group(GroupId::MAIN, id, initial)?;
     fs::create_dir_all(data.join("incoming"))?;
     let options = TcpOptions {
         secret: Some(secret),

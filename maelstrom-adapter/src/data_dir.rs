@@ -14,10 +14,9 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use quorate::Membership;
-use quorate::storage::{DiskOptions, DiskStorage, FileSystem, OpenError};
+use quorate::storage::{DiskLog, DiskOptions, DiskStorage, OpenError};
+use quorate::{GroupId, Membership};
 use serde::{Deserialize, Serialize};
 use slog::Logger;
 
@@ -36,7 +35,6 @@ pub(crate) struct DataDir {
 /// Returns a [`DataError`]. In this case, the node must not take part in the cluster.
 pub(crate) fn open(
     parent: &Path,
-    files: Arc<dyn FileSystem>,
     cluster: &Cluster,
     options: DiskOptions,
     logger: Logger,
@@ -44,8 +42,9 @@ pub(crate) fn open(
     let directory = parent.join(directory_name(cluster.own_name()));
     let initial_members = Membership::of_voters(cluster.ids());
     // From here on the log is locked. Nothing is written to it before the names were checked.
-    let storage = DiskStorage::open_in(files, directory.join("log"), initial_members, options, logger)?;
+    let log = DiskLog::open(directory.join("log"), options, logger)?;
     let life = next_boot(&directory, cluster)?;
+    let storage = log.group(GroupId::MAIN, cluster.own_id(), initial_members)?;
     Ok(DataDir { storage, life })
 }
 

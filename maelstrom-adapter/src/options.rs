@@ -156,11 +156,11 @@ impl NodeOptions {
 
     /// Returns the options for its log on disk.
     pub(crate) fn disk(&self) -> DiskOptions {
-        DiskOptions { segment_bytes: self.segment_bytes, ..DiskOptions::default() }
+        DiskOptions { segment_bytes: self.segment_bytes, file_system: self.file_system(), seed: None }
     }
 
     /// Returns the file system for its log.
-    pub(crate) fn file_system(&self) -> Arc<dyn FileSystem> {
+    fn file_system(&self) -> Arc<dyn FileSystem> {
         if self.lose_unsynced {
             Arc::new(LossyFileSystem::new(Duration::from_millis(self.sync_ms)))
         } else {

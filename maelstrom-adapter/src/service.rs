@@ -66,8 +66,7 @@ impl<S: Replicated> Service<S> {
         let Some(parent) = &self.options.data_dir else {
             return self.start(MemStorage::with_voters(cluster.ids()), 1, cluster, outbox);
         };
-        let (files, options) = (self.options.file_system(), self.options.disk());
-        let kept = data_dir::open(parent, files, &cluster, options, self.logger.clone());
+        let kept = data_dir::open(parent, &cluster, self.options.disk(), self.logger.clone());
         let DataDir { storage, life } = kept.map_err(|error| crash(&error))?;
         self.start(storage, life, cluster, outbox)
     }

@@ -23,7 +23,7 @@ const LAYERS: [(&str, &str); 5] = [
     ),
     (
         "storage",
-        "error options format shared segment log_state summary groups snapshot disk_reader recovery writer disk_storage \
+        "error format options shared segment log_state summary groups snapshot disk_reader recovery writer disk_storage \
          disk_log repair open offline inspect tests",
     ),
     ("transport", "heartbeat memory role tcp"),

@@ -91,10 +91,10 @@ impl RestoredCluster {
     ) -> Result<Self, RestoredClusterError> {
         // Most of the data are in snapshots, so small files suffice. When the server is started, it creates further
         // files with the configured size.
-        let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
+        let options = DiskOptions { segment_bytes: 16 << 20, file_system: Arc::clone(&files), seed: None };
         let lock = claim(&*files, path).map_err(|source| failed(path, source))?;
         let lock = lock.ok_or_else(|| RestoredClusterError::NotEmpty(path.to_owned()))?;
-        let log = DiskLog::open_in(Arc::clone(&files), path.join("log"), options, logging::discard())?;
+        let log = DiskLog::open(path.join("log"), options, logging::discard())?;
         let (path, groups) = (path.to_owned(), BTreeMap::new());
         Ok(Self { files, path, identity: IdentityFile::new(), predecessor, log, groups, _lock: lock })
     }

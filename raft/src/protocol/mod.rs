@@ -193,6 +193,8 @@ pub(crate) enum Response {
     Summaries {
         server: u64,
         replicas: Vec<Option<ReplicaSummary>>,
+        /// The servers whose data are lost, and whose places new ones have taken.
+        lost: Vec<u64>,
     },
     /// Consecutive entries, each encoded by [`wire::encode_entry`](crate::wire::encode_entry).
     Entries(Vec<Bytes>),

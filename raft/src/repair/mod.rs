@@ -146,6 +146,7 @@ impl Repairer {
         let Some(reader) = log.reader(group)? else { return Ok(Progress::Repaired) };
         reader.read_damaged_again();
         loop {
+            log.check_suspect_segments()?;
             let own = reader.summary();
             let step = match plan::copy_step(&own, &others, reader.is_open()) {
                 Some(step) => step,
@@ -286,7 +287,9 @@ impl Repairer {
             // A log with the entry before this one's first also has the same earlier entries (§5.3).
             let mut sources =
                 others.iter().filter(|(_, other)| other.log.term(own.base) == own.term(own.base));
-            let entries = sources.find_map(|(from, _)| peers.entries(*from, group, first, own.base).ok());
+            let entries = log.compacted_entries(reader, LogIndex(first), LogIndex(own.base));
+            let entries = entries
+                .or_else(|| sources.find_map(|(from, _)| peers.entries(*from, group, first, own.base).ok()));
             Ok(entries.unwrap_or_default())
         };
         let stored = self.store_snapshot(log, reader, 0, Export::of(previous), fetch);

@@ -1,22 +1,22 @@
-//! Reads all entries and snapshots regularly. The log records whatever damage a read finds.
+//! Reads all segments and snapshots regularly. The log records whatever damage a read finds.
 
 use std::{
     io::{self, Read},
+    ops::RangeInclusive,
     time::Duration,
 };
 
 use crate::{
-    consensus::{LogIndex, Storage as _, StorageError},
     env::Instant,
     group::GroupId,
-    storage::{DiskLog, DiskReader},
+    storage::{DiskLog, SegmentCheck},
 };
 
 /// Each read counts as at least this many bytes, because it costs the disk as much.
 const READ_BYTES_MIN: u64 = 16 << 10;
 
-/// The size of the entries that are read at once, in bytes.
-const PORTION_BYTES: usize = 256 << 10;
+/// The size of the data that are read at once, in bytes.
+const PORTION_BYTES: u64 = 256 << 10;
 
 /// Passes over the log in small steps.
 pub(crate) struct Scrubber {
@@ -25,41 +25,43 @@ pub(crate) struct Scrubber {
     interval: Option<Duration>,
     /// The end of the last step or, between two passes, the end of the last pass.
     since: Instant,
-    /// The groups that are left in this pass. The last one is being read.
-    groups: Vec<GroupId>,
-    cursor: Cursor,
+    pass: Option<Pass>,
 }
 
-/// What is read next in a group.
-enum Cursor {
-    Begin,
-    Snapshot(Box<dyn Read + Send>),
-    /// The next entry, and the last one of this pass.
-    Entries(LogIndex, LogIndex),
+/// What is left to read in a pass.
+struct Pass {
+    /// The numbers of the segments.
+    segments: RangeInclusive<u64>,
+    segment: Option<SegmentCheck>,
+    /// The groups whose snapshots are left.
+    groups: Vec<GroupId>,
+    snapshot: Option<Box<dyn Read + Send>>,
 }
 
 impl Scrubber {
     /// The first pass begins after `interval`, because opening the log has read everything.
     pub(crate) fn new(interval: Option<Duration>, bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, interval, since: Instant::now(), groups: Vec::new(), cursor: Cursor::Begin }
+        Self { bytes_per_second, interval, since: Instant::now(), pass: None }
     }
 
     /// Reads as much as the time since the last step allows, up to a second's worth. Returns the number of bytes.
     pub(crate) fn step(&mut self, log: &DiskLog) -> u64 {
         let (now, mut bytes) = (Instant::now(), 0);
-        if self.groups.is_empty() {
+        if self.pass.is_none() {
             if self.interval.is_some_and(|interval| self.since.elapsed() >= interval) {
-                (self.groups, self.since) = (log.groups().unwrap_or_default(), now);
+                let (segments, groups) =
+                    (0..=log.last_segment().unwrap_or_default(), log.groups().unwrap_or_default());
+                (self.pass, self.since) =
+                    (Some(Pass { segments, segment: None, groups, snapshot: None }), now);
             }
             return 0;
         }
         // A read may take `since` into the future, and the next one then waits for that time.
         self.since = self.since.max(now.checked_sub(Duration::from_secs(1)).unwrap_or(self.since));
-        while let Some(group) = self.groups.last().copied().filter(|_| self.since < now) {
-            let read = log.reader(group).ok().flatten().and_then(|reader| self.read(&reader));
+        while let Some(pass) = self.pass.as_mut().filter(|_| self.since < now) {
+            let read = pass.read_segment(log).or_else(|| pass.read_snapshot(log));
             if read.is_none() {
-                self.groups.pop();
-                self.cursor = Cursor::Begin;
+                self.pass = None;
             }
             bytes += read.unwrap_or_default();
             let cost = read.unwrap_or_default().max(READ_BYTES_MIN);
@@ -68,36 +70,33 @@ impl Scrubber {
         }
         bytes
     }
+}
 
-    /// Reads the next part of a group. Returns its size, or `None` at the end.
-    fn read(&mut self, reader: &DiskReader) -> Option<u64> {
-        let entries = || Some(Cursor::Entries(LogIndex::ZERO, reader.last_index().ok()?));
-        match &mut self.cursor {
-            Cursor::Begin => {
-                let data =
-                    reader.uncached_snapshot().ok().flatten().and_then(|snapshot| snapshot.data.open().ok());
-                self.cursor = data.map(Cursor::Snapshot).or_else(entries)?;
-                Some(0)
-            }
-            Cursor::Snapshot(data) => {
-                let bytes =
-                    io::copy(&mut data.take(PORTION_BYTES as u64), &mut io::sink()).unwrap_or_default();
-                if bytes < PORTION_BYTES as u64 {
-                    self.cursor = entries()?;
-                }
-                Some(bytes)
-            }
-            Cursor::Entries(next, last) => {
-                *next = reader.first_index().ok()?.max(*next);
-                let (read, bytes) =
-                    match (*next <= *last).then(|| reader.uncached_entries(*next, PORTION_BYTES))? {
-                        Ok(entries) => (entries.last_id()?.index, entries.bytes() as u64),
-                        Err(StorageError::Damaged(_) | StorageError::Compacted(_)) => (*next, 0),
-                        Err(_) => return None,
-                    };
-                *next = read.next();
-                Some(bytes)
-            }
+impl Pass {
+    /// Reads the next part of a segment. Returns its size, or `None` after the last segment. After an error, the next pass tries again.
+    fn read_segment(&mut self, log: &DiskLog) -> Option<u64> {
+        let mut check = self.segment.take().or_else(|| log.begin_check_in(self.segments.clone()).ok()?)?;
+        self.segments = check.sequence() + 1..=*self.segments.end();
+        let Ok(bytes) = check.read(PORTION_BYTES) else { return Some(0) };
+        if bytes < PORTION_BYTES {
+            let _failed = log.finish_check(check);
+        } else {
+            self.segment = Some(check);
         }
+        Some(bytes)
+    }
+
+    /// Reads the next part of a snapshot. Returns its size, or `None` after the last snapshot.
+    fn read_snapshot(&mut self, log: &DiskLog) -> Option<u64> {
+        if self.snapshot.is_none() {
+            let reader = log.reader(self.groups.pop()?).ok().flatten();
+            self.snapshot = reader.and_then(|reader| reader.uncached_snapshot().ok()??.data.open().ok());
+        }
+        let read = self
+            .snapshot
+            .as_mut()
+            .and_then(|data| io::copy(&mut data.take(PORTION_BYTES), &mut io::sink()).ok());
+        self.snapshot.take_if(|_| read != Some(PORTION_BYTES));
+        Some(read.unwrap_or_default())
     }
 }

@@ -107,9 +107,8 @@ impl Admitted {
         let addresses = LogAddresses::default();
         let logger = addresses.logger(self.settings.logger.clone());
         let conditions = Conditions::new(logger.clone());
-        let (files, path) = (Arc::clone(&self.settings.file_system), self.directory.join("log"));
-        let log =
-            DiskLog::open_with(files, path, self.settings.config.disk, OnDamage::Repair, conditions.clone())?;
+        let (path, options) = (self.directory.join("log"), self.settings.config.disk.clone());
+        let log = DiskLog::open_with(&path, options, OnDamage::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
         let transport =

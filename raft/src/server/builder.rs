@@ -14,11 +14,10 @@ use super::Server;
 use crate::{
     cluster::startup::FormerIdentity,
     consensus::{Config, NodeId},
-    env,
     error::ServerError,
     logging::{self, default_logger},
     runtime::Options,
-    storage::{DiskOptions, FileSystem},
+    storage::DiskOptions,
     transport::{
         TcpOptions,
         tcp::{Secret, SecretError},
@@ -50,7 +49,6 @@ pub(super) struct Settings {
     pub(super) config: ServerConfig,
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<String>,
-    pub(super) file_system: Arc<dyn FileSystem>,
     pub(super) logger: Logger,
     /// Counts the lines that do not reach the logger.
     pub(super) dropped_lines: Arc<AtomicU64>,
@@ -171,7 +169,6 @@ impl Settings {
             config,
             #[cfg(feature = "dashboard")]
             dashboard: None,
-            file_system: env::file_system(),
             logger: default_logger(),
             dropped_lines: Arc::default(),
             known_version,
@@ -336,14 +333,6 @@ impl<R: State> ServerBuilder<R> {
     /// Changes the settings that have a default: see [`ServerConfig`].
     pub fn configure(mut self, change: impl FnOnce(&mut ServerConfig)) -> Self {
         change(&mut self.settings.config);
-        self
-    }
-
-    /// Sets the file system in which the server keeps its files, for tests with disk failures. This is not part of the
-    /// public API.
-    #[doc(hidden)]
-    pub fn file_system(mut self, file_system: Arc<dyn FileSystem>) -> Self {
-        self.settings.file_system = file_system;
         self
     }
 

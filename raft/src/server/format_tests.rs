@@ -272,7 +272,7 @@ fn responses() -> Vec<Response> {
         },
         Response::Admitted(admission()),
         Response::Removed,
-        Response::Summaries { server: 1, replicas: vec![None, Some(replica_summary())] },
+        Response::Summaries { server: 1, replicas: vec![None, Some(replica_summary())], lost: vec![3] },
         Response::Entries(vec!["entry".into()]),
         Response::CommandTypes { server: 1, types: command_types() },
         Response::Located { server: 1, addresses: [(1, address(1))].into() },

@@ -47,7 +47,7 @@ impl Settings {
             members.extend(given.cloned().collect::<Vec<_>>());
             (self.mode, self.takes_over, self.former) = (BootstrapMode::Join(members), true, former);
         }
-        let mut directory = DataDir::open(Arc::clone(&self.file_system), &self.directory)?;
+        let mut directory = DataDir::open(Arc::clone(&self.config.disk.file_system), &self.directory)?;
         directory.repair_files(&self.logger);
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
         self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
@@ -65,7 +65,7 @@ impl Settings {
 
     /// Returns the id of the cluster to which the directory belongs, if that can be read.
     fn stored_cluster(&self) -> Option<u64> {
-        match read_identity(&*self.file_system, &self.directory) {
+        match read_identity(&*self.config.disk.file_system, &self.directory) {
             Ok(Identity::Member { admission, .. }) => Some(admission.cluster()),
             _ => None,
         }
@@ -111,7 +111,7 @@ impl Settings {
 
     fn rejoin<'a>(&'a self, address: &'a str, startup: &'a Startup) -> Rejoin<'a> {
         let named = self.mode.addresses();
-        Rejoin { files: &self.file_system, path: &self.directory, address, named, startup }
+        Rejoin { files: &self.config.disk.file_system, path: &self.directory, address, named, startup }
     }
 
     /// Writes the first message of the server's log.

@@ -1,18 +1,14 @@
 //! The log of a server, with methods to create, open and remove its groups.
 
-use std::{io, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use super::{
     disk_storage::DiskStorage,
     error::{Damage, OpenError},
-    format::{
-        frame::{self, FramePurpose},
-        frame_metadata::{FrameMetadata, GroupDescription},
-        segment_header::Mark,
-    },
+    format::record::{Change, Frame, GroupFrame, Mark},
     groups::GroupLog,
     log_state::LogState,
-    writer::{LogWriter, RESERVE_BYTES, open_log::OpenLog},
+    writer::{LogWriter, invalid, open_log::OpenLog},
 };
 use crate::{
     consensus::{HardState, Membership, NodeId, StorageError},
@@ -63,8 +59,7 @@ impl DiskLog {
     pub(crate) fn room(&self) -> Option<Room> {
         let (unused_bytes, segment_bytes) = {
             let writer = self.open.writer().ok()?;
-            let rest = writer.staged.segment().size.saturating_sub(writer.staged.end());
-            (rest + writer.background.spare_bytes(), writer.background.segment_bytes())
+            (writer.staged.free_bytes() + writer.background.spare_bytes(), writer.background.segment_bytes())
         };
         let shared = &self.open.shared;
         let (allocated_bytes, free_bytes) =
@@ -96,8 +91,11 @@ impl DiskLog {
     }
 
     /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this server.
-    /// `initial` is the membership with which the group was created. If the log already contains the group, `initial`
-    /// is ignored.
+    /// A program with only one group uses [`GroupId::MAIN`].
+    ///
+    /// `initial` is the membership with which the group was created, and all of these first members must be given the same
+    /// one. A node that joins later passes `Membership::default()`, and [learns the members from the log](crate::RawNode::new).
+    /// If the log already contains the group, `initial` is ignored.
     ///
     /// A new group becomes durable with its first write. If the log contains an earlier replica of the group, that
     /// replica is removed first.
@@ -116,35 +114,20 @@ impl DiskLog {
         replica: NodeId,
         initial: Membership,
     ) -> Result<DiskStorage, OpenError> {
-        self.open_group(group, Some(replica), initial)
-    }
-
-    /// Does the same as [`group`](Self::group), but `replica` is optional. With `None`, the log does not record the
-    /// replica's id.
-    pub(super) fn open_group(
-        &self,
-        group: GroupId,
-        replica: Option<NodeId>,
-        initial: Membership,
-    ) -> Result<DiskStorage, OpenError> {
         let failed = |error| OpenError::from_storage(&self.open.shared.directory, error);
         let mut writer = self.open.writer().map_err(failed)?;
         let held = writer.groups.get(group).map(Arc::clone);
         if held.as_ref().is_some_and(|log| log.is_open()) {
             return Err(OpenError::GroupInUse(group));
         }
-        let held_replica = held.as_ref().and_then(|log| log.state.read().description.replica);
-        if let (Some(held), Some(replica)) = (held_replica, replica)
-            && !is_same_server(group, held, replica)
-        {
+        let held_replica = held.as_ref().and_then(|log| log.state.read().mark.replica);
+        if let Some(held) = held_replica.filter(|held| !is_same_server(group, *held, replica)) {
             return Err(OpenError::OtherServer { group, held, replica });
         }
-        if let Some(replica) = replica
-            && (writer.groups.removed(group) >= Some(replica) || held_replica > Some(replica))
-        {
+        if writer.groups.removed(group) >= Some(replica) || held_replica > Some(replica) {
             return Err(OpenError::GroupRemoved { group, replica });
         }
-        let earlier = held_replica.filter(|&held| replica.is_some_and(|replica| held < replica));
+        let earlier = held_replica.filter(|held| *held < replica);
         if let Some(earlier) = earlier {
             remove(&mut writer, group, earlier).map_err(failed)?;
         }
@@ -166,8 +149,8 @@ impl DiskLog {
                 log
             }
             None => {
-                let description = GroupDescription { replica, membership: initial };
-                begin(&mut writer, group, description).map_err(failed)?
+                let mark = Mark { replica: Some(replica), membership: initial, ..Mark::default() };
+                begin(&mut writer, group, mark).map_err(failed)?
             }
         };
         log.set_open(true);
@@ -182,13 +165,13 @@ impl DiskLog {
     /// Does nothing if the replica was already removed, or if the log contains a later one.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk is full. In that case, nothing has changed. Returns
+    /// Returns [`StorageError::Full`] if the disk is full, so try again later. Returns
     /// [`StorageError::Io`] if the group is in use, so drop its [`DiskStorage`] first. The main group cannot be
     /// removed. To remove it, delete the log's directory.
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
         let held = writer.groups.get(group);
-        let held_replica = held.and_then(|log| log.state.read().description.replica);
+        let held_replica = held.and_then(|log| log.state.read().mark.replica);
         let refusal = match held {
             _ if group == GroupId::MAIN => {
                 "the main group cannot be removed separately: remove the log's directory \
@@ -201,7 +184,7 @@ impl DiskLog {
             _ => "",
         };
         if !refusal.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, refusal).into());
+            return Err(invalid(refusal));
         }
         if held_replica.max(writer.groups.removed(group)) > Some(replica)
             || writer.groups.removed(group) == Some(replica)
@@ -217,25 +200,19 @@ fn is_same_server(group: GroupId, one: NodeId, other: NodeId) -> bool {
 }
 
 /// Creates a group. It becomes durable with the next flush.
-fn begin(
-    writer: &mut LogWriter,
-    group: GroupId,
-    description: GroupDescription,
-) -> Result<Arc<GroupLog>, StorageError> {
-    let mark = Mark { first_segment: writer.groups.first_segment(), ..Mark::default() };
-    let (purpose, metadata) =
-        (FramePurpose::Install(mark), FrameMetadata::GroupDescription(description.clone()));
-    let bytes = frame::frame_bytes(purpose, Some(&metadata), std::iter::empty());
-    writer.reserve_space_and_collect(bytes.unwrap_or(u64::MAX), RESERVE_BYTES)?;
-    writer.staged.put_without_entries(group, HardState::default(), purpose, Some(metadata));
-    Ok(writer.groups.insert(group, LogState::new(description)))
+fn begin(writer: &mut LogWriter, group: GroupId, mark: Mark) -> Result<Arc<GroupLog>, StorageError> {
+    writer.collect_garbage(0)?;
+    writer.stage(
+        GroupFrame::new(group, HardState::default(), Change::Install(mark.clone())),
+        std::iter::empty(),
+    )?;
+    Ok(writer.groups.insert(group, LogState::new(mark)))
 }
 
 /// Removes a replica and all earlier ones. The removal is durable when this function returns.
 fn remove(writer: &mut LogWriter, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
     let log = writer.groups.get(group).map(Arc::clone);
-    let metadata = FrameMetadata::Removed(vec![(group, replica)]);
-    writer.write_single_frame(group, HardState::default(), Some(metadata), &[], |_| FramePurpose::Remove)?;
+    writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;
     if let Some(log) = log {
         writer.background.remove_snapshots(group, log.take_snapshots());
     }

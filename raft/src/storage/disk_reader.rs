@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::{
     error::Damage,
-    format::frame::{EntryHead, entry_seed},
+    format::{codec::to_usize, entry::Position},
     groups::GroupLog,
-    log_state::{LogState, Position},
+    log_state::LogState,
     options::OnDamage,
     segment::Segment,
     shared::Shared,
@@ -19,7 +19,9 @@ use super::{
     summary::LogSummary,
 };
 use crate::{
-    consensus::{Entries, Entry, HardState, LogIndex, RaftState, Snapshot, Storage, StorageError, Term},
+    consensus::{
+        Entries, Entry, EntryId, HardState, LogIndex, RaftState, Snapshot, Storage, StorageError, Term,
+    },
     group::GroupId,
     util::resource_errors::is_shortage,
 };
@@ -34,8 +36,7 @@ pub struct DiskReader {
 /// Entries of one segment that lie close together, so that one system call can read all of them.
 struct ReadRange {
     segment: Arc<Segment>,
-    first: LogIndex,
-    positions: Vec<Position>,
+    entries: Vec<(EntryId, Position)>,
 }
 
 impl DiskReader {
@@ -60,22 +61,13 @@ impl DiskReader {
         LogSummary::of(&self.group.state.read())
     }
 
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.group.state.read().is_damaged()
+    }
+
     /// Returns whether the group is open, so that a node may be running with it.
     pub(crate) fn is_open(&self) -> bool {
         self.group.is_open()
-    }
-
-    /// Like [`entries`](Storage::entries), but reads from the disk, and not from the cache of the operating system.
-    pub(crate) fn uncached_entries(
-        &self,
-        first: LogIndex,
-        max_bytes: usize,
-    ) -> Result<Entries, StorageError> {
-        let ranges = read_ranges(&self.group.state.read(), first, LogIndex(u64::MAX), max_bytes)?;
-        for range in &ranges {
-            range.extent().iter().for_each(|(start, end)| range.segment.file.evict(*start, end - start));
-        }
-        self.read(first, &ranges)
     }
 
     /// Like [`snapshot`](Storage::snapshot), but from the disk.
@@ -86,17 +78,17 @@ impl DiskReader {
 
     /// Reads the damaged entries again, in case the error was temporary.
     pub(crate) fn read_damaged_again(&self) {
-        let damaged: Vec<_> = self.group.state.read().damaged_entries().collect();
-        for (index, _) in damaged {
-            let place = self
-                .group
-                .state
-                .read()
-                .place(index)
-                .map(|(segment, position)| (Arc::clone(segment), position));
-            if let Some((segment, position)) = place {
-                self.read_single(index, &segment, position);
-            }
+        let damaged: Vec<_> = self.group.state.read().damaged.keys().copied().collect();
+        damaged.into_iter().for_each(|index| self.read_again(index));
+    }
+
+    /// Finds out whether the entry at `index` can be read now.
+    pub(super) fn read_again(&self, index: LogIndex) {
+        let state = self.group.state.read();
+        if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index)) {
+            let segment = Arc::clone(segment);
+            drop(state);
+            self.read_single(&segment, EntryId { term, index }, position);
         }
     }
 
@@ -109,10 +101,10 @@ impl DiskReader {
             if self.shared.on_damage == OnDamage::Refuse || is_shortage(&error) {
                 return Err(error.into());
             }
-            let rest = (range.first.0..).map(LogIndex).zip(&range.positions).skip(entries.len() - before);
-            let mut rest = rest.map(|(index, position)| self.read_single(index, &range.segment, *position));
+            let rest = range.entries.iter().skip(entries.len() - before);
+            let mut rest = rest.map(|(id, position)| self.read_single(&range.segment, *id, *position));
             entries.extend(rest.by_ref().map_while(|entry| entry));
-            if entries.len() < before + range.positions.len() {
+            if entries.len() < before + range.entries.len() {
                 // A bad page damages several entries. Find all of them, so that they are repaired together.
                 rest.find(Option::is_some);
                 break;
@@ -125,15 +117,18 @@ impl DiskReader {
     }
 
     /// Reads one entry, and records whether it is damaged.
-    fn read_single(&self, index: LogIndex, segment: &Arc<Segment>, position: Position) -> Option<Entry> {
+    pub(super) fn read_single(
+        &self,
+        segment: &Arc<Segment>,
+        id: EntryId,
+        position: Position,
+    ) -> Option<Entry> {
         let (range, mut entries) =
-            (ReadRange { segment: Arc::clone(segment), first: index, positions: vec![position] }, Vec::new());
+            (ReadRange { segment: Arc::clone(segment), entries: vec![(id, position)] }, Vec::new());
         let is_readable = range.read(self.group.id, &mut entries).is_ok();
-        let mut state = self.group.state.write();
-        // The entry may have been replaced or repaired meanwhile.
-        if state.place(index).is_some_and(|(current, at)| Arc::ptr_eq(current, segment) && at == position) {
-            state.set_readable(index, is_readable);
-            self.shared.may_be_damaged.fetch_or(!is_readable, Ordering::AcqRel);
+        if self.group.state.write().set_readable(id.index, (segment, position), is_readable) {
+            segment.is_suspect.store(true, Ordering::Release);
+            self.shared.may_be_damaged.store(true, Ordering::Release);
         }
         entries.pop()
     }
@@ -142,7 +137,7 @@ impl DiskReader {
 impl Storage for DiskReader {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
         let state = self.group.state.read();
-        let membership = state.description.membership.clone();
+        let membership = state.mark.membership.clone();
         Ok(RaftState { hard_state: state.hard_state, snapshot_index: state.mark.snapshot.index, membership })
     }
 
@@ -176,8 +171,8 @@ impl Storage for DiskReader {
     }
 }
 
-/// Returns where to read the entries from `first` to `last`. Stops before the total size exceeds `max_bytes`, but
-/// always includes one entry.
+/// Returns where to read the entries from `first` to `last`. Stops before a damaged entry, and before the total size
+/// exceeds `max_bytes`, unless that is the first entry.
 fn read_ranges(
     state: &LogState,
     first: LogIndex,
@@ -190,85 +185,60 @@ fn read_ranges(
     if first > state.last_id().index {
         return Err(StorageError::Unavailable(first));
     }
-    let last = last.min(state.last_id().index);
-    let (mut next, mut bytes) = (first, 0_usize);
-    let mut read_ranges: Vec<ReadRange> = Vec::new();
-    while next <= last {
-        let Some((segment, positions)) = state.positions(next) else { break };
-        let wanted = usize::try_from(last.0 - next.0).unwrap_or(usize::MAX).saturating_add(1);
-        let mut stretch = ReadRange { segment: Arc::clone(segment), first: next, positions: Vec::new() };
-        for &position in positions.iter().take(wanted) {
-            bytes = bytes.saturating_add(weight(position));
-            let is_first = next == first;
-            if bytes > max_bytes && !is_first {
-                read_ranges.push(stretch);
-                return Ok(read_ranges);
+    let damaged = state.damaged.range(first..).next().map(|(index, _)| index.previous());
+    let last = last.min(damaged.unwrap_or(state.last_id().index));
+    let (mut next, mut bytes, mut ranges) = (first, 0_usize, Vec::<ReadRange>::new());
+    while let Some((segment, positions)) = state.positions(next) {
+        for &position in positions {
+            bytes = bytes.saturating_add(position.payload as usize + Entry::OVERHEAD);
+            if next > last || (bytes > max_bytes && next != first) {
+                return Ok(ranges);
             }
-            if !stretch.reaches(position) {
-                let new = ReadRange { segment: Arc::clone(segment), first: next, positions: Vec::new() };
-                read_ranges.push(std::mem::replace(&mut stretch, new));
+            let entry = (EntryId { index: next, term: state.term(next)? }, position);
+            match ranges.last_mut() {
+                Some(range) if range.reaches(segment, position) => range.entries.push(entry),
+                _ => ranges.push(ReadRange { segment: Arc::clone(segment), entries: vec![entry] }),
             }
-            stretch.positions.push(position);
             next = next.next();
         }
-        read_ranges.push(stretch);
     }
-    Ok(read_ranges)
-}
-
-/// Returns the size of an entry, as it is counted for limits in bytes.
-const fn weight(position: Position) -> usize {
-    position.size() as usize - EntryHead::BYTES + Entry::OVERHEAD
+    Ok(ranges)
 }
 
 impl ReadRange {
-    /// The maximum distance between two entries of a stretch. If the gap is larger, a second read is cheaper than
-    /// reading the data in between.
+    /// The maximum distance between two entries of a range. If the gap is larger, a second read is cheaper than reading the
+    /// data in between.
     const GAP_BYTES_MAX: u64 = 4 << 10;
 
-    /// Returns whether the entry at `position` is close enough to the end of this stretch.
-    fn reaches(&self, position: Position) -> bool {
-        self.positions.last().is_none_or(|last| position.offset() <= last.end() + Self::GAP_BYTES_MAX)
+    /// Returns whether the entry at this place follows the range closely enough.
+    fn reaches(&self, segment: &Arc<Segment>, position: Position) -> bool {
+        let gap = self.extent().and_then(|(_, end)| position.offset().checked_sub(end));
+        Arc::ptr_eq(&self.segment, segment) && gap.is_some_and(|gap| gap <= Self::GAP_BYTES_MAX)
     }
 
     /// Returns the offsets of the beginning and the end.
     fn extent(&self) -> Option<(u64, u64)> {
-        Some((self.positions.first()?.offset(), self.positions.last()?.end()))
+        Some((self.entries.first()?.1.offset(), self.entries.last()?.1.end()))
     }
 
     fn read(&self, group: GroupId, entries: &mut Vec<Entry>) -> io::Result<()> {
         let Some((start, end)) = self.extent() else { return Ok(()) };
-        let mut buffer = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
+        let (mut buffer, path) = (vec![0; to_usize(end - start)], &self.segment.path);
         self.segment.file.read_exact_at(&mut buffer, start).map_err(|error| {
-            let at = format!("cannot read {} at offset {start}: {error}", self.segment.path.display());
-            io::Error::new(error.kind(), at)
+            io::Error::new(error.kind(), format!("cannot read {} at offset {start}: {error}", path.display()))
         })?;
         let buffer = Bytes::from(buffer);
-        for (index, position) in (self.first.0..).map(LogIndex).zip(&self.positions) {
-            let from = usize::try_from(position.offset() - start).unwrap_or(usize::MAX);
-            let bytes = buffer.slice(from..from + position.size() as usize);
-            entries.push(self.entry(group, index, *position, &bytes)?);
+        for &(id, position) in &self.entries {
+            let bytes = buffer.slice(to_usize(position.offset() - start)..to_usize(position.end() - start));
+            let damaged = || {
+                Damage::new(
+                    path,
+                    position.offset(),
+                    format!("entry {} does not match its checksum", id.index),
+                )
+            };
+            entries.push(self.segment.codec(group).decode(id, &bytes).ok_or_else(damaged)?);
         }
         Ok(())
-    }
-
-    /// Decodes an entry and verifies its checksum.
-    fn entry(
-        &self,
-        group: GroupId,
-        index: LogIndex,
-        position: Position,
-        bytes: &Bytes,
-    ) -> Result<Entry, Damage> {
-        let head = EntryHead::decode(bytes).filter(|head| {
-            head.bytes() == u64::from(position.size())
-                && head.id.index == index
-                && head.is_sound(bytes, entry_seed(self.segment.seed, group))
-        });
-        let damaged = || {
-            let what = format!("entry {index} does not match its checksum");
-            Damage::new(&self.segment.path, position.offset(), what)
-        };
-        head.and_then(|head| head.entry(bytes)).ok_or_else(damaged)
     }
 }

@@ -5,18 +5,13 @@ use std::{io, sync::Arc};
 use super::{
     disk_reader::DiskReader,
     error::OpenError,
-    format::{
-        frame::{self, FramePurpose},
-        frame_metadata::{FrameMetadata, GroupDescription},
-        segment_header::Mark,
-    },
+    format::record::{Change, GroupFrame, Mark},
     groups::GroupLog,
     snapshot::{self, DiskSaver},
-    writer::{RESERVE_BYTES, SEAL_BYTES, open_log::OpenLog},
+    writer::{invalid, open_log::OpenLog},
 };
 use crate::consensus::{
-    Entries, EntryId, HardState, LogIndex, Membership, Ready, Snapshot, SnapshotSaver, StorageError,
-    StorageWriter,
+    Entries, EntryId, HardState, LogIndex, Ready, Snapshot, SnapshotSaver, StorageError, StorageWriter,
 };
 
 /// The durable storage of one group in a [`DiskLog`](super::DiskLog): its hard state, entries and snapshots. See the
@@ -81,33 +76,24 @@ impl DiskStorage {
             (None, None) => return Ok(()),
         };
         check_contiguous(&ready.entries, base)?;
+        let mut change = Change::Append;
         if let Some(snapshot) = &ready.snapshot {
             // Save the snapshot before taking the writer's lock, so that the other groups do not have to wait for it.
             self.save_copy(snapshot)?;
+            change = Change::Install(self.mark(snapshot, base));
         }
-        let entries = || ready.entries.iter().flat_map(|run| run.iter());
-        let mark = Mark { snapshot: base, base, first_segment: 0 };
-        let (mut purpose, metadata) = match &ready.snapshot {
-            Some(snapshot) => (FramePurpose::Install(mark), Some(self.describe(&snapshot.membership))),
-            None => (FramePurpose::Write, None),
-        };
-        let too_large = || invalid("an entry is larger than 4 GiB".to_owned());
-        let bytes = frame::frame_bytes(purpose, metadata.as_ref(), entries()).ok_or_else(too_large)?;
         let mut writer = self.log.writer()?;
-        writer.reserve_space_and_collect(bytes, RESERVE_BYTES)?;
-        if let FramePurpose::Install(mark) = &mut purpose {
-            let present = writer.staged.segment().sequence;
-            mark.first_segment = writer.groups.first_needed_with(&self.group, present);
-        }
-        writer.staged.reserve(bytes);
-        writer.staged.put(self.group.id, hard_state, purpose, metadata, entries());
-        Ok(())
+        writer.collect_garbage(ready.entries.iter().map(|run| run.bytes() as u64).sum())?;
+        writer.stage(
+            GroupFrame::new(self.group.id, hard_state, change),
+            ready.entries.iter().flat_map(|run| run.iter()),
+        )
     }
 
-    /// Returns the description of the group with the given membership.
-    fn describe(&self, membership: &Membership) -> FrameMetadata {
-        let replica = self.group.state.read().description.replica;
-        FrameMetadata::GroupDescription(GroupDescription { replica, membership: membership.clone() })
+    /// Returns the mark of a log that has this snapshot, and begins after `base`.
+    fn mark(&self, snapshot: &Snapshot, base: EntryId) -> Mark {
+        let replica = self.group.state.read().mark.replica;
+        Mark { snapshot: snapshot.last, base, replica, membership: snapshot.membership.clone() }
     }
 
     /// Saves a snapshot to a file, unless this log already has it.
@@ -120,7 +106,7 @@ impl DiskStorage {
 
     /// Returns where the log begins after a compaction to `snapshot` that keeps the `keep` entries before the
     /// snapshot's end.
-    fn new_mark(&self, snapshot: EntryId, keep: u64) -> Result<Mark, StorageError> {
+    fn new_base(&self, snapshot: EntryId, keep: u64) -> Result<EntryId, StorageError> {
         let state = self.group.state.read();
         if snapshot.index <= state.mark.snapshot.index {
             return Err(StorageError::Compacted(snapshot.index));
@@ -129,9 +115,7 @@ impl DiskStorage {
             return Err(invalid(format!("snapshot {snapshot} does not belong to this log")));
         }
         let index = LogIndex(snapshot.index.0.saturating_sub(keep)).max(state.base().index);
-        let base = EntryId { index, term: state.term(index)? };
-        debug_assert!(base.index <= snapshot.index, "the log is cut where the snapshot ends, or before");
-        Ok(Mark { snapshot, base, first_segment: 0 })
+        Ok(EntryId { index, term: state.term(index)? })
     }
 }
 
@@ -142,8 +126,7 @@ impl StorageWriter for DiskStorage {
         DiskReader { shared: Arc::clone(&self.log.shared), group: Arc::clone(&self.group) }
     }
 
-    /// After [`StorageError::Full`], votes can still be written, as long as the reserve of 4 KiB at the end of the
-    /// segment lasts.
+    /// After [`StorageError::Full`], votes can still be written, as long as the reserve at the end of the segment lasts.
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         self.log.shared.check()?;
         let hard_state = ready.hard_state.unwrap_or(self.hard_state);
@@ -166,8 +149,9 @@ impl StorageWriter for DiskStorage {
     fn sync(&mut self) -> Result<(), StorageError> {
         let mut writer = self.log.writer()?;
         if self.is_hard_state_dirty {
-            writer.reserve_space_and_collect(frame::Head::BYTES as u64, SEAL_BYTES)?;
-            writer.staged.put_without_entries(self.group.id, self.hard_state, FramePurpose::Write, None);
+            writer.collect_garbage(0)?;
+            writer
+                .stage(GroupFrame::new(self.group.id, self.hard_state, Change::Append), std::iter::empty())?;
             self.is_hard_state_dirty = false;
         }
         writer.flush()?;
@@ -199,8 +183,9 @@ impl StorageWriter for DiskStorage {
     }
 
     fn reclaim_space(&mut self) {
-        if let Ok(writer) = self.log.writer()
+        if let Ok(mut writer) = self.log.writer()
             && writer.staged.is_half_full()
+            && writer.confirm().is_ok()
         {
             writer.background.request_spare();
         }
@@ -220,11 +205,9 @@ impl StorageWriter for DiskStorage {
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.sync()?;
-        let mark = self.new_mark(snapshot.last, keep)?;
+        let mark = self.mark(&snapshot, self.new_base(snapshot.last, keep)?);
         self.save_copy(&snapshot)?;
-        let mut writer = self.log.writer()?;
-        let metadata = self.describe(&snapshot.membership);
-        writer.write_compaction(&self.group, self.hard_state, metadata, mark)
+        self.log.writer()?.write_compaction(&self.group, self.hard_state, mark)
     }
 }
 
@@ -255,8 +238,4 @@ fn check_contiguous(runs: &[Entries], base: EntryId) -> Result<(), StorageError>
         previous = last;
     }
     Ok(())
-}
-
-fn invalid(what: String) -> StorageError {
-    io::Error::new(io::ErrorKind::InvalidInput, what).into()
 }

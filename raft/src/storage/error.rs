@@ -45,14 +45,9 @@ pub enum OpenError {
         /// The replica that was to be opened.
         replica: NodeId,
     },
-    /// [`DiskOptions::segment_bytes`](super::DiskOptions::segment_bytes) is too small.
-    #[error("segment_bytes is {bytes}: it must be at least {min}")]
-    SegmentTooSmall {
-        /// The configured size.
-        bytes: u64,
-        /// The minimum.
-        min: u64,
-    },
+    /// [`DiskOptions::segment_bytes`](super::DiskOptions::segment_bytes) is too small or too large.
+    #[error("segment_bytes is {0}: it must be from 16 KiB to 32 GiB")]
+    SegmentSize(u64),
     /// This file disappeared while the log was open.
     #[error(
         "{} was deleted, moved or replaced while the server was running, so a restart would not find what it writes. If the \
@@ -140,7 +135,7 @@ impl OpenError {
             Self::Gone(_) => io::ErrorKind::NotFound,
             Self::Damaged(_) | Self::Version { .. } => io::ErrorKind::InvalidData,
             Self::InUse(_) | Self::GroupInUse(_) => io::ErrorKind::WouldBlock,
-            Self::SegmentTooSmall { .. } | Self::GroupRemoved { .. } | Self::OtherServer { .. } => {
+            Self::SegmentSize(_) | Self::GroupRemoved { .. } | Self::OtherServer { .. } => {
                 io::ErrorKind::InvalidInput
             }
         };

@@ -1,7 +1,6 @@
 //! The durable state of all groups in a log.
 //!
-//! Recovery replays frames with the same function, [`Groups::apply`], with which the writer publishes a frame after its
-//! flush.
+//! Recovery replays a write with the same function, [`Groups::apply`], with which the writer publishes it after its flush.
 
 use std::{
     collections::BTreeMap,
@@ -12,12 +11,12 @@ use std::{
 };
 
 use super::{
-    format::{frame::FramePurpose, frame_metadata::FrameMetadata},
-    log_state::{Contents, EntryLocation, LogState},
+    format::record::{Frame, Record},
+    log_state::{Defects, LogState},
     segment::Segment,
 };
 use crate::{
-    consensus::{EntryId, HardState, LogIndex, NodeId},
+    consensus::{EntryId, LogIndex, NodeId},
     env::sync::{Mutex, RwLock},
     group::GroupId,
 };
@@ -107,35 +106,19 @@ impl GroupLog {
     }
 }
 
-/// A durable frame.
-pub(super) struct DurableFrame<'a> {
-    pub(super) group: GroupId,
-    pub(super) hard_state: HardState,
-    pub(super) purpose: FramePurpose,
-    pub(super) metadata: Option<FrameMetadata>,
-    pub(super) entries: &'a [EntryLocation],
-}
-
 /// The durable state of all groups.
+#[derive(Default)]
 pub(super) struct Groups {
     logs: BTreeMap<GroupId, Arc<GroupLog>>,
     /// The latest removed replica of each group that has lost one.
     removed: BTreeMap<GroupId, NodeId>,
-    /// The oldest segment that records a removal which no later GC frame repeats.
+    /// The oldest segment that records a removal which no later frame repeats.
     removed_in: Option<u64>,
     /// For each segment, the number of groups for which it is the oldest segment that they need.
     needs: BTreeMap<u64, usize>,
-    /// The oldest segment that the log needs, according to its frames. Older ones may have been deleted.
-    first_segment: u64,
 }
 
 impl Groups {
-    /// Creates an empty set of groups, for a log whose oldest segment is `first_segment`.
-    pub(super) fn new(first_segment: u64) -> Self {
-        let (logs, removed, needs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { logs, removed, removed_in: None, needs, first_segment }
-    }
-
     pub(super) fn get(&self, group: GroupId) -> Option<&Arc<GroupLog>> {
         self.logs.get(&group)
     }
@@ -160,27 +143,18 @@ impl Groups {
         self.removed_in.is_some_and(|removed| removed < segment)
     }
 
-    /// Returns the oldest segment that the log needs. Its frames may still name an older one.
-    pub(super) fn first_needed(&self) -> u64 {
-        let groups = self.needs.keys().next().copied();
-        groups.into_iter().chain(self.removed_in).min().unwrap_or(self.first_segment)
+    /// Returns the oldest segment that the log needs, if `current` is being written.
+    pub(super) fn first_needed(&self, current: u64) -> u64 {
+        self.needs.keys().next().copied().into_iter().chain(self.removed_in).fold(current, u64::min)
     }
 
-    /// Returns the oldest segment that the log needs, according to its frames.
-    pub(super) const fn first_segment(&self) -> u64 {
-        self.first_segment
+    /// Returns whether an entry of any group is damaged.
+    pub(super) fn has_damaged_entries(&self) -> bool {
+        self.iter().any(|log| !log.state.read().damaged.is_empty())
     }
 
-    /// Takes back the release of segments that turn out to be needed. Must be called after all frames were replayed.
-    ///
-    /// If a crash has left such segments, they may have the only intact copies of entries that were written again.
-    pub(super) fn keep_needed_segments(&mut self) {
-        self.first_segment = self.first_segment.min(self.first_needed());
-    }
-
-    /// Adds a group.
+    /// Adds a group whose first frame is staged.
     pub(super) fn insert(&mut self, group: GroupId, state: LogState) -> Arc<GroupLog> {
-        self.record_need(None, state.first_segment());
         let log = GroupLog::new(group, state);
         let replaced = self.logs.insert(group, Arc::clone(&log));
         debug_assert!(replaced.is_none(), "a group is removed before it is created again");
@@ -205,80 +179,43 @@ impl Groups {
         }
     }
 
-    /// Returns the oldest segment that the log would need if the oldest one for `group` were `need`.
-    pub(super) fn first_needed_with(&self, group: &GroupLog, need: u64) -> u64 {
-        let before = group.state.read().first_segment();
-        let is_only = |(segment, count): &(&u64, &usize)| Some(**segment) == before && **count == 1;
-        let others = self.needs.iter().find(|entry| !is_only(entry)).map(|(segment, _)| *segment);
-        let oldest = others.into_iter().chain(self.removed_in).fold(need, u64::min);
-        oldest.max(self.first_segment)
-    }
-
-    /// Applies a durable frame of `segment`.
+    /// Applies a durable write, whose entries begin at `offset` in `segment`.
     ///
     /// # Errors
-    /// Returns a description of the problem if the frame does not fit the current state.
-    pub(super) fn apply(&mut self, frame: DurableFrame<'_>, segment: &Arc<Segment>) -> Result<(), String> {
-        let DurableFrame { group, hard_state, purpose, metadata, entries } = frame;
-        match (purpose, metadata) {
-            // These frames belong to no group.
-            (FramePurpose::Close | FramePurpose::Seal | FramePurpose::Index | FramePurpose::Trailer, _) => {}
-            (FramePurpose::Remove, Some(FrameMetadata::Removed(replicas))) => {
-                self.forget(group);
-                self.removed.extend(replicas);
-                self.removed_in.get_or_insert(segment.sequence);
-            }
-            (FramePurpose::Gc(mark), metadata) => {
-                if let Some(FrameMetadata::Removed(replicas)) = metadata {
-                    self.removed.extend(replicas);
-                    self.removed_in = Some(segment.sequence);
-                }
-                self.first_segment = self.first_segment.max(mark.first_segment);
-            }
-            (_, Some(FrameMetadata::Removed(_) | FrameMetadata::Index(_))) | (FramePurpose::Remove, _) => {
-                return Err("a frame has the wrong kind of metadata record".to_owned());
-            }
-            (_, Some(FrameMetadata::GroupDescription(description))) => {
-                let contents = Contents { hard_state, purpose, description: Some(description), entries };
-                self.apply_to_group(group, contents, segment)?;
-            }
-            (_, None) => {
-                let contents = Contents { hard_state, purpose, description: None, entries };
-                self.apply_to_group(group, contents, segment)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn apply_to_group(
+    /// Returns a description of the problem if the write does not fit the current state.
+    pub(super) fn apply(
         &mut self,
-        group: GroupId,
-        contents: Contents<'_>,
+        record: &Record,
         segment: &Arc<Segment>,
+        mut offset: u64,
+        defects: &Defects,
     ) -> Result<(), String> {
-        let mark = contents.purpose.mark();
-        let log = self.logs.entry(group).or_insert_with(|| GroupLog::new(group, LogState::unknown()));
-        let mut state = log.state.write();
-        let before = state.first_segment();
-        state.apply(contents, segment)?;
-        if let Some(mark) = mark {
-            let now = state.first_segment();
-            drop(state);
-            self.record_need(before, now);
-            self.first_segment = self.first_segment.max(mark.first_segment);
+        for frame in &record.frames {
+            match frame {
+                Frame::Group(frame) => {
+                    let new = || GroupLog::new(frame.group, LogState::default());
+                    let mut state = self.logs.entry(frame.group).or_insert_with(new).state.write();
+                    let before = state.first_segment();
+                    state.apply(frame, segment, offset, defects)?;
+                    let now = state.first_segment();
+                    drop(state);
+                    self.record_need(before, now);
+                    offset += frame.entries_bytes();
+                }
+                Frame::Remove(group, replica) => {
+                    // Clear the state, so that remaining readers do not keep segments alive.
+                    let state = self.logs.remove(group).map(|log| std::mem::take(&mut *log.state.write()));
+                    self.record_need(state.and_then(|state| state.first_segment()), None);
+                    self.removed.insert(*group, *replica);
+                    self.removed_in.get_or_insert(segment.sequence());
+                }
+                Frame::Removals(replicas) => {
+                    self.removed.extend(replicas.iter().copied());
+                    self.removed_in = Some(segment.sequence());
+                }
+                Frame::Close | Frame::Seal => {}
+            }
         }
         Ok(())
-    }
-
-    /// Removes a group.
-    fn forget(&mut self, group: GroupId) {
-        if let Some(log) = self.logs.remove(&group) {
-            let mut state = log.state.write();
-            let before = state.first_segment();
-            // Clear the state, so that remaining readers do not keep segments alive.
-            *state = LogState::unknown();
-            drop(state);
-            self.record_need(before, None);
-        }
     }
 }

@@ -1,22 +1,23 @@
 //! Inspects a log without changing it, even if it is damaged or in use.
 
 use std::{
-    fmt, io,
+    collections::BTreeMap,
+    fmt,
     path::{Path, PathBuf},
 };
 
 use super::{
-    error::{Damage, IoContext, OpenError},
-    format::{file_names::FileName, frame::FramePurpose},
+    error::{Damage, OpenError},
+    format::{entry::Defect, file_names::FileName, record::Frame},
+    groups::GroupLog,
     options::OnDamage,
-    recovery::{self, Listing, Recovered, open_segment, salvage::salvage, scan::Scan},
-    segment::Segment,
+    recovery::{Listing, Reading, Replay, walk::Write},
     snapshot::file::{Owner, SnapshotFile},
     summary::{DamagedEntries, LogSummary},
 };
 use crate::{
     consensus::{EntryId, HardState, LogIndex, Membership, NodeId},
-    env::{FileSystem, OpenMode, file_system},
+    env::{FileSystem, file_system},
     group::GroupId,
 };
 
@@ -30,12 +31,13 @@ pub struct Inspection {
     pub snapshots: Vec<SnapshotReport>,
     /// Spare files, and files that were not finished.
     pub others: Vec<PathBuf>,
-    /// The damaged places in the segments. A repair writes the entries to a new place, so the old one is listed until
-    /// its segment is removed.
+    /// The damaged places in the segments. Entries that are no longer in the log are not repaired, so they are listed
+    /// until their segment is removed.
     pub damage: Vec<Damage>,
     /// The result that opening the log would have for a [`Server`](crate::Server), which repairs damaged entries and
     /// snapshots.
     pub log: Result<LogReport, OpenError>,
+    has_lost_copies: bool,
 }
 
 impl Inspection {
@@ -43,9 +45,7 @@ impl Inspection {
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         let is_intact = |group: &GroupReport| group.damaged.is_empty() && !group.is_snapshot_damaged;
-        // A header is repaired in place.
-        self.damage.iter().any(|place| place.offset == 0)
-            || !self.log.as_ref().is_ok_and(|log| log.groups.iter().all(is_intact))
+        self.has_lost_copies || !self.log.as_ref().is_ok_and(|log| log.groups.iter().all(is_intact))
     }
 }
 
@@ -67,7 +67,7 @@ pub struct LogReport {
 pub struct GroupReport {
     /// The id of the group.
     pub group: GroupId,
-    /// The id of the group's replica on this server, if it was recorded when the group was created.
+    /// The id of the group's replica on this server.
     pub replica: Option<NodeId>,
     /// The term, the vote and the commit index.
     pub hard_state: HardState,
@@ -93,7 +93,7 @@ pub struct SegmentReport {
     pub path: PathBuf,
     /// The number of valid frames.
     pub frames: u64,
-    /// The end of the last frame, in bytes from the beginning of the file.
+    /// The end of the last write, in bytes from the beginning of the file.
     pub end: u64,
     /// The entries, as runs of one group and one term: the group, and the first and the last entry of each run. They
     /// include entries that were replaced later.
@@ -115,8 +115,8 @@ pub enum SegmentCondition {
     /// The segment ends with an incomplete write that nothing has confirmed. Usually a crash has cut it off, and
     /// nothing of it was acknowledged.
     Torn,
-    /// The file cannot be read, or acknowledged data is missing and no index says what it was.
-    Damaged(OpenError),
+    /// The file cannot be read, or acknowledged data is missing and no record says what it was.
+    Damaged(String),
 }
 
 /// One snapshot.
@@ -168,112 +168,81 @@ const GROUPS_APART: usize = 100;
 
 fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
     let listing = Listing::read(files, directory)?;
-    let recovered = recovery::recover(files, directory, &listing, OpenMode::Read, OnDamage::Repair);
-    let (log, damage) = match recovered {
-        Ok(found) => (Ok(LogReport::of(&found)), found.damage),
-        Err(error) => (
-            Err(error),
-            salvage(files, directory, &listing, None).map(|found| found.damage).unwrap_or_default(),
-        ),
+    let report = |&sequence: &u64| {
+        let path = FileName::Segment(sequence).path(directory);
+        (
+            sequence,
+            SegmentReport { path, frames: 0, end: 0, runs: Vec::new(), condition: SegmentCondition::Open },
+        )
     };
-    let id = listing.segments.iter().find_map(|&sequence| {
-        open_segment(files, directory, sequence, OpenMode::Read, &mut Vec::new())
-            .ok()
-            .map(|segment| segment.header.log)
-    });
-    let segments =
-        listing.segments.iter().map(|&sequence| inspect_segment(files, directory, sequence)).collect();
-    let snapshots = listing
-        .snapshots
-        .iter()
-        .map(|&(group, last)| {
-            let path = FileName::Snapshot(group, last).path(directory);
-            let owner = Owner { log: id.unwrap_or_default(), group };
-            let bytes = SnapshotFile::open(files, &path, owner, last).and_then(|file| file.check());
-            SnapshotReport { path, group, last, bytes }
-        })
-        .collect();
-    let spares = listing.spares.iter().map(|&number| FileName::Spare(number).path(directory));
-    let others = spares.chain(listing.unfinished.iter().cloned()).collect();
-    Ok(Inspection { segments, snapshots, others, damage, log })
-}
-
-fn inspect_segment(files: &dyn FileSystem, directory: &Path, sequence: u64) -> SegmentReport {
-    let mut report = SegmentReport {
-        path: FileName::Segment(sequence).path(directory),
-        frames: 0,
-        end: 0,
-        runs: Vec::new(),
-        condition: SegmentCondition::Open,
-    };
-    let scanned = open_segment(files, directory, sequence, OpenMode::Read, &mut Vec::new())
-        .and_then(|segment| report.scan(&segment).context("read", &segment.path));
-    report.condition = scanned.unwrap_or_else(SegmentCondition::Damaged);
-    report
-}
-
-impl LogReport {
-    fn of(found: &Recovered) -> Self {
-        let groups = found.groups.iter().map(|log| {
-            let state = log.state.read();
-            GroupReport {
-                group: log.id,
-                replica: state.description.replica,
-                hard_state: state.hard_state,
-                first: state.base().index.next(),
-                last: state.last_id(),
-                snapshot: state.mark.snapshot(),
-                membership: state.description.membership.clone(),
-                damaged: LogSummary::of(&state).damaged,
-                is_snapshot_damaged: state.is_snapshot_damaged(),
-            }
+    let mut segments: BTreeMap<_, _> = listing.segments.iter().map(report).collect();
+    let mut replay = Replay::read(files, &listing, Reading::READ_ONLY, &mut |segment, write| {
+        segments.entry(segment.sequence()).and_modify(|report| report.add(write));
+    })?;
+    for (at, findings) in replay.segments.iter().rev().enumerate() {
+        segments.entry(findings.segment.sequence()).and_modify(|report| match at {
+            0 if findings.is_torn => report.condition = SegmentCondition::Torn,
+            0 => {}
+            _ => report.condition = SegmentCondition::Sealed,
         });
-        Self { incarnation: found.log, is_closed: found.tail.is_closed, groups: groups.collect() }
+    }
+    for (sequence, gap) in &replay.gaps {
+        let what = if let OpenError::Damaged(damage) = gap { damage.to_string() } else { gap.to_string() };
+        segments.entry(*sequence).and_modify(|report| report.condition = SegmentCondition::Damaged(what));
+    }
+    let snapshot = |&(group, last): &(GroupId, EntryId)| {
+        let (path, log) = (FileName::Snapshot(group, last).path(directory), replay.log.unwrap_or_default());
+        let bytes =
+            SnapshotFile::open(files, directory, Owner { log, group }, last).and_then(|file| file.check());
+        SnapshotReport { path, group, last, bytes }
+    };
+    let spares = listing.spares.iter().map(|&number| FileName::Spare(number).path(directory));
+    let needed =
+        || replay.segments.iter().filter(|findings| findings.segment.sequence() >= replay.first_segment);
+    Ok(Inspection {
+        segments: segments.into_values().collect(),
+        snapshots: listing.snapshots.iter().map(snapshot).collect(),
+        others: spares.chain(listing.unfinished.iter().cloned()).collect(),
+        damage: needed().flat_map(|findings| findings.damage.clone()).collect(),
+        has_lost_copies: needed().any(|findings| findings.has_lost_copies),
+        log: replay.check(files, directory, OnDamage::Repair).map(|incarnation| {
+            let groups = replay.groups.iter().map(|log| GroupReport::of(log)).collect();
+            LogReport { incarnation, is_closed: replay.is_closed, groups }
+        }),
+    })
+}
+
+impl GroupReport {
+    pub(super) fn of(log: &GroupLog) -> Self {
+        let state = log.state.read();
+        Self {
+            group: log.id,
+            replica: state.mark.replica,
+            hard_state: state.hard_state,
+            first: state.base().index.next(),
+            last: state.last_id(),
+            snapshot: state.mark.snapshot(),
+            membership: state.mark.membership.clone(),
+            damaged: LogSummary::of(&state).damaged,
+            is_snapshot_damaged: state.is_snapshot_damaged(),
+        }
     }
 }
 
 impl SegmentReport {
-    /// Reads all frames, and continues after damaged ones.
-    fn scan(&mut self, segment: &Segment) -> io::Result<SegmentCondition> {
-        let mut scan = Scan::new(segment, OnDamage::Repair);
-        let (mut last, mut gap, mut durable, mut is_torn) = (None, None, 0, false);
-        while last != Some(FramePurpose::Seal) {
-            let start = scan.offset();
-            let (group, purpose) = if let Some(head) = scan.next(segment.size)? {
-                self.frames += 1;
-                (head.group, head.purpose)
-            } else {
-                if start >= durable {
-                    let remains = scan.remains()?;
-                    durable = remains.durable;
-                    is_torn |= start >= durable && (remains.frames_end > 0 || remains.described > start);
-                }
-                if let Some(record) = scan.find_record(segment.size)? {
-                    scan.salvage(&record)?;
-                    (record.group, record.purpose)
-                } else if start < durable {
-                    let what = format!("acknowledged data up to offset {durable} is missing");
-                    gap.get_or_insert_with(|| Damage::new(&self.path, start, what));
-                    let Some(next) = scan.find_frame()? else { break };
-                    scan = scan.at(next);
-                    continue;
-                } else {
-                    break;
-                }
-            };
-            scan.entries().iter().for_each(|entry| self.add_entry(group, entry.id));
-            if !matches!(purpose, FramePurpose::Index | FramePurpose::Trailer) {
-                last = Some(purpose);
-            }
+    fn add(&mut self, write: &Write) {
+        (self.frames, self.end) = (self.frames + write.record.frames.len() as u64, write.end.data);
+        for frame in write.record.frames.iter().filter_map(Frame::of_group) {
+            frame.entries(0).for_each(|(id, _)| self.add_entry(frame.group, id));
         }
-        self.end = scan.offset();
-        Ok(match (gap, last) {
-            (Some(gap), _) => SegmentCondition::Damaged(gap.into()),
-            (None, Some(FramePurpose::Seal)) => SegmentCondition::Sealed,
-            _ if is_torn => SegmentCondition::Torn,
-            (None, Some(FramePurpose::Close)) => SegmentCondition::Closed,
+        self.condition = match write.record.frames[..] {
+            [Frame::Seal] => SegmentCondition::Sealed,
+            [Frame::Close] => SegmentCondition::Closed,
+            _ if write.defects.values().any(|defect| *defect == Defect::Unconfirmed) => {
+                SegmentCondition::Torn
+            }
             _ => SegmentCondition::Open,
-        })
+        };
     }
 
     fn add_entry(&mut self, group: GroupId, id: EntryId) {
@@ -293,7 +262,6 @@ impl fmt::Display for SegmentCondition {
             Self::Closed => f.write_str("closed"),
             Self::Open => f.write_str("open"),
             Self::Torn => f.write_str("ends with a write that was cut off"),
-            Self::Damaged(OpenError::Damaged(damage)) => write!(f, "DAMAGED: {damage}"),
             Self::Damaged(error) => write!(f, "DAMAGED: {error}"),
         }
     }

@@ -8,10 +8,10 @@
 //!
 //! ```text
 //! lock                          held by the process that works on the log
-//! segment-0000000000000007      header │ frame frame frame …         sealed: it ends where the next one's header says
-//! segment-0000000000000008      header │ frame frame …   zeros or old bytes          this one is being written
+//! segment-0000000000000007      sealed: it ends where the next one's header says
+//! segment-0000000000000008      index zone: record record …  │  data zone: record entries record entries …
 //! spare-0000000000000003        ready to be the next segment
-//! snapshot-<index>-<term>       the state machine as of that entry
+//! snapshot-<group>-<entry>      the state machine as of that entry
 //! ```
 //!
 //! A segment has a fixed size, and all its blocks are written once before the segment is used. Later writes therefore
@@ -20,19 +20,17 @@
 //!
 //! # How a write becomes durable
 //!
-//! 1. [`stage`](crate::StorageWriter::stage) checks a `Ready` and appends it to a buffer as one **frame**, which
-//!    contains the hard state, the entries, and a reference to a snapshot if there is one. If the segment is full, the
-//!    writer first moves on to the next one (see below). A snapshot from the leader is saved to its own file first.
-//! 2. [`sync`](crate::StorageWriter::sync) writes the buffer with one system call and flushes the file. All `Ready`s
-//!    that were staged share this flush (group commit). Readers see the staged data only after the flush.
+//! 1. [`stage`](crate::StorageWriter::stage) checks a `Ready` and appends its entries to a buffer. A **frame** describes
+//!    the rest: the hard state, the ids and sizes of the entries, and a reference to a snapshot if there is one. If the
+//!    segment is full, the writer first moves on to the next one (see below). A snapshot from the leader is saved to its
+//!    own file first.
+//! 2. [`sync`](crate::StorageWriter::sync) puts all staged frames into one **record**. It writes the record and the entries
+//!    to the segment's data zone, writes the record again to its index zone, and flushes the file once. Readers see the
+//!    staged data only after the flush.
 //! 3. If the flush fails, the log **fails for good**: every later call returns an error until the log is opened again.
 //!    A retry would not be safe, because the kernel may drop the pages that it could not write, and report success the
 //!    next time. When the log is opened again, recovery rewrites the data that may not have reached the disk. The same
 //!    applies to a write that fails for any reason other than a full disk (see below).
-//!
-//! A frame is atomic: one checksum covers the whole `Ready`, so recovery finds either all of it or nothing. Each frame
-//! also records how much of the segment was **durable** when the frame was written. With this, recovery can tell damage
-//! from a write that was cut off by a crash.
 //!
 //! # Many groups
 //!
@@ -53,12 +51,12 @@
 //! 2. It writes the header of the spare file, which records where the old segment ends.
 //! 3. It renames the spare file to the name of the new segment, and flushes the directory.
 //! 4. It seals the old segment.
-//! 5. It writes the first frame to the new segment.
+//! 5. It writes to the new segment.
 //!
-//! Spare files are made by a background thread (`housekeeping`), which reuses old segments that a snapshot has made
+//! Spare files are made by the background thread, which reuses old segments that a snapshot has made
 //! obsolete. If there is no spare file when a segment is half full, the thread creates one and fills it with zeros,
-//! which is expensive. A reused file still contains frames from its earlier use. Recovery ignores them, because each
-//! frame names its segment, and the checksums are seeded with the log's id and the segment's number.
+//! which is expensive. A reused file still contains records from its earlier use. Recovery ignores them, because the
+//! checksums are seeded with the log's id and the segment's number.
 //!
 //! # A full disk
 //!
@@ -67,30 +65,29 @@
 //! an error and the node refuses commands. The other half of the segment still has room for commands that were already
 //! accepted, and for elections. When it is full too, [`stage`](crate::StorageWriter::stage) fails with
 //! [`StorageError::Full`](crate::StorageError::Full) and leaves the log unchanged. If the disk accepts only a part of a
-//! frame, the writer later writes the same frame to the same place again.
+//! write, the writer later writes it to the same place again.
 //!
 //! The log warns operators earlier: when the disk has room for fewer than eight more segments.
 //!
 //! # Compaction
 //!
 //! A snapshot is saved to a temporary file, which gets its final name when it is durable. The snapshot takes effect
-//! when a frame refers to it. As soon as that frame is durable, the segments that are no longer needed are removed as
+//! when a frame refers to it. With the next write, the segments that are no longer needed are removed as
 //! whole files, oldest first. The previous snapshot is kept as well.
 //!
-//! A group with few writes could keep old segments alive for a few entries or a single vote. When little else in the
+//! A group that has few writes, or has failed, could keep old segments alive for a single vote. When little else in the
 //! old segments is needed, `segment_gc` copies the data of such groups to the end of the log.
 //!
 //! # Recovery
 //!
-//! Opening a log replays its segments. An invalid frame is **damage** if anything after it records that it was durable.
-//! Otherwise it is a **torn tail**: a write that was cut off by a crash and never acknowledged. New frames overwrite it,
-//! after everything before it has been flushed. An idle log confirms its last write within half a second, so that damage
-//! to it is not taken for a torn tail.
+//! Opening a log replays its records. One copy of each is enough, and the two are far apart. So whichever pages are lost in
+//! one zone, the log still knows its votes, and the index and the term of each entry. If it may have lost both copies of a
+//! record, it refuses to open.
 //!
-//! Each write also contains an **index** of the frames in earlier pages. So the log knows the votes in a damaged frame, and
-//! the index and the term of each entry. A [`Server`](crate::Server) then [fetches these entries](crate::guide::damage)
-//! from the others. Without a server, opening a log with damaged entries fails, with the file and the offset. The node
-//! must not start without them, because other nodes rely on its copies.
+//! A [`Server`](crate::Server) [fetches damaged entries](crate::guide::damage) from the others. Without a server, opening a log
+//! with damaged entries fails, with the file and the offset, because other nodes rely on its copies. The exception is the
+//! last write, which a power failure may have torn: it is discarded. An idle log confirms its last write within half a second
+//! by writing another record, so that damage to it is not taken for that.
 //!
 //! # What is not here
 //!
@@ -131,5 +128,6 @@ pub use inspect::{
 pub(crate) use offline::OfflineLog;
 pub use options::DiskOptions;
 pub(crate) use options::OnDamage;
+pub(crate) use repair::SegmentCheck;
 pub use summary::DamagedEntries;
 pub(crate) use summary::{LogSummary, describe_entries};

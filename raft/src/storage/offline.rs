@@ -5,14 +5,10 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use super::{
     disk_reader::DiskReader,
     error::OpenError,
-    format::file_names::FileName,
     groups::{GroupLog, Groups},
     log_state::LogState,
     options::OnDamage,
-    recovery::{
-        FIRST_SEQUENCE, Listing, Opened, check_group,
-        salvage::{Salvaged, salvage},
-    },
+    recovery::{Listing, Reading, Replay, check_group},
     shared::Shared,
     snapshot::{
         self,
@@ -21,7 +17,7 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, Snapshot},
-    env::{FileSystem, OpenMode},
+    env::FileSystem,
     group::GroupId,
     health::Conditions,
     logging,
@@ -30,7 +26,7 @@ use crate::{
 /// The log of a stopped server, opened for reading only.
 pub(crate) struct OfflineLog {
     shared: Arc<Shared>,
-    /// Oldest first. There is exactly one, unless the log has [gaps](super::recovery::salvage).
+    /// Oldest first. There is exactly one, unless the log has [gaps](super::recovery).
     parts: Vec<Groups>,
     is_end_known: bool,
     /// The files of snapshots, ordered by group.
@@ -50,7 +46,7 @@ pub(crate) struct OfflineGroup {
 }
 
 impl OfflineLog {
-    /// Reads the log in `directory`. If the server could not open it, reads only the files with the id `expected`.
+    /// Reads the log in `directory`. If its files belong to different logs, reads those with the id `expected`.
     ///
     /// # Errors
     /// Returns an [`OpenError`] if nothing can be read, or if the reason is no damage.
@@ -60,25 +56,14 @@ impl OfflineLog {
         expected: Option<u64>,
     ) -> Result<Self, OpenError> {
         let listing = Listing::read(&*files, directory)?;
-        let whole = Opened::open(&*files, directory, &listing, OpenMode::Read, OnDamage::Repair).and_then(
-            |mut opened| {
-                let mut groups = Groups::new(FIRST_SEQUENCE);
-                opened.replay(directory, &mut groups)?;
-                Ok(Salvaged {
-                    log: opened.log,
-                    parts: vec![groups],
-                    is_end_known: true,
-                    damage: opened.damage,
-                })
-            },
-        );
-        let (Salvaged { log, parts, is_end_known, .. }, damage) = match whole {
-            Ok(whole) => (whole, None),
-            Err(error) => match error.is_damage().then(|| salvage(&*files, directory, &listing, expected)) {
-                Some(Some(salvaged)) => (salvaged, Some(error)),
-                Some(None) | None => return Err(error),
-            },
+        let mut replay =
+            Replay::read(&*files, &listing, Reading { expected, ..Reading::READ_ONLY }, &mut |_, _| {})?;
+        let is_end_known = replay.end().is_some();
+        let (log, damage) = match (replay.log, replay.take_gap(directory)) {
+            (None, Some(damage)) => return Err(damage),
+            (log, damage) => (log.unwrap_or_default(), damage),
         };
+        let parts = replay.earlier.into_iter().filter(|_| damage.is_some()).chain([replay.groups]).collect();
         let conditions = Conditions::new(logging::discard());
         let shared = Shared::new(files, directory.to_owned(), log, OnDamage::Repair, conditions);
         Ok(Self { shared, parts, is_end_known, snapshots: listing.snapshots, damage })
@@ -124,8 +109,7 @@ impl OfflineLog {
         let first = self.snapshots.partition_point(|(of, _)| *of < group);
         let mut intact = Vec::new();
         for &(_, last) in self.snapshots[first..].iter().take_while(|(of, _)| *of == group) {
-            let path = FileName::Snapshot(group, last).path(directory);
-            let file = SnapshotFile::open(&**files, &path, Owner { log: *log, group }, last);
+            let file = SnapshotFile::open(&**files, directory, Owner { log: *log, group }, last);
             match file.and_then(|file| file.check()) {
                 Ok(_) => intact.push(self.snapshot(group, last)?),
                 Err(error) if error.is_damage() => {}
@@ -137,6 +121,6 @@ impl OfflineLog {
 
     /// Opens the snapshot whose last entry is `last`.
     pub(crate) fn snapshot(&self, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
-        snapshot::open(&self.shared, &GroupLog::new(group, LogState::unknown()), last)
+        snapshot::open(&self.shared, &GroupLog::new(group, LogState::default()), last)
     }
 }

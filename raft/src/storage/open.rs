@@ -3,6 +3,7 @@
 use std::{
     collections::VecDeque,
     io,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicBool},
 };
@@ -10,34 +11,30 @@ use std::{
 use slog::{Logger, debug, info, warn};
 
 use super::{
-    DiskStorage,
     disk_log::DiskLog,
     error::{Damage, IoContext, OpenError},
     format::{
+        codec::PAGE,
+        entry::Defect,
         file_names::{FileName, LOCK, unfinished},
-        frame::{FramePurpose, Head},
-        segment_header::Header,
+        record::Offsets,
     },
     groups::Groups,
     options::{DiskOptions, OnDamage},
-    recovery::{
-        self, FIRST_SEQUENCE, Listing, Recovered,
-        replay::{Rest, Tail},
-    },
-    segment::{Segment, SpareFile, remove_if_there},
+    recovery::{FIRST_SEQUENCE, Listing, Reading, Replay, walk::Findings},
+    segment::{Header, SpareFile, remove_if_there},
     shared::Shared,
-    summary::LogSummary,
     writer::{
-        LogWriter, SEAL_BYTES,
+        LogWriter,
         background::{BackgroundWorker, spares_max},
         open_log::OpenLog,
         segment_gc::SegmentGc,
-        staged_frames::StagedFrames,
+        staged_write::StagedWrite,
     },
 };
 use crate::{
-    consensus::{LogIndex, Membership, StorageError, StorageWriter as _},
-    env::{FileSystem, OpenMode, file_system, random_u64, sync_directories_above},
+    consensus::EntryId,
+    env::{FileSystem, OpenMode, random_u64, sync_directories_above},
     group::GroupId,
     health::Conditions,
     logging,
@@ -56,216 +53,144 @@ impl DiskLog {
         options: DiskOptions,
         logger: Logger,
     ) -> Result<Self, OpenError> {
-        Self::open_in(file_system(), directory, options, logger)
-    }
-
-    /// Does the same as [`open`](Self::open), in the given file system.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`open`](Self::open).
-    pub fn open_in(
-        files: Arc<dyn FileSystem>,
-        directory: impl Into<PathBuf>,
-        options: DiskOptions,
-        logger: Logger,
-    ) -> Result<Self, OpenError> {
-        let opened = Self::open_with(
-            files,
-            directory.into(),
-            options,
-            OnDamage::Refuse,
-            Conditions::new(logging::non_blocking(logger)),
-        );
+        let conditions = Conditions::new(logging::non_blocking(logger));
+        let opened = Self::open_with(&directory.into(), options, OnDamage::Refuse, conditions);
         logging::flush();
         opened
     }
 
-    /// Like [`open_in`](Self::open_in), for the log of a server.
+    /// Like [`open`](Self::open), for the log of a server.
     pub(crate) fn open_with(
-        files: Arc<dyn FileSystem>,
-        directory: PathBuf,
-        options: DiskOptions,
+        directory: &Path,
+        mut options: DiskOptions,
         on_damage: OnDamage,
         conditions: Conditions,
     ) -> Result<Self, OpenError> {
-        let (bytes, min) = (options.segment_bytes, DiskOptions::SEGMENT_BYTES_MIN);
-        if bytes < min {
-            return Err(OpenError::SegmentTooSmall { bytes, min });
+        if !(DiskOptions::SEGMENT_BYTES_MIN..=DiskOptions::SEGMENT_BYTES_MAX).contains(&options.segment_bytes)
+        {
+            return Err(OpenError::SegmentSize(options.segment_bytes));
         }
-        files.create_directories(&directory).context("create", &directory)?;
+        options.segment_bytes = options.segment_bytes.next_multiple_of(PAGE);
+        let files = &*options.file_system;
+        files.create_directories(directory).context("create", directory)?;
         let lock = files.lock(&directory.join(LOCK)).map_err(|source| {
             if source.kind() == io::ErrorKind::WouldBlock {
-                return OpenError::InUse(directory.clone());
+                return OpenError::InUse(directory.to_owned());
             }
             OpenError::Io { action: "lock", path: directory.join(LOCK), source }
         })?;
-        let mut listing = Listing::read(&*files, &directory)?;
+        let mut listing = Listing::read(files, directory)?;
         if listing.segments.is_empty() && listing.snapshots.is_empty() {
-            sync_directories_above(&*files, &directory).map_err(|(path, source)| OpenError::Io {
+            sync_directories_above(files, directory).map_err(|(path, source)| OpenError::Io {
                 action: "flush directory",
                 path,
                 source,
             })?;
-            let first = FileName::Segment(FIRST_SEQUENCE).path(&directory);
+            let first = FileName::Segment(FIRST_SEQUENCE).path(directory);
             if listing.unfinished.contains(&unfinished(&first)) {
                 // A crash has interrupted `rename_again`. The log is empty, but a server may have recorded its id.
                 files.rename(&unfinished(&first), &first).context("rename to", &first)?;
             } else {
-                create(&*files, &directory, options)?;
+                create(directory, &options)?;
             }
-            listing = Listing::read(&*files, &directory)?;
+            listing = Listing::read(files, directory)?;
         }
-        let writer = recover(files, directory, &listing, options, on_damage, conditions)?;
-        let mut open = OpenLog::new(writer, lock);
-        if options.background || on_damage == OnDamage::Repair {
-            open.start_confirmer().context("start a thread for", &open.shared.directory)?;
+        let mut open = OpenLog::new(recover(&listing, &options, on_damage, conditions)?, lock);
+        if options.seed.is_none() {
+            open.start_thread().context("start a thread for", directory)?;
         }
+        let resumed = open.writer().and_then(|mut writer| {
+            if writer.staged.is_half_full() {
+                writer.background.request_spare();
+            }
+            writer.confirm()
+        });
+        resumed.map_err(|error| OpenError::from_storage(directory, error))?;
         Ok(Self { open: Arc::new(open) })
     }
 }
 
-impl DiskStorage {
-    /// Opens the log of a node in `directory`, or creates one if there is none. `initial` is the membership with which
-    /// the cluster was created, and all of these first members must be given the same one. A node that joins later passes
-    /// `Membership::default()`, and [learns the members from the log](crate::RawNode::new). If a log already exists,
-    /// `initial` is ignored.
-    ///
-    /// This is the [`DiskLog`] of a server with only one group, [`GroupId::MAIN`].
-    ///
-    /// # Errors
-    /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the node must not start with the remaining data.
-    pub fn open(
-        directory: impl Into<PathBuf>,
-        initial: Membership,
-        options: DiskOptions,
-        logger: Logger,
-    ) -> Result<Self, OpenError> {
-        Self::open_in(file_system(), directory, initial, options, logger)
-    }
-
-    /// Does the same as [`open`](Self::open), in the given file system.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`open`](Self::open).
-    pub fn open_in(
-        files: Arc<dyn FileSystem>,
-        directory: impl Into<PathBuf>,
-        initial: Membership,
-        options: DiskOptions,
-        logger: Logger,
-    ) -> Result<Self, OpenError> {
-        let log = DiskLog::open_in(files, directory, options, logger)?;
-        let mut storage = log.open_group(GroupId::MAIN, None, initial)?;
-        // If the group was just created, make that durable.
-        let synced = storage.sync();
-        synced.map_err(|error| OpenError::from_storage(&log.open.shared.directory, error))?;
-        Ok(storage)
-    }
-}
-
-/// Recovers an existing log: reads it, repairs its end after a crash, and removes files that are no longer needed.
+/// Recovers an existing log: reads it, restores what a crash or damage has left of its records, and removes files that are no
+/// longer needed.
 fn recover(
-    files: Arc<dyn FileSystem>,
-    directory: PathBuf,
     listing: &Listing,
-    options: DiskOptions,
+    options: &DiskOptions,
     on_damage: OnDamage,
     conditions: Conditions,
 ) -> Result<LogWriter, OpenError> {
-    let Recovered { log, groups, segments, tail, unneeded, damage } =
-        recovery::recover(&*files, &directory, listing, OpenMode::ReadWrite, on_damage)?;
-    let Some(segment) = segments.back().map(Arc::clone) else {
-        return Err(Damage::new(&directory, 0, "the segments of the log are missing").into());
-    };
-    log_damage(conditions.logger(), &segment, &tail, &damage);
-    repair_headers(&segments, &damage, conditions.logger())?;
-    repair_tail(&segment, &tail)?;
-    remove_leftovers(&*files, &directory, listing, &unneeded, &groups)?;
-    files.sync_directory(&directory).context("flush directory", &directory)?;
-    if segment.sequence == FIRST_SEQUENCE && tail.end == segment.start {
-        rename_again(&*files, &segment.path)?;
-        files.sync_directory(&directory).context("flush directory", &directory)?;
+    let (files, directory) = (&*options.file_system, &*listing.directory);
+    let reading = Reading { mode: OpenMode::ReadWrite, on_damage, expected: None };
+    let mut replay = Replay::read(files, listing, reading, &mut |_, _| {})?;
+    let log = replay.check(files, directory, on_damage)?;
+    let (last, end) =
+        replay.end().ok_or_else(|| Damage::new(directory, 0, "the end of the log is missing"))?;
+    let (segment, may_clear) = (Arc::clone(&last.segment), !replay.groups.has_damaged_entries());
+    let mut staged = StagedWrite::new(end, Arc::clone(&segment));
+    staged.is_blocked = !may_clear && last.unreadable.contains(&(end.data / PAGE));
+    let is_confirmed = replay.is_confirmed && !last.is_torn;
+    let Replay { groups, segments: mut findings, first_segment, is_closed, .. } = replay;
+    // Segments that were released but not deleted may have the only intact originals of entries that were copied.
+    let needed = first_segment.min(groups.first_needed(segment.sequence()))..=segment.sequence();
+    findings.retain(|findings| needed.contains(&findings.segment.sequence()));
+    for findings in &mut findings {
+        log_findings(&conditions, findings);
+        plan_placeholders(findings, &groups);
+        findings.write_patches(may_clear)?;
     }
-    log_recovery(conditions.logger(), &directory, &groups);
-    let (spares, next_number) = reusable_spares(&*files, &directory, listing, options.segment_bytes);
-    let (is_closed, has_lost_trailer) =
-        (tail.is_closed, matches!(tail.rest, Rest::Torn(..)) && !damage.is_empty());
-    let staged = StagedFrames::new(segment, tail);
-    let shared = Shared::new(files, directory, log, on_damage, conditions);
-    let (bytes, background) = (options.segment_bytes, options.background);
-    let background = BackgroundWorker::new(Arc::clone(&shared), bytes, background, spares, next_number)?;
-    if staged.is_half_full() {
-        background.request_spare();
+    remove_leftovers(files, listing, &needed, &groups)?;
+    files.sync_directory(directory).context("flush directory", directory)?;
+    if segment.sequence() == FIRST_SEQUENCE && end == segment.zones().first_write() {
+        rename_again(files, &segment.path)?;
+        files.sync_directory(directory).context("flush directory", directory)?;
     }
-    let mut writer = LogWriter {
-        shared,
-        background,
-        staged,
-        groups,
-        segments,
-        segment_gc: SegmentGc::default(),
-        is_closed,
-    };
-    // Only the trailer may know what a damaged frame held, so one that was overwritten is written again at once.
-    match record_unconfirmed(&mut writer)
-        .and_then(|()| if has_lost_trailer { writer.confirm() } else { Ok(()) })
-    {
-        // The next recovery may then take these entries for confirmed, which only makes a repair more careful.
-        Ok(()) | Err(StorageError::Full(_)) => Ok(writer),
-        Err(error) => Err(OpenError::from_storage(&writer.shared.directory, error)),
-    }
+    log_recovery(conditions.logger(), directory, &groups);
+    let (spares, next_number) = reusable_spares(files, listing, options.segment_bytes);
+    let shared =
+        Shared::new(Arc::clone(&options.file_system), directory.to_owned(), log, on_damage, conditions);
+    let background = BackgroundWorker::new(Arc::clone(&shared), options.segment_bytes, spares, next_number);
+    let (segments, segment_gc) =
+        (findings.into_iter().map(|findings| findings.segment).collect(), SegmentGc::default());
+    Ok(LogWriter { shared, background, staged, groups, segments, segment_gc, is_confirmed, is_closed })
 }
 
-/// Records which damaged entries are unconfirmed, because the next write would confirm them.
-fn record_unconfirmed(writer: &mut LogWriter) -> Result<(), StorageError> {
-    let damaged: Vec<_> = writer.groups.iter().filter(|log| log.state.read().is_damaged()).cloned().collect();
-    for log in damaged {
-        let (hard_state, summary) = {
-            let state = log.state.read();
-            (state.hard_state, LogSummary::of(&state))
-        };
-        for entries in summary.damaged.iter().filter(|entries| entries.is_unconfirmed) {
-            writer.reserve_space(Head::BYTES_MAX as u64, SEAL_BYTES)?;
-            let purpose = FramePurpose::Unconfirmed(LogIndex(entries.first), LogIndex(entries.last));
-            writer.staged.put_without_entries(log.id, hard_state, purpose, None);
+/// Plans a placeholder for each unconfirmed entry in a segment, because the next write would confirm it.
+fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
+    // An entry that only seems to be damaged must stay. If it is taken for confirmed later, a repair is only more careful.
+    for log in
+        groups.iter().filter(|_| findings.end.is_some() && findings.unreadable.is_empty()).collect::<Vec<_>>()
+    {
+        let state = log.state.read();
+        for (&index, _) in state.damaged.iter().filter(|(_, defect)| **defect == Defect::Unconfirmed) {
+            if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index))
+                && Arc::ptr_eq(segment, &findings.segment)
+            {
+                let placeholder =
+                    segment.codec(log.id).placeholder(EntryId { term, index }, Defect::Unconfirmed);
+                findings.restore(position.offset(), placeholder.to_vec(), None);
+            }
         }
     }
-    writer.flush()?;
-    writer.staged.confirm_all();
-    Ok(())
 }
 
-fn log_damage(logger: &Logger, last: &Segment, tail: &Tail, damage: &[Damage]) {
-    if let Some(Damage { path, offset, what }) = damage.last() {
-        let (count, path) = (damage.len(), path.display());
+fn log_findings(conditions: &Conditions, findings: &Findings) {
+    let (logger, path) = (conditions.logger(), findings.segment.path.display());
+    if findings.has_lost_copies {
+        findings.report(conditions);
+    }
+    if let Some(damage) = findings.damage.last() {
         info!(
             logger,
-            "recovery has got past {count} invalid places in the log; the last one is at offset {offset} of {path}: {what}"
+            "recovery has got past {} invalid places, and the last one is: {damage}",
+            findings.damage.len()
         );
     }
-    if let Rest::Torn(..) | Rest::TornAndKept = tail.rest {
+    if let Some(end) = findings.end.filter(|_| findings.is_torn) {
         warn!(
             logger,
-            "discarding the incomplete write at offset {} of {}, which is normal after a power failure; otherwise check the disk",
-            tail.end,
-            last.path.display()
+            "discarding the incomplete write at offset {} of {path}, which is normal after a power failure; otherwise check the disk",
+            end.data
         );
     }
-}
-
-/// Writes the damaged headers again.
-fn repair_headers(
-    segments: &VecDeque<Arc<Segment>>,
-    damage: &[Damage],
-    logger: &Logger,
-) -> Result<(), OpenError> {
-    let is_damaged =
-        |segment: &&Arc<Segment>| damage.iter().any(|place| place.offset == 0 && place.path == segment.path);
-    segments.iter().filter(is_damaged).try_for_each(|segment| {
-        warn!(logger, "the header of {} was damaged, and is restored from a copy; if this happens again, replace the disk", segment.path.display());
-        let written = segment.file.write_all_at(&segment.header.encode(), 0);
-        written.and_then(|()| segment.file.sync_data()).context("write to", &segment.path)
-    })
 }
 
 fn log_recovery(logger: &Logger, directory: &Path, groups: &Groups) {
@@ -286,13 +211,14 @@ fn log_recovery(logger: &Logger, directory: &Path, groups: &Groups) {
 }
 
 /// Creates a log.
-fn create(files: &dyn FileSystem, directory: &Path, options: DiskOptions) -> Result<(), OpenError> {
-    let log = match options.seed {
-        Some(seed) => seed,
-        None => random_u64(),
+fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
+    let (files, sequence, size) = (&*options.file_system, FIRST_SEQUENCE, options.segment_bytes);
+    let header = Header {
+        log: options.seed.unwrap_or_else(random_u64),
+        sequence,
+        size,
+        previous_end: Offsets::default(),
     };
-    let (sequence, size) = (FIRST_SEQUENCE, options.segment_bytes);
-    let header = Header { log, sequence, size, previous_end: 0 };
     let prepared = SpareFile::new(files, directory, 0, size, &AtomicBool::new(false))?;
     prepared.write_header(&header)?;
     prepared.sync()?;
@@ -309,31 +235,18 @@ fn rename_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
     files.rename(&other, path).context("rename", &other)
 }
 
-/// Makes the recovered data durable, and overwrites the remains of a write that was cut off.
-fn repair_tail(segment: &Segment, tail: &Tail) -> Result<(), OpenError> {
-    let (file, path) = (&*segment.file, &*segment.path);
-    for (offset, bytes) in &tail.unsynced {
-        file.write_all_at(bytes, *offset).context("write to", path)?;
-    }
-    if let Rest::Torn(start, end) = tail.rest {
-        let zeros = vec![0; usize::try_from(end.saturating_sub(start)).unwrap_or_default()];
-        file.write_all_at(&zeros, start).context("write zeros to", path)?;
-    }
-    file.sync_all().context("flush", path)
-}
-
-/// Removes files that nothing refers to.
+/// Removes files that nothing refers to. The last segment is one of them if the log had not begun to use it.
 fn remove_leftovers(
     files: &dyn FileSystem,
-    directory: &Path,
     listing: &Listing,
-    unneeded: &[u64],
+    needed: &RangeInclusive<u64>,
     groups: &Groups,
 ) -> Result<(), OpenError> {
+    let directory = &*listing.directory;
     for path in &listing.unfinished {
         remove_if_there(files, path)?;
     }
-    for &sequence in unneeded {
+    for &sequence in listing.segments.iter().filter(|sequence| !needed.contains(sequence)) {
         remove_if_there(files, &FileName::Segment(sequence).path(directory))?;
     }
     for &(group, last) in &listing.snapshots {
@@ -352,13 +265,12 @@ fn remove_leftovers(
 /// removed, if possible.
 fn reusable_spares(
     files: &dyn FileSystem,
-    directory: &Path,
     listing: &Listing,
     segment_bytes: u64,
 ) -> (VecDeque<SpareFile>, u64) {
     let mut spares = VecDeque::new();
     for &number in &listing.spares {
-        let path = FileName::Spare(number).path(directory);
+        let path = FileName::Spare(number).path(&listing.directory);
         let opened = files.open(&path, OpenMode::ReadWrite).and_then(|file| Ok((file.size()?, file)));
         match opened {
             Ok((size, file)) if size == segment_bytes && spares.len() < spares_max(segment_bytes) => {

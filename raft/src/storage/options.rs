@@ -1,10 +1,16 @@
 //! The options of a log on disk.
 
+use std::{fmt, sync::Arc};
+
+use super::format::entry::Position;
+use crate::env::{FileSystem, file_system};
+
 /// The options of a [`DiskLog`](super::DiskLog). Start with the default, and change only what you need.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct DiskOptions {
-    /// The size of a segment, which is one file of the log, in bytes. Default: 64 MiB. The minimum is
-    /// [`SEGMENT_BYTES_MIN`](Self::SEGMENT_BYTES_MIN).
+    /// The size of a segment, which is one file of the log, in bytes. Default: 64 MiB. It must be from
+    /// [`SEGMENT_BYTES_MIN`](Self::SEGMENT_BYTES_MIN) to [`SEGMENT_BYTES_MAX`](Self::SEGMENT_BYTES_MAX), and is rounded up to
+    /// a multiple of 4 KiB.
     ///
     /// The log frees space by whole segments. It keeps up to two old ones for reuse, or as many as fit into 128 MiB,
     /// but at most eight. Reuse saves time, because a new file has to be filled with zeros first. If segments are too
@@ -12,27 +18,33 @@ pub struct DiskOptions {
     /// log uses more disk space than it needs, and preparing a segment takes long.
     pub segment_bytes: u64,
 
-    /// Whether background threads prepare the next segment, remove old ones, and confirm the last write of an idle log.
-    /// Default: true.
-    ///
-    /// If this is false, the calls that need a segment prepare it themselves, and only a [`Server`](crate::Server) confirms
-    /// writes. Simulations use this, to get the same calls in the same order each time.
-    pub background: bool,
+    /// Where the files are. Default: the local file system. Tests can use one that fails or loses power. A
+    /// [`Server`](crate::Server) keeps its identity there too.
+    pub file_system: Arc<dyn FileSystem>,
 
-    /// The id of a new log, for simulations that must be reproducible. By default the id is random. It has to be random
-    /// on a real disk, because the disk's blocks may still contain data of an earlier log, which could otherwise be
-    /// taken for the new one's.
+    /// Makes a test reproducible. Default: `None`. With a seed, the log starts no thread, and a new log gets the seed as its id.
+    ///
+    /// Never set this for real data. The id has to be random, because the disk's blocks may still contain an earlier log.
     pub seed: Option<u64>,
 }
 
 impl DiskOptions {
-    /// The minimum of [`segment_bytes`](Self::segment_bytes).
+    /// The minimum of [`segment_bytes`](Self::segment_bytes): 16 KiB.
     pub const SEGMENT_BYTES_MIN: u64 = 16 << 10;
+    /// The maximum of [`segment_bytes`](Self::segment_bytes): 32 GiB.
+    pub const SEGMENT_BYTES_MAX: u64 = Position::OFFSET_LIMIT;
+    pub(super) const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 }
 
 impl Default for DiskOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, background: true, seed: None }
+        Self { segment_bytes: Self::SEGMENT_BYTES_DEFAULT, file_system: file_system(), seed: None }
+    }
+}
+
+impl fmt::Debug for dyn FileSystem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FileSystem")
     }
 }
 

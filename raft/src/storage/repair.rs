@@ -1,20 +1,27 @@
 //! The operations with which a server [repairs](crate::repair) its log. Each one is durable when it returns.
 
-use std::{io, sync::Arc, sync::atomic::Ordering};
+use std::{
+    collections::BTreeMap,
+    mem,
+    ops::RangeInclusive,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{
     disk_log::DiskLog,
     disk_reader::DiskReader,
     error::OpenError,
     format::{
-        frame::FramePurpose,
-        frame_metadata::{FrameMetadata, GroupDescription},
-        segment_header::Mark,
+        entry::Position,
+        record::{Change, GroupFrame, Mark},
     },
     groups::GroupLog,
+    options::OnDamage,
+    recovery::walk::{Step, Walk},
+    segment::Segment,
     snapshot,
     summary::LogSummary,
-    writer::open_log::Writing,
+    writer::{invalid, open_log::Writing},
 };
 use crate::{
     consensus::{
@@ -22,6 +29,38 @@ use crate::{
     },
     group::GroupId,
 };
+
+/// Reads the writes that a segment had when the check began. They do not change, so the log can be written meanwhile.
+pub(crate) struct SegmentCheck {
+    segment: Arc<Segment>,
+    walk: Walk,
+    /// The end of the last write that was read.
+    offset: u64,
+    invalid: Vec<(GroupId, EntryId, Position)>,
+    has_gap: bool,
+}
+
+impl SegmentCheck {
+    pub(crate) fn sequence(&self) -> u64 {
+        self.segment.sequence()
+    }
+
+    /// Reads writes until they have at least `bytes`, or the segment ends. Returns their size.
+    pub(crate) fn read(&mut self, bytes: u64) -> Result<u64, StorageError> {
+        let start = self.offset;
+        while self.offset - start < bytes {
+            match self.walk.next()? {
+                Some(Step::Write(write)) => {
+                    self.offset = write.end.data;
+                    self.invalid.extend(write.invalid);
+                }
+                Some(Step::Gap(_)) => self.has_gap = true,
+                None => break,
+            }
+        }
+        Ok(self.offset - start)
+    }
+}
 
 impl DiskLog {
     /// Returns the groups with damaged entries or snapshots. If there are none, this does not wait for the disk.
@@ -39,8 +78,7 @@ impl DiskLog {
 
     /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it cannot be opened.
     pub(crate) fn is_damaged(&self, group: GroupId) -> bool {
-        self.reader(group)
-            .is_ok_and(|reader| reader.is_some_and(|reader| reader.group.state.read().is_damaged()))
+        self.reader(group).is_ok_and(|reader| reader.is_some_and(|reader| reader.is_damaged()))
     }
 
     /// Returns a reader of the group, which need not be open. Returns `None` if the group is not in the log.
@@ -56,12 +94,145 @@ impl DiskLog {
         Ok(writer.groups.get(group).map(|log| LogSummary::of(&log.state.read())).or_else(never_had))
     }
 
-    /// Stores intact copies of damaged entries, which must be consecutive. The group may be open.
+    /// Checks all segments in which damage was found. Afterwards, the log could be opened again.
+    pub(crate) fn check_suspect_segments(&self) -> Result<(), StorageError> {
+        while let Some(mut check) =
+            self.begin_check(|segment| segment.is_suspect.swap(false, Ordering::AcqRel))?
+        {
+            let segment = Arc::clone(&check.segment);
+            let checked = check.read(u64::MAX).and_then(|_| self.finish_check(check));
+            checked.inspect_err(|_| segment.is_suspect.store(true, Ordering::Release))?;
+        }
+        Ok(())
+    }
+
+    /// Begins to check the oldest segment whose number is in `range`.
+    pub(crate) fn begin_check_in(
+        &self,
+        range: RangeInclusive<u64>,
+    ) -> Result<Option<SegmentCheck>, StorageError> {
+        self.begin_check(|segment| range.contains(&segment.sequence()))
+    }
+
+    /// Returns the number of the segment that is being written.
+    pub(crate) fn last_segment(&self) -> Result<u64, StorageError> {
+        Ok(self.open.writer()?.staged.segment().sequence())
+    }
+
+    fn begin_check(
+        &self,
+        is_wanted: impl Fn(&Segment) -> bool,
+    ) -> Result<Option<SegmentCheck>, StorageError> {
+        let writer = self.open.writer()?;
+        let mut segments = writer.segments.iter().skip_while(|segment| !is_wanted(segment));
+        let Some(segment) = segments.next().cloned() else { return Ok(None) };
+        let end = segments.next().map_or(writer.staged.end(), |next| next.header.previous_end).data;
+        drop(writer);
+        segment.file.evict(0, end);
+        let (walk, offset) =
+            (Walk::new(&segment, Some(end), OnDamage::Repair)?, segment.zones().first_write().data);
+        Ok(Some(SegmentCheck { segment, walk, offset, invalid: Vec::new(), has_gap: false }))
+    }
+
+    /// Records the damaged entries that a check has found, and restores the lost copies of records. If both copies of one are
+    /// lost, moves everything to a new segment.
+    pub(crate) fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError> {
+        let SegmentCheck { segment, walk, invalid, has_gap, .. } = check;
+        let (mut writer, shared, mut findings) = (self.open.writer()?, &self.open.shared, walk.finish());
+        for (group, id, position) in invalid {
+            let log = writer.groups.get(group);
+            let is_new =
+                log.is_some_and(|log| log.state.write().set_readable(id.index, (&segment, position), false));
+            shared.may_be_damaged.fetch_or(is_new, Ordering::AcqRel);
+        }
+        if !writer.segments.iter().any(|needed| Arc::ptr_eq(needed, &segment)) {
+            return Ok(());
+        }
+        if has_gap || findings.has_lost_copies {
+            findings.report(&shared.conditions);
+        }
+        if has_gap {
+            return writer.evacuate(!findings.unreadable.is_empty());
+        }
+        if Arc::ptr_eq(writer.staged.segment(), &segment) {
+            findings.restore_end(writer.staged.end(), writer.staged.end(), [true; 2]);
+        }
+        let written = findings.write_patches(!writer.groups.has_damaged_entries());
+        written.map_err(|error| shared.postpone_or_fail(error))
+    }
+
+    /// Returns entries that were compacted, if their segments are still there. They are consecutive, and the caller must check
+    /// that they end with the right one.
+    pub(crate) fn compacted_entries(
+        &self,
+        group: &DiskReader,
+        first: LogIndex,
+        last: LogIndex,
+    ) -> Option<Vec<Entry>> {
+        let (mut places, mut next) = (BTreeMap::<LogIndex, (Arc<Segment>, EntryId, Position)>::new(), 0);
+        while let Some(SegmentCheck { segment, mut walk, .. }) = self.begin_check_in(next..=u64::MAX).ok()? {
+            next = segment.sequence() + 1;
+            while let Some(step) = walk.next().ok()? {
+                let Step::Write(write) = step else { return None };
+                for (frame, offset) in write
+                    .record
+                    .group_frames(write.entries)
+                    .filter(|(frame, _)| frame.group == group.group.id)
+                {
+                    if let Change::Install(Mark { base, .. }) = frame.change
+                        && places.get(&base.index).is_none_or(|(_, id, _)| *id != base)
+                    {
+                        places.clear();
+                    }
+                    let _replaced = frame.runs.first().map(|run| places.split_off(&run.first.index));
+                    places.extend(
+                        frame
+                            .entries(offset)
+                            .map(|(id, position)| (id.index, (Arc::clone(&segment), id, position))),
+                    );
+                }
+            }
+        }
+        let read = |index| {
+            places
+                .get(&LogIndex(index))
+                .and_then(|(segment, id, position)| group.read_single(segment, *id, *position))
+        };
+        (first.0..=last.0).map(read).collect()
+    }
+
+    /// Overwrites damaged entries with intact copies. The group may be open.
     pub(crate) fn replace_entries(&self, group: &DiskReader, entries: &[Entry]) -> Result<(), StorageError> {
-        let log = &group.group;
-        let mut writer = self.writer_of(log)?;
-        let hard_state = log.state.read().hard_state;
-        writer.write_single_frame(log.id, hard_state, None, entries, |_| FramePurpose::Repair)
+        let (_writer, shared) = (self.writer_of(&group.group)?, &self.open.shared);
+        let (mut patched, mut bytes) = (Vec::<Arc<Segment>>::new(), Vec::new());
+        for entry in entries {
+            let state = group.group.state.read();
+            let place = state
+                .place(entry.id.index)
+                .filter(|_| state.term(entry.id.index).ok() == Some(entry.id.term));
+            let Some((segment, position)) = place.map(|(segment, position)| (Arc::clone(segment), position))
+            else {
+                continue;
+            };
+            drop(state);
+            require(
+                entry.data().len() + entry.context().len() == position.payload as usize,
+                "the copy has another size",
+            )?;
+            segment.codec(group.group.id).put(entry, &mut bytes);
+            let written = segment.patch(position.offset()..position.end(), &mem::take(&mut bytes), true);
+            segment
+                .is_suspect
+                .fetch_or(written.map_err(|error| shared.postpone_or_fail(error))?, Ordering::AcqRel);
+            patched.push(segment);
+        }
+        patched.dedup_by_key(|segment| segment.sequence());
+        patched.iter().try_for_each(|segment| segment.sync()).map_err(|error| shared.fail(error))?;
+        patched.iter().for_each(|segment| segment.file.evict(0, segment.header.size));
+        entries.iter().for_each(|entry| group.read_again(entry.id.index));
+        let is_kept =
+            entries.iter().all(|entry| !group.group.state.read().damaged.contains_key(&entry.id.index));
+        require(is_kept, "the disk has not kept the repaired entries: replace it")
     }
 
     /// Removes the entries from `first` on, which must not be committed. The group must not be open.
@@ -70,20 +241,22 @@ impl DiskLog {
         let mut writer = self.writer_of(log)?;
         let hard_state = log.state.read().hard_state;
         require(!log.is_open() && first > hard_state.commit, "these entries are in use")?;
-        writer.write_single_frame(log.id, hard_state, None, &[], |_| FramePurpose::Truncate(first))
+        writer.write_alone(|writer| {
+            writer.stage(GroupFrame::new(log.id, hard_state, Change::Truncate(first)), [].iter())
+        })
     }
 
     /// Removes the entries up to `last`, which the current snapshot must contain. The group may be open.
     pub(crate) fn compact_entries(&self, group: &DiskReader, last: LogIndex) -> Result<(), StorageError> {
         let log = &group.group;
         let mut writer = self.writer_of(log)?;
-        let (hard_state, description, mark) = {
+        let (hard_state, mark) = {
             let state = log.state.read();
             let base = EntryId { index: last, term: state.term(last)? };
-            (state.hard_state, state.description.clone(), Mark { base, ..state.mark })
+            (state.hard_state, Mark { base, ..state.mark.clone() })
         };
         require(last <= mark.snapshot.index, "the snapshot does not contain these entries")?;
-        writer.write_compaction(log, hard_state, FrameMetadata::GroupDescription(description), mark)
+        writer.write_compaction(log, hard_state, mark)
     }
 
     /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the later entries
@@ -121,7 +294,7 @@ impl DiskLog {
         let (before, replica, old, is_contained) = {
             let state = log.state.read();
             let is_contained = state.term(last.index).is_ok_and(|term| term == last.term);
-            (state.hard_state, state.description.replica, state.mark.snapshot, is_contained)
+            (state.hard_state, state.mark.replica, state.mark.snapshot, is_contained)
         };
         require(
             !log.is_open() && (is_contained || last.index > before.commit || last.index < base.index),
@@ -130,15 +303,12 @@ impl DiskLog {
         let (term, vote) =
             if last.term > before.term { (last.term, None) } else { (before.term, before.vote) };
         let hard_state = HardState { term, vote, commit: before.commit.max(last.index), ..before };
-        let metadata = FrameMetadata::GroupDescription(GroupDescription { replica, membership });
-        let mark = Mark { snapshot: last, base: last, first_segment: 0 };
+        let mark = Mark { snapshot: last, base: last, replica, membership };
         if is_contained {
-            writer.write_compaction(log, hard_state, metadata, mark)?;
+            writer.write_compaction(log, hard_state, mark)?;
         } else {
-            writer.write_single_frame(log.id, hard_state, Some(metadata), &entries, |writer| {
-                let first_segment = writer.groups.first_needed_with(log, writer.staged.segment().sequence);
-                FramePurpose::Install(Mark { first_segment, ..mark })
-            })?;
+            let frame = GroupFrame::new(log.id, hard_state, Change::Install(mark));
+            writer.write_alone(|writer| writer.stage(frame, entries.iter()))?;
         }
         self.forget_damaged_snapshot(log, old);
         Ok(())
@@ -153,20 +323,23 @@ impl DiskLog {
     ) -> Result<(), StorageError> {
         let log = &group.group;
         let mut writer = self.writer_of(log)?;
-        let (hard_state, replica, mark) = {
+        let (hard_state, mark) = {
             let state = log.state.read();
-            (state.hard_state, state.description.replica, state.mark)
+            (state.hard_state, state.mark.clone())
         };
         require(!log.is_open() && mark.base == EntryId::ZERO, "the snapshot is needed")?;
-        let metadata = FrameMetadata::GroupDescription(GroupDescription { replica, membership });
-        writer.write_compaction(log, hard_state, metadata, Mark::default())?;
+        writer.write_compaction(
+            log,
+            hard_state,
+            Mark { replica: mark.replica, membership, ..Mark::default() },
+        )?;
         self.forget_damaged_snapshot(log, mark.snapshot);
         Ok(())
     }
 
     /// Records that the snapshot up to `old` was replaced.
     fn forget_damaged_snapshot(&self, log: &GroupLog, old: EntryId) {
-        log.state.write().set_damaged_snapshot(None);
+        log.state.write().damaged_snapshot = None;
         if old.index > log.state.read().mark.snapshot.index {
             // The node may make a snapshot at that entry again, and must not find the damaged file.
             log.remove_snapshot(old);
@@ -188,5 +361,5 @@ impl DiskLog {
 }
 
 fn require(holds: bool, otherwise: &str) -> Result<(), StorageError> {
-    if holds { Ok(()) } else { Err(io::Error::new(io::ErrorKind::InvalidInput, otherwise).into()) }
+    if holds { Ok(()) } else { Err(invalid(otherwise)) }
 }

@@ -1,35 +1,88 @@
-//! A segment, which is a file of the log with a fixed size, written from the beginning to the end.
+//! A segment, which is a file of the log with a fixed size.
 //!
-//! All blocks of the file were written before it became a segment, with zeros or with earlier frames. So writing a
-//! frame changes neither the file's size nor its block map, and needs only one flush of the device.
+//! Its first eighth is the **index zone**, and the rest is the **data zone**. Each zone begins with a copy of the header,
+//! and is then filled with [records](super::format::record) from the beginning to the end.
+//!
+//! All blocks of the file were written before it became a segment, with zeros or with earlier records. So a write
+//! changes neither the file's size nor its block map, and needs only one flush of the device.
 
 use std::{
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     error::{Damage, IoContext, OpenError},
     format::{
-        codec::{PAGE, seed},
+        codec::{self, FileType, PAGE, ZEROS, seed, to_usize},
+        entry::EntryCodec,
         file_names::{FileName, unfinished},
-        segment_header::{Header, HeaderError, VERSION, frames_start},
+        record::{HEAD_BYTES, Head, Offsets},
     },
+    options::DiskOptions,
 };
-use crate::env::{File, FileSystem, OpenMode};
+use crate::{
+    env::{File, FileSystem, OpenMode},
+    group::GroupId,
+};
+
+const SEGMENT: FileType = FileType { magic: *b"QUORATE\0", version: 4 };
+
+/// The room for the header at the beginning of each zone, in bytes.
+const HEADER_BYTES: u64 = 64;
+
+/// The header of a segment. It is durable before the file gets its name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Header {
+    /// The id of the log.
+    pub(super) log: u64,
+    /// The number of the segment. Each segment's is larger by one than that of the one before.
+    pub(super) sequence: u64,
+    /// The size of the file.
+    pub(super) size: u64,
+    /// The end of the previous segment. All of it was durable when this segment was created.
+    pub(super) previous_end: Offsets,
+}
+
+/// The beginnings and the ends of the two zones.
+#[derive(Clone, Copy)]
+pub(super) struct Zones {
+    pub(super) start: Offsets,
+    pub(super) end: Offsets,
+}
+
+impl Zones {
+    /// Returns the zones of a segment of this size.
+    pub(super) const fn of(size: u64) -> Self {
+        let data = (size / 8).next_multiple_of(PAGE);
+        Self { start: Offsets { index: 0, data }, end: Offsets { index: data, data: size } }
+    }
+
+    /// Returns the place of the first write.
+    pub(super) const fn first_write(self) -> Offsets {
+        Offsets { index: HEADER_BYTES, data: self.start.data + HEADER_BYTES }
+    }
+
+    /// Returns the range of the unused markers that follow an end marker at `index`.
+    pub(super) fn unused(self, index: u64) -> Range<u64> {
+        index + HEAD_BYTES..((index / PAGE + 2) * PAGE).min(self.end.index)
+    }
+}
 
 /// A file of the log.
 pub(super) struct Segment {
-    pub(super) sequence: u64,
+    pub(super) header: Header,
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn File>,
-    /// The seed of the checksums in this segment.
+    /// The seed of the checksums in this segment. It makes everything invalid that belongs to another log, or to an earlier
+    /// use of the file.
     pub(super) seed: u32,
-    /// The offset of the first frame.
-    pub(super) start: u64,
-    pub(super) size: u64,
-    pub(super) header: Header,
+    /// Whether damage was found in this segment, and its other contents were not checked since.
+    pub(super) is_suspect: AtomicBool,
 }
 
 /// A spare file, which can become a segment.
@@ -39,49 +92,96 @@ pub(super) struct SpareFile {
     pub(super) size: u64,
 }
 
+impl Header {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = SEGMENT.encode_header(self);
+        bytes.resize(to_usize(HEADER_BYTES), 0);
+        bytes
+    }
+
+    fn seed(&self) -> u32 {
+        seed(0, [self.log, self.sequence])
+    }
+
+    /// Reads the header of segment `sequence`, whose file has this size. One of its copies is enough.
+    pub(super) fn read(file: &dyn File, path: &Path, size: u64, sequence: u64) -> Result<Self, OpenError> {
+        let read = |offset| {
+            let (header, _) = SEGMENT.read_header::<Self>(file, path, offset)?;
+            let sizes = DiskOptions::SEGMENT_BYTES_MIN..=DiskOptions::SEGMENT_BYTES_MAX;
+            if header.sequence != sequence || !sizes.contains(&header.size) {
+                return Err(Damage::new(path, offset, "the header belongs to another file").into());
+            }
+            Ok(header)
+        };
+        match (read(0), read(Zones::of(size).start.data)) {
+            (Ok(first), Ok(second)) if first != second => {
+                Err(Damage::new(path, 0, "the two copies of the header differ").into())
+            }
+            (Ok(header), _) | (_, Ok(header)) => Ok(header),
+            (Err(error @ OpenError::Io { .. }), Err(_)) if error.is_damage() => {
+                Err(Damage::new(path, 0, format!("both copies of the header are lost ({error})")).into())
+            }
+            (Err(error), Err(_)) => Err(error),
+        }
+    }
+}
+
 impl Segment {
     /// Returns the segment in `file`, which has this header.
     pub(super) fn new(path: PathBuf, file: Box<dyn File>, header: Header) -> Self {
-        let (Header { sequence, size, .. }, start) = (header, PAGE as u64);
-        Self { sequence, path, file, seed: seed(header.log, sequence), start, size, header }
+        Self { header, path, file, seed: header.seed(), is_suspect: AtomicBool::new(false) }
+    }
+
+    pub(super) const fn sequence(&self) -> u64 {
+        self.header.sequence
+    }
+
+    pub(super) const fn zones(&self) -> Zones {
+        Zones::of(self.header.size)
+    }
+
+    pub(super) const fn codec(&self, group: GroupId) -> EntryCodec {
+        EntryCodec { seed: self.seed, group }
     }
 
     /// Checks that a restart would find this file.
     pub(super) fn check_name(&self) -> Result<(), OpenError> {
         if self.file.is_gone_from(&self.path) { Err(OpenError::Gone(self.path.clone())) } else { Ok(()) }
     }
-}
 
-/// Returns the offset of the header's copy in a file of this size. It stays there until the segment is nearly full, and
-/// by then each index has a copy.
-pub(super) const fn header_copy_offset(size: u64) -> u64 {
-    (size / PAGE as u64).saturating_sub(1) * PAGE as u64
-}
+    /// Makes the written data durable. They are not if the file has lost its name, although the flush succeeds.
+    pub(super) fn sync(&self) -> Result<(), OpenError> {
+        self.file.sync_data().context("flush", &self.path)?;
+        self.check_name()
+    }
 
-/// Reads the header at `offset` of a segment, whose file has this size.
-pub(super) fn read_header(file: &dyn File, path: &Path, size: u64, offset: u64) -> Result<Header, OpenError> {
-    let explain = |error| match error {
-        HeaderError::Version(found) => OpenError::Version { path: path.to_owned(), found, known: VERSION },
-        HeaderError::Damaged => Damage::new(path, 0, "the header does not match its checksum").into(),
-    };
-    let cut_short = || OpenError::from(Damage::new(path, size, "the file is cut short"));
-    let mut prefix = [0; Header::PREFIX_BYTES];
-    if size < prefix.len() as u64 {
-        return Err(cut_short());
+    /// Writes all pages again that `range` touches, with `bytes` at the beginning of the range.
+    ///
+    /// A page that cannot be read can only be written as a whole. If `may_clear`, the rest of such a page becomes zeros.
+    /// Otherwise that is an error. Returns whether a page was cleared.
+    pub(super) fn patch(&self, range: Range<u64>, bytes: &[u8], may_clear: bool) -> Result<bool, OpenError> {
+        let mut has_cleared = false;
+        for start in (range.start / PAGE..range.end.div_ceil(PAGE)).map(|page| page * PAGE) {
+            let read = || codec::read(&*self.file, &self.path, start, PAGE);
+            let mut page = match read().or_else(|_| read()).or_else(|_| read()) {
+                Err(error) if may_clear && error.is_damage() => {
+                    has_cleared = true;
+                    ZEROS.to_vec()
+                }
+                page => page?,
+            };
+            let new = bytes.iter().skip(to_usize(start.saturating_sub(range.start)));
+            let old = page.iter_mut().skip(to_usize(range.start.saturating_sub(start)));
+            old.zip(new).for_each(|(old, new)| *old = *new);
+            self.file.write_all_at(&page, start).context("write to", &self.path)?;
+        }
+        Ok(has_cleared)
     }
-    file.read_exact_at(&mut prefix, offset).context("read", path)?;
-    let length = Header::length(&prefix).map_err(explain)?;
-    if frames_start(length) > size {
-        return Err(cut_short());
-    }
-    let mut bytes = vec![0; usize::try_from(length).unwrap_or_default()];
-    file.read_exact_at(&mut bytes, offset).context("read", path)?;
-    Header::decode(&bytes).map_err(explain)
 }
 
 /// The size of one write, and the number of bytes between two flushes. The flushes are frequent, so that a commit never
 /// has to wait for many of these bytes.
-const ZEROS: &[u8] = &[0; 256 << 10];
+const FILLING: &[u8] = &[0; 256 << 10];
 const BYTES_PER_FLUSH: u64 = 4 << 20;
 
 impl SpareFile {
@@ -113,10 +213,18 @@ impl SpareFile {
     // directory. So a segment never has an incomplete header, and the file's earlier contents can never be read as a
     // segment. Before the rename, the log has not changed, because the header of a spare file has no meaning.
 
-    /// Writes the header of the future segment, and its copy.
+    /// Writes the beginning of each zone of the future segment, with the header and an end marker.
     pub(super) fn write_header(&self, header: &Header) -> Result<(), OpenError> {
-        let (page, offsets) = (header.encode(), [0, header_copy_offset(self.size)]);
-        offsets.iter().try_for_each(|at| self.file.write_all_at(&page, *at)).context("write to", &self.path)
+        let (seed, zones) = (header.seed(), Zones::of(self.size));
+        zones.start.both().into_iter().try_for_each(|start| {
+            let marker = Head::new(seed, zones.start, &[]).encode(seed, start + HEADER_BYTES, &[]);
+            let mut page = [header.encode(), marker].concat();
+            if start == zones.start.index {
+                page.extend(Head::unused(seed, zones.unused(HEADER_BYTES)));
+            }
+            page.resize(page.len().max(to_usize(PAGE)), 0);
+            self.file.write_all_at(&page, start).context("write to", &self.path)
+        })
     }
 
     /// Makes the header durable.
@@ -144,8 +252,8 @@ fn fill(file: &dyn File, size: u64, abandoned: &AtomicBool) -> io::Result<()> {
         if abandoned.load(Ordering::Relaxed) {
             return Err(io::Error::other("the log is being closed"));
         }
-        let count = (ZEROS.len() as u64).min(size - offset);
-        file.write_all_at(&ZEROS[..usize::try_from(count).unwrap_or(ZEROS.len())], offset)?;
+        let count = (FILLING.len() as u64).min(size - offset);
+        file.write_all_at(&FILLING[..to_usize(count)], offset)?;
         offset += count;
         if offset.is_multiple_of(BYTES_PER_FLUSH) {
             file.sync_data()?;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::log_state::LogState;
+use super::{format::entry::Defect, log_state::LogState};
 
 /// The log of one replica without the payloads. Servers send this to each other.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -44,9 +44,10 @@ pub(crate) fn describe_entries(first: u64, last: u64) -> String {
 impl LogSummary {
     pub(super) fn of(state: &LogState) -> Self {
         let base = state.base();
-        let terms = std::iter::once(base).chain(state.terms().filter(|first| first.index > base.index));
+        let terms = std::iter::once(base).chain(state.terms().filter(|first| first.term > base.term));
         let mut damaged: Vec<DamagedEntries> = Vec::new();
-        for (index, is_unconfirmed) in state.damaged_entries() {
+        for (index, defect) in &state.damaged {
+            let is_unconfirmed = *defect == Defect::Unconfirmed;
             match damaged.last_mut() {
                 Some(run) if run.last + 1 == index.0 && run.is_unconfirmed == is_unconfirmed => {
                     run.last = index.0;
@@ -55,7 +56,7 @@ impl LogSummary {
             }
         }
         Self {
-            replica: state.description.replica.map(|replica| replica.0),
+            replica: state.mark.replica.map(|replica| replica.0),
             commit: state.hard_state.commit.0,
             has_lost_entries: state.hard_state.has_lost_entries,
             base: base.index.0,

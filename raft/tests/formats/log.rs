@@ -11,24 +11,26 @@ use quorate::{
 use crate::{files, server::copy};
 
 /// The oldest first. Each holds the log that [`write`] makes.
-const DIRECTORIES: [&str; 1] = ["log-3"];
+const DIRECTORIES: [&str; 1] = ["log-4"];
 
 /// Logs of several groups. Each is what [`write_groups`] makes.
-const GROUPS: [&str; 1] = ["groups-3"];
-
-const OPTIONS: DiskOptions =
-    DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, background: false, seed: Some(7) };
+const GROUPS: [&str; 1] = ["groups-4"];
 
 fn initial_members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
 fn open(directory: &Path) -> DiskStorage {
-    DiskStorage::open(directory, initial_members(), OPTIONS, logging::discard()).unwrap()
+    open_log(directory).group(GroupId::MAIN, NodeId(1), initial_members()).unwrap()
 }
 
 fn open_log(directory: &Path) -> DiskLog {
-    DiskLog::open(directory, OPTIONS, logging::discard()).unwrap()
+    let options = DiskOptions {
+        segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
+        seed: Some(7),
+        ..DiskOptions::default()
+    };
+    DiskLog::open(directory, options, logging::discard()).unwrap()
 }
 
 /// Entries from the first index to the last: every fifth is none of a client, and all others are commands of some 250 bytes.

@@ -23,13 +23,8 @@ impl Replicated for Counter {
 }
 
 fn server(directory: &Path) -> ServerBuilder<Counter> {
-    let disk = DiskOptions {
-        segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
-        background: false,
-        ..DiskOptions::default()
-    };
     Server::open(directory).logger(logging::discard()).configure(|config| {
-        config.disk = disk;
+        config.disk.segment_bytes = DiskOptions::SEGMENT_BYTES_MIN;
         config.node.compact_after_bytes = 1_000;
         config.node.keep_entries = 1;
     })

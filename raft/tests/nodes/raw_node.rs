@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use quorate::{
-    Bytes, ChangeStep, ConfChange, Config, DiskOptions, DiskStorage, Envelope, LogIndex, Membership, NodeId,
-    RawNode, Snapshot, StateRole, Storage, StorageWriter, discard_logger,
+    Bytes, ChangeStep, ConfChange, Config, DiskLog, DiskOptions, DiskStorage, Envelope, GroupId, LogIndex,
+    Membership, NodeId, RawNode, Snapshot, StateRole, Storage, StorageWriter, discard_logger,
 };
 
 struct Node {
@@ -18,7 +18,8 @@ impl Node {
     fn open(directory: &Path, id: u64, initial: Membership, applied: LogIndex) -> Self {
         let options = DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, ..DiskOptions::default() };
         let directory = directory.join(id.to_string());
-        let storage = DiskStorage::open(directory, initial, options, discard_logger()).unwrap();
+        let log = DiskLog::open(directory, options, discard_logger()).unwrap();
+        let storage = log.group(GroupId::MAIN, NodeId(id), initial).unwrap();
         let config = Config { applied, ..Config::new(NodeId(id), id) };
         let raw = RawNode::new(config, storage.reader(), discard_logger()).unwrap();
         Self { raw, storage, restored: Vec::new(), commands: Vec::new() }

@@ -66,6 +66,9 @@ pub struct Arguments {
     /// Make most syncs do nothing.
     #[arg(long, requires = "lose_unsynced")]
     pub lie: bool,
+    /// Read the whole log again every second.
+    #[arg(long)]
+    pub scrub: bool,
     /// Run for the soak test: log less, and keep few entries in memory.
     #[arg(long)]
     pub soak: bool,
@@ -96,6 +99,9 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
             config.node.compact_after_bytes = 32 << 10;
             config.node.keep_entries = 64;
             config.disk.segment_bytes = 64 << 10;
+            if arguments.scrub {
+                config.scrub_interval = Some(Duration::from_secs(1));
+            }
             if arguments.soak {
                 // With the default, this cache would fill for most of the test, which would look like a leak.
                 config.raft.max_log_bytes_in_memory = 16 << 10;
@@ -104,7 +110,7 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     if arguments.lose_unsynced {
         let files =
             if arguments.lie { LossyFileSystem::lying(LIE) } else { LossyFileSystem::new(Duration::ZERO) };
-        builder = builder.file_system(Arc::new(files));
+        builder = builder.configure(|config| config.disk.file_system = Arc::new(files));
     }
     if !arguments.cluster.is_empty() {
         builder = builder.cluster(arguments.cluster);

@@ -13,7 +13,9 @@ fn damage_command(directory: &std::path::Path) {
         file.read_exact_at(&mut byte, offset).unwrap();
         file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
     };
-    let found = (4096..8192).step_by(16).any(|offset| {
+    // The data zone begins after an eighth of the file.
+    let start = file.metadata().unwrap().len() / 8;
+    let found = (start..start + 4096).step_by(16).any(|offset| {
         flip(offset);
         let log = quorate::storage::inspect(&directory.join("log")).unwrap().log.unwrap();
         let is_hit = log.groups[0].damaged.iter().any(|entries| entries.first > 1);
@@ -63,10 +65,13 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
 
     let segment = directory.join("log").join(json["segments"][0]["file"].as_str().unwrap());
     let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
-    // This is in the first frame, which has no entries. An index has a copy of it.
-    file.write_all_at(b"~", 4096 + 60).unwrap();
-    let harmless = inspect(&[]);
-    assert!(harmless.code == 0 && harmless.output.contains("damaged at offset 4096: "), "{harmless:?}");
+    // This is in the first record, which has a copy in the other zone.
+    file.write_all_at(b"~", 82).unwrap();
+    let copy = inspect(&[]);
+    assert!(
+        copy.code == 5 && copy.output.contains("offset 64: a record cannot be read here, but its copy can"),
+        "{copy:?}"
+    );
 
     damage_command(&directory);
     let damaged = inspect(&[]);

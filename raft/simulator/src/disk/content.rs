@@ -30,6 +30,8 @@ pub(super) struct Content {
     sizes: Vec<u64>,
     /// The earlier value of each damaged byte that was not overwritten since, by its offset.
     originals: BTreeMap<u64, u8>,
+    /// Those that were overwritten since the last sync.
+    overwritten: BTreeMap<u64, u8>,
     /// The pages that cannot be read until they are written as a whole.
     unreadable: BTreeSet<u64>,
 }
@@ -89,6 +91,7 @@ impl Content {
     ///
     /// Only dirty pages are written. Pages that an earlier failed sync has dropped count as clean, and stay lost.
     pub(super) fn sync(&mut self) {
+        self.overwritten.clear();
         for page in std::mem::take(&mut self.dirty).into_keys() {
             self.durable.set_page(page, self.cached.page(page));
         }
@@ -110,6 +113,15 @@ impl Content {
     /// Simulates a power failure and a restart.
     pub(super) fn crash(&mut self, unsynced: Unsynced, random: &mut Pcg64Mcg) -> Losses {
         let losses = self.settle(unsynced, random);
+        // Damage is back where the write that has replaced it is lost.
+        let sector = |pages: &Pages, at: u64| {
+            let mut bytes = [0; SECTOR_BYTES];
+            pages.read(&mut bytes, at - at % SECTOR_BYTES as u64);
+            bytes
+        };
+        let overwritten = std::mem::take(&mut self.overwritten).into_iter();
+        self.originals
+            .extend(overwritten.filter(|(at, _)| sector(&self.cached, *at) != sector(&self.durable, *at)));
         self.cached = self.durable.clone();
         losses
     }
@@ -138,12 +150,12 @@ impl Content {
     }
 
     /// Changes these bytes, both in what programs see and on the disk.
-    pub(super) fn damage(&mut self, range: Range<u64>, damage: impl Fn(u8) -> u8) {
+    pub(super) fn damage(&mut self, range: Range<u64>, damage: impl Fn(u64, u8) -> u8) {
         let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap_or_default()];
         let count = self.cached.read(&mut bytes, range.start);
-        for (offset, byte) in range.zip(bytes).take(count).filter(|(_, byte)| damage(*byte) != *byte) {
+        for (offset, byte) in range.zip(bytes).take(count).filter(|(at, byte)| damage(*at, *byte) != *byte) {
             self.originals.entry(offset).or_insert(byte);
-            self.set_byte(offset, damage(byte));
+            self.set_byte(offset, damage(offset, byte));
         }
     }
 
@@ -174,13 +186,17 @@ impl Content {
                 .all(|piece| piece.range.len() == PAGE_BYTES || !self.unreadable.contains(&piece.page))
     }
 
-    /// Forgets the damage under a piece of the write at `offset`, unless that only writes the damaged bytes again.
+    /// Forgets the damage in the part of a page that a write changes. A repair writes the rest of the page as it was.
     fn overwrite_damage(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
         let (start, mut before) = (offset + piece.range.start as u64, vec![0; bytes.len()]);
         self.cached.read(&mut before, start);
-        if self.unreadable.remove(&piece.page) || before != bytes {
-            self.originals.retain(|at, _| !(start..start + bytes.len() as u64).contains(at));
-        }
+        self.unreadable.remove(&piece.page);
+        let mut changed =
+            (start..).zip(before.iter().zip(bytes)).filter(|(_, (old, new))| old != new).map(|(at, _)| at);
+        let Some(first) = changed.next() else { return };
+        let words = first / 8 * 8..(changed.last().unwrap_or(first) + 1).next_multiple_of(8);
+        self.overwritten.extend(self.originals.range(words.clone()));
+        self.originals.retain(|at, _| !words.contains(at));
     }
 
     fn set_byte(&mut self, offset: u64, byte: u8) {

@@ -244,7 +244,7 @@ impl SimulatedFileSystem {
     /// is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         self.damage(path, offset, |content| {
-            content.damage(offset..offset + 1, |byte| byte ^ (1 << (bit % 8)));
+            content.damage(offset..offset + 1, |_, byte| byte ^ (1 << (bit % 8)));
         })
     }
 
@@ -255,7 +255,15 @@ impl SimulatedFileSystem {
     pub fn zero_page(&self, path: &Path, offset: u64) -> io::Result<()> {
         let page = PAGE_BYTES as u64;
         let start = offset / page * page;
-        self.damage(path, offset, |content| content.damage(start..start + page, |_| 0))
+        self.damage(path, offset, |content| content.damage(start..start + page, |_, _| 0))
+    }
+
+    /// Replaces the page that begins at `offset` with these bytes, as a write that was meant for another place would.
+    pub(crate) fn misplace_page(&self, path: &Path, offset: u64, page: &[u8]) -> io::Result<()> {
+        let new = |at: u64, old| {
+            usize::try_from(at - offset).ok().and_then(|at| page.get(at).copied()).unwrap_or(old)
+        };
+        self.damage(path, offset, |content| content.damage(offset..offset + PAGE_BYTES as u64, new))
     }
 
     /// Makes the 4 KiB page that contains `offset` a bad block. Reading it fails, and so does writing only a part of it,

@@ -261,7 +261,7 @@ fn a_bad_block_fails_until_it_is_written_as_a_whole() {
     disk.zero_page(Path::new(LOG), 0).unwrap();
     file.write_all_at(&[3], 0).unwrap();
     disk.undo_damage();
-    assert_eq!([0, 1, PAGE_BYTES].map(|at| contents(&disk)[at]), [3, 1, 2], "later writes stay");
+    assert_eq!([0, 8, PAGE_BYTES].map(|at| contents(&disk)[at]), [3, 1, 2], "later writes stay");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use quorate::{
     Membership, NodeId, StateError, StateMachine,
     internals::{ApplyJob, Driver},
     runtime::{StartError, StopReason},
-    storage::{DiskLog, DiskStorage, FileSystem, OpenError},
+    storage::{DiskLog, DiskStorage, OpenError},
     typed::States,
 };
 
@@ -217,19 +217,21 @@ impl<W: Workload> NodeCluster<W> {
         workload.durable_machine(States::new(files, STATES.into()).place(self.group.id(), node))
     }
 
-    /// Opens the current group's part of a machine's log. If there is only one group, this uses the simple interface
-    /// for programs with a single group.
+    /// Opens the current group's part of a machine's log. If there is only one group, the log closes with its storage.
     fn open_log(&mut self, at: usize, seed: u64) -> Result<DiskStorage, OpenError> {
         let (node, machine) = (&self.group.nodes[at], &mut self.machines[at]);
-        let files: Arc<dyn FileSystem> = Arc::new(machine.files.clone());
-        let options = self.plan.nodes.disk_options(seed);
+        let options = self.plan.nodes.disk_options(&machine.files, seed);
         let (initial_members, logger) = (node.initial_members.clone(), self.logger.clone());
         if self.others.len() == 1 {
-            return DiskStorage::open_in(files, DIRECTORY, initial_members, options, logger);
+            return DiskLog::open(DIRECTORY, options, logger)?.group(
+                self.group.id(),
+                node.id,
+                initial_members,
+            );
         }
         let log = match machine.log.take() {
             Some(log) => log,
-            None => DiskLog::open_in(files, DIRECTORY, options, logger)?,
+            None => DiskLog::open(DIRECTORY, options, logger)?,
         };
         machine.log.insert(log).group(self.group.id(), node.id, initial_members)
     }

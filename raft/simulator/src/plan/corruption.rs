@@ -34,6 +34,13 @@ pub enum Corruption {
         /// and say what is missing, until one copy can be read again.
         are_running: bool,
     },
+    /// All faults end, and then a running server loses both copies of the last records in its log. It must write them again.
+    BothZones {
+        /// The server.
+        target: Target,
+        /// Decides the damage.
+        choice: u64,
+    },
     /// All faults end, and then a bare majority acknowledges a command, is idle, and is killed. The entry is damaged on all of
     /// these servers but one, which stays down. The others must wait for it.
     LastWrite {
@@ -41,7 +48,7 @@ pub enum Corruption {
         target: Target,
         /// Decides the damage.
         choice: u64,
-        /// How long the majority is idle, in addition to the time in which a log confirms its last write.
+        /// How long the majority is idle. A log confirms its last write within half a second.
         #[serde(with = "serde_micros")]
         idle: Duration,
     },
@@ -52,7 +59,7 @@ impl Corruption {
     pub(super) fn times(&mut self) -> Vec<&mut Duration> {
         match self {
             Self::Scattered { down: time, .. } | Self::LastWrite { idle: time, .. } => vec![time],
-            Self::AllCopies { .. } => Vec::new(),
+            Self::AllCopies { .. } | Self::BothZones { .. } => Vec::new(),
         }
     }
 }
@@ -68,6 +75,9 @@ impl fmt::Display for Corruption {
             Self::AllCopies { are_running, .. } => {
                 let state = if *are_running { "running" } else { "stopped" };
                 write!(f, "all copies of an entry are damaged on {state} servers")
+            }
+            Self::BothZones { target, .. } => {
+                write!(f, "{} loses both copies of its last records", machine(*target))
             }
             Self::LastWrite { target, .. } => {
                 write!(f, "only {} keeps the last write intact, and starts last", machine(*target))

@@ -1,10 +1,11 @@
 //! The configuration of the nodes.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use super::{serde_apply_on, serde_micros};
+use crate::disk::SimulatedFileSystem;
 use quorate::{
     Config, LogIndex, NodeId,
     runtime::{ApplyOn, Options},
@@ -139,10 +140,14 @@ impl NodeSettings {
         self.apply_on != ApplyOn::OwnThread
     }
 
-    /// Returns the options of a node's log. The id of the log is drawn from `seed`.
+    /// Returns the options of a node's log on this disk. The id of the log is drawn from `seed`.
     #[must_use]
-    pub fn disk_options(&self, seed: u64) -> DiskOptions {
-        DiskOptions { segment_bytes: self.segment_bytes, background: false, seed: Some(seed) }
+    pub fn disk_options(&self, disk: &SimulatedFileSystem, seed: u64) -> DiskOptions {
+        DiskOptions {
+            segment_bytes: self.segment_bytes,
+            file_system: Arc::new(disk.clone()),
+            seed: Some(seed),
+        }
     }
 
     /// Returns the shortest election timeout, in true time.

@@ -51,6 +51,7 @@ use self::{
     faults::{
         damage::Repairs,
         divergence::{self, AdminTask},
+        growth::Growth,
         network::Network,
         panics::FailureOperator,
     },
@@ -92,6 +93,7 @@ struct ServerCluster {
     operators: Operators,
     failures: FailureOperator,
     repairs: Repairs,
+    growth: Growth,
     faults: ActiveFaults,
     /// The next steps of the faults, each with the number of its fault.
     fault_steps: EventQueue<(usize, usize)>,
@@ -171,6 +173,7 @@ impl ServerCluster {
             operators: Operators::new(&context),
             failures: FailureOperator::new(),
             repairs: Repairs::default(),
+            growth: Growth::default(),
             faults: ActiveFaults::default(),
             fault_steps: EventQueue::new(),
             next_fault: context.plan.actions.len(),
@@ -243,6 +246,7 @@ impl ServerCluster {
         self.tick_operators();
         self.tick_failures();
         self.tick_repairs();
+        self.check_growth();
         self.remove_lost_groups();
         self.tick_settled();
         self.publish_addresses();

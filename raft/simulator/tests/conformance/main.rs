@@ -7,7 +7,7 @@ mod buggy_storages;
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 use buggy_storages::{Flaw, Flawed};
-use quorate::{DiskOptions, DiskStorage, MemStorage, Membership};
+use quorate::{DiskLog, DiskOptions, GroupId, MemStorage, Membership, NodeId, StorageWriter as _};
 use quorate_simulator::{
     conformance::{Broken, check, check_durable},
     disk::SimulatedFileSystem,
@@ -22,11 +22,15 @@ fn memory_conforms() {
 #[test]
 fn log_on_disk_conforms() {
     let files = Arc::new(SimulatedFileSystem::new(1));
-    let mut options = DiskOptions::default();
-    (options.background, options.segment_bytes) = (false, DiskOptions::SEGMENT_BYTES_MIN);
+    let options =
+        DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, file_system: files, seed: Some(7) };
     check_durable(|place, initial_members| {
         let logger = Logger::root(Discard, o!());
-        DiskStorage::open_in(files.clone(), format!("/{place}"), initial_members, options, logger).unwrap()
+        let log = DiskLog::open(format!("/{place}"), options.clone(), logger).unwrap();
+        let mut storage = log.group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
+        // A new group becomes durable with its first write.
+        storage.sync().unwrap();
+        storage
     })
     .unwrap();
 }

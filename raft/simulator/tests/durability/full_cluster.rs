@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Config, DiskOptions, DiskStorage, Handle, LogIndex, MemNetwork, Membership, Node, NodeId, Options,
+    Config, DiskLog, DiskOptions, GroupId, Handle, LogIndex, MemNetwork, Membership, Node, NodeId, Options,
     Outcome, RestoreError, SnapshotWriter, StateMachine, StateRole, runtime::RefusalReason,
 };
 use quorate_simulator::disk::SimulatedFileSystem;
@@ -63,12 +63,10 @@ impl Cluster {
         let voters = [1, 2, 3].map(NodeId);
         let disks: Vec<_> = voters.iter().map(|node| SimulatedFileSystem::new(node.0)).collect();
         let start = |(node, disk): (NodeId, &SimulatedFileSystem)| {
-            let disk_options =
-                DiskOptions { segment_bytes: 4 * DiskOptions::SEGMENT_BYTES_MIN, ..DiskOptions::default() };
-            let initial_members = Membership::of_voters(voters);
-            let files = Arc::new(disk.clone());
-            let storage =
-                DiskStorage::open_in(files, "/log", initial_members, disk_options, logger.clone()).unwrap();
+            let (segment_bytes, file_system) = (4 * DiskOptions::SEGMENT_BYTES_MIN, Arc::new(disk.clone()));
+            let log =
+                DiskLog::open("/log", DiskOptions { segment_bytes, file_system, seed: None }, logger.clone());
+            let storage = log.unwrap().group(GroupId::MAIN, node, Membership::of_voters(voters)).unwrap();
             let options = Options { tick: Duration::from_millis(10), ..Options::default() };
             let (config, transport) = (Config::new(node, node.0), network.transport(node));
             let started = Node::start(config, options, Count(0), storage, transport, logger.clone()).unwrap();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quorate::{
-    DiskOptions, DiskStorage, HardState, NodeId, Snapshot, SnapshotWriter, StorageError, StorageWriter as _,
-    storage::OpenError,
+    DiskLog, DiskOptions, DiskStorage, GroupId, HardState, NodeId, Snapshot, SnapshotWriter, StorageError,
+    StorageWriter as _, storage::OpenError,
 };
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
@@ -47,14 +47,18 @@ impl From<StorageError> for Failure {
 }
 
 /// Returns options without background threads, and with a fixed id.
-pub(crate) const fn options() -> DiskOptions {
-    DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, background: false, seed: Some(7) }
+pub(crate) fn options(files: &SimulatedFileSystem) -> DiskOptions {
+    DiskOptions {
+        segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
+        file_system: Arc::new(files.clone()),
+        seed: Some(7),
+    }
 }
 
 /// Opens the log on this disk.
 pub(crate) fn open(files: &SimulatedFileSystem) -> Result<DiskStorage, OpenError> {
     let logger = Logger::root(Discard, o!());
-    DiskStorage::open_in(Arc::new(files.clone()), DIRECTORY, initial_members(), options(), logger)
+    DiskLog::open(DIRECTORY, options(files), logger)?.group(GroupId::MAIN, NodeId(1), initial_members())
 }
 
 /// Saves a snapshot, written in pieces.

@@ -18,7 +18,7 @@ use crate::{
 
 /// This fills several segments, and a quarter of the next one. So there is no spare file when all full segments are
 /// removed at once, and they are used again one after another.
-const FIRST_LIFE: u64 = 105;
+const FIRST_LIFE: u64 = 128;
 const SECOND_LIFE: u64 = 60;
 
 /// Returns a write with a single entry. All have the same size, so that frames of different uses begin at the same
@@ -44,7 +44,7 @@ fn second_life() -> Vec<Action> {
     (FIRST_LIFE + 1..=FIRST_LIFE + SECOND_LIFE).flat_map(write).collect()
 }
 
-/// Returns whether there are headers of old frames after the end of the log. Unless a write was `cut_off`, the
+/// Returns whether there are old writes after the end of the log. Unless a write was `cut_off`, the
 /// inspection of the log must not report one.
 fn ends_before_old_frames(files: &SimulatedFileSystem, cut_off: bool) -> bool {
     let found = inspect_in(files, Path::new(DIRECTORY)).expect("the directory is there");
@@ -53,7 +53,8 @@ fn ends_before_old_frames(files: &SimulatedFileSystem, cut_off: bool) -> bool {
     let file = files.open(&last.path, OpenMode::Read).unwrap();
     let mut behind = vec![0; usize::try_from(file.size().unwrap() - last.end).unwrap()];
     file.read_exact_at(&mut behind, last.end).unwrap();
-    behind.windows(4).any(|bytes| bytes == b"QFRM")
+    // Each write fills its last page with zeros, and the following ones were never written or are old.
+    !cut_off && behind.iter().skip(4096 + 16).any(|byte| *byte != 0)
 }
 
 /// Simulates a power failure at every operation, while files are written that were segments before. Unsynced data is

@@ -1,7 +1,5 @@
 //! The log of a server on a simulated disk, with a model for each group.
 
-use std::sync::Arc;
-
 use quorate::{DiskLog, DiskStorage, GroupId, NodeId, StorageWriter as _, storage::OpenError};
 use quorate_simulator::disk::SimulatedFileSystem;
 use rand::{Rng as _, SeedableRng as _};
@@ -116,7 +114,7 @@ impl Server {
             return Ok(());
         }
         let logger = Logger::root(Discard, o!());
-        let log = DiskLog::open_in(Arc::new(self.files.clone()), DIRECTORY, options(), logger)?;
+        let log = DiskLog::open(DIRECTORY, options(&self.files), logger)?;
         for (number, group) in self.groups.iter_mut().enumerate() {
             let open = |lives| log.group(id(number), replica(lives), initial_members());
             let storage = match open(group.lives) {

@@ -7,8 +7,8 @@ use std::{
 };
 
 use quorate::{
-    DiskOptions, DiskStorage, Entries, Entry, EntryId, LogIndex, Membership, NodeId, Ready, Snapshot,
-    Storage, StorageWriter, storage::OpenError,
+    DiskLog, DiskOptions, DiskStorage, Entries, Entry, EntryId, GroupId, LogIndex, Membership, NodeId, Ready,
+    Snapshot, Storage, StorageWriter, storage::OpenError,
 };
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
@@ -19,10 +19,13 @@ fn directory() -> TempDir {
 
 /// Opens a log. Each of its files has room for about forty of the entries below.
 fn open(directory: &Path) -> Result<DiskStorage, OpenError> {
-    let mut options = DiskOptions::default();
-    (options.segment_bytes, options.background) = (16 << 10, false);
+    let options = DiskOptions { segment_bytes: 16 << 10, seed: Some(7), ..DiskOptions::default() };
     let initial_members = Membership::of_voters((1..=3).map(NodeId));
-    DiskStorage::open(directory, initial_members, options, Logger::root(Discard, o!()))
+    DiskLog::open(directory, options, Logger::root(Discard, o!()))?.group(
+        GroupId::MAIN,
+        NodeId(1),
+        initial_members,
+    )
 }
 
 fn entries(term: u64, first: u64, last: u64) -> Ready {

@@ -9,8 +9,8 @@ use std::{
 use bytes::Bytes;
 use harness::envelope;
 use quorate::{
-    Config, DiskOptions, DiskStorage, Entries, EntryId, Envelope, LogIndex, Membership, Message, NodeId,
-    Options, RestoreError, Snapshot, SnapshotWriter, StateMachine,
+    Config, DiskLog, DiskOptions, DiskStorage, Entries, EntryId, Envelope, GroupId, LogIndex, Membership,
+    Message, NodeId, Options, RestoreError, Snapshot, SnapshotWriter, StateMachine,
     internals::{Applier, Driver, Writer},
     runtime::{StartError, StopReason},
 };
@@ -116,10 +116,10 @@ impl WholeNode {
         self.process = None;
         let logger = || Logger::root(Discard, o!());
         let initial_members = Membership::of_voters(initial_members.iter().copied().map(NodeId));
-        let mut disk = DiskOptions::default();
-        (disk.segment_bytes, disk.background) = (DiskOptions::SEGMENT_BYTES_MIN, false);
-        let files = Arc::new(self.files.clone());
-        let storage = DiskStorage::open_in(files, "/node/log", initial_members, disk, logger()).unwrap();
+        let (segment_bytes, file_system) = (DiskOptions::SEGMENT_BYTES_MIN, Arc::new(self.files.clone()));
+        let log =
+            DiskLog::open("/node/log", DiskOptions { segment_bytes, file_system, seed: Some(7) }, logger());
+        let storage = log.unwrap().group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
         let mut config = Config::new(NodeId(1), 1);
         config.applied = texts.state().applied;
         let (driver, writer, applier) =

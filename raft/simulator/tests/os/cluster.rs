@@ -8,7 +8,7 @@ use quorate::{
     transport::tcp::Secret,
 };
 use quorate_simulator::{
-    disk::Unsynced,
+    disk::{Fault, Operation, Unsynced},
     os::{self, Config, Machine, Os, Outcome, Process, Task, sleep},
 };
 use serde::{Deserialize, Serialize};
@@ -117,6 +117,38 @@ fn a_seed_repeats_the_run_of_a_cluster_with_crashes_and_a_restored_backup() {
     assert_eq!(first.digest, again.digest);
     assert_eq!(first.digest, run(1, false).digest, "neither an earlier run nor the trace has an effect");
     assert_ne!(first.trace, run(2, true).trace);
+}
+
+/// The power fails on all servers while they write the same command, often after its record and before its entry.
+#[test]
+fn a_power_failure_on_all_servers_needs_no_operator() {
+    let has_discarded = |cluster: &'static [&str], seed| {
+        let outcome = os::run(Config { keep_trace: true, ..Config::new(seed) }, |os| {
+            let machines: Vec<_> = (1..).zip(cluster).map(|(number, _)| machine(&os, number)).collect();
+            let start_all = || {
+                let started: Vec<_> = machines.iter().map(|machine| start(&os, machine, cluster)).collect();
+                started.into_iter().for_each(|(_, started)| started.join().unwrap());
+            };
+            start_all();
+            assert_eq!(add(cluster), (1, 10));
+            let client = Client::<Sum>::builder(cluster.iter().copied()).secret(secret()).connect();
+            client.call(0).unwrap();
+            sleep(SECOND);
+            machines.iter().for_each(|machine| machine.disk().fail_next(Operation::SyncData, Fault::Crash));
+            let _unknown = client.call_async(0).wait(SECOND);
+            machines.iter().for_each(|machine| machine.power_off(Unsynced::Random));
+            start_all();
+            assert_eq!(add(cluster), (2, 20));
+        });
+        assert_eq!(outcome.result, Ok(()), "seed {seed}:\n{}", outcome.trace.join("\n"));
+        outcome.trace.iter().any(|line| line.contains("in the last write before a crash"))
+    };
+    for cluster in [&ADDRESSES[..1], &ADDRESSES] {
+        assert!(
+            (0..200).filter(|seed| has_discarded(cluster, *seed)).nth(1).is_some(),
+            "no seed has lost the entry everywhere"
+        );
+    }
 }
 
 /// The first attempt ends after some seconds with an unknown outcome, when the leader finds that it is alone.

@@ -28,6 +28,8 @@ pub(crate) struct RemotePeers<'a> {
     addresses: BTreeSet<String>,
     /// Where the servers have answered.
     found: RefCell<BTreeMap<NodeId, String>>,
+    /// The servers that others know to be lost. Before its main group runs, this one may not know that.
+    lost: RefCell<BTreeSet<u64>>,
 }
 
 impl<'a> RemotePeers<'a> {
@@ -42,7 +44,7 @@ impl<'a> RemotePeers<'a> {
         let addresses = known.into_values().chain(seeds.into_iter().cloned());
         let addresses =
             addresses.filter(|address| !address.is_empty() && Some(address) != own.as_ref()).collect();
-        Self { pool, context, addresses, found: RefCell::default() }
+        Self { pool, context, addresses, found: RefCell::default(), lost: RefCell::default() }
     }
 
     /// Returns whether this server knows of no other one.
@@ -62,7 +64,8 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn is_lost(&self, server: NodeId) -> bool {
-        self.context.metadata.read().members.get(server).is_some_and(|member| member.is_lost)
+        self.lost.borrow().contains(&server.0)
+            || self.context.metadata.read().members.get(server).is_some_and(|member| member.is_lost)
     }
 
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
@@ -72,10 +75,11 @@ impl Peers for RemotePeers<'_> {
         };
         let mut all = BTreeMap::<_, Summaries>::new();
         block_on(any(self.addresses.iter().cloned().map(ask), |(response, address)| {
-            if let Ok(Response::Summaries { server, replicas }) = response
+            if let Ok(Response::Summaries { server, replicas, lost }) = response
                 && server != self.context.server.0
             {
                 self.found.borrow_mut().insert(NodeId(server), address);
+                self.lost.borrow_mut().extend(lost);
                 for (group, replica) in groups.iter().zip(replicas) {
                     all.entry(*group).or_default().extend(replica.map(|replica| (NodeId(server), replica)));
                 }

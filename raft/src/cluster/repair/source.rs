@@ -29,7 +29,9 @@ pub(crate) struct RepairSource {
 impl RepairSource {
     pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<Response, StorageError> {
         let replicas = groups.iter().map(|group| self.summary(*group)).collect::<Result<_, _>>()?;
-        Ok(Response::Summaries { server: self.server.0, replicas })
+        let metadata = self.cluster.as_ref().map(|cluster| cluster.context.metadata.read());
+        let lost = metadata.iter().flat_map(|metadata| metadata.members.matching(|member| member.is_lost));
+        Ok(Response::Summaries { server: self.server.0, replicas, lost: lost.map(|node| node.0).collect() })
     }
 
     fn summary(&self, group: GroupId) -> Result<Option<ReplicaSummary>, StorageError> {

@@ -234,20 +234,33 @@ fn with_two_snapshots(node: u64, keep: u64) -> Image {
 
 #[test]
 fn the_previous_snapshot_replaces_a_damaged_one_unless_it_is_damaged_too() {
-    let mut own = Server::open(&with_two_snapshots(1, 3));
-    assert_eq!(own.repair(&others([])), None);
-    let again = Server::open(&own.image());
-    assert_eq!(
-        (&*again.held(), &*state(&again), again.summary().commit),
-        ("3@1 4@1 5@1 6@1", "<state 2>", 5)
-    );
+    // The entries are still in their segment, even if they were compacted.
+    for keep in [3, 0] {
+        let mut own = Server::open(&with_two_snapshots(1, keep));
+        assert_eq!(own.repair(&others([])), None);
+        let again = Server::open(&own.image());
+        assert_eq!(
+            (&*again.held(), &*state(&again), again.summary().commit),
+            ("3@1 4@1 5@1 6@1", "<state 2>", 5)
+        );
+    }
     let mut both = Server::open(&with_two_snapshots(1, 3).damaged("state 2"));
     assert!(both.repair(&others([])).unwrap().contains("its snapshot is damaged"));
 }
 
 #[test]
+fn a_power_failure_while_the_previous_snapshot_is_restored_loses_nothing() {
+    let files = Observed::default();
+    let mut own = Server::open_in(&files, &with_two_snapshots(1, 0));
+    files.fail_once("sync segment", io::ErrorKind::Other);
+    own.repairer.round(&own.log, &[MAIN], &others([]));
+    let mut again = Server::open(&own.image().damaged("4@1"));
+    assert_eq!((again.repair(&others([])), &*again.held()), (None, "3@1 4@1 5@1 6@1"));
+}
+
+#[test]
 fn the_entries_after_the_previous_snapshot_may_come_from_another_server() {
-    let mut own = Server::open(&with_two_snapshots(1, 0));
+    let mut own = Server::open(&with_two_snapshots(1, 0).damaged("4@1"));
     assert!(own.repair(&others([])).unwrap().contains("its snapshot is damaged"));
     let other = Server::open(&with_two_snapshots(2, 3).damaged("state 2"));
     assert_eq!(own.repair(&others([&other])), None);

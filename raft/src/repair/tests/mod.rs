@@ -2,6 +2,7 @@
 
 mod decisions;
 mod places;
+mod ranges;
 
 use std::{cell::Cell, collections::BTreeMap, ffi::OsString, fs, io, path::Path, sync::Arc};
 
@@ -18,14 +19,16 @@ use crate::{
     logging,
     protocol::ReplicaSummary,
     runtime::Export,
-    storage::{DiskLog, DiskOptions, DiskReader, DiskStorage, LogSummary, OnDamage, tests::Observed},
+    storage::{
+        DiskLog, DiskOptions, DiskReader, DiskStorage, LogSummary, OnDamage, OpenError, tests::Observed,
+    },
 };
 
 const MAIN: GroupId = GroupId::MAIN;
 const PAGE: usize = 4096;
 
-fn options() -> DiskOptions {
-    DiskOptions { segment_bytes: 32 << 10, background: false, seed: Some(7) }
+fn options(files: &Observed) -> DiskOptions {
+    DiskOptions { segment_bytes: 32 << 10, file_system: Arc::new(files.clone()), seed: Some(7) }
 }
 
 fn members() -> Membership {
@@ -64,9 +67,7 @@ impl Image {
     /// Returns the log of a server that has run `script` and was then killed, or has closed its log.
     fn written(node: u64, is_closed: bool, script: impl FnOnce(&DiskLog, &mut DiskStorage)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let log =
-            DiskLog::open_in(Arc::new(Observed::default()), directory.path(), options(), logging::discard())
-                .unwrap();
+        let log = DiskLog::open(directory.path(), options(&Observed::default()), logging::discard()).unwrap();
         let mut storage = log.group(MAIN, NodeId(node), members()).unwrap();
         script(&log, &mut storage);
         let killed = Self::of(directory.path());
@@ -109,11 +110,14 @@ impl Server {
     }
 
     fn open_in(files: &Observed, image: &Image) -> Self {
+        Self::try_open(options(files), image).unwrap()
+    }
+
+    fn try_open(options: DiskOptions, image: &Image) -> Result<Self, OpenError> {
         let (directory, conditions) = (tempfile::tempdir().unwrap(), Conditions::new(logging::discard()));
         image.0.iter().for_each(|(name, bytes)| fs::write(directory.path().join(name), bytes).unwrap());
-        let (files, path) = (Arc::new(files.clone()), directory.path().to_owned());
-        let log = DiskLog::open_with(files, path, options(), OnDamage::Repair, conditions.clone()).unwrap();
-        Self { log, repairer: Repairer::new(conditions), leads_in: None, directory }
+        let log = DiskLog::open_with(directory.path(), options, OnDamage::Repair, conditions.clone())?;
+        Ok(Self { log, repairer: Repairer::new(conditions), leads_in: None, directory })
     }
 
     /// Returns the files as they would be after a crash.

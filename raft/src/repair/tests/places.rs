@@ -8,10 +8,10 @@ use std::{
 use super::*;
 use crate::{consensus::Term, repair::Scrubber};
 
-const OTHER: GroupId = GroupId(1);
+pub(super) const OTHER: GroupId = GroupId(1);
 
 /// Writes two groups over several segments: small and large frames, votes, replaced entries, and a compaction.
-fn busy_log(log: &DiskLog, storage: &mut DiskStorage) {
+pub(super) fn busy_log(log: &DiskLog, storage: &mut DiskStorage) {
     let mut other =
         log.group(OTHER, storage.reader().summary().replica.map(NodeId).unwrap(), members()).unwrap();
     for index in 1..=40 {
@@ -20,6 +20,7 @@ fn busy_log(log: &DiskLog, storage: &mut DiskStorage) {
     }
     compact(storage, 10, 5);
     append(storage, (41..=120).map(|index| (index, 1)), 40);
+    append(&mut other, (41..=80).map(|index| (index, 1)), 0);
     append(storage, (100..=130).map(|index| (index, 2 + index / 110)), 99);
     for index in 131..=135 {
         append(storage, [(index, 3)], 130);
@@ -30,7 +31,7 @@ fn busy_log(log: &DiskLog, storage: &mut DiskStorage) {
 }
 
 /// Returns everything about both groups except the payloads and the damage.
-fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
+pub(super) fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
     [MAIN, OTHER].map(|group| {
         let reader = server.log.reader(group).unwrap().unwrap();
         (
@@ -41,37 +42,32 @@ fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
 }
 
 /// Checks that a damaged copy of [`busy_log`] knows all that `intact` knows, and is repaired by `peer`.
-fn check_heals(mut own: Server, intact: &Server, peer: &Server, place: &str) {
+pub(super) fn check_heals(mut own: Server, intact: &Server, peer: &Server, place: &str) {
     assert_eq!(structure(&own), structure(intact), "{place}");
     let progress = own.repairer.round(&own.log, &[MAIN, OTHER], &others([peer]));
     assert_eq!(progress, [(MAIN, Progress::Repaired), (OTHER, Progress::Repaired)], "{place}");
     append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(136, 9)], 130);
+    let report = crate::storage::inspect(own.directory.path()).unwrap();
+    assert!(!report.is_damaged(), "{place}: {:?}", report.damage);
     let again = Server::open(&own.image());
     assert_eq!(again.log.damaged_groups().unwrap(), [], "{place}");
     assert!(again.held().ends_with("135@3 136@9"), "{place}");
 }
 
-fn segments(image: &Image) -> impl Iterator<Item = (&OsString, &Vec<u8>)> {
+pub(super) fn segments(image: &Image) -> impl Iterator<Item = (&OsString, &Vec<u8>)> {
     image.0.iter().filter(|(name, _)| name.to_string_lossy().starts_with("segment"))
 }
 
 #[test]
-fn no_page_that_is_zero_or_unreadable_takes_a_vote_or_the_id_of_an_entry() {
+fn no_unreadable_page_takes_a_vote_or_the_id_of_an_entry() {
     let image = Image::written(1, false, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
     assert!(segments(&image).count() > 1);
     for (name, bytes) in segments(&image) {
         for page in 0..bytes.len() / PAGE {
-            let (mut zeroed, files) = (image.clone(), Observed::default());
-            zeroed.0.get_mut(name).unwrap()[page * PAGE..][..PAGE].fill(0);
-            check_heals(Server::open(&zeroed), &intact, &peer, &format!("page {page} of {name:?} is zero"));
+            let files = Observed::default();
             files.make_unreadable(name, page as u64);
-            check_heals(
-                Server::open_in(&files, &image),
-                &intact,
-                &peer,
-                &format!("page {page} of {name:?} is unreadable"),
-            );
+            check_heals(Server::open_in(&files, &image), &intact, &peer, &format!("page {page} of {name:?}"));
         }
     }
 }
@@ -91,7 +87,8 @@ fn no_flipped_byte_takes_a_vote_or_the_id_of_an_entry() {
 
 #[test]
 fn an_idle_log_confirms_its_last_write() {
-    let server = Server::open(&Image::with_terms(1, true, &[1], 1));
+    let with_thread = DiskOptions { seed: None, ..options(&Observed::default()) };
+    let server = Server::try_open(with_thread, &Image::with_terms(1, true, &[1], 1)).unwrap();
     append(&mut server.log.group(MAIN, NodeId(1), members()).unwrap(), [(2, 1)], 1);
     let deadline = Instant::now() + Duration::from_secs(60);
     while Server::open(&server.image().damaged("2@1")).summary().damaged[0].is_unconfirmed {
@@ -100,88 +97,78 @@ fn an_idle_log_confirms_its_last_write() {
     }
 }
 
-#[test]
-fn a_confirmed_log_that_has_lost_all_its_last_pages_does_not_open() {
-    let directory = tempfile::tempdir().unwrap();
-    for (name, mut bytes) in Image::with_terms(1, true, &[1; 30], 1).0 {
-        bytes.iter_mut().skip(2 * PAGE).for_each(|byte| *byte = 0);
-        fs::write(directory.path().join(name), bytes).unwrap();
-    }
-    let error = crate::storage::inspect(directory.path()).unwrap().log.unwrap_err().to_string();
-    assert!(error.contains("acknowledged data up to offset"), "{error}");
+/// Returns the log of a server that was killed at this call, while it was changing to its second segment.
+fn killed_at(call: &str) -> Image {
+    let (directory, files) = (tempfile::tempdir().unwrap(), Observed::default());
+    let log = DiskLog::open(directory.path(), options(&files), logging::discard()).unwrap();
+    let mut storage = log.group(MAIN, NodeId(1), members()).unwrap();
+    files.fail_once(call, io::ErrorKind::Other);
+    let ready = |index| Ready {
+        entries: vec![Entries::try_from(vec![entry(index, 1)]).unwrap()],
+        must_sync: true,
+        ..Ready::default()
+    };
+    (1..).take_while(|index| storage.write(&ready(*index)).is_ok()).for_each(drop);
+    Image::of(directory.path())
 }
 
-/// Returns a log before and after the write that has begun its second segment. Its first frame has `first` entries.
-fn around_rotation(first: u64) -> [Image; 2] {
-    let mut images = Vec::new();
-    Image::written(1, false, |log, storage| {
-        append(storage, (1..=first).map(|index| (index, 1)), 0);
-        let mut next = first;
-        while images.last().is_none_or(|image| segments(image).count() == 1) {
-            next += 1;
-            append(storage, [(next, 1)], 0);
-            images.push(Image::of(log.directory()));
+#[test]
+fn a_crash_while_changing_segments_and_a_bad_page_lose_nothing() {
+    let peer = Server::open(&Image::with_terms(2, true, &[1; 100], 0));
+    let other =
+        Image::with_terms(1, true, &[1; 200], 0).0.remove(OsStr::new("segment-0000000000000003")).unwrap();
+    // Before the seal, before the first write to the new segment, and after it.
+    for call in ["sync directory", "write segment-0000000000000002", "sync segment-0000000000000002"] {
+        let image = killed_at(call);
+        assert_eq!(segments(&image).count(), 2);
+        let held = Server::open(&image).held();
+        for (name, page) in segments(&image).flat_map(|(name, _)| (0..8).map(move |page| (name, page * PAGE)))
+        {
+            let flip = |bytes: &mut [u8]| bytes[22] ^= 1;
+            let make_stale = |bytes: &mut [u8]| bytes.copy_from_slice(&other[page..][..PAGE]);
+            for damage in [&flip as &dyn Fn(&mut [u8]), &make_stale, &|bytes| bytes.fill(0)] {
+                let mut image = image.clone();
+                damage(&mut image.0.get_mut(name).unwrap()[page..][..PAGE]);
+                let mut own = Server::open(&image);
+                assert_eq!(
+                    (own.repair(&others([&peer])), own.held()),
+                    (None, held.clone()),
+                    "{call}: {page} of {name:?}"
+                );
+                let next = own.summary().last + 1;
+                append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(next, 1)], 0);
+                assert_eq!(Server::open(&own.image()).held(), own.held());
+            }
         }
-    });
-    images.last_chunk().unwrap().clone()
-}
-
-#[test]
-fn a_lost_header_is_no_obstacle_in_a_segment_that_was_not_begun() {
-    let [before, mut after] = around_rotation(1);
-    let mut image = before.clone();
-    let (name, mut bytes) = after.0.remove_entry(OsStr::new("segment-0000000000000002")).unwrap();
-    bytes[..3 * PAGE].fill(0);
-    image.0.insert(name, bytes);
-    assert_eq!(Server::open(&image).held(), Server::open(&before).held());
-}
-
-#[test]
-fn a_log_that_has_lost_its_header_and_its_last_pages_does_not_open() {
-    // The header's copy is in an index in the first case, and in the last page in the second.
-    for lost in [3..8, 1..7] {
-        let directory = tempfile::tempdir().unwrap();
-        let image = Image::with_terms(1, true, &[1; 50], 1);
-        for (name, bytes) in segments(&image) {
-            let mut bytes = bytes.clone();
-            lost.clone().chain([0]).for_each(|page| bytes[page * PAGE..][..PAGE].fill(0));
-            fs::write(directory.path().join(name), bytes).unwrap();
-        }
-        let error = crate::storage::inspect(directory.path()).unwrap().log.unwrap_err().to_string();
-        assert!(error.contains("nothing else shows that the log ends here"), "{error}");
     }
 }
 
 #[test]
-fn a_write_without_its_trailer_is_torn_and_needs_no_other_server() {
-    let mut image = Image::with_terms(1, false, &[1, 1], 1).damaged("2@1");
-    image.0.values_mut().filter(|bytes| !bytes.is_empty()).for_each(|bytes| bytes[2 * PAGE..].fill(0));
-    assert_eq!(Server::open(&image).held(), "1@1");
+fn a_page_that_cannot_be_read_is_not_overwritten_while_it_may_have_the_last_copy() {
+    let (image, files) = (Image::with_terms(1, false, &[1, 1], 1), Observed::default());
+    files.make_unreadable(segments(&image).next().unwrap().0, 1);
+    let own = Server::open_in(&files, &image);
+    append(&mut own.log.group(OTHER, NodeId(1), members()).unwrap(), [(1, 1)], 0);
+    assert_eq!(own.held(), "!1@1 !2@1");
+    assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
+    let mut image = own.image();
+    image.0.remove(OsStr::new("segment-0000000000000002")).unwrap();
+    assert!(
+        Server::try_open(options(&Observed::default()), &image).is_err(),
+        "the first segment is sealed all the same"
+    );
 }
 
 #[test]
-fn a_torn_write_after_an_unreadable_page_does_not_keep_the_log_from_opening() {
-    let (mut image, files) = (Image::with_terms(1, false, &[1, 1], 1), Observed::default());
-    let (name, bytes) = image.0.iter_mut().find(|(_, bytes)| !bytes.is_empty()).unwrap();
-    bytes.copy_within(PAGE..PAGE + 32, 3 * PAGE);
-    files.make_unreadable(name, 1);
-    assert_eq!(Server::open_in(&files, &Server::open_in(&files, &image).image()).held(), "!1@1 !2@1");
-}
-
-#[test]
-fn a_crash_while_changing_segments_and_a_bad_last_page_lose_no_record() {
-    let peer = Server::open(&Image::with_terms(2, true, &[1; 200], 0));
-    // The first frame has another size each time, so that the segment ends at another place.
-    for first in 1..=20 {
-        let [_, mut image] = around_rotation(first);
-        image.0.retain(|name, _| name == "segment-0000000000000001");
-        image.0.values_mut().for_each(|bytes| bytes[6 * PAGE..7 * PAGE].fill(0));
-        let mut own = Server::open(&image);
-        assert_eq!(own.repair(&others([&peer])), None);
-        let next = own.summary().last + 1;
-        append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(next, 1)], 0);
-        assert_eq!(Server::open(&own.image()).held(), own.held());
-    }
+fn a_check_while_all_reads_fail_destroys_nothing() {
+    let files = Observed::default();
+    let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
+    files.fail_reads(true);
+    let mut check = own.log.begin_check_in(1..=1).unwrap().unwrap();
+    check.read(u64::MAX).unwrap();
+    own.log.finish_check(check).unwrap();
+    files.fail_reads(false);
+    assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
 }
 
 /// Writes to another group until the main group has been moved to the end of the log. Returns the files at that time, with
@@ -215,22 +202,17 @@ fn a_torn_copy_of_a_group_loses_none_of_its_entries() {
 }
 
 #[test]
-fn a_torn_copy_of_a_group_keeps_the_segments_of_a_repaired_entry() {
-    let damaged = Image::written(1, true, |log, storage| {
-        append(storage, [(1, 1), (2, 1)], 2);
-        // The repair is written to a later segment than the entry.
-        let mut busy = log.group(OTHER, NodeId(1), members()).unwrap();
-        (1..=5)
-            .for_each(|batch| append(&mut busy, (batch * 60 - 59..=batch * 60).map(|index| (index, 5)), 0));
-    });
-    let mut own = Server::open(&damaged.damaged("2@1"));
-    assert_eq!(own.repair(&others([&Server::open(&Image::with_terms(2, true, &[1, 1], 2))])), None);
-    let own = Server::open(&with_torn_copy(&own.log));
-    // Each write deletes the segments that are no longer needed.
+fn a_group_with_damaged_entries_is_copied_with_them() {
+    let own = Server::open(&Image::with_terms(1, true, &[1, 1, 1], 3).damaged("1@1"));
+    with_torn_copy(&own.log);
     let mut busy = own.log.group(OTHER, NodeId(1), members()).unwrap();
-    let last = busy.reader().summary().last;
-    (last + 1..last + 4).for_each(|index| append(&mut busy, [(index, 5)], last));
-    assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
+    let next = busy.reader().summary().last + 1;
+    append(&mut busy, [(next, 5)], 0);
+    let mut own = Server::open(&own.image());
+    assert!(!own.image().0.contains_key(OsStr::new("segment-0000000000000001")));
+    assert_eq!((own.held().as_str(), own.summary().damaged[0].is_unconfirmed), ("!1@1 2@1 3@1", false));
+    assert_eq!(own.repair(&others([&Server::open(&Image::with_terms(2, true, &[1], 1))])), None);
+    assert_eq!(Server::open(&own.image()).held(), "1@1 2@1 3@1");
 }
 
 #[test]

@@ -138,6 +138,10 @@ impl<S: State> Supervisor<Machine<S>> for ReplicaSupervisor<S> {
         Ok((Box::new(self.log.clone()), self.log.current_snapshot()?))
     }
 
+    fn has_damage(&self) -> bool {
+        self.log.is_damaged()
+    }
+
     fn begin_reload(&mut self, machine: &mut Machine<S>) -> Result<(), StateError> {
         self.halt.is_reloading = true;
         // The rest of the server must never see older metadata. It would delete replicas that have moved here since then.

@@ -1,9 +1,27 @@
-//! Encodes and decodes integers (little-endian), and computes checksums.
+//! Checksums, the encoding of values, and the header with which each file begins.
 
-use crate::consensus::{EntryId, HardState, JointConfig, LogIndex, MajorityConfig, Membership, NodeId, Term};
+use std::{io, path::Path};
 
-/// This bit is set in the commit index of a hard state that [has lost entries](HardState::has_lost_entries).
-const LOST_ENTRIES: u64 = 1 << 63;
+use postcard::ser_flavors::Size;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    env::File,
+    storage::error::{Damage, IoContext as _, OpenError},
+};
+
+/// The size of a page in the kernel's cache, in bytes.
+pub(crate) const PAGE: u64 = 4096;
+
+/// A page of zeros. Copying or comparing it is one call, while code for single bytes is slow in builds without
+/// optimization.
+pub(crate) const ZEROS: &[u8] = &[0; to_usize(PAGE)];
+
+/// Converts the size of something that is in memory, or is limited to 4 GiB.
+#[expect(clippy::cast_possible_truncation, reason = "such a size fits")]
+pub(crate) const fn to_usize(bytes: u64) -> usize {
+    bytes as usize
+}
 
 /// Returns the checksum of `bytes`, starting from `seed`.
 pub(crate) fn checksum(seed: u32, bytes: &[u8]) -> u32 {
@@ -12,118 +30,76 @@ pub(crate) fn checksum(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Returns the seed of the checksums in a segment. It makes frames invalid that belong to another log, or to an earlier
-/// use of the file.
-pub(crate) fn seed(log: u64, sequence: u64) -> u32 {
-    checksum(checksum(0, &log.to_le_bytes()), &sequence.to_le_bytes())
+/// Returns a seed of checksums that depends on `numbers`. So bytes are invalid in any other place than their own.
+pub(crate) fn seed<const N: usize>(from: u32, numbers: [u64; N]) -> u32 {
+    checksum(from, numbers.map(u64::to_le_bytes).as_flattened())
 }
 
-/// The size of a page in the kernel's cache.
-pub(crate) const PAGE: usize = 4096;
-
-/// A page of zeros. Copying or comparing it is one call, while code for single bytes is slow in builds without
-/// optimization.
-pub(crate) const ZEROS: &[u8; PAGE] = &[0; PAGE];
-
-/// Returns `size`, rounded up to a multiple of `unit`.
-pub(crate) const fn round_up(size: u64, unit: u64) -> u64 {
-    size.div_ceil(unit) * unit
+/// Returns the little-endian integers at the beginning of `bytes`, or `None` if there are too few.
+pub(crate) fn integers<const N: usize>(bytes: &[u8]) -> Option<[u32; N]> {
+    Some(bytes.as_chunks().0.first_chunk::<N>()?.map(u32::from_le_bytes))
 }
 
-/// Appends encoded fields to a buffer.
-pub(crate) trait Put {
-    fn put_u32(&mut self, value: u32);
-    fn put_u64(&mut self, value: u64);
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> u64 {
+    postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default() as u64
+}
 
-    fn put_id(&mut self, id: EntryId) {
-        self.put_u64(id.index.0);
-        self.put_u64(id.term.0);
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![0; to_usize(encoded_bytes(value))];
+    let is_encoded = postcard::to_slice(value, &mut bytes).is_ok();
+    assert!(is_encoded, "the types of the log contain only what postcard can encode");
+    bytes
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
+}
+
+/// A type of file. Its header is `magic version length checksum value`.
+pub(crate) struct FileType {
+    pub(crate) magic: [u8; 8],
+    pub(crate) version: u32,
+}
+
+impl FileType {
+    const PREFIX_BYTES: u32 = 20;
+    /// This is enough for more members than any cluster has.
+    const VALUE_BYTES_MAX: u32 = 1 << 20;
+
+    pub(crate) fn encode_header(&self, value: &impl Serialize) -> Vec<u8> {
+        let value = encode(value);
+        let fields = [self.version, u32::try_from(value.len()).unwrap_or(u32::MAX), checksum(0, &value)];
+        [&self.magic, fields.map(u32::to_le_bytes).as_flattened(), &value].concat()
     }
 
-    fn put_hard_state(&mut self, hard_state: HardState) {
-        self.put_u64(hard_state.term.0);
-        // No node has the id 0.
-        self.put_u64(hard_state.vote.map_or(0, |node| node.0));
-        // No log is long enough to need the highest bit of an index.
-        let lost = if hard_state.has_lost_entries { LOST_ENTRIES } else { 0 };
-        self.put_u64(hard_state.commit.0 | lost);
-    }
-
-    fn put_nodes(&mut self, nodes: &[NodeId]) {
-        self.put_u64(nodes.len() as u64);
-        for node in nodes {
-            self.put_u64(node.0);
+    /// Reads the header at `offset`. Returns its value and its end.
+    pub(crate) fn read_header<T: DeserializeOwned>(
+        &self,
+        file: &dyn File,
+        path: &Path,
+        offset: u64,
+    ) -> Result<(T, u64), OpenError> {
+        let damaged = || OpenError::from(Damage::new(path, offset, "the header does not match its checksum"));
+        let prefix = read(file, path, offset, Self::PREFIX_BYTES.into())?;
+        let [version, length, sum] =
+            prefix.strip_prefix(&self.magic).and_then(integers).ok_or_else(damaged)?;
+        if version != self.version {
+            return Err(OpenError::Version { path: path.to_owned(), found: version, known: self.version });
         }
-    }
-
-    fn put_membership(&mut self, membership: &Membership) {
-        self.put_nodes(membership.voters.incoming.nodes());
-        self.put_nodes(membership.voters.outgoing.nodes());
-        self.put_nodes(&membership.learners);
-        self.put_nodes(&membership.learners_next);
-        self.put_u64(u64::from(membership.auto_leave));
+        let start = offset + u64::from(Self::PREFIX_BYTES);
+        let bytes = read(file, path, start, length.min(Self::VALUE_BYTES_MAX).into())?;
+        let value = (checksum(0, &bytes) == sum).then(|| decode(&bytes)).flatten().ok_or_else(damaged)?;
+        Ok((value, start + u64::from(length)))
     }
 }
 
-impl Put for Vec<u8> {
-    fn put_u32(&mut self, value: u32) {
-        self.extend_from_slice(&value.to_le_bytes());
-    }
-
-    fn put_u64(&mut self, value: u64) {
-        self.extend_from_slice(&value.to_le_bytes());
-    }
-}
-
-/// Decodes fields in order. The methods return `None` if too few bytes are left.
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
-
-impl Fields<'_> {
-    pub(crate) fn u32(&mut self) -> Option<u32> {
-        let (field, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(u32::from_le_bytes(*field))
-    }
-
-    pub(crate) fn u64(&mut self) -> Option<u64> {
-        let (field, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(u64::from_le_bytes(*field))
-    }
-
-    pub(crate) fn index(&mut self) -> Option<LogIndex> {
-        self.u64().map(LogIndex)
-    }
-
-    pub(crate) fn id(&mut self) -> Option<EntryId> {
-        let index = self.index()?;
-        Some(EntryId { index, term: Term(self.u64()?) })
-    }
-
-    pub(crate) fn hard_state(&mut self) -> Option<HardState> {
-        let term = Term(self.u64()?);
-        let vote = Some(self.u64()?).filter(|&node| node != 0).map(NodeId);
-        let commit = self.u64()?;
-        let has_lost_entries = commit & LOST_ENTRIES != 0;
-        Some(HardState { term, vote, commit: LogIndex(commit & !LOST_ENTRIES), has_lost_entries })
-    }
-
-    pub(crate) fn nodes(&mut self) -> Option<Vec<NodeId>> {
-        let count = usize::try_from(self.u64()?).ok()?;
-        // The count comes from the disk and may be wrong. Do not allocate memory for more ids than the remaining bytes
-        // can contain.
-        if count > self.0.len() / 8 {
-            return None;
+/// Reads `length` bytes at `offset`.
+pub(crate) fn read(file: &dyn File, path: &Path, offset: u64, length: u64) -> Result<Vec<u8>, OpenError> {
+    let mut bytes = vec![0; to_usize(length)];
+    match file.read_exact_at(&mut bytes, offset) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(Damage::new(path, offset, "the file is cut short").into())
         }
-        (0..count).map(|_| self.u64().map(NodeId)).collect()
-    }
-
-    pub(crate) fn membership(&mut self) -> Option<Membership> {
-        let voters = JointConfig {
-            incoming: MajorityConfig::new(self.nodes()?),
-            outgoing: MajorityConfig::new(self.nodes()?),
-        };
-        let (learners, learners_next) = (self.nodes()?, self.nodes()?);
-        Some(Membership { voters, learners, learners_next, auto_leave: self.u64()? != 0 })
+        read => read.map(|()| bytes).context("read", path),
     }
 }

@@ -33,16 +33,15 @@ impl FileName {
 
     fn parse(name: &str) -> Option<Self> {
         let (kind, numbers) = name.split_once('-')?;
+        // Counting on from such a number never overflows.
+        let count = || number(numbers).filter(|count| *count < 1 << 63);
         match kind {
-            "segment" => Some(Self::Segment(number(numbers)?)),
-            "spare" => Some(Self::Spare(number(numbers)?)),
+            "segment" => Some(Self::Segment(count()?)),
+            "spare" => Some(Self::Spare(count()?)),
             "snapshot" => {
-                let numbers: Vec<_> = numbers.split('-').collect();
-                let (group, index, term) = match numbers[..] {
-                    [index, term] => (GroupId::MAIN, index, term),
-                    [group, index, term] => (GroupId(number(group)?.try_into().ok()?), index, term),
-                    _ => return None,
-                };
+                let (group, (index, term)) =
+                    numbers.split_once('-').and_then(|(group, rest)| Some((group, rest.split_once('-')?)))?;
+                let group = GroupId(number(group)?.try_into().ok()?);
                 Some(Self::Snapshot(group, EntryId::new(number(term)?, number(index)?)))
             }
             _ => None,
@@ -54,9 +53,6 @@ impl FileName {
         directory.join(match self {
             Self::Segment(sequence) => format!("segment-{sequence:016}"),
             Self::Spare(number) => format!("spare-{number:016}"),
-            Self::Snapshot(GroupId::MAIN, EntryId { index, term }) => {
-                format!("snapshot-{:020}-{:020}", index.0, term.0)
-            }
             Self::Snapshot(group, EntryId { index, term }) => {
                 format!("snapshot-{:010}-{:020}-{:020}", group.0, index.0, term.0)
             }
@@ -89,7 +85,7 @@ mod tests {
         let directory = Path::new("log");
         let last = EntryId::new(3, 1 << 60);
         let snapshots = [GroupId::MAIN, GroupId(u32::MAX)].map(|group| FileName::Snapshot(group, last));
-        for name in [FileName::Segment(7), FileName::Spare(u64::MAX)].into_iter().chain(snapshots) {
+        for name in [FileName::Segment(7), FileName::Spare(1 << 62)].into_iter().chain(snapshots) {
             let path = name.path(directory);
             assert_eq!(FileName::of(&path), Some(name));
             assert_eq!(FileName::of(&unfinished(&path)), Some(FileName::Unfinished));
@@ -99,10 +95,12 @@ mod tests {
             "lock",
             "segment-",
             "segment-+1",
+            "spare-18446744073709551615",
             "segment-99999999999999999999",
             "notes.tmp",
             "a-1-2",
             "snapshot-1",
+            "snapshot-1-2",
             "snapshot-1-2-3-4",
         ] {
             assert_eq!(FileName::of(Path::new(other)), None, "{other}");

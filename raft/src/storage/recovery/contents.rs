@@ -6,12 +6,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Listing, recover};
+use super::{Listing, Reading, Replay};
 use crate::{
     consensus::{EntryId, HardState, LogIndex},
-    env::{FileSystem, OpenMode},
+    env::FileSystem,
     group::GroupId,
-    storage::{error::OpenError, log_state::LogState, options::OnDamage},
+    storage::{error::OpenError, format::entry::Defect, log_state::LogState, options::OnDamage},
 };
 
 /// What a server would find in its log if it started now.
@@ -19,10 +19,10 @@ use crate::{
 pub struct LogContents {
     /// The groups.
     pub groups: BTreeMap<GroupId, GroupContents>,
-    /// The segment of each invalid frame or header.
-    pub invalid: Vec<PathBuf>,
-    /// The last segment, and the end of its last frame.
-    pub end: (PathBuf, u64),
+    /// Whether a copy of a header or of a record is lost.
+    pub has_lost_copies: bool,
+    /// The last segment, and the end of its last write in the index zone and in the data zone.
+    pub end: (PathBuf, [u64; 2]),
 }
 
 /// One group in [`LogContents`].
@@ -58,12 +58,14 @@ impl LogContents {
     /// Returns the error with which a server would fail to open the log.
     pub fn read(files: &dyn FileSystem, directory: &Path) -> Result<Self, OpenError> {
         let listing = Listing::read(files, directory)?;
-        let found = recover(files, directory, &listing, OpenMode::Read, OnDamage::Repair)?;
-        let last = found.segments.back().map(|segment| segment.path.clone()).unwrap_or_default();
+        let mut found = Replay::read(files, &listing, Reading::READ_ONLY, &mut |_, _| {})?;
+        found.check(files, directory, OnDamage::Repair)?;
         Ok(Self {
             groups: found.groups.iter().map(|log| (log.id, GroupContents::of(&log.state.read()))).collect(),
-            invalid: found.damage.into_iter().map(|damage| damage.path).collect(),
-            end: (last, found.tail.end),
+            has_lost_copies: found.segments.iter().any(|findings| {
+                findings.has_lost_copies && findings.segment.sequence() >= found.first_segment
+            }),
+            end: found.end().map(|(last, end)| (last.segment.path.clone(), end.both())).unwrap_or_default(),
         })
     }
 }
@@ -71,9 +73,9 @@ impl LogContents {
 impl GroupContents {
     fn of(state: &LogState) -> Self {
         let entry = |index| {
-            let place = state.positions(index).map(|(segment, positions)| {
-                (segment.path.clone(), positions[0].offset()..positions[0].end())
-            });
+            let place = state.place(index).filter(|_| !state.damaged.contains_key(&index));
+            let place =
+                place.map(|(segment, position)| (segment.path.clone(), position.offset()..position.end()));
             Some(StoredEntry { id: EntryId { index, term: state.term(index).ok()? }, place })
         };
         Self {
@@ -83,8 +85,10 @@ impl GroupContents {
             base: state.base(),
             entries: (state.base().index.next().0..).map(LogIndex).map_while(entry).collect(),
             unconfirmed: state
-                .damaged_entries()
-                .filter_map(|(index, is_so)| is_so.then_some(index))
+                .damaged
+                .iter()
+                .filter(|(_, defect)| **defect == Defect::Unconfirmed)
+                .map(|(index, _)| *index)
                 .collect(),
         }
     }

@@ -1,101 +1,68 @@
-//! The part of a segment that is in memory while the segment is read.
+//! The parts of a segment that are in memory while the segment is read.
 
-use std::{collections::BTreeSet, io, ops::Range};
+use std::{collections::BTreeSet, sync::Arc};
 
-use crate::{
-    env::File,
-    storage::{format::codec::PAGE, options::OnDamage},
-    util::resource_errors::is_shortage,
+use crate::storage::{
+    error::{IoContext as _, OpenError},
+    format::codec::{PAGE, ZEROS, to_usize},
+    options::OnDamage,
+    segment::Segment,
 };
 
-/// It moves forward as the file is read. Memory use is limited by the file's real size, not by lengths that are stored in
-/// the file.
-pub(super) struct Window<'a> {
-    file: &'a dyn File,
+/// One part of each zone, which moves forward as the zone is read. Memory use is limited by the file's real size, not by
+/// lengths that are stored in the file.
+pub(super) struct Window {
+    segment: Arc<Segment>,
+    /// The real size of the file.
     pub(super) size: u64,
     on_damage: OnDamage,
-    buffer: Vec<u8>,
-    start: u64,
+    /// The offset and the bytes of each part.
+    parts: [(u64, Vec<u8>); 2],
     /// The numbers of the pages that cannot be read. They appear as zeros.
     pub(super) unreadable: BTreeSet<u64>,
-    /// Whether any number of pages in a row may be unreadable.
-    pub(super) is_salvaging: bool,
 }
 
-impl<'a> Window<'a> {
+impl Window {
     const BYTES: u64 = 256 << 10;
 
-    pub(super) fn new(file: &'a dyn File, size: u64, on_damage: OnDamage) -> Self {
-        let (buffer, unreadable) = (Vec::new(), BTreeSet::new());
-        Self { file, size, on_damage, buffer, start: 0, unreadable, is_salvaging: false }
+    pub(super) fn new(segment: &Arc<Segment>, on_damage: OnDamage) -> Result<Self, OpenError> {
+        let size = segment.file.size().context("read the size of", &segment.path)?;
+        let (parts, unreadable) = Default::default();
+        Ok(Self { segment: Arc::clone(segment), size, on_damage, parts, unreadable })
     }
 
-    /// Returns the bytes in this range without moving the window, or `None` if they cannot be read.
-    pub(super) fn peek(&self, range: Range<usize>) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; range.len()];
-        self.file.read_exact_at(&mut bytes, range.start as u64).ok().map(|()| bytes)
-    }
-
-    /// Returns `length` bytes at `offset`, or `None` if the file is too short.
-    pub(super) fn bytes(&mut self, offset: u64, length: u64) -> io::Result<Option<&[u8]>> {
-        if offset.checked_add(length).is_none_or(|end| end > self.size) {
-            return Ok(None);
+    /// Returns `length` bytes at `offset`, or none if the zone or the file ends before.
+    pub(super) fn bytes(&mut self, offset: u64, length: u64) -> Result<&[u8], OpenError> {
+        let ends = self.segment.zones().end;
+        let zone = usize::from(offset >= ends.index);
+        let (end, limit) = (offset.saturating_add(length), ends.both()[zone].min(self.size));
+        if end > limit {
+            return Ok(&[]);
         }
-        if offset < self.start || offset + length > self.start + self.buffer.len() as u64 {
-            let count = length.max(Self::BYTES).min(self.size - offset);
-            let count = usize::try_from(count).unwrap_or(usize::MAX);
-            if count > self.buffer.len() {
-                // The operating system provides new memory filled with zeros, which is cheaper than writing zeros here.
-                self.buffer = vec![0; count];
-            }
-            self.buffer.truncate(count);
-            self.start = offset;
-            match self.file.read_exact_at(&mut self.buffer, offset) {
-                Err(_) if self.on_damage == OnDamage::Repair => self.read_pages()?,
+        let (start, bytes) = &self.parts[zone];
+        if offset < *start || end > start + bytes.len() as u64 {
+            let start = offset / PAGE * PAGE;
+            self.parts[zone] = (start, self.read(start, end.max(start + Self::BYTES).min(limit))?);
+        }
+        let (start, bytes) = &self.parts[zone];
+        Ok(&bytes[to_usize(offset - start)..to_usize(end - start)])
+    }
+
+    /// Reads from the beginning of a page up to `end`.
+    fn read(&mut self, start: u64, end: u64) -> Result<Vec<u8>, OpenError> {
+        let (mut bytes, Segment { file, path, .. }) = (vec![0; to_usize(end - start)], &*self.segment);
+        if file.read_exact_at(&mut bytes, start).is_ok() {
+            return Ok(bytes);
+        }
+        for (number, page) in (start / PAGE..).zip(bytes.chunks_mut(ZEROS.len())) {
+            match file.read_exact_at(page, number * PAGE).context("read", path) {
+                Err(error) if self.on_damage == OnDamage::Repair && error.is_damage() => {
+                    page.fill(0);
+                    self.unreadable.insert(number);
+                }
                 read => read?,
             }
         }
-        let from = usize::try_from(offset - self.start).unwrap_or(usize::MAX);
-        Ok(self.buffer.get(from..).and_then(|bytes| bytes.get(..usize::try_from(length).ok()?)))
-    }
-
-    /// Fills the buffer page by page, to find those that cannot be read.
-    ///
-    /// # Errors
-    /// Fails if two neighbours cannot be read. They may be the last frames and their trailer, and without both the log
-    /// would seem to end earlier.
-    fn read_pages(&mut self) -> io::Result<()> {
-        let (first, rest) = {
-            let head = PAGE - usize::try_from(self.start % PAGE as u64).unwrap_or_default();
-            let head = head.min(self.buffer.len());
-            self.buffer.split_at_mut(head)
-        };
-        let mut offset = self.start;
-        for bytes in std::iter::once(first).chain(rest.chunks_mut(PAGE)) {
-            let page = offset / PAGE as u64;
-            if !self.unreadable.contains(&page)
-                && let Err(error) = self.file.read_exact_at(bytes, offset)
-            {
-                let has_neighbour = self.unreadable.range(page.saturating_sub(1)..=page + 1).next().is_some();
-                if is_shortage(&error) || (has_neighbour && !self.is_salvaging) {
-                    return Err(error);
-                }
-                self.unreadable.insert(page);
-            }
-            if self.unreadable.contains(&page) {
-                bytes.fill(0);
-            }
-            offset += bytes.len() as u64;
-        }
-        Ok(())
-    }
-
-    /// Returns the bytes in memory from `offset` on. If there are fewer than `least`, reads more. Returns `None` at the
-    /// end of the file.
-    pub(super) fn rest(&mut self, offset: u64, least: u64) -> io::Result<Option<&[u8]>> {
-        let end = self.start + self.buffer.len() as u64;
-        let there = if offset < self.start { 0 } else { end.saturating_sub(offset) };
-        let length = if there >= least { there } else { Self::BYTES.min(self.size.saturating_sub(offset)) };
-        if length < least { Ok(None) } else { self.bytes(offset, length) }
+        Ok(bytes)
     }
 }

@@ -51,9 +51,11 @@ pub(super) fn save(
     let temporary = unfinished_copy(&path, number);
     let files = &*shared.files;
     let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
-    let mut output =
+    let output =
         SnapshotFileWriter::new(&*file, Owner { log: shared.log, group: group.id }, last, membership);
-    let written = write(&mut output).and_then(|()| output.finish()).context("write", &temporary);
+    let written = output
+        .and_then(|mut output| write(&mut output).and_then(|()| output.finish()))
+        .context("write", &temporary);
     let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
     if let Err(error) = named {
         // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
@@ -68,8 +70,7 @@ pub(super) fn save(
 /// Returns the current snapshot. Its contents stay readable after a newer one has replaced it.
 pub(super) fn current(shared: &Arc<Shared>, group: &Arc<GroupLog>) -> Result<Option<Snapshot>, StorageError> {
     loop {
-        let mark = group.state.read().mark;
-        let Some(last) = mark.snapshot() else { return Ok(None) };
+        let Some(last) = group.state.read().mark.snapshot() else { return Ok(None) };
         match open(shared, group, last) {
             Ok(snapshot) => return Ok(Some(snapshot)),
             // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
@@ -86,9 +87,13 @@ pub(super) fn open(
     group: &Arc<GroupLog>,
     last: EntryId,
 ) -> Result<Snapshot, OpenError> {
-    let path = FileName::Snapshot(group.id, last).path(&shared.directory);
     let monitor = Monitor { shared: Arc::clone(shared), group: Arc::clone(group), last };
-    let file = SnapshotFile::open(&*shared.files, &path, Owner { log: shared.log, group: group.id }, last);
+    let file = SnapshotFile::open(
+        &*shared.files,
+        &shared.directory,
+        Owner { log: shared.log, group: group.id },
+        last,
+    );
     let file = file.inspect_err(|error| monitor.record(error))?;
     Ok(Snapshot {
         last,
@@ -118,7 +123,7 @@ impl Monitor {
         let mut state = self.group.state.write();
         if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.mark.snapshot == self.last
         {
-            state.set_damaged_snapshot(Some(self.last));
+            state.damaged_snapshot = Some(self.last);
             self.shared.may_be_damaged.store(true, Ordering::Release);
         }
     }
@@ -129,7 +134,7 @@ struct Monitored<T>(T, Monitor);
 
 impl SnapshotSource for Monitored<SnapshotFile> {
     fn size(&self) -> u64 {
-        self.0.size()
+        self.0.size
     }
 
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {

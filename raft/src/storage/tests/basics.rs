@@ -3,6 +3,10 @@
 use std::fs;
 
 use super::{files::*, *};
+use crate::storage::format::{
+    entry::Position,
+    record::{Head, Offsets, WriteSize},
+};
 
 #[test]
 fn a_new_log_is_empty_and_has_its_initial_members() {
@@ -39,7 +43,7 @@ fn what_was_only_staged_is_not_seen() {
 }
 
 #[test]
-fn several_readys_become_durable_with_one_write_and_one_flush() {
+fn several_readys_become_durable_with_one_write_to_each_zone_and_one_flush() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.take_calls();
@@ -48,7 +52,10 @@ fn several_readys_become_durable_with_one_write_and_one_flush() {
     storage.stage(&vote(hard_state(3, 2, 1))).unwrap();
     assert!(files.take_calls().is_empty(), "staging writes nothing");
     storage.sync().unwrap();
-    assert_eq!(files.take_calls(), ["write segment-0000000000000001", "sync segment-0000000000000001"]);
+    assert_eq!(
+        files.take_calls(),
+        ["write", "write", "sync"].map(|verb| format!("{verb} segment-0000000000000001"))
+    );
     storage.sync().unwrap();
     assert!(files.take_calls().is_empty(), "nothing was staged, so nothing is done");
     kill(storage);
@@ -155,9 +162,8 @@ fn a_snapshot_from_the_leader_takes_the_place_of_the_log() {
 #[test]
 fn a_log_keeps_its_incarnation_and_another_has_another() {
     let (one, other) = (directory(), directory());
-    let by_chance = DiskOptions { seed: None, ..options() };
-    let incarnation =
-        |path: &Path| DiskStorage::open(path, initial_members(), by_chance, logger()).unwrap().incarnation();
+    let by_chance = DiskOptions { seed: None, ..options(&Observed::default()) };
+    let incarnation = |path: &Path| open_with(by_chance.clone(), path, logger()).unwrap().incarnation();
     assert_eq!(incarnation(one.path()), incarnation(one.path()));
     assert_ne!(incarnation(one.path()), incarnation(other.path()));
 }
@@ -165,8 +171,8 @@ fn a_log_keeps_its_incarnation_and_another_has_another() {
 #[test]
 fn a_thread_prepares_segments_while_the_log_is_written() {
     let directory = directory();
-    let background = DiskOptions { background: true, ..options() };
-    let open = || DiskStorage::open(directory.path(), initial_members(), background, logger()).unwrap();
+    let background = DiskOptions { seed: None, ..options(&Observed::default()) };
+    let open = || open_with(background.clone(), directory.path(), logger()).unwrap();
     let mut storage = open();
     for index in 1..=300 {
         storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
@@ -189,10 +195,8 @@ fn a_log_does_not_wait_for_a_thread_that_has_panicked() {
         fs::remove_file(directory.path().join(name)).unwrap();
     }
     files.panic_once("create spare");
-    let background = DiskOptions { background: true, ..options() };
     let mut storage =
-        DiskStorage::open_in(Arc::new(files), directory.path(), initial_members(), background, logger())
-            .unwrap();
+        open_with(DiskOptions { seed: None, ..options(&files) }, directory.path(), logger()).unwrap();
     for index in 1..=100 {
         storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
     }
@@ -210,11 +214,37 @@ fn zeros_are_written_only_when_no_old_segment_has_come_back() {
         }
         files.take_calls().iter().filter(|call| call.starts_with("create spare")).count()
     };
-    // Ten of these entries fill half a segment, and seventeen a whole one.
-    assert_eq!(zeros(&mut storage, 1, 9), 0);
-    assert_eq!(zeros(&mut storage, 10, 20), 1);
-    assert_eq!(zeros(&mut storage, 21, 105), 5, "one for each further segment");
-    storage.compact(snapshot_at(1, 105), 0).unwrap();
-    assert_eq!(zeros(&mut storage, 106, 185), 0, "the old segments have come back, and are used again");
-    assert!(zeros(&mut storage, 186, 250) > 0);
+    // Seventeen of these entries fill half a segment, and thirty a whole one.
+    assert_eq!(zeros(&mut storage, 1, 15), 0);
+    assert_eq!(zeros(&mut storage, 16, 35), 1);
+    assert_eq!(zeros(&mut storage, 36, 125), 3, "one for each further segment");
+    storage.compact(snapshot_at(1, 125), 0).unwrap();
+    assert_eq!(zeros(&mut storage, 126, 240), 0, "the old segments have come back, and are used again");
+    assert!(zeros(&mut storage, 241, 330) > 0);
+}
+
+#[test]
+fn a_segment_whose_offsets_cannot_be_expressed_is_refused() {
+    for segment_bytes in [DiskOptions::SEGMENT_BYTES_MIN - 1, DiskOptions::SEGMENT_BYTES_MAX + 1, u64::MAX] {
+        let options = DiskOptions { segment_bytes, ..options(&Observed::default()) };
+        let error = open_with(options, directory().path(), logger()).err().unwrap().to_string();
+        assert_eq!(error, format!("segment_bytes is {segment_bytes}: it must be from 16 KiB to 32 GiB"));
+    }
+    let last = DiskOptions::SEGMENT_BYTES_MAX - 16;
+    assert_eq!(Position::new(last, 0).offset(), last);
+    assert_eq!(Head::new(0, Offsets { index: 0, data: last }, &[]).start(), last);
+
+    let directory = directory();
+    let storage = open(directory.path());
+    let size = WriteSize { record: 100, entries: DiskOptions::SEGMENT_BYTES_MAX };
+    let error = storage.log.writer().unwrap().next_segment(size).unwrap_err().to_string();
+    assert!(error.contains("larger than a file of the log can be"), "{error}");
+}
+
+#[test]
+fn members_that_could_not_be_read_back_are_refused() {
+    let directory = directory();
+    let log = try_open_log(&Observed::default(), directory.path()).unwrap();
+    let error = log.group(GroupId::MAIN, NodeId(1), Membership::of_voters([0, 1].map(NodeId))).err().unwrap();
+    assert!(error.to_string().contains("no valid members"), "{error}");
 }

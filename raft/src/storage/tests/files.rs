@@ -4,30 +4,39 @@ use std::{fs, os::unix::fs::FileExt as _};
 
 use super::*;
 use crate::storage::{
-    Damage, LocalFileSystem, OnDamage, OpenMode,
-    format::frame::FramePurpose,
-    recovery::{open_segment, scan::Scan},
+    Damage, LocalFileSystem,
+    format::record::Offsets,
+    recovery::{Listing, Reading, Replay},
 };
 
-/// Returns the offsets of the frames in a segment, followed by the end of the last valid one. Omits index frames, and
-/// the frame that creates the group.
-pub(super) fn frame_offsets(path: &Path) -> Vec<u64> {
-    let directory = path.parent().unwrap();
-    let Some(FileName::Segment(sequence)) = FileName::of(path) else { return Vec::new() };
-    let segment =
-        open_segment(&LocalFileSystem, directory, sequence, OpenMode::Read, &mut Vec::new()).unwrap();
-    let mut scan = Scan::new(&segment, OnDamage::Refuse);
-    let mut offsets = vec![scan.offset()];
-    while let Some(head) = scan.next(segment.size).unwrap() {
-        if head.purpose == FramePurpose::Index {
-            offsets.pop();
-        }
-        offsets.push(scan.offset());
-    }
-    if sequence == 1 {
-        offsets.remove(0);
-    }
-    offsets
+/// The place of a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Place {
+    pub(super) start: Offsets,
+    /// The offset of the first entry.
+    pub(super) entries: u64,
+    pub(super) end: Offsets,
+}
+
+/// Returns the writes in a segment, without the one that creates the group.
+pub(super) fn writes(path: &Path) -> Vec<Place> {
+    let (listing, mut places) =
+        (Listing::read(&LocalFileSystem, path.parent().unwrap()).unwrap(), Vec::<Place>::new());
+    Replay::read(&LocalFileSystem, &listing, Reading::READ_ONLY, &mut |segment, write| {
+        let start = places.last().map_or(segment.zones().first_write(), |last| last.end);
+        places.extend((segment.path == path).then_some(Place {
+            start,
+            entries: write.entries,
+            end: write.end,
+        }));
+    })
+    .unwrap();
+    places.split_off(usize::from(FileName::of(path) == Some(FileName::Segment(1))))
+}
+
+/// Returns the bytes of a file in this range.
+pub(super) fn bytes_of(path: &Path, range: std::ops::Range<u64>) -> Vec<u8> {
+    fs::read(path).unwrap()[to_usize(range.start)..to_usize(range.end)].to_vec()
 }
 
 /// Overwrites a part of a file.

@@ -24,11 +24,9 @@ impl Drain for Lines {
 #[test]
 fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
     let (directory, files, lines) = (directory(), Observed::default(), Lines::default());
-    files.set_free_bytes(7 * options().segment_bytes);
+    files.set_free_bytes(7 * options(&files).segment_bytes);
     let logger = Logger::root(lines.clone(), o!());
-    let mut storage =
-        DiskStorage::open_in(Arc::new(files.clone()), directory.path(), initial_members(), options(), logger)
-            .unwrap();
+    let mut storage = open_with(options(&files), directory.path(), logger).unwrap();
     let told = || {
         crate::logging::flush();
         std::mem::take(&mut *lines.0.lock().unwrap())
@@ -40,7 +38,7 @@ fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
         |from| (from..from + 20).for_each(|n| storage.write(&ready_of(run_of_bytes(1, n, n, 4000))).unwrap());
     fill(1);
     assert_eq!(told(), [""; 0], "it has said so a moment ago");
-    files.set_free_bytes(8 * options().segment_bytes);
+    files.set_free_bytes(8 * options(&files).segment_bytes);
     fill(21);
     let over = told();
     assert!(over.len() == 1 && over[0].contains("has enough free space again"), "{over:?}");

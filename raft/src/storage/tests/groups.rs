@@ -28,7 +28,10 @@ fn groups_share_a_write_and_a_flush_and_keep_apart() {
             .unwrap();
     }
     groups.iter_mut().for_each(|storage| storage.sync().unwrap());
-    assert_eq!(files.take_calls(), ["write segment-0000000000000001", "sync segment-0000000000000001"]);
+    assert_eq!(
+        files.take_calls(),
+        ["write", "write", "sync"].map(|verb| format!("{verb} segment-0000000000000001"))
+    );
     drop(groups);
     kill_log(log);
     let log = open_log(directory.path());
@@ -170,7 +173,7 @@ fn hazard_10_segments_stay_as_long_as_any_group_needs_them() {
 /// Writes entries to `storage` and compacts its log, until this many more segments are full.
 fn fill_segments(storage: &mut DiskStorage, count: u64) {
     let first = storage.reader().last_index().unwrap().0;
-    for index in first + 1..=first + 20 * count {
+    for index in first + 1..=first + 30 * count {
         storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
         if index.is_multiple_of(10) {
             storage.compact(snapshot_at(1, index), 0).unwrap();
@@ -262,8 +265,10 @@ fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
     long.write(&ready_of(run_of_bytes(1, 1, 20, 300))).unwrap();
     fill_segments(&mut busy, 2);
     assert_eq!(asked.load(Ordering::Relaxed), 0, "little is kept so far");
-    fill_segments(&mut busy, 6);
-    assert!(asked.load(Ordering::Relaxed) > 0);
+    while asked.load(Ordering::Relaxed) == 0 {
+        assert!(segments(directory.path()) < 6, "it is not asked");
+        fill_segments(&mut busy, 1);
+    }
     assert_eq!(segments_of(directory.path())[0], segment(directory.path(), 1));
     // The entries before its snapshot are too large to be written again, so they are dropped when they keep old
     // segments alive.
@@ -272,6 +277,42 @@ fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
     fill_segments(&mut busy, 6);
     assert!(segments_of(directory.path())[0] > segment(directory.path(), 6), "{:?}", names(directory.path()));
     assert_eq!(held(&long), "nothing after 20");
+}
+
+#[test]
+fn hazard_10_a_group_that_makes_no_snapshot_is_copied_whatever_its_size() {
+    for (count, is_open) in [(20, true), (20, false), (100, false)] {
+        let directory = directory();
+        let log = open_log(directory.path());
+        let (mut busy, mut failed) = (group(&log, 1), group(&log, 2));
+        failed
+            .write(&Ready {
+                hard_state: Some(hard_state(1, 3, 0)),
+                ..ready_of(run_of_bytes(1, 1, count, 300))
+            })
+            .unwrap();
+        let (expected, failed) = (held(&failed), is_open.then_some(failed));
+        for _ in 0..30 {
+            fill_segments(&mut busy, 1);
+            assert!(segments(directory.path()) as u64 <= 6 + count / 10, "{:?}", names(directory.path()));
+        }
+        drop((busy, failed));
+        kill_log(log);
+        let failed = group(&open_log(directory.path()), 2);
+        assert_eq!((held(&failed), failed.reader().hard_state()), (expected, hard_state(1, 3, 0)));
+    }
+}
+
+#[test]
+fn hazard_10_neither_many_idle_groups_nor_restarts_keep_the_log_from_shrinking() {
+    let directory = directory();
+    let log = open_log(directory.path());
+    (2..22).for_each(|id| group(&log, id).write(&ready_of(run_of_bytes(1, 1, 1, 5000))).unwrap());
+    drop(log);
+    for _ in 0..100 {
+        fill_segments(&mut group(&open_log(directory.path()), 1), 1);
+        assert!(segments(directory.path()) <= 60, "{} segments for 100 kB", segments(directory.path()));
+    }
 }
 
 #[test]

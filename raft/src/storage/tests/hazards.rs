@@ -3,7 +3,6 @@
 use std::{fs, io};
 
 use super::{files::*, *};
-use crate::storage::format::codec::PAGE;
 
 #[test]
 fn hazard_01_a_torn_write_is_dropped_as_a_whole() {
@@ -14,7 +13,7 @@ fn hazard_01_a_torn_write_is_dropped_as_a_whole() {
     kill(storage);
     // One page in the middle of the second write has not reached the disk.
     let path = segment(directory.path(), 1);
-    let torn = frame_offsets(&path)[1];
+    let torn = writes(&path)[1].entries;
     overwrite(&path, torn + 2000, &[0; 512]);
     assert_eq!(held(&open(directory.path())), "1@1 2@1 3@1");
 }
@@ -32,9 +31,8 @@ fn hazard_01_parts_of_two_writes_do_not_make_one() {
         kill(storage);
     }
     let paths = [directory.path(), other.path()].map(|directory| segment(directory, 1));
-    let start = usize::try_from(frame_offsets(&paths[0])[1]).unwrap();
-    let entry = start + 72..start + 72 + 32 + 90;
-    overwrite(&paths[0], entry.start as u64, &fs::read(&paths[1]).unwrap()[entry]);
+    let start = writes(&paths[0])[1].entries;
+    overwrite(&paths[0], start, &bytes_of(&paths[1], start..start + 104));
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
@@ -50,45 +48,12 @@ fn hazard_01_nothing_behind_a_hole_is_taken() {
     storage.sync().unwrap();
     kill(storage);
     let path = segment(directory.path(), 1);
-    let offsets = frame_offsets(&path);
-    overwrite(&path, offsets[1], &[0; 8]);
+    overwrite(&path, writes(&path)[1].entries, &[0; 8]);
     let mut storage = open(directory.path());
     assert_eq!(held(&storage), "1@1");
-    // They must not reappear when the next frame ends where they begin.
+    // They must not reappear after the next write.
     storage.write(&ready_of(run(2, 2, 2))).unwrap();
     kill(storage);
-    assert_eq!(frame_offsets(&path)[2], offsets[2], "the new frame ends where an old one began");
-    assert_eq!(held(&open(directory.path())), "1@1 2@2");
-}
-
-/// A write covers the rest of its last page. So only frames that begin with a page can be left from an earlier write.
-#[test]
-fn hazard_01_an_old_frame_at_the_beginning_of_a_page_is_not_taken() {
-    let write_three = |bytes| {
-        let directory = directory();
-        let mut storage = open(directory.path());
-        storage.write(&ready_of(run(1, 1, 1))).unwrap();
-        storage.stage(&ready_of(run_of_bytes(1, 2, 2, bytes))).unwrap();
-        storage.stage(&ready_of(run(1, 3, 3))).unwrap();
-        storage.sync().unwrap();
-        kill(storage);
-        let offsets = frame_offsets(&segment(directory.path(), 1));
-        (directory, offsets)
-    };
-    let place = |offsets: &[u64]| usize::try_from(offsets[2]).unwrap() % PAGE;
-    let (_, offsets) = write_three(8);
-    let bytes = 8 + PAGE - place(&offsets);
-    let (directory, offsets) = write_three(bytes);
-    assert_eq!(place(&offsets), 0, "the third frame begins with a page");
-    // The second write is torn, and is then repeated without its last frame.
-    let path = segment(directory.path(), 1);
-    overwrite(&path, offsets[1], &[0; 8]);
-    let mut storage = open(directory.path());
-    let later_pages = fs::read(&path).unwrap().split_off(usize::try_from(offsets[2]).unwrap());
-    storage.write(&ready_of(run_of_bytes(2, 2, 2, bytes))).unwrap();
-    kill(storage);
-    // The page with the new trailer has not reached the disk.
-    overwrite(&path, offsets[2], &later_pages);
     assert_eq!(held(&open(directory.path())), "1@1 2@2");
 }
 
@@ -205,8 +170,8 @@ fn hazard_04_a_segment_has_its_name_only_when_it_is_whole() {
         "write spare-0000000000000000.tmp",
         "sync spare-0000000000000000.tmp",
         "rename to spare-0000000000000000",
-        "write spare-0000000000000000", // The header.
-        "write spare-0000000000000000", // Its copy.
+        "write spare-0000000000000000", // The index zone.
+        "write spare-0000000000000000", // The data zone.
         "sync spare-0000000000000000",
         "rename to segment-0000000000000001",
         "sync directory .",
@@ -218,7 +183,9 @@ fn hazard_04_a_segment_has_its_name_only_when_it_is_whole() {
 fn hazard_04_what_was_half_made_is_cleared_away() {
     let directory = directory();
     killed_log(directory.path(), 3);
-    for name in ["spare-0000000000000009.tmp", "snapshot-00000000000000000002-00000000000000000001.tmp"] {
+    for name in
+        ["spare-0000000000000009.tmp", "snapshot-0000000000-00000000000000000002-00000000000000000001.tmp"]
+    {
         fs::write(directory.path().join(name), "half").unwrap();
     }
     let storage = open(directory.path());
@@ -229,9 +196,7 @@ fn hazard_04_what_was_half_made_is_cleared_away() {
 #[test]
 fn hazard_04_a_crash_before_the_first_frame_of_a_segment_leaves_a_log() {
     let directory = directory();
-    drop(open(directory.path()));
-    let path = segment(directory.path(), 1);
-    overwrite(&path, frame_offsets(&path)[0], &[0; 512]);
+    kill_log(try_open_log(&Observed::default(), directory.path()).unwrap());
     let storage = open(directory.path());
     assert_eq!((held(&storage), storage.incarnation()), ("nothing after 0".to_owned(), 7));
 }
@@ -250,9 +215,8 @@ fn hazard_05_frames_of_an_earlier_life_of_the_file_are_not_taken() {
         if index % 20 == 0 {
             kill(storage);
             let last = segments_of(directory.path()).pop().unwrap();
-            let end = usize::try_from(*frame_offsets(&last).last().unwrap()).unwrap();
-            let behind = fs::read(&last).unwrap().split_off(end);
-            tails_before_old_frames += u32::from(behind.windows(4).any(|bytes| bytes == b"QFRM"));
+            let behind = bytes_of(&last, writes(&last).last().unwrap().end.data..16 << 10);
+            tails_before_old_frames += u32::from(behind.windows(4).any(|bytes| bytes == b"@1.."));
             storage = open(directory.path());
             assert_eq!(storage.reader().last_index().unwrap(), LogIndex(index));
         }
@@ -289,7 +253,7 @@ fn hazard_06_every_block_of_a_segment_was_written_before_its_first_frame() {
     }
     for path in segments_of(directory.path()) {
         let metadata = fs::metadata(&path).unwrap();
-        assert_eq!(metadata.len(), options().segment_bytes);
+        assert_eq!(metadata.len(), 16 << 10);
         assert!(metadata.blocks() * 512 >= metadata.len(), "{} has holes", path.display());
     }
 }
@@ -354,16 +318,45 @@ fn hazard_08_a_frame_that_did_not_fit_as_a_whole_is_written_again_in_its_place()
 }
 
 #[test]
-fn hazard_08_a_log_that_is_closed_with_half_a_frame_writes_nothing_over_it() {
+fn hazard_08_a_log_that_is_closed_after_half_a_write_does_not_keep_it() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
-    files.fail_once("write segment", io::ErrorKind::StorageFull);
-    assert!(storage.write(&ready_of(run(1, 2, 2))).is_err());
-    files.take_calls();
+    storage.stage(&ready_of(run_of_bytes(1, 2, 3, 3000))).unwrap();
+    storage.log.writer().unwrap().staged.write(1).unwrap();
     drop(storage);
-    assert_eq!(files.take_calls(), [""; 0]);
     assert_eq!(held(&open(directory.path())), "1@1");
+}
+
+#[test]
+fn hazard_08_a_write_that_is_repeated_with_more_frames_may_be_torn() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    let path = segment(directory.path(), 1);
+    storage.write(&ready_of(run(1, 1, 1))).unwrap();
+    let (before, at) = (fs::read(&path).unwrap(), writes(&path)[0].end);
+    storage.stage(&ready_of(run(1, 2, 3))).unwrap();
+    storage.log.writer().unwrap().staged.write(1).unwrap();
+    let (first, record) = (fs::read(&path).unwrap(), to_usize(at.data)..to_usize(writes(&path)[1].entries));
+    storage.write(&ready_of(run(1, 4, 99))).unwrap();
+    kill(storage);
+    // The first attempt has not reached the index zone, and only its record has not been overwritten in the data zone.
+    overwrite(&path, at.index, &before[to_usize(at.index)..][..16]);
+    overwrite(&path, at.data, &first[record]);
+    assert!(crate::storage::inspect(directory.path()).unwrap().log.is_ok());
+    assert_eq!(held(&open(directory.path())), "1@1");
+}
+
+#[test]
+fn hazard_08_a_confirmation_that_fills_half_of_a_segment_asks_for_the_next_one() {
+    for bytes in (5800..6000).step_by(16) {
+        let directory = directory();
+        let mut storage = open(directory.path());
+        storage.write(&ready_of(run_of_bytes(1, 1, 1, bytes))).unwrap();
+        storage.log.writer().unwrap().confirm().unwrap();
+        let has_spare = names(directory.path()).iter().any(|name| name.starts_with("spare"));
+        assert_eq!(has_spare, storage.log.writer().unwrap().staged.is_half_full(), "{bytes}");
+    }
 }
 
 #[test]

@@ -5,13 +5,9 @@ use std::fs;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::{files::*, *};
-use crate::storage::{
-    LocalFileSystem, OpenMode,
-    format::{
-        codec::checksum,
-        frame::{FrameContents, FramePurpose, FrameWriter, Head},
-    },
-    recovery::open_segment,
+use crate::storage::format::{
+    codec::encode,
+    record::{Change, Frame, GroupFrame, Head, Record, Run},
 };
 
 #[test]
@@ -19,10 +15,10 @@ fn hazard_07_damage_to_what_was_acknowledged_is_refused() {
     let directory = directory();
     killed_log(directory.path(), 5);
     let path = segment(directory.path(), 1);
-    let offsets = frame_offsets(&path);
-    overwrite(&path, offsets[2] + 80, b"~");
+    let entry = writes(&path)[2].entries;
+    overwrite(&path, entry + 10, b"~");
     let damage = damage(directory.path());
-    assert_eq!((&damage.path, damage.offset), (&path, offsets[2]));
+    assert_eq!((&damage.path, damage.offset), (&path, entry));
     let message = OpenError::from(damage).to_string();
     assert!(message.contains("segment-0000000000000001 is damaged at offset"), "{message}");
     assert!(message.contains("remove it from the cluster"), "it says what to do: {message}");
@@ -30,7 +26,7 @@ fn hazard_07_damage_to_what_was_acknowledged_is_refused() {
 
 #[test]
 fn hazard_07_zeros_are_damage_and_not_the_end() {
-    for lost in [1, 3, 5] {
+    for lost in [1, 3, 5, 6] {
         let directory = directory();
         let mut storage = open(directory.path());
         for index in 1..=7 {
@@ -38,12 +34,10 @@ fn hazard_07_zeros_are_damage_and_not_the_end() {
         }
         kill(storage);
         let path = segment(directory.path(), 1);
-        let offsets = frame_offsets(&path);
-        assert_eq!(offsets.len(), 8, "seven frames without a seal, and the end of the last one");
-        // Five frames are longer than a page.
-        let (from, to) = (offsets[1], offsets[1 + lost]);
-        overwrite(&path, from, &vec![0; usize::try_from(to - from).unwrap()]);
-        assert_eq!(damage(directory.path()).offset, from);
+        // Five writes are longer than a page, and the sixth is the last one.
+        let (first, last) = (writes(&path)[1], writes(&path)[lost]);
+        overwrite(&path, first.start.data, &vec![0; to_usize(last.end.data - first.start.data)]);
+        assert_eq!(damage(directory.path()).offset, first.entries);
     }
 }
 
@@ -55,10 +49,19 @@ fn hazard_07_a_closed_log_knows_damage_to_its_last_frame() {
     storage.write(&ready_of(run(1, 2, 2))).unwrap();
     drop(storage);
     let path = segment(directory.path(), 1);
-    let offsets = frame_offsets(&path);
-    assert_eq!(offsets.len(), 4, "two writes, and the frame that closes the log");
-    overwrite(&path, offsets[1] + 80, b"~");
-    assert_eq!(damage(directory.path()).offset, offsets[1]);
+    let [_, last, _closing] = writes(&path)[..] else { panic!("three writes") };
+    overwrite(&path, last.entries + 10, b"~");
+    assert_eq!(damage(directory.path()).offset, last.entries);
+}
+
+#[test]
+fn hazard_07_a_last_write_without_its_head_is_not_taken_for_torn() {
+    let directory = directory();
+    killed_log(directory.path(), 2);
+    let path = segment(directory.path(), 1);
+    let last = writes(&path)[1];
+    overwrite(&path, last.start.data, &[0; 512]);
+    assert_eq!(damage(directory.path()).offset, last.entries);
 }
 
 #[test]
@@ -70,11 +73,14 @@ fn hazard_07_a_sealed_segment_must_be_whole_up_to_its_end() {
     }
     kill(storage);
     let path = segment(directory.path(), 1);
-    let offsets = frame_offsets(&path);
-    // The last frame with entries, which precedes the one that seals the segment.
-    let last = offsets[offsets.len() - 3];
-    overwrite(&path, last, &[0; 128]);
-    assert_eq!(damage(directory.path()).offset, last);
+    // The segment is as it was before its last write.
+    let last = *writes(&path).last().unwrap();
+    let seed = crate::storage::format::codec::seed(0, [7, 1]);
+    for offset in last.start.both() {
+        let marker = Head::new(seed, last.start, &[]).encode(seed, offset, &[]);
+        overwrite(&path, offset, &[marker, vec![0; 496]].concat());
+    }
+    assert_eq!(damage(directory.path()).offset, last.start.data);
 }
 
 #[test]
@@ -110,8 +116,8 @@ fn hazard_07_a_commit_index_beyond_the_log_is_refused() {
     storage.write(&ready_of(run(1, 1, 2))).unwrap();
     assert!(storage.stage(&vote(hard_state(1, 1, 3))).is_err(), "nothing writes such a log");
     let mut writer = storage.log.writer().unwrap();
-    writer.staged.put_without_entries(GroupId::MAIN, hard_state(1, 1, 3), FramePurpose::Write, None);
-    writer.staged.write().unwrap();
+    writer.stage(GroupFrame::new(GroupId::MAIN, hard_state(1, 1, 3), Change::Append), [].iter()).unwrap();
+    writer.flush().unwrap();
     drop(writer);
     kill(storage);
     assert_eq!(damage(directory.path()).what, "g0: entry 3 is committed, but the log ends at 2");
@@ -128,23 +134,22 @@ fn hazard_14_noise_is_never_read_as_entries() {
     }
     kill(storage);
     let path = segment(directory.path(), 1);
-    let (good, offsets) = (fs::read(&path).unwrap(), frame_offsets(&path));
-    let (start, end) = (offsets[0], *offsets.last().unwrap());
+    let (good, writes) = (fs::read(&path).unwrap(), writes(&path));
+    let (start, end) = (writes[0].start.both(), writes[7].end.both());
     let mut refused = 0;
     for seed in 0..200 {
-        let mut chance = rand_pcg::Pcg64::seed_from_u64(seed);
+        let mut chance = rand_pcg::Pcg64::seed_from_u64(seed as u64);
         let mut noise = vec![0; chance.random_range(1..200)];
         chance.fill(&mut noise[..]);
         fs::write(&path, &good).unwrap();
-        overwrite(&path, chance.random_range(start..end), &noise);
+        overwrite(&path, chance.random_range(start[seed % 2]..end[seed % 2]), &noise);
         match try_open(directory.path()) {
             Err(_) => refused += 1,
             Ok(storage) => {
                 // This also checks that each entry has its own data.
                 held(&storage);
                 let last = storage.reader().last_index().unwrap();
-                // At most two frames may be missing: the last one and, if its head is damaged, the one before.
-                assert!(last >= LogIndex(18), "seed {seed}: more than the last writes are gone: {last}");
+                assert!(last >= LogIndex(21), "seed {seed}: more than the last write is gone: {last}");
                 kill(storage);
             }
         }
@@ -155,32 +160,27 @@ fn hazard_14_noise_is_never_read_as_entries() {
 /// Tests wrong lengths and counts with a correct checksum, as a bug or an attacker could write them.
 #[test]
 fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
-    let (seed, sequence) = (5, 1);
-    let mut frame = Vec::new();
-    let mut sums = Vec::new();
-    let mut writer = FrameWriter { buffer: &mut frame, sums: &mut sums, seed, sequence, durable: 0 };
-    let (hard_state, purpose) = (HardState::default(), FramePurpose::Write);
-    let contents = FrameContents { group: GroupId::MAIN, hard_state, purpose, metadata: None };
-    writer.put(contents, run(1, 1, 2).iter(), |_, _| {});
-    assert!(Head::decode(&frame, seed, sequence).is_some());
-    let lengths = [0, 8, 64, u64::MAX, u64::MAX - 7].map(|length| (8, length.to_le_bytes().to_vec()));
-    let counts = [3, u32::MAX].map(|count| (56, count.to_le_bytes().to_vec()));
-    for (offset, forged) in lengths.into_iter().chain(counts) {
-        let mut frame = frame.clone();
-        frame[offset..offset + forged.len()].copy_from_slice(&forged);
-        let sum = checksum(seed, &frame[4..Head::BYTES]);
-        frame[..4].copy_from_slice(&sum.to_le_bytes());
-
+    let forged = [(2, vec![u32::MAX]), (2, vec![5000; 4]), (u64::MAX, vec![0, 0]), (0, vec![0]), (2, vec![])];
+    for ((index, sizes), index_offset) in forged.into_iter().zip([None, None, None, None, Some(u64::MAX)]) {
         let directory = directory();
         killed_log(directory.path(), 1);
-        let path = segment(directory.path(), 1);
-        let opened =
-            open_segment(&LocalFileSystem, directory.path(), 1, OpenMode::ReadWrite, &mut Vec::new())
-                .unwrap();
-        let sum = checksum(opened.seed, &frame[4..Head::BYTES]);
-        frame[..4].copy_from_slice(&sum.to_le_bytes());
-        overwrite(&path, frame_offsets(&path)[1], &frame);
-        assert_eq!(held(&open(directory.path())), "1@1", "{forged:?} at {offset}");
+        let (path, seed) = (segment(directory.path(), 1), crate::storage::format::codec::seed(0, [7, 1]));
+        let (at, runs) = (writes(&path)[0].end, vec![Run { first: EntryId::new(1, index), sizes }]);
+        let frames = vec![Frame::Group(GroupFrame {
+            runs,
+            ..GroupFrame::new(GroupId::MAIN, HardState::default(), Change::Append)
+        })];
+        let record = encode(&Record {
+            index_offset: index_offset.unwrap_or(at.index),
+            first_segment: u64::MAX,
+            is_atomic: false,
+            frames,
+        });
+        for offset in at.both() {
+            overwrite(&path, offset, &Head::new(seed, at, &record).encode(seed, offset, &record));
+        }
+        assert!(crate::storage::inspect(directory.path()).unwrap().is_damaged(), "{record:?}");
+        assert!(try_open(directory.path()).ok().is_none_or(|storage| held(&storage) == "1@1"), "{record:?}");
     }
 }
 
@@ -190,14 +190,13 @@ fn hazard_14_payloads_that_look_like_frames_are_not_taken_for_any() {
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
     let path = segment(directory.path(), 1);
-    let offsets = frame_offsets(&path);
-    let bytes = fs::read(&path).unwrap();
-    let frame = &bytes[usize::try_from(offsets[0]).unwrap()..usize::try_from(offsets[1]).unwrap()];
-    // Write a command whose data is a copy of a frame, and then tear the write before it.
-    let command = Entry::command(EntryId::new(1, 2), frame.to_vec());
+    let first = writes(&path)[0];
+    // Write a command whose data are copies of a write at all alignments, and then tear it.
+    let copy = [bytes_of(&path, first.start.data..first.end.data + 16), vec![0]].concat();
+    let command = Entry::command(EntryId::new(1, 2), copy.repeat(16));
     storage.write(&ready_of(Entries::try_from(vec![command]).unwrap())).unwrap();
     kill(storage);
-    overwrite(&path, offsets[1], &[0; 16]);
+    overwrite(&path, writes(&path)[1].entries, &[0; 8]);
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
@@ -227,8 +226,7 @@ fn hazard_16_every_read_is_checked() {
     assert!(error.to_string().contains(&place), "{error}");
 }
 
-/// Changes each byte of a small log in turn. The log must then be unchanged, or have lost only data that was not
-/// acknowledged, or be refused.
+/// Changes each byte of a small log in turn. The log must then be unchanged, or be refused.
 #[test]
 fn hazard_18_no_flipped_byte_changes_what_is_read() {
     let directory = directory();
@@ -238,25 +236,20 @@ fn hazard_18_no_flipped_byte_changes_what_is_read() {
     storage.write(&vote(hard_state(3, 2, 1))).unwrap();
     kill(storage);
     let path = segment(directory.path(), 1);
-    let (good, offsets) = (fs::read(&path).unwrap(), frame_offsets(&path));
-    let last_write = offsets[offsets.len() - 2];
+    let (good, end) = (fs::read(&path).unwrap(), writes(&path)[2].end);
     let mut refused = 0;
-    // The rest of the header's page is not used.
-    for offset in (0..256).chain(offsets[0]..*offsets.last().unwrap()) {
+    for offset in (0..end.index + 32).chain(4096..end.data + 32) {
         let mut bad = good.clone();
-        bad[usize::try_from(offset).unwrap()] ^= 0x10;
+        bad[to_usize(offset)] ^= 0x10;
         fs::write(&path, bad).unwrap();
         match try_open(directory.path()) {
             Err(_) => refused += 1,
             Ok(storage) => {
                 assert_eq!(held(&storage), "1@1 2@2 3@2", "offset {offset}");
-                let state = storage.reader().hard_state();
-                // If the log was not closed, nothing proves that its last write was durable.
-                let is_last = state == hard_state(1, 1, 0) && offset >= last_write;
-                assert!(state == hard_state(3, 2, 1) || is_last, "offset {offset}: {state:?}");
+                assert_eq!(storage.reader().hard_state(), hard_state(3, 2, 1), "offset {offset}");
                 kill(storage);
             }
         }
     }
-    assert!(refused > 100, "{refused}");
+    assert_eq!(refused, 3 * 12, "only the bytes of the three entries have no copy");
 }

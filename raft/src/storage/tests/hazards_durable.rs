@@ -8,7 +8,7 @@ use super::{files::*, *};
 fn an_empty_log_keeps_its_id_after_a_crash_while_it_is_opened() {
     let directory = directory();
     let id_after_opening = |seed| {
-        let options = DiskOptions { seed: Some(seed), ..options() };
+        let options = DiskOptions { seed: Some(seed), ..options(&Observed::default()) };
         DiskLog::open(directory.path(), options, logger()).unwrap().open.shared.log
     };
     assert_eq!(id_after_opening(1), 1);
@@ -147,7 +147,7 @@ fn hazard_12_one_older_snapshot_is_kept() {
     }
     let snapshots: Vec<_> =
         names(directory.path()).into_iter().filter(|name| name.starts_with("snapshot")).collect();
-    let expected = [6, 8].map(|index| format!("snapshot-{index:020}-{:020}", 1));
+    let expected = [6, 8].map(|index| format!("snapshot-0000000000-{index:020}-{:020}", 1));
     assert_eq!(snapshots, expected);
 }
 

@@ -50,7 +50,7 @@ fn each_damaged_place_is_named_and_the_rest_is_still_shown() {
     kill(write_log(directory.path()));
     let (segments, before) = (segments_of(directory.path()), inspect(directory.path()).unwrap());
     assert!(!before.is_damaged());
-    let frames = frame_offsets(&segments[1]);
+    let frames: Vec<_> = writes(&segments[1]).iter().map(|write| write.entries).collect();
     overwrite(&segments[1], 20, b"~");
     assert!(inspect(directory.path()).unwrap().is_damaged(), "the header is not repaired yet");
     [2, 5].into_iter().for_each(|frame| overwrite(&segments[1], frames[frame] + 200, b"~"));
@@ -63,10 +63,10 @@ fn each_damaged_place_is_named_and_the_rest_is_still_shown() {
     let group = &seen.log.as_ref().unwrap().groups[0];
     assert!(group.damaged.len() == 2 && group.is_snapshot_damaged && seen.snapshots[0].bytes.is_err());
 
-    // These two pages contain frames together with their records.
-    overwrite(&segments[1], 4096, &[0; 8192]);
+    // Both copies of the first records are lost.
+    [64, 4096 + 64].into_iter().for_each(|offset| overwrite(&segments[1], offset, &[0; 512]));
     let seen = inspect(directory.path()).unwrap();
-    assert!(seen.log.is_err() && seen.damage.iter().any(|place| place.offset == 4096));
+    assert!(seen.log.is_err() && seen.damage.iter().any(|place| place.offset == 4096 + 64));
     assert!(matches!(seen.segments[1].condition, SegmentCondition::Damaged(_)));
 }
 
@@ -75,13 +75,13 @@ fn a_torn_tail_is_told_from_damage() {
     let directory = directory();
     killed_log(directory.path(), 3);
     let path = segments_of(directory.path()).remove(0);
-    let offsets = frame_offsets(&path);
-    overwrite(&path, offsets[2] + 80, b"~");
+    overwrite(&path, writes(&path)[2].entries + 10, b"~");
+    let before = fs::read(&path).unwrap();
     let seen = inspect(directory.path()).unwrap();
     assert!(matches!(seen.segments[0].condition, SegmentCondition::Torn), "{}", seen.segments[0].condition);
     let damaged = seen.log.unwrap().groups.remove(0).damaged;
     assert!(matches!(damaged[..], [entries] if entries.first == 3 && entries.is_unconfirmed), "{damaged:?}");
-    assert_eq!(frame_offsets(&path).len(), offsets.len() - 1, "it was only read");
+    assert!(fs::read(&path).unwrap() == before, "it was only read");
 }
 
 #[test]

@@ -21,7 +21,10 @@ use std::{
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 
-use super::{DiskLog, DiskOptions, DiskStorage, OpenError, format::file_names::FileName};
+use super::{
+    DiskLog, DiskOptions, DiskStorage, OpenError,
+    format::{codec::to_usize, file_names::FileName},
+};
 use crate::{
     consensus::{
         Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, SnapshotWriter,
@@ -35,6 +38,12 @@ impl DiskLog {
     pub(crate) fn directory(&self) -> &Path {
         &self.open.shared.directory
     }
+
+    /// Returns the segment that is being written, and the end of its last write in both zones.
+    pub(crate) fn end(&self) -> (PathBuf, [u64; 2]) {
+        let writer = self.open.writer().unwrap();
+        (writer.staged.segment().path.clone(), writer.staged.end().both())
+    }
 }
 
 fn logger() -> Logger {
@@ -46,8 +55,8 @@ fn initial_members() -> Membership {
 }
 
 /// Returns options with small segments, no background thread, and a fixed id.
-fn options() -> DiskOptions {
-    DiskOptions { segment_bytes: 16 << 10, background: false, seed: Some(7) }
+fn options(files: &Observed) -> DiskOptions {
+    DiskOptions { segment_bytes: 16 << 10, file_system: Arc::new(files.clone()), seed: Some(7) }
 }
 
 fn try_open(directory: &Path) -> Result<DiskStorage, OpenError> {
@@ -59,7 +68,15 @@ fn open(directory: &Path) -> DiskStorage {
 }
 
 fn open_in(files: &Observed, directory: &Path) -> Result<DiskStorage, OpenError> {
-    DiskStorage::open_in(Arc::new(files.clone()), directory, initial_members(), options(), logger())
+    open_with(options(files), directory, logger())
+}
+
+/// Opens the main group, and makes it durable if it is new.
+fn open_with(options: DiskOptions, directory: &Path, logger: Logger) -> Result<DiskStorage, OpenError> {
+    let mut storage =
+        DiskLog::open(directory, options, logger)?.group(GroupId::MAIN, NodeId(1), initial_members())?;
+    storage.sync().unwrap();
+    Ok(storage)
 }
 
 fn snapshot_path(directory: &Path, last: EntryId) -> PathBuf {
@@ -67,7 +84,7 @@ fn snapshot_path(directory: &Path, last: EntryId) -> PathBuf {
 }
 
 fn try_open_log(files: &Observed, directory: &Path) -> Result<DiskLog, OpenError> {
-    DiskLog::open_in(Arc::new(files.clone()), directory, options(), logger())
+    DiskLog::open(directory, options(files), logger())
 }
 
 /// Creates a directory that is removed at the end of the test.

@@ -30,6 +30,7 @@ struct Observations {
     free_bytes: Option<u64>,
     /// The name of a file, and the number of a page in it.
     unreadable: Option<(OsString, u64)>,
+    are_reads_failing: bool,
 }
 
 struct Failure {
@@ -47,7 +48,7 @@ impl Observed {
     }
 
     /// Makes the next call fail that begins with `call`.
-    pub(super) fn fail_once(&self, call: &str, kind: io::ErrorKind) {
+    pub(crate) fn fail_once(&self, call: &str, kind: io::ErrorKind) {
         self.inner.lock().failures.push(Failure { call: call.to_owned(), kind: Some(kind), once: true });
     }
 
@@ -68,6 +69,11 @@ impl Observed {
     /// Makes a page fail like a bad sector: it cannot be read, and can only be written as a whole, which repairs it.
     pub(crate) fn make_unreadable(&self, name: &OsStr, page: u64) {
         self.inner.lock().unreadable = Some((name.to_owned(), page));
+    }
+
+    /// Makes all reads fail, or work again.
+    pub(crate) fn fail_reads(&self, are_failing: bool) {
+        self.inner.lock().are_reads_failing = are_failing;
     }
 
     /// Sets the free space that the disk reports from now on.
@@ -163,7 +169,7 @@ impl ObservedFile {
 
 impl File for ObservedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if self.unreadable_bytes(offset, buffer.len()) > 0 {
+        if self.unreadable_bytes(offset, buffer.len()) > 0 || self.observed.inner.lock().are_reads_failing {
             return Err(io::Error::other("bad sector"));
         }
         self.file.read_at(buffer, offset)

@@ -1,13 +1,8 @@
 //! Tests of snapshots with several chunks, which are written, read and verified separately.
 
-use std::{
-    cell::RefCell,
-    fs,
-    io::{Read as _, Write as _},
-};
+use std::{cell::RefCell, fs, io::Read as _};
 
 use super::*;
-use crate::storage::format::codec::{checksum, seed};
 
 /// Returns a snapshot with more than two chunks, all of them different.
 fn large(index: u64) -> Snapshot {
@@ -90,32 +85,22 @@ fn the_leaders_snapshot_comes_in_while_an_own_one_is_being_written() {
     assert_eq!(snapshot_in(&open(directory.path())), large(20));
 }
 
-/// Sets the length and the checksum of the only chunk in a snapshot's file, as an attacker could do.
-fn forge_length(directory: &Path, change: impl Fn(usize) -> usize) {
-    let path = snapshot_path(directory, EntryId::new(1, 5));
-    let mut file = fs::read(&path).unwrap();
-    let data = data_of(&snapshot_at(1, 5));
-    let at = file.windows(data.len()).position(|bytes| bytes == &*data).unwrap();
-    let length = change(data.len());
-    let sum = checksum(checksum(seed(7, 5), &GroupId::MAIN.0.to_le_bytes()), &file[at..at + length]);
-    file[at - 8..at - 4].copy_from_slice(&u32::try_from(length).unwrap().to_le_bytes());
-    file[at - 4..at].copy_from_slice(&sum.to_le_bytes());
-    fs::File::create(&path).unwrap().write_all(&file).unwrap();
-}
-
 #[test]
-fn hazard_14_a_piece_of_another_length_is_refused_though_its_checksum_is_right() {
-    for (change, what) in [(-3, "is missing"), (3, "is longer than the whole")] {
-        let directory = directory();
-        let mut storage = open(directory.path());
-        storage.write(&ready_of(run(1, 1, 9))).unwrap();
-        storage.compact(snapshot_at(1, 5), 0).unwrap();
-        let reader = storage.reader();
-        drop(storage);
-        forge_length(directory.path(), |length| length.checked_add_signed(change).unwrap());
-        let error = try_open(directory.path()).err().unwrap().to_string();
-        assert!(error.contains(what), "{error}");
-        let error = reader.snapshot().unwrap().unwrap().data.to_bytes().unwrap_err().to_string();
-        assert!(error.contains(what), "{error}");
+fn hazard_14_pieces_that_are_missing_or_in_another_order_are_refused() {
+    const PIECE: usize = (1 << 20) + 4;
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run(1, 1, 9))).unwrap();
+    storage.compact(large(5), 0).unwrap();
+    let (reader, path) = (storage.reader(), snapshot_path(directory.path(), EntryId::new(1, 5)));
+    drop(storage);
+    let good = fs::read(&path).unwrap();
+    let (header, pieces) = good.split_at(good.len() - data_of(&large(5)).len() - 4 * 4);
+    let pieces: Vec<_> = pieces.chunks(PIECE).collect();
+    for order in [&[][..], &[0], &[0, 1, 2], &[0, 1, 3], &[1, 0, 2, 3], &[0, 1, 2, 3, 3]] {
+        fs::write(&path, [header, &order.iter().map(|at| pieces[*at]).collect::<Vec<_>>().concat()].concat())
+            .unwrap();
+        assert!(matches!(try_open(directory.path()), Err(OpenError::Damaged(_))), "{order:?}");
+        assert!(reader.snapshot().unwrap().unwrap().data.to_bytes().is_err(), "{order:?}");
     }
 }

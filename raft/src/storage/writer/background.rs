@@ -11,6 +11,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use slog::debug;
@@ -18,9 +19,8 @@ use slog::debug;
 use crate::{
     consensus::EntryId,
     env::{
-        channel::{Sender, unbounded},
+        channel::{Receiver, RecvTimeoutError, Sender, unbounded},
         sync::{Condvar, Mutex},
-        thread::{self, JoinHandle},
     },
     group::GroupId,
     health::{Kind, raise},
@@ -39,7 +39,6 @@ pub(crate) struct BackgroundWorker {
     runner: Arc<TaskRunner>,
     /// The queue of the background thread, or `None` if there is no thread.
     tasks: Option<Sender<Task>>,
-    thread: Option<JoinHandle<()>>,
 }
 
 /// A task of the background worker.
@@ -76,23 +75,29 @@ impl BackgroundWorker {
     pub(crate) fn new(
         shared: Arc<Shared>,
         segment_bytes: u64,
-        background: bool,
         ready: VecDeque<SpareFile>,
         next_number: u64,
-    ) -> Result<Self, OpenError> {
+    ) -> Self {
         let spares = Mutex::new(Spares { ready, in_progress: false, failure: None, next_number });
         let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
         shared.check_free_space(segment_bytes);
-        let runner = Arc::new(TaskRunner { shared, segment_bytes, spares, changed, is_closing });
-        if !background {
-            return Ok(Self { runner, tasks: None, thread: None });
+        Self {
+            runner: Arc::new(TaskRunner { shared, segment_bytes, spares, changed, is_closing }),
+            tasks: None,
         }
-        let (tasks, receiver) = unbounded();
-        let working = Working(Arc::clone(&runner));
-        let work = move || receiver.iter().for_each(|order| working.0.execute(order));
-        let spawned = thread::Builder::new().name("log-background".to_owned()).spawn(work);
-        let thread = spawned.context("start a thread for", &runner.shared.directory)?;
-        Ok(Self { runner, tasks: Some(tasks), thread: Some(thread) })
+    }
+
+    /// Leaves all further tasks to the thread that gets the result.
+    pub(super) fn delegate(&mut self) -> TaskQueue {
+        let (sender, tasks) = unbounded();
+        self.tasks = Some(sender);
+        TaskQueue { tasks, working: Working(Arc::clone(&self.runner)) }
+    }
+
+    /// Lets the thread end when it has removed the old files.
+    pub(super) fn close(&mut self) {
+        self.runner.is_closing.store(true, Ordering::Relaxed);
+        self.tasks = None;
     }
 
     /// Orders a spare file, because the current segment is half full. If making it fails, the log continues in the
@@ -177,8 +182,21 @@ impl BackgroundWorker {
     }
 }
 
-/// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread waits for
-/// it.
+/// The tasks of the background thread.
+pub(super) struct TaskQueue {
+    // This is dropped first, so that no task is accepted after the work was marked as finished.
+    tasks: Receiver<Task>,
+    working: Working,
+}
+
+impl TaskQueue {
+    /// Waits for the next task, and executes it.
+    pub(super) fn execute_next(&self, timeout: Duration) -> Result<(), RecvTimeoutError> {
+        self.tasks.recv_timeout(timeout).map(|task| self.working.0.execute(task))
+    }
+}
+
+/// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread waits for it.
 struct Working(Arc<TaskRunner>);
 
 impl Drop for Working {
@@ -188,25 +206,13 @@ impl Drop for Working {
     }
 }
 
-impl Drop for BackgroundWorker {
-    fn drop(&mut self) {
-        self.runner.is_closing.store(true, Ordering::Relaxed);
-        self.tasks = None;
-        if let Some(thread) = self.thread.take() {
-            // The panic was already reported when it happened, and the log does not depend on this thread.
-            let _ = thread.join();
-        }
-    }
-}
-
 /// Returns the maximum number of spare files. Only one is made at a time, so there are more only if old segments are
 /// reused.
 ///
 /// When segments are small, a new snapshot may free several of them at once. Keeping them saves the time to fill new
 /// files with zeros. Together, they need no more space than two segments of the default size.
 pub(crate) fn spares_max(segment_bytes: u64) -> usize {
-    let usual = DiskOptions::default().segment_bytes;
-    usize::try_from((2 * usual / segment_bytes).clamp(2, 8)).unwrap_or(2)
+    usize::try_from((2 * DiskOptions::SEGMENT_BYTES_DEFAULT / segment_bytes).clamp(2, 8)).unwrap_or(2)
 }
 
 impl Spares {
@@ -266,11 +272,11 @@ impl TaskRunner {
 
     /// Makes an old segment a spare file, or removes it. If that fails, the file remains until the log is opened again.
     fn retire(&self, segment: Arc<Segment>) {
-        let sequence = segment.sequence;
+        let sequence = segment.sequence();
         let has_room = self.spares.lock().ready.len() < spares_max(self.segment_bytes);
         // Only reuse the file if no reader uses this segment any more, because readers must not see the new contents.
         let retired = match Arc::try_unwrap(segment) {
-            Ok(segment) if has_room && segment.size == self.segment_bytes => self.reuse(segment),
+            Ok(segment) if has_room && segment.header.size == self.segment_bytes => self.reuse(segment),
             Ok(segment) => self.remove(&segment),
             Err(held) => self.remove(&held),
         };
@@ -288,7 +294,7 @@ impl TaskRunner {
         files.rename(&segment.path, &path).context("rename", &segment.path)?;
         self.shared.sync_directory()?;
         let mut spares = self.spares.lock();
-        spares.ready.push_back(SpareFile { path, file: segment.file, size: segment.size });
+        spares.ready.push_back(SpareFile { path, file: segment.file, size: segment.header.size });
         self.changed.notify_all();
         Ok(())
     }

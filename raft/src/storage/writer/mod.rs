@@ -1,114 +1,122 @@
 //! Writes the log for all groups, with one buffer, one write and one flush.
 
 pub(crate) mod background;
-mod confirmer;
 pub(crate) mod free_space;
 pub(crate) mod open_log;
 pub(crate) mod segment_gc;
-pub(crate) mod staged_frames;
+pub(crate) mod staged_write;
 
-use std::{collections::VecDeque, path::PathBuf, sync::Arc};
+use std::{collections::VecDeque, io, path::PathBuf, sync::Arc};
 
 use slog::{debug, warn};
 
 use super::{
     error::OpenError,
     format::{
-        codec::{PAGE, round_up},
-        frame::{self, FramePurpose},
-        frame_metadata::FrameMetadata,
-        index::{Index, Record},
-        segment_header::{Header, Mark},
+        codec::{PAGE, decode, encode},
+        record::{Change, Frame, GroupFrame, Mark, WriteSize},
     },
     groups::{GroupLog, Groups},
-    segment::{Segment, SpareFile},
+    options::DiskOptions,
+    segment::{Header, Segment, SpareFile, Zones},
     shared::Shared,
 };
-use crate::{
-    consensus::{Entry, HardState, StorageError},
-    group::GroupId,
-};
+use crate::consensus::{Entry, HardState, StorageError};
 use background::BackgroundWorker;
 use segment_gc::SegmentGc;
-use staged_frames::StagedFrames;
-
-/// The last page of a segment. It is for the trailer, but when the disk is full, votes can still be written there.
-pub(super) const RESERVE_BYTES: u64 = 4096;
-/// The part of the reserve that is kept for the frame that closes or seals the segment.
-pub(super) const SEAL_BYTES: u64 = 2 * frame::Head::BYTES as u64;
+use staged_write::{Reserve, StagedWrite, fits};
 
 /// Writes the staged data of all groups.
 pub(crate) struct LogWriter {
     pub(super) shared: Arc<Shared>,
     pub(super) background: BackgroundWorker,
-    pub(super) staged: StagedFrames,
+    pub(super) staged: StagedWrite,
     pub(super) groups: Groups,
-    /// The segments, oldest first. The last one is being written.
+    /// The segments that the last record has not released, oldest first. The last one is being written.
     pub(super) segments: VecDeque<Arc<Segment>>,
     pub(super) segment_gc: SegmentGc,
-    /// Whether the last frame records that the log was closed.
+    /// Whether the last write has no entries, so that no later one has to confirm it.
+    pub(super) is_confirmed: bool,
+    /// Whether the last write records that the log was closed.
     pub(super) is_closed: bool,
 }
 
+pub(super) fn invalid(what: impl Into<String>) -> StorageError {
+    io::Error::new(io::ErrorKind::InvalidInput, what.into()).into()
+}
+
 impl LogWriter {
-    /// Makes sure that a frame of `bytes` fits into the current segment. If it does not fit, changes to the next segment.
-    /// If the disk has no room for that, it is enough that the frame leaves `reserve` bytes free.
+    /// Stages a frame of a group with these entries. Changes to the next segment if it does not fit into the current one.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, the log has not
-    /// changed.
-    pub(super) fn reserve_space(&mut self, bytes: u64, reserve: u64) -> Result<(), StorageError> {
-        let fits_reserve = |writer: &Self| reserve < RESERVE_BYTES && writer.staged.has_room(bytes, reserve);
-        if self.staged.has_room_with_index(bytes)
-            || (fits_reserve(self) && self.background.failure().is_some())
-        {
-            return Ok(());
+    /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, nothing was staged.
+    pub(super) fn stage<'a>(
+        &mut self,
+        frame: GroupFrame,
+        entries: impl Iterator<Item = &'a Entry> + Clone,
+    ) -> Result<(), StorageError> {
+        if let Some(mark) = frame.mark().filter(|mark| decode::<Mark>(&encode(mark)).is_none()) {
+            return Err(invalid(format!("{} are no valid members", mark.membership)));
         }
-        match self.next_segment(bytes) {
-            Err(StorageError::Full(_)) if fits_reserve(self) => Ok(()),
-            changed => changed,
-        }
+        let frame = frame.with(entries.clone()).ok_or_else(|| invalid("an entry is larger than 4 GiB"))?;
+        self.stage_frame(Frame::Group(frame), entries)
     }
 
-    /// Changes to another segment that has room for a frame of `bytes`.
-    fn next_segment(&mut self, bytes: u64) -> Result<(), StorageError> {
+    /// Like [`stage`](Self::stage), for any frame. It must already list the entries.
+    pub(super) fn stage_frame<'a>(
+        &mut self,
+        frame: Frame,
+        entries: impl Iterator<Item = &'a Entry>,
+    ) -> Result<(), StorageError> {
+        let size = frame.size();
+        let fits_reserve =
+            |writer: &Self| size.entries == 0 && writer.staged.has_room(size, Reserve::ToConfirm);
+        let stays = fits_reserve(self) && self.background.failure().is_some();
+        if !stays && !self.staged.has_room(size, Reserve::ToVote) {
+            match self.next_segment(size) {
+                Err(StorageError::Full(_)) if fits_reserve(self) => {}
+                changed => changed?,
+            }
+        }
+        self.staged.put(frame, size, entries);
+        Ok(())
+    }
+
+    /// Changes to another segment that has room for a frame of this size.
+    pub(super) fn next_segment(&mut self, size: WriteSize) -> Result<(), StorageError> {
         // Otherwise the next segment could be created in a directory that has taken the place of this log's.
         self.staged.segment().check_name().map_err(|error| self.shared.fail(error))?;
-        let header = self.staged.segment().start;
-        let size = bytes.saturating_add(header + Index::FRAME_BYTES + Record::USUAL_BYTES + RESERVE_BYTES);
-        let prepared =
-            self.background.take_spare(round_up(size, PAGE as u64)).map_err(OpenError::into_retryable)?;
-        if let Err(error) = self.flush() {
-            self.background.give_back(prepared);
-            return Err(error);
-        }
-        self.rotate(prepared)
-    }
-
-    /// Changes to another segment. All data in the current one must be durable.
-    fn rotate(&mut self, prepared: SpareFile) -> Result<(), StorageError> {
-        let (old, previous_end) = (Arc::clone(self.staged.segment()), self.staged.end());
-        debug_assert!(
-            self.segments.back().is_some_and(|last| Arc::ptr_eq(last, &old)),
-            "the newest segment is the one that is written"
-        );
-        let header = Header {
-            log: self.shared.log,
-            sequence: old.sequence.saturating_add(1),
-            size: prepared.size,
-            previous_end,
-        };
-        let path = match self.activate(&prepared, &header) {
-            Ok(path) => path,
+        let sizes = std::iter::successors(Some(self.background.segment_bytes()), |bytes| {
+            Some((bytes + bytes / 8).next_multiple_of(PAGE))
+                .filter(|bytes| *bytes <= DiskOptions::SEGMENT_BYTES_MAX)
+        });
+        let mut sizes = sizes
+            .filter(|bytes| fits(Zones::of(*bytes), Zones::of(*bytes).first_write(), size, Reserve::ToVote));
+        let bytes =
+            sizes.next().ok_or_else(|| invalid("these entries are larger than a file of the log can be"))?;
+        let spare = self.background.take_spare(bytes).map_err(OpenError::into_retryable)?;
+        let activated = self.flush().and_then(|()| {
+            let sequence = self.staged.segment().sequence().saturating_add(1);
+            let header =
+                Header { log: self.shared.log, sequence, size: spare.size, previous_end: self.staged.end() };
+            Ok((self.activate(&spare, &header)?, header))
+        });
+        let segment = match activated {
+            Ok((path, header)) => Arc::new(Segment::new(path, spare.file, header)),
             Err(error) => {
-                self.background.give_back(prepared);
+                self.background.give_back(spare);
                 return Err(error);
             }
         };
-        let segment = Arc::new(Segment::new(path, prepared.file, header));
-        self.seal()?;
+        // From now on, recovery notices if the next segment is missing. Apart from that, the log is complete without the seal.
+        match self.write_last(Frame::Seal, Reserve::Nothing) {
+            Err(StorageError::Full(error)) => {
+                debug!(self.shared.logger, "cannot seal the old segment: {error}");
+            }
+            sealed => sealed?,
+        }
         self.segments.push_back(Arc::clone(&segment));
-        self.staged.switch_to(segment);
+        self.staged = StagedWrite::new(segment.zones().first_write(), segment);
         self.plan_gc();
         Ok(())
     }
@@ -125,48 +133,51 @@ impl LogWriter {
         Ok(path)
     }
 
-    /// Records in the old segment that another one follows. From now on, recovery treats it as damage if the next
-    /// segment is missing.
-    fn seal(&mut self) -> Result<(), StorageError> {
-        if !self.staged.has_room(frame::Head::BYTES as u64, 0) {
+    /// Writes a frame that ends the use of the segment, if there is room for it. Nothing may be staged.
+    fn write_last(&mut self, frame: Frame, reserve: Reserve) -> Result<(), StorageError> {
+        let size = frame.size();
+        if !self.staged.has_room(size, reserve) {
             return Ok(());
         }
-        self.staged.put_without_entries(GroupId::MAIN, self.main_hard_state(), FramePurpose::Seal, None);
-        let written = self.staged.write();
-        self.staged.forget();
-        match written {
-            // The log is complete without the seal. Only a loss of the next segment could go unnoticed.
-            Err(error) if error.is_shortage() => {
-                debug!(self.shared.logger, "cannot seal the old segment: {error}");
-                Ok(())
-            }
-            written => {
-                Ok(written.and_then(|()| self.staged.sync()).map_err(|error| self.shared.fail(error))?)
-            }
-        }
+        self.staged.put(frame, size, std::iter::empty());
+        // This write releases no segment, because recovery may not read it.
+        self.write(self.first_segment()).inspect_err(|_| self.staged.forget())
     }
 
-    /// Returns the main group's hard state, which frames without a group repeat.
-    fn main_hard_state(&self) -> HardState {
-        self.groups.get(GroupId::MAIN).map(|log| log.state.read().hard_state).unwrap_or_default()
+    /// Returns the oldest segment that the log needs, according to its last record.
+    fn first_segment(&self) -> u64 {
+        self.segments.front().unwrap_or(self.staged.segment()).sequence()
+    }
+
+    /// Returns the oldest segment that the log needs now.
+    fn first_needed(&self) -> u64 {
+        self.groups.first_needed(self.staged.segment().sequence())
     }
 
     /// Writes the staged frames, makes them durable, and publishes them to readers.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk had no room for the whole buffer. The buffer is kept, and the next
-    /// flush writes it to the same place again. After any other error, the log has failed for good.
+    /// Returns [`StorageError::Full`] if the disk had no room for them. They stay staged, and the next flush writes them to the
+    /// same place again. After any other error, the log has failed for good.
     pub(super) fn flush(&mut self) -> Result<(), StorageError> {
-        if self.staged.is_empty() {
-            return Ok(());
-        }
+        if self.staged.is_empty() { Ok(()) } else { self.write(self.first_needed()) }
+    }
+
+    /// Makes one write with one flush, and then frees the segments before `first_segment`.
+    ///
+    /// So a segment is released only by a later write than the one that has made it obsolete. If a crash cuts off a copy, the
+    /// original is still there.
+    fn write(&mut self, first_segment: u64) -> Result<(), StorageError> {
         self.is_closed = false;
         let was_half_full = self.staged.is_half_full();
-        self.staged.write().map_err(|error| self.shared.postpone_or_fail(error))?;
-        let published = self.staged.sync().and_then(|()| self.staged.publish(&mut self.groups));
-        let cut = published.map_err(|error| self.shared.fail(error))?;
-        self.retire_segments();
-        for log in cut.into_iter().filter_map(|group| self.groups.get(group)) {
+        let size = self.staged.write(first_segment).map_err(|error| self.shared.postpone_or_fail(error))?;
+        let published =
+            self.staged.segment().sync().and_then(|()| self.staged.publish(size, &mut self.groups));
+        let marked = published.map_err(|error| self.shared.fail(error))?;
+        self.is_confirmed = size.entries == 0;
+        let obsolete = self.segments.partition_point(|segment| segment.sequence() < first_segment);
+        self.background.retire(self.segments.drain(..obsolete).collect());
+        for log in marked.into_iter().filter_map(|group| self.groups.get(group)) {
             let current = log.state.read().mark.snapshot.index;
             self.background.remove_snapshots(log.id, log.take_older_snapshots(current));
         }
@@ -176,65 +187,35 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Records that the last write is durable, unless that is known already.
+    /// Makes a write without frames, if that confirms entries or releases segments. If the disk is full, a later write does this.
     pub(super) fn confirm(&mut self) -> Result<(), StorageError> {
-        if !self.staged.is_empty() || !self.staged.needs_confirmation() {
-            return self.flush();
+        let is_useful = !self.is_confirmed || self.first_needed() > self.first_segment();
+        if !is_useful
+            || !self.staged.is_empty()
+            || !self.staged.has_room(WriteSize::default(), Reserve::ToSeal)
+        {
+            return Ok(());
         }
-        self.staged.confirm_all();
-        self.staged.write().map_err(|error| self.shared.postpone_or_fail(error))?;
-        self.staged.sync().map_err(|error| self.shared.fail(error))?;
-        self.confirm_in_header()
-    }
-
-    /// Records in the segment's header how far the log is durable. The next flush makes that durable too.
-    fn confirm_in_header(&self) -> Result<(), StorageError> {
-        self.staged.confirm_in_header().map_err(|error| self.shared.postpone_or_fail(error))
-    }
-
-    /// Hands the segments that the log no longer needs to the background worker.
-    fn retire_segments(&mut self) {
-        let first = self.groups.first_segment();
-        let needed = self.segments.iter().position(|segment| segment.sequence >= first);
-        let count = needed.unwrap_or(self.segments.len().saturating_sub(1));
-        if count > 0 {
-            debug_assert!(count < self.segments.len(), "the segment that is written is never removed");
-            self.background.retire(self.segments.drain(..count).collect());
+        match self.write(self.first_needed()) {
+            Err(StorageError::Full(_)) => Ok(()),
+            written => written,
         }
     }
 
-    /// Writes a single frame and makes it durable.
+    /// Makes the frame that `stage` stages durable by itself, and confirms it.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk is full. In that case, the log has not changed. After any other
-    /// error, it has failed for good.
-    pub(super) fn write_single_frame(
+    /// Returns [`StorageError::Full`] if the disk is full. The frame then has no effect, unless a crash follows at once. After
+    /// any other error of a write, the log has failed for good.
+    pub(super) fn write_alone(
         &mut self,
-        group: GroupId,
-        hard_state: HardState,
-        metadata: Option<FrameMetadata>,
-        entries: &[Entry],
-        purpose: impl FnOnce(&Self) -> FramePurpose,
+        stage: impl FnOnce(&mut Self) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         self.flush()?;
-        let bytes = frame::frame_bytes(FramePurpose::Gc(Mark::default()), metadata.as_ref(), entries.iter());
-        self.reserve_space(
-            bytes.unwrap_or(u64::MAX),
-            if entries.is_empty() { SEAL_BYTES } else { RESERVE_BYTES },
-        )?;
-        debug_assert!(
-            self.staged.is_empty(),
-            "a single frame shares its write with no other, because it may be discarded"
-        );
-        let purpose = purpose(self);
-        self.staged.put(group, hard_state, purpose, metadata, entries.iter());
-        let flushed = self.flush();
-        if let Err(StorageError::Full(_)) = flushed {
-            // This is the only frame of which a part may be in the file. The next frame overwrites its head, so the
-            // rest has no effect.
-            self.staged.forget();
-        }
-        flushed
+        stage(self)?;
+        self.staged.make_atomic();
+        self.flush().inspect_err(|_| self.staged.forget())?;
+        self.confirm()
     }
 
     /// Makes the snapshot in `mark` the current one, and removes the entries up to its base.
@@ -242,43 +223,28 @@ impl LogWriter {
         &mut self,
         log: &GroupLog,
         hard_state: HardState,
-        metadata: FrameMetadata,
-        mark: Mark,
+        mut mark: Mark,
     ) -> Result<(), StorageError> {
-        self.write_single_frame(log.id, hard_state, Some(metadata), &[], |writer| {
-            let (base, need) = {
-                let state = log.state.read();
-                // The garbage collection of segments, or a repair, may have moved the beginning of the log further than
-                // this in the meantime.
-                let base = if state.base().index > mark.base.index { state.base() } else { mark.base };
-                (base, state.first_needed(base.index, writer.staged.segment().sequence))
-            };
-            FramePurpose::Compact(Mark {
-                base,
-                first_segment: writer.groups.first_needed_with(log, need),
-                ..mark
-            })
+        self.write_alone(|writer| {
+            // The garbage collection of segments, or a repair, may have moved the beginning of the log further in the meantime.
+            mark.base = std::cmp::max_by_key(log.state.read().base(), mark.base, |base| base.index);
+            writer.stage(GroupFrame::new(log.id, hard_state, Change::Compact(mark)), std::iter::empty())
         })
     }
 }
 
 impl Drop for LogWriter {
-    /// Records that the log was closed cleanly. Without this record, recovery could not tell damage to the last write
-    /// from a write that was cut off by a crash.
+    /// Records that the log was closed cleanly, which also confirms the last write.
     fn drop(&mut self) {
-        if self.is_closed || self.shared.has_failed() || self.staged.is_half_written() {
+        if self.is_closed || self.shared.has_failed() {
             return;
         }
         self.staged.forget();
-        if self.staged.has_room(frame::Head::BYTES as u64, frame::Head::BYTES as u64) {
-            self.staged.put_without_entries(GroupId::MAIN, self.main_hard_state(), FramePurpose::Close, None);
-            let closed = self.staged.write().and_then(|()| self.staged.sync());
-            if let Err(error) = closed.and_then(|()| self.staged.confirm_in_header()) {
-                warn!(
-                    self.shared.logger,
-                    "the log could not be closed cleanly, so the next start will check it as after a crash: {error}"
-                );
-            }
+        if let Err(error) = self.write_last(Frame::Close, Reserve::ToSeal) {
+            warn!(
+                self.shared.logger,
+                "the log could not be closed cleanly, so the next start will check it as after a crash: {error}"
+            );
         }
     }
 }

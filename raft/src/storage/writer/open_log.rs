@@ -1,25 +1,30 @@
-//! An open log: its writer behind a lock, and the lock on its directory.
+//! An open log: its writer behind a lock, the lock on its directory, and its background thread.
 
 use std::{
     io,
     ops::{Deref, DerefMut},
     sync::Arc,
+    time::Duration,
 };
 
-use super::{LogWriter, confirmer::Confirmer};
+use super::{LogWriter, background::TaskQueue};
 use crate::{
     consensus::StorageError,
     env::{
+        channel::RecvTimeoutError,
         sync::{Mutex, MutexGuard},
-        thread,
+        thread::{self, JoinHandle},
     },
     storage::{error::OpenError, shared::Shared},
 };
 
+/// The last write of an idle log is confirmed after one or two of these intervals.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The state of an open log.
 pub(crate) struct OpenLog {
     pub(crate) shared: Arc<Shared>,
-    confirmer: Option<Confirmer>,
+    thread: Option<JoinHandle<()>>,
     writer: Arc<Mutex<LogWriter>>,
     // This must be the last field, because fields are dropped in order. Another process may open the log as soon as the
     // lock is released.
@@ -30,15 +35,16 @@ impl OpenLog {
     pub(crate) fn new(writer: LogWriter, lock: Box<dyn Send + Sync>) -> Self {
         Self {
             shared: Arc::clone(&writer.shared),
-            confirmer: None,
+            thread: None,
             writer: Arc::new(Mutex::new(writer)),
             _lock: lock,
         }
     }
 
-    /// Starts the thread that confirms the last write when the log is idle.
-    pub(crate) fn start_confirmer(&mut self) -> io::Result<()> {
-        self.confirmer = Some(Confirmer::start(Arc::clone(&self.writer))?);
+    pub(crate) fn start_thread(&mut self) -> io::Result<()> {
+        let (tasks, writer) = (self.writer.lock().background.delegate(), Arc::clone(&self.writer));
+        let builder = thread::Builder::new().name("log-background".to_owned());
+        self.thread = Some(builder.spawn(move || maintain(&tasks, &writer))?);
         Ok(())
     }
 
@@ -52,6 +58,29 @@ impl OpenLog {
         // thread was waiting.
         self.shared.check()?;
         Ok(Writing(writer))
+    }
+}
+
+impl Drop for OpenLog {
+    fn drop(&mut self) {
+        self.writer.lock().background.close();
+        // A panic was already reported when it happened, and the log does not depend on this thread.
+        let _panicked = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Executes the background tasks, and confirms the last write when the log is idle. Until another write follows it, recovery
+/// cannot tell damage to its entries from a crash that has cut it off.
+fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
+    let mut before = None;
+    while let executed @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {
+        // Whoever has the lock may be waiting for this thread to make a spare file.
+        let Some(mut writer) = executed.err().and_then(|_| writer.try_lock()).map(Writing) else { continue };
+        let end = Some((writer.staged.segment().sequence(), writer.staged.end()));
+        if std::mem::replace(&mut before, end) == end && !writer.shared.has_failed() {
+            // An error has failed the log, and its next user learns that.
+            let _failed = writer.confirm();
+        }
     }
 }
 

@@ -50,7 +50,7 @@
 //!
 //! use bytes::Bytes;
 //! use quorate::{
-//!     Config, DiskOptions, DiskStorage, LogIndex, Membership, Node, NodeId, Options, RestoreError, SnapshotWriter,
+//!     Config, DiskLog, DiskOptions, GroupId, LogIndex, Membership, Node, NodeId, Options, RestoreError, SnapshotWriter,
 //!     StateMachine, TcpOptions, TcpTransport, transport::tcp::Identity,
 //! };
 //! use slog::{Discard, Logger, o};
@@ -89,7 +89,8 @@
 //! let (mut storages, mut transports) = (Vec::new(), Vec::new());
 //! for node in voters {
 //!     let (directory, initial) = (data.join(node.to_string()), Membership::of_voters(voters));
-//!     let storage = DiskStorage::open(directory.join("log"), initial, DiskOptions::default(), logger.clone())?;
+//!     let log = DiskLog::open(directory.join("log"), DiskOptions::default(), logger.clone())?;
+//!     let storage = log.group(GroupId::MAIN, node, initial)?;
 //!     let identity = Identity { cluster: 7, node, incarnation: storage.incarnation() };
 //!     let options = TcpOptions { incarnations: Some(directory.join("incarnations")), ..TcpOptions::default() };
 //!     // Port 0 means any free port. A real node needs a port that its peers know.

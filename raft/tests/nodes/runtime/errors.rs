@@ -48,8 +48,8 @@ fn main_prints_the_words_of_an_error() {
     assert_eq!(of_start(config(), options), "max_pending_requests is 0: give it at least one");
     let nobody = Config { id: NodeId(0), ..config() };
     assert_eq!(of_start(nobody, Options::default()), "a node's id cannot be 0: number nodes from 1");
-    let error = OpenError::SegmentTooSmall { bytes: 1, min: 2 };
-    assert_eq!(printed(error), "segment_bytes is 1: it must be at least 2");
+    let error = OpenError::SegmentSize(1);
+    assert_eq!(printed(error), "segment_bytes is 1: it must be from 16 KiB to 32 GiB");
     let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
     assert_eq!(printed(options.validate().unwrap_err()), "max_connections is 0: give it at least one");
 }

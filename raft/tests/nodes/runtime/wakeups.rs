@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorate::{
-    Config, DiskOptions, DiskStorage, Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Membership,
-    Message, Node, NodeId, Options, Outcome, StorageWriter, Term, Transport, runtime::ApplyOn,
+    Config, DiskLog, DiskOptions, Entries, Entry, EntryId, Envelope, GroupId, LogIndex, MemStorage,
+    Membership, Message, Node, NodeId, Options, Outcome, StorageWriter, Term, Transport, runtime::ApplyOn,
 };
 use slog::{Discard, Logger, o};
 
@@ -66,8 +66,8 @@ fn in_each_way(test: impl Fn(Alone)) {
         test(Alone::new(MemStorage::with_voters(voters()), apply_on));
         let directory = tempfile::tempdir().unwrap();
         let initial_members = Membership::of_voters(voters());
-        let storage =
-            DiskStorage::open(directory.path(), initial_members, DiskOptions::default(), logger()).unwrap();
+        let log = DiskLog::open(directory.path(), DiskOptions::default(), logger()).unwrap();
+        let storage = log.group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
         test(Alone::new(storage, apply_on));
     }
 }

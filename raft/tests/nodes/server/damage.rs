@@ -227,11 +227,8 @@ fn write_beside_documents(server: &Server<Words>, directory: &Path, address: &st
     });
     assert_eq!(server.report().readiness_failures().count(), 0);
     let segments = log_files(directory, "segment-").len();
-    assert!(!COPIES_FORWARD || segments <= 12, "the log has {segments} segments of 1 MiB");
+    assert!(segments <= 12, "the log has {segments} segments of 1 MiB");
 }
-
-/// Whether the log copies the entries of a group forward if that makes no snapshots. It does not do so yet.
-const COPIES_FORWARD: bool = false;
 
 #[test]
 fn a_state_that_cannot_be_saved_is_a_condition_of_its_group_alone() {

@@ -149,10 +149,12 @@ fn expect_keys(plan: &Plan, count: usize) {
     assert!(server.read(|words| words.0.clone()).unwrap() == expected, "{plan}");
 }
 
-/// Overwrites three pages with zeros, from the entry of this key on. No index says what the first one held.
+/// Overwrites three pages with zeros, from the entry of this key on, and the whole index zone.
 fn make_gap(directory: &Path, number: usize) {
     let (segment, at) = find_in_log(directory, &key(number));
-    edit(&segment, |bytes| bytes[at..at + 3 * 4096].fill(0));
+    edit(&segment, |bytes| {
+        [0..bytes.len() / 8, at..at + 3 * 4096].into_iter().for_each(|range| bytes[range].fill(0));
+    });
 }
 
 #[test]
@@ -190,7 +192,7 @@ fn a_recovery_stops_at_an_entry_that_is_intact_nowhere_and_needs_consent() {
     });
     let cut_short = plan_after(data, [one, three], |[one, _]| {
         let (segment, _) = find_in_log(one, &key(0));
-        edit(&segment, |bytes| bytes.truncate(3 * 4096));
+        edit(&segment, |bytes| bytes.truncate(4096));
     });
     let gap = plan_after(data, [one], |[one]| make_gap(one, 40));
     let cases = [

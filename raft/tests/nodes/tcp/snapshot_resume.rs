@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate::{
-    DiskOptions, DiskStorage, Envelope, Membership, Message, NodeId, Ready, Snapshot, Storage as _,
+    DiskLog, DiskOptions, Envelope, GroupId, Membership, Message, NodeId, Ready, Snapshot, Storage as _,
     StorageWriter as _, TcpOptions, Term,
 };
 
@@ -58,7 +58,8 @@ fn assert_whole(snapshot: Box<Snapshot>, byte: u8) {
     let folder = tempfile::tempdir().unwrap();
     let open = || {
         let initial_members = Membership::of_voters([1, 2].map(NodeId));
-        DiskStorage::open(folder.path(), initial_members, DiskOptions::default(), logger()).unwrap()
+        let log = DiskLog::open(folder.path(), DiskOptions::default(), logger()).unwrap();
+        log.group(GroupId::MAIN, NodeId(2), initial_members).unwrap()
     };
     let ready = Ready { snapshot: Some(snapshot), must_sync: true, ..Ready::default() };
     open().write(&ready).unwrap();

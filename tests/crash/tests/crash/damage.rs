@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    ops::RangeInclusive,
+    ops::{Range, RangeInclusive},
     os::unix::fs::FileExt as _,
     path::PathBuf,
     thread,
@@ -13,11 +13,13 @@ use crash::{
     registers::{Command, Registers},
     servers::Servers,
 };
-use quorate::Client;
+use quorate::{Client, storage::inspect};
 use tempfile::TempDir;
 
 /// How long something may take on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+const PAGE: usize = 4096;
 
 struct Cluster {
     servers: Servers,
@@ -33,8 +35,14 @@ const fn value(register: u64) -> u64 {
 impl Cluster {
     /// Starts three servers, which all have the first ten registers.
     fn new() -> Self {
+        Self::with(&[])
+    }
+
+    /// Like [`new`](Self::new), with these arguments for the servers.
+    fn with(arguments: &[&str]) -> Self {
+        let arguments = arguments.iter().map(ToString::to_string).collect();
         let (directory, program) = (tempfile::tempdir().unwrap(), env!("CARGO_BIN_EXE_crash-test").into());
-        let servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();
+        let servers = Servers::new(program, directory.path().to_owned(), 3, arguments).unwrap();
         let client = Client::builder(servers.member_addresses()).timeout(TIMEOUT).connect();
         let mut cluster = Self { servers, client, _directory: directory };
         cluster.start(&[1, 2, 3]);
@@ -70,6 +78,25 @@ impl Cluster {
             }
         }
         assert!(flipped > 0, "n{id} has no entry with register {register}");
+    }
+
+    /// Returns the path and the contents of the segment that a server is writing.
+    fn last_segment(&self, id: u64) -> (PathBuf, Vec<u8>) {
+        let files = fs::read_dir(self.servers.data(id).join("log")).unwrap().map(|file| file.unwrap().path());
+        let path = files.filter(|path| path.to_string_lossy().contains("segment-")).max().unwrap();
+        (path.clone(), fs::read(path).unwrap())
+    }
+
+    /// Returns the number of the page in the last segment that has the entry of this register.
+    fn page_of(&self, id: u64, register: u64) -> Option<usize> {
+        let encoded = value(register).to_be_bytes();
+        self.last_segment(id).1.windows(encoded.len()).position(|bytes| bytes == encoded).map(|at| at / PAGE)
+    }
+
+    /// Fills these pages of the last segment with `byte`.
+    fn fill(&self, id: u64, pages: Range<usize>, byte: u8) {
+        let file = fs::File::options().write(true).open(self.last_segment(id).0).unwrap();
+        file.write_all_at(&vec![byte; pages.len() * PAGE], (pages.start * PAGE) as u64).unwrap();
     }
 
     fn snapshots(servers: &Servers, id: u64) -> Vec<PathBuf> {
@@ -179,4 +206,78 @@ fn running_servers_send_their_states_instead_of_damaged_snapshots() {
     cluster.kill(&[1, 2, 3]);
     cluster.start(&[1, 2, 3]);
     cluster.await_registers(&[1, 2, 3], 600);
+}
+
+/// Lets n1 and n2 acknowledge writes without n3, kills them, and lets `damage` change the last segment of n2. That gets the page
+/// with the last entry, and the segment as it was 20 writes earlier. Nothing may be lost if n1 starts last.
+fn start_the_intact_server_last(damage: impl Fn(&Cluster, usize, &[u8]), warning: &str) {
+    let mut cluster = Cluster::new();
+    cluster.kill(&[3]);
+    let mut last = 10;
+    let (page, earlier) = loop {
+        let (path, earlier) = cluster.last_segment(2);
+        cluster.write(last + 1..=last + 20);
+        last += 20;
+        if let Some(page) =
+            cluster.page_of(2, last).filter(|page| *page > 3 && path == cluster.last_segment(2).0)
+        {
+            break (page, earlier);
+        }
+    };
+    cluster.kill(&[1, 2]);
+    damage(&cluster, page, &earlier);
+    cluster.start(&[2, 3]);
+    cluster.await_line(2, warning);
+    cluster.start(&[1]);
+    cluster.await_registers(&[1, 3], last);
+}
+
+#[test]
+fn a_server_whose_last_two_pages_are_zero_waits_for_the_one_that_has_them() {
+    start_the_intact_server_last(
+        |cluster, page, _| cluster.fill(2, page - 1..page + 1, 0),
+        "has it intact. Start n",
+    );
+}
+
+#[test]
+fn a_server_that_has_lost_all_its_recent_writes_does_not_start() {
+    let damage = |cluster: &Cluster, _, earlier: &[u8]| {
+        let now = cluster.last_segment(2).1;
+        let pages = now.chunks(PAGE).zip(earlier.chunks(PAGE)).enumerate();
+        pages
+            .filter(|(_, (now, earlier))| now != earlier)
+            .for_each(|(page, _)| cluster.fill(2, page..page + 1, 0));
+    };
+    start_the_intact_server_last(damage, "is damaged at offset");
+}
+
+#[test]
+fn a_lost_page_before_a_torn_write_is_not_taken_for_a_part_of_it() {
+    let damage = |cluster: &Cluster, page, _: &[u8]| {
+        cluster.fill(2, page..page + 1, 0);
+        cluster.fill(2, page + 1..page + 2, b'x');
+    };
+    start_the_intact_server_last(damage, "has it intact. Start n");
+}
+
+#[test]
+fn running_servers_start_again_after_they_have_repaired_one_range_after_another() {
+    let mut cluster = Cluster::with(&["--scrub"]);
+    cluster.write(11..=70);
+    cluster.await_registers(&[1, 2, 3], 70);
+    // The data zone begins with the third page, so the last range has both copies of the first records.
+    for pages in [2..3, 3..4, 2..6, 0..4] {
+        for id in [2, 3] {
+            cluster.fill(id, pages.clone(), 0);
+        }
+        for id in [2, 3] {
+            cluster.await_until("the log is repaired", |servers| {
+                !inspect(&servers.data(id).join("log")).unwrap().is_damaged()
+            });
+        }
+    }
+    cluster.kill(&[1, 2, 3]);
+    cluster.start(&[2, 3]);
+    cluster.await_registers(&[2, 3], 70);
 }

@@ -66,6 +66,8 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/used_copies_are_deleted.json"), "recovery deleted the copies that it used"),
     (include_str!("plans/last_copy_is_on_a_removed_server.json"), "the checker counted on a former member"),
     (include_str!("plans/forwarders_wait_for_each_other.json"), FORWARDERS_WAIT_FOR_EACH_OTHER),
+    (include_str!("plans/torn_write_waits_for_a_lost_server.json"), "a repair waited for a replaced server"),
+    (include_str!("plans/unreadable_segment_is_not_sealed.json"), "the next segment was lost unnoticed"),
 ];
 
 /// The only server of a group was down. Two others filled their connections to each other with their own commands for that
@@ -82,8 +84,8 @@ const REPAIR_OUTLIVES_ITS_ENTRY: &str = "a restart would have found a repaired e
 /// A server that had just joined crashed while it opened its log.
 const EMPTY_LOG_IS_CREATED_AGAIN: &str = "a server replaced its own log, and then refused the new one";
 
-/// A bad page took the seal of a segment and its last frames. When the segment was sealed again, an index took the place of
-/// the trailer.
+/// A bad page took the seal of a segment and its last frames. When the segment was sealed again, that overwrote the only
+/// record of these frames.
 const SEAL_OVERWRITES_THE_ONLY_RECORD: &str = "a log did not open any more after it had been repaired";
 
 /// The last entry of a follower was damaged just after its start. The others had compacted their logs exactly up to it, so

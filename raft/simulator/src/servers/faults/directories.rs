@@ -6,15 +6,19 @@ use std::{
     time::Duration,
 };
 
-use quorate::storage::{FileSystem as _, OpenMode};
+use quorate::{
+    internals::LogContents,
+    storage::{FileSystem as _, OpenMode},
+};
 
 use super::damage::{
     copies::{promises, read_log},
-    places::PAGE,
+    places::Defect,
 };
 use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
+    random::Random,
     servers::{
         Abort, ServerCluster, Step,
         api::{Bootstrap, DIRECTORY},
@@ -27,53 +31,35 @@ use crate::{
 /// Damage to one file.
 #[derive(Debug)]
 pub(super) enum Damage {
-    FlipBit { path: PathBuf, offset: u64, bit: u8 },
-    ZeroTwoPages { path: PathBuf, offset: u64 },
+    Defect(Defect),
     Truncate { path: PathBuf, size: u64 },
     Delete { path: PathBuf },
 }
 
 impl Damage {
-    /// Chooses any damage to any file of a server's directory, except for the user's own files in `states`. Zeros at the
-    /// end of a file are left out, because most of a log file is not written yet.
-    fn choose(disk: &SimulatedFileSystem, choice: u64) -> Option<Self> {
-        let length = |path: &PathBuf| {
-            let contents = disk.contents(path).ok()?;
-            contents.iter().rposition(|byte| *byte != 0).map(|last| last as u64 + 1)
-        };
-        let is_used = |path: &PathBuf| {
-            let name = path.strip_prefix(DIRECTORY).ok().and_then(Path::to_str);
-            name.is_some_and(|name| !name.starts_with("damaged-") && !name.starts_with("states"))
-        };
-        let all = disk.files().into_iter().filter(is_used);
-        let all: Vec<_> = all.filter_map(|path| length(&path).map(|length| (path, length))).collect();
-        let file = usize::try_from(choice % all.len().max(1) as u64).ok()?;
-        let (path, length) = all.into_iter().nth(file)?;
-        let choice = choice.rotate_right(16);
-        let (offset, bit) = (choice % length, u8::try_from((choice >> 40) % 8).ok()?);
-        Some(match (choice >> 44) % 4 {
+    /// Chooses any damage to any file of a server's directory, except for the user's own files in `states`.
+    fn choose(disk: &SimulatedFileSystem, log: &LogContents, random: &mut Random) -> Option<Self> {
+        let defect = if random.per_mille(300) {
+            Defect::in_small_file(disk, random)
+        } else {
+            Defect::choose(disk, log, random)
+        }?;
+        let (size, path) = (disk.contents(&defect.path).ok()?.len() as u64, defect.path.clone());
+        Some(match random.below(4) {
             0 => Self::Delete { path },
-            1 => Self::Truncate { path, size: offset },
-            2 => Self::ZeroTwoPages { path, offset: offset.saturating_sub(PAGE) },
-            _ => Self::FlipBit { path, offset, bit },
+            1 => Self::Truncate { path, size: random.below(size) },
+            _ => Self::Defect(defect),
         })
     }
 
-    /// Returns whether the server can still tell what it has lost, on a disk with this damage.
-    fn is_repairable(&self, disk: &SimulatedFileSystem) -> bool {
-        let (Self::FlipBit { path, .. }
-        | Self::ZeroTwoPages { path, .. }
-        | Self::Truncate { path, .. }
-        | Self::Delete { path }) = self;
-        path.starts_with(Path::new(DIRECTORY).join("log")) && read_log(disk).is_ok()
+    fn is_in_log(&self) -> bool {
+        let (Self::Defect(Defect { path, .. }) | Self::Truncate { path, .. } | Self::Delete { path }) = self;
+        path.starts_with(Path::new(DIRECTORY).join("log"))
     }
 
     fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<()> {
         match self {
-            Self::FlipBit { path, offset, bit } => disk.flip_bit(path, *offset, *bit),
-            Self::ZeroTwoPages { path, offset } => {
-                disk.zero_page(path, *offset).and_then(|()| disk.zero_page(path, offset + PAGE))
-            }
+            Self::Defect(defect) => defect.apply(disk).map(drop),
             Self::Truncate { path, size } => {
                 let file = disk.open(path, OpenMode::ReadWrite)?;
                 file.set_size(*size).and_then(|()| file.sync_all())
@@ -85,26 +71,25 @@ impl Damage {
     }
 }
 
+/// Returns a copy of a disk that nobody uses, with damage in one or two places of the server's directory.
+pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(SimulatedFileSystem, Vec<Damage>)> {
+    let (copy, mut random) = (disk.fork(choice), Random::new(choice, "defects"));
+    let log = read_log(disk).map_err(|_| Abort::Skipped("its log is damaged already"))?;
+    let damage: Vec<_> =
+        (0..=random.below(2)).filter_map(|_| Damage::choose(disk, &log, &mut random)).collect();
+    require(
+        !damage.is_empty() && damage.iter().all(|it| it.apply(&copy).is_ok()),
+        "the file cannot be damaged",
+    )?;
+    Ok((copy, damage))
+}
+
 /// Returns a copy of a disk as a power failure would leave it.
 pub(super) fn after_power_failure(disk: &SimulatedFileSystem, seed: u64) -> SimulatedFileSystem {
     let copy = disk.fork(seed);
     copy.stop_failing();
     copy.restart();
     copy
-}
-
-/// Returns a copy of a disk that nobody uses, in which a file of the server's directory is damaged.
-///
-/// If the last write is lost together with its trailer, the log looks as if it had ended earlier. The server would forget
-/// what it has promised, and no implementation of Raft survives that. So this returns an error instead.
-pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(SimulatedFileSystem, Damage)> {
-    let damage = Damage::choose(disk, choice).ok_or(Abort::Skipped("its directory is empty"))?;
-    let copy = disk.fork(choice);
-    require(damage.apply(&copy).is_ok(), "the file cannot be damaged")?;
-    let logs = read_log(disk).ok().zip(read_log(&copy).ok());
-    let is_forgetful = logs.is_some_and(|(before, after)| promises(&before) != promises(&after));
-    require(!is_forgetful, "a log that ends early takes back what was promised")?;
-    Ok((copy, damage))
 }
 
 impl ServerCluster {
@@ -147,11 +132,19 @@ impl ServerCluster {
         self.check_can_lose_data(at)?;
         let node = self.hosts[at].status().ok_or(Abort::Skipped("it is not running"))?.node;
         // The damage is judged by what is on the disk now, so no later power failure may take anything from it.
-        let disk = after_power_failure(&self.hosts[at].machine.disk(), choice);
-        let (disk, damage) = damaged(&disk, choice)?;
+        let (durable, promised) =
+            (self.hosts[at].machine.disk(), |disk| read_log(disk).map(|log| promises(&log)));
+        let torn = after_power_failure(&durable, choice);
+        let (disk, damage) = damaged(&torn, choice)?;
         self.context.note(format!("m{}: {damage:?}", at + 1));
+        let (found, allowed) = (promised(&disk), [&durable, &torn].map(promised));
+        if found.is_ok() && !allowed.contains(&found) {
+            let message =
+                format!("{damage:?} silently changes the log of m{} from {allowed:?} to {found:?}", at + 1);
+            return Err(self.violate(0, "durability", message));
+        }
         self.hosts[at].options.rejoins = rejoins;
-        if damage.is_repairable(&disk) {
+        if found.is_ok() && damage.iter().all(Damage::is_in_log) {
             // Rejoining is the last resort, so the server must keep its node id even if it may rejoin.
             self.replace_disk(at, disk, Directory::Of(node), downtime);
         } else {

@@ -24,6 +24,7 @@ mod directories;
 pub(super) mod disaster;
 pub(super) mod divergence;
 pub(super) mod greed;
+pub(super) mod growth;
 mod health;
 mod idleness;
 pub(super) mod network;

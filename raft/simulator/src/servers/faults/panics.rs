@@ -40,6 +40,9 @@ const MESSAGE: &str = "a planted bug";
 /// How long a server that has applied the command stays down. An operator overrides it after the first refusal.
 const DOWNTIME: Duration = Duration::from_secs(15);
 
+/// How long a late operator leaves a failure alone.
+const LATE: Duration = Duration::from_secs(10);
+
 thread_local! {
     /// The planted commands by their numbers. All simulated threads run on this real thread.
     static PLANTED: RefCell<BTreeMap<u64, Planted>> = const { RefCell::new(BTreeMap::new()) };
@@ -179,9 +182,12 @@ impl ServerCluster {
 
     pub(in crate::servers) fn tick_failures(&mut self) {
         let now = self.now();
-        for sender in self.failures.senders.extract_if(.., |sender| sender.is_finished()) {
+        for sender in self.failures.senders.extract_if(.., |sender| sender.is_finished()).collect::<Vec<_>>()
+        {
             sender.kill();
-            self.failures.due = now + 2 * STATUS_INTERVAL;
+            // Sometimes the operator is late, and other groups write beside the failed one for a long time.
+            let is_late = self.wanted_groups().len() > 1 && self.random.per_mille(300);
+            self.failures.due = now + if is_late { LATE } else { 2 * STATUS_INTERVAL };
         }
         if let Some((_, at, number, downtime)) = self.failures.crash.take_if(|(due, ..)| *due <= now) {
             self.context

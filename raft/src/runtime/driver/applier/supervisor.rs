@@ -46,6 +46,9 @@ pub(crate) trait Supervisor<S: StateMachine>: Send {
     /// Returns the node's log, and its snapshot if it has one.
     fn stored(&self) -> Result<(Box<dyn Storage>, Option<Snapshot>), StorageError>;
 
+    /// Returns whether an entry or the snapshot in the node's log is damaged.
+    fn has_damage(&self) -> bool;
+
     /// Makes the state machine what it was before the node loaded it at its start.
     fn begin_reload(&mut self, machine: &mut S) -> Result<(), StateError>;
 
@@ -113,7 +116,14 @@ impl<S: StateMachine> Applier<S> {
     pub(super) fn end_entries(&mut self, last: LogIndex) -> Result<(), StopReason> {
         let machine = &mut self.state_machine;
         if self.supervisor.as_mut().is_some_and(|supervisor| supervisor.on_entries(machine, last)) {
-            self.reload(last)?;
+            let reloaded = self.reload(last);
+            if reloaded.is_err() && self.supervisor.as_ref().is_some_and(|supervisor| supervisor.has_damage())
+            {
+                let reason =
+                    "its state cannot be loaded from damaged data; start this server again to repair it";
+                return Err(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
+            }
+            reloaded?;
         }
         // This happens before anybody is answered.
         let reached = self.halt().map_or(last.0, |failure| failure.index.saturating_sub(1));

@@ -38,7 +38,7 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
     let disks: [Disk; 3] = std::array::from_fn(|_| Disk::default());
     let servers = start::<3>(std::array::from_fn(|at| {
         let builder = server(data.path(), &addresses[at]).cluster(&addresses);
-        builder.file_system(Arc::new(disks[at].clone())).logger(log.logger())
+        builder.configure(|config| config.disk.file_system = Arc::new(disks[at].clone())).logger(log.logger())
     }));
     let (servers, admin) = (servers.map(|server| server.unwrap().with_timeout(PATIENCE)), admin(&addresses));
     await_health(&admin, Some(1), &[]);
@@ -142,7 +142,8 @@ fn l3_server_whose_directory_is_gone_acknowledges_nothing_and_says_why() {
 #[test]
 fn l3_directory_without_permissions_is_no_full_disk() {
     let (data, [address], disk) = (tempfile::tempdir().unwrap(), free_addresses(), Disk::default());
-    let builder = server(data.path(), &address).file_system(Arc::new(disk.clone()));
+    let builder =
+        server(data.path(), &address).configure(|config| config.disk.file_system = Arc::new(disk.clone()));
     let server = builder.start(Words::default()).unwrap().with_timeout(PATIENCE);
     disk.is_protected.store(true, Ordering::Relaxed);
     // No command is sent yet, so only the probe can find it.

@@ -80,7 +80,10 @@ fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
 fn l6_promotion_of_a_stalled_learner_says_why_it_waits_and_is_cancelled_or_refused() {
     let (data, [first, second], disk) = (tempfile::tempdir().unwrap(), free_addresses(), Disk::default());
     let voter = server(data.path(), &first).start(Words::default()).unwrap().with_timeout(PATIENCE);
-    let builder = server(data.path(), &second).join(&first).learner().file_system(Arc::new(disk.clone()));
+    let builder = server(data.path(), &second)
+        .join(&first)
+        .learner()
+        .configure(|config| config.disk.file_system = Arc::new(disk.clone()));
     let learner = builder.start(Words::default()).unwrap();
     voter.add(&second).wait(PATIENCE).unwrap();
     // The promotion cannot end before the learner has started this group too.

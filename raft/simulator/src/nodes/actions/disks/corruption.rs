@@ -1,23 +1,17 @@
 //! Decides what a damaged log should be able to recover.
 //!
-//! If the last record of a log is damaged, it looks like a write that a crash has torn, and the log is opened without
-//! it. If that write was acknowledged, the node has forgotten what it promised, and no implementation of Raft survives
-//! that. So the simulator does not cause such damage. In every other place, the log must either detect the damage or
-//! not be affected by it.
+//! If an entry in the last write of a log is damaged, it looks like a write that a crash has torn. A node without a server cannot
+//! ask the others for it, so its log is opened without that write. If it was acknowledged, the node has forgotten what it promised.
+//! So the simulator does not cause such damage. In every other place, the log must either detect the damage or not be affected by it.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::PathBuf;
 
 use bytes::Bytes;
-use slog::{Discard, Logger, o};
-
-use crate::{disk::SimulatedFileSystem, nodes::DIRECTORY};
 use quorate::{
-    Entries, Membership, RaftState, Storage as _, StorageWriter as _,
-    storage::{DiskOptions, DiskStorage},
+    DiskLog, Entries, GroupId, Membership, NodeId, RaftState, Storage as _, StorageWriter as _, logging,
 };
+
+use crate::{disk::SimulatedFileSystem, nodes::DIRECTORY, plan::NodeSettings};
 
 /// The position of one bit on a disk.
 pub(crate) struct BitPosition {
@@ -60,18 +54,18 @@ impl BitPosition {
     }
 }
 
-/// Compares the damaged log in `directory` with the log before that. Opens copies of both.
+/// Compares the damaged log of `node` with the log before that. Opens copies of both.
 pub(crate) fn effect(
     before: &SimulatedFileSystem,
     after: &SimulatedFileSystem,
-    directory: &str,
-    options: DiskOptions,
+    node: NodeId,
+    settings: &NodeSettings,
 ) -> Effect {
     let contents = |files: &SimulatedFileSystem| {
         let copy = files.fork(1);
         // The faults that affect the process at the moment have nothing to do with the contents of the log.
         copy.stop_failing();
-        contents(copy, directory, options)
+        contents(&copy, node, settings)
     };
     match (contents(before), contents(after)) {
         (Some(before), Some(after)) if before == after => Effect::Sound,
@@ -88,11 +82,9 @@ pub(crate) fn effect(
 type Log = (u64, RaftState, Entries, Option<Bytes>);
 
 /// Returns all the contents of the log on a disk, or `None` if any part of it cannot be read.
-fn contents(files: SimulatedFileSystem, directory: &str, options: DiskOptions) -> Option<Log> {
-    let logger = Logger::root(Discard, o!());
-    let storage =
-        DiskStorage::open_in(Arc::new(files), Path::new(directory), Membership::default(), options, logger)
-            .ok()?;
+fn contents(files: &SimulatedFileSystem, node: NodeId, settings: &NodeSettings) -> Option<Log> {
+    let log = DiskLog::open(DIRECTORY, settings.disk_options(files, 0), logging::discard()).ok()?;
+    let storage = log.group(GroupId::MAIN, node, Membership::default()).ok()?;
     let reader = storage.reader();
     let (first, last) = (reader.first_index().ok()?, reader.last_index().ok()?);
     let entries =

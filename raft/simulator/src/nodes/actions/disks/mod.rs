@@ -9,7 +9,7 @@ use super::Done;
 use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
-    nodes::{DIRECTORY, NodeCluster},
+    nodes::NodeCluster,
     plan::{PowerLoss, Target},
     workload::Workload,
 };
@@ -59,7 +59,7 @@ impl<W: Workload> NodeCluster<W> {
         let Some(spot) = corruption::choose(&files, choice) else { return Err("its disk is empty") };
         let before = files.fork(1);
         spot.flip(&files);
-        match corruption::effect(&before, &files, DIRECTORY, self.plan.nodes.disk_options(0)) {
+        match corruption::effect(&before, &files, self.group.nodes[at].id, &self.plan.nodes) {
             corruption::Effect::Sound => {}
             corruption::Effect::Refused => {
                 let id = self.group.nodes[at].id;

@@ -13,9 +13,10 @@ impl Drawing<'_> {
         let corruption = match self.random.below(12) {
             0 => Corruption::AllCopies { choice, are_running: self.random.per_mille(500) },
             1 => {
-                let idle = self.random.duration(Duration::ZERO, Duration::from_secs(2));
+                let idle = self.random.duration(Duration::ZERO, Duration::from_secs(1));
                 Corruption::LastWrite { target, choice, idle }
             }
+            2 => Corruption::BothZones { target, choice },
             _ => return self.scatter(target, choice),
         };
         self.add(self.at, ServerAction::Corrupt(corruption));

@@ -34,6 +34,8 @@ pub(in crate::servers) fn promises(log: &LogContents) -> Vec<(GroupId, HardState
 pub(super) enum Item {
     Entry(GroupId, EntryId),
     Snapshot(GroupId, EntryId),
+    /// One copy of a header or of a record.
+    Copy,
 }
 
 /// The logs of all servers.
@@ -51,6 +53,7 @@ impl Copies {
     pub(super) fn damaged(&self) -> BTreeSet<(usize, Item)> {
         let mut damaged = BTreeSet::new();
         for (at, log) in &self.logs {
+            damaged.extend(log.has_lost_copies.then_some((*at, Item::Copy)));
             for (id, group) in &log.groups {
                 let entries = group.entries.iter().filter(|entry| entry.place.is_none());
                 damaged.extend(entries.map(|entry| (*at, Item::Entry(*id, entry.id))));
@@ -72,7 +75,7 @@ impl Copies {
     }
 
     fn can_repair(&self, owner: usize, item: Item) -> bool {
-        let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item;
+        let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return true };
         let sources = || self.replicas(group).filter(|(at, _)| *at == owner || !self.removed.contains(at));
         let intact = sources().filter(|(_, replica)| !replica.is_snapshot_damaged);
         let snapshot = intact.map(|(_, replica)| replica.snapshot.index).max().unwrap_or_default();
@@ -81,7 +84,7 @@ impl Copies {
             || match item {
                 // If the entries in between are damaged, they are items of their own.
                 Item::Snapshot(..) => copies.any(|(replica, _)| replica.base.index <= snapshot),
-                Item::Entry(..) => {
+                Item::Entry(..) | Item::Copy => {
                     copies.any(|(_, entry)| entry.place.is_some()) || self.is_uncommitted(group, id)
                 }
             }

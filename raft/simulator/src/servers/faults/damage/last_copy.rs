@@ -63,7 +63,7 @@ impl ServerCluster {
         require(self.groups_with_majority(&absent).contains(&0), "the main group needs these servers")?;
         absent.iter().for_each(|at| self.keep_down(*at, PowerLoss::None));
         let defects = self.commit_entry(group, id, majority).and_then(|entry| {
-            self.run_for(CONFIRMATION + idle)?;
+            self.run_for(idle)?;
             Ok((entry, self.defects_in(id, entry, &majority[1..], &mut random)?))
         });
         if let Ok((entry, defects)) = &defects {
@@ -75,6 +75,30 @@ impl ServerCluster {
             self.finish_scenario()?;
         }
         defects.map(drop)
+    }
+
+    /// Damages both copies of some records on a running server. It must notice that, and be able to start again afterwards.
+    pub(super) fn damage_both_zones(&mut self, group: usize, target: Target, choice: u64) -> Step {
+        self.prepare_scenario(group)?;
+        self.require_no_damage()?;
+        let at = self.resolve(group, target)?;
+        let disk = self.hosts[at].machine.disk();
+        let log = read_log(&disk).map_err(|_| Abort::Skipped("it has no log"))?;
+        let mut copies = self.copies();
+        let groups = copies.logs.get_mut(&at).into_iter().flat_map(|log| log.groups.values_mut());
+        groups.flat_map(|group| &mut group.entries).for_each(|entry| entry.place = None);
+        require(copies.lost().is_empty(), "it has the only copy of an entry")?;
+        self.apply_defect(at, &Defect::in_both_zones(&log, &mut Random::new(choice, "defects")));
+        for _ in 0..30 {
+            self.run_for(Duration::from_secs(1))?;
+            if read_log(&disk).is_ok() {
+                self.context.count(Count::LogsEvacuated);
+                self.await_repairs()?;
+                self.crash(at, PowerLoss::Whole, RESTART_AFTER);
+                return self.finish_scenario();
+            }
+        }
+        Err(self.violate(0, REPAIR, format!("m{} runs with a log from which it could not start", at + 1)))
     }
 
     /// Ends all faults, and returns the id of the group.
@@ -126,6 +150,7 @@ impl ServerCluster {
             let log = log.ok_or(Abort::Skipped("the record of the entry is damaged too"))?;
             let is_hit = find(&log.groups[&group], entry).is_some_and(|entry| entry.place.is_none());
             require(is_hit, "the page has only zeros of the entry")?;
+            // If another server has the entry, it may be unconfirmed here. Later entries may be on no other server.
             let mut unconfirmed =
                 log.groups.iter().flat_map(|(id, it)| it.unconfirmed.iter().map(|index| (*id, *index)));
             require(

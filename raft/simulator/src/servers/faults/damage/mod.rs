@@ -1,9 +1,9 @@
 //! Damages the files of servers, which must repair them without an operator as long as an intact copy of each committed
 //! entry exists.
 //!
-//! Each defect is first tried on a copy of the disk, and is left out if it would destroy the last intact copy, or a frame
-//! together with its record in an index. A later fault may still do that: a server with the last copy is removed, or a power
-//! failure tears the trailer of a damaged page. Then the damage is taken back, and the simulation goes on.
+//! Each defect is first tried on a copy of the disk, and is left out if it would destroy the last intact copy, or both
+//! copies of a record. A later fault may still do that: a server with the last copy is removed, or a power failure tears a write
+//! next to a damaged page. Then the damage is taken back, and the simulation goes on.
 //!
 //! | file | |
 //! |---|---|
@@ -18,7 +18,7 @@ pub(super) mod places;
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use self::{
-    copies::{Copies, Item, promises, read_log},
+    copies::{Copies, Item, find, promises, read_log},
     places::{Defect, Kind, is_small_file},
 };
 use crate::{
@@ -56,6 +56,8 @@ pub(in crate::servers) struct Repairs {
     incomplete_at: Duration,
     /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
     removed: BTreeSet<usize>,
+    /// The hosts that had damage, and have to show that they start again.
+    hit: BTreeSet<usize>,
     /// Whether a scenario has damaged the last copy of an entry on purpose.
     is_loss_intended: bool,
 }
@@ -68,6 +70,9 @@ impl ServerCluster {
             }
             Corruption::AllCopies { choice, are_running } => {
                 self.while_idle(|cluster| cluster.damage_all_copies(group, choice, are_running))
+            }
+            Corruption::BothZones { target, choice } => {
+                self.while_idle(|cluster| cluster.damage_both_zones(group, target, choice))
             }
             Corruption::LastWrite { target, choice, idle } => {
                 self.while_idle(|cluster| cluster.damage_last_write(group, target, choice, idle))
@@ -90,7 +95,7 @@ impl ServerCluster {
         }
         let hosts =
             targets.iter().map(|target| self.resolve(group, *target)).collect::<Step<BTreeSet<_>>>()?;
-        // The end of these logs is whole: no write is torn, and the trailer describes the last one.
+        // The end of these logs is whole: no write is torn.
         let is_whole = |host: &Host| {
             let since =
                 host.running.as_ref().filter(|_| host.status().is_some()).map(|running| running.since);
@@ -103,11 +108,20 @@ impl ServerCluster {
         }
         self.disturb();
         let (mut copies, mut random) = (self.copies(), Random::new(choice, "defects"));
+        // Half of the time, the same entry is hit on all these servers, as far as the cluster must survive that.
+        let replicas: Vec<_> = copies.logs.values().flat_map(|log| &log.groups).collect();
+        let common =
+            random.pick(&replicas).and_then(|(id, replica)| Some((**id, random.pick(&replica.entries)?.id)));
+        let common = common.filter(|_| random.per_mille(500));
         for at in hosts {
-            let mut left = places;
+            let (mut left, mut common) = (places, common);
             for _ in 0..places * ATTEMPTS {
                 let Some(log) = copies.logs.get(&at).filter(|_| left > 0) else { break };
-                if let Some(defect) = Defect::choose(&self.hosts[at].machine.disk(), log, &mut random)
+                let aimed = common.take().and_then(|(group, id)| {
+                    Defect::in_entry(find(log.groups.get(&group)?, id)?, &mut random)
+                });
+                if let Some(defect) =
+                    aimed.or_else(|| Defect::choose(&self.hosts[at].machine.disk(), log, &mut random))
                     && self.is_survivable(at, &defect, &mut copies, whole.contains(&at))?
                 {
                     self.apply_defect(at, &defect);
@@ -133,7 +147,7 @@ impl ServerCluster {
         };
         let log = match read_log(&disk) {
             Ok(log) if promises(&log) == promises(&intact) => log,
-            read if is_first && is_whole && !intact.invalid.contains(&defect.path) => {
+            read if is_first && is_whole && (read.is_ok() || !defect.spans_zones(&disk)) => {
                 let (before, after) = (promises(&intact), read.as_ref().map(promises));
                 let message =
                     format!("{defect:?} alone changes the log of m{} from {before:?} to {after:?}", at + 1);
@@ -155,6 +169,7 @@ impl ServerCluster {
             host.disk_history.has_bad_block |= defect.kind == Kind::Unreadable && host.running.is_some();
             self.context.note(format!("m{}: {defect:?}", at + 1));
             self.context.count(count);
+            self.repairs.hit.insert(at);
         }
     }
 
@@ -199,8 +214,11 @@ impl ServerCluster {
         }
         for (at, item) in damaged.difference(&self.repairs.damaged) {
             self.context.note(format!("m{} has damage in {item:?}", at + 1));
-            let is_entry = matches!(item, Item::Entry(..));
-            self.context.count(if is_entry { Count::EntriesDamaged } else { Count::SnapshotsDamaged });
+            match item {
+                Item::Entry(..) => self.context.count(Count::EntriesDamaged),
+                Item::Snapshot(..) => self.context.count(Count::SnapshotsDamaged),
+                Item::Copy => {}
+            }
         }
         self.repairs.check_at = (!damaged.is_empty()).then(|| self.now() + CHECK_INTERVAL);
         self.repairs.damaged = damaged;
@@ -220,7 +238,7 @@ impl ServerCluster {
             && let Ok(intact) = read_log(&undamaged(&disk))
             && !read_log(&disk).is_ok_and(|log| promises(&log) == promises(&intact))
         {
-            self.undo_damage(at, "a frame is lost together with its record");
+            self.undo_damage(at, "both copies of a record are lost");
         }
     }
 
@@ -274,11 +292,22 @@ impl ServerCluster {
             if is_member { host.machine.disk().damaged_files() } else { Vec::new() }
         };
         let mut hosts = self.wanted();
-        hosts.retain(|at| !damaged(&self.hosts[*at]).is_empty());
+        hosts.retain(|at| self.repairs.hit.contains(at) || !damaged(&self.hosts[*at]).is_empty());
         if hosts.is_empty() {
             return Ok(());
         }
-        hosts.iter().for_each(|at| self.crash(*at, PowerLoss::Whole, RESTART_AFTER));
+        for &at in &hosts {
+            let is_member = matches!(self.hosts[at].directory, Directory::Of(_));
+            if let Some(error) = read_log(&self.hosts[at].machine.disk()).err().filter(|_| is_member) {
+                return Err(self.violate(
+                    0,
+                    REPAIR,
+                    format!("m{} would not start after its repairs: {error}", at + 1),
+                ));
+            }
+            self.crash(at, PowerLoss::Whole, RESTART_AFTER);
+            self.context.count(Count::RestartsAfterRepairs);
+        }
         self.disturb();
         self.heal()?;
         // A damaged record in `applying` is ignored.

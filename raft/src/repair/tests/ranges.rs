@@ -1,0 +1,217 @@
+//! Every range of pages in a small log is lost, misplaced or stale, with and without a torn write.
+
+use std::ops::Range;
+
+use super::{
+    places::{OTHER, busy_log, check_heals, segments, structure},
+    *,
+};
+use crate::consensus::Term;
+
+/// Changes these bytes of a segment.
+type Fault = fn(&mut [u8], Range<usize>);
+
+const FAULTS: [(&str, Fault); 3] = [
+    ("zero", |bytes, range| bytes[range].fill(0)),
+    ("shifted", |bytes, range| {
+        let shifted = [&bytes[PAGE..], &bytes[..PAGE]].concat();
+        bytes[range.clone()].copy_from_slice(&shifted[range]);
+    }),
+    ("from the other half", |bytes, range| {
+        let swapped = [&bytes[bytes.len() / 2..], &bytes[..bytes.len() / 2]].concat();
+        bytes[range.clone()].copy_from_slice(&swapped[range]);
+    }),
+];
+
+/// Returns every range of pages in every segment.
+fn ranges(image: &Image) -> Vec<(OsString, Range<usize>)> {
+    let mut ranges = Vec::new();
+    for (name, bytes) in segments(image) {
+        for start in (0..bytes.len()).step_by(PAGE) {
+            ranges.extend((start + PAGE..=bytes.len()).step_by(PAGE).map(|end| (name.clone(), start..end)));
+        }
+    }
+    ranges
+}
+
+/// Returns whether a range is in both zones of a segment, and may therefore have both copies of a record.
+fn spans_zones(range: &Range<usize>) -> bool {
+    range.start < PAGE && range.end > PAGE
+}
+
+fn try_open(image: &Image) -> Option<Server> {
+    Server::try_open(options(&Observed::default()), image).ok()
+}
+
+/// Returns each state in which a power failure can leave the write that leads from `before` to `after`.
+fn torn(before: &Image, after: &Image) -> Vec<Image> {
+    let (name, new) = segments(after).last().unwrap();
+    let pages = (0..new.len()).step_by(PAGE).map(|start| start..start + PAGE);
+    let changed: Vec<_> = pages.filter(|page| before.0[name][page.clone()] != new[page.clone()]).collect();
+    let image = |arrived: u32| {
+        let mut image = before.clone();
+        for (_, page) in changed.iter().enumerate().filter(|(at, _)| arrived >> at & 1 == 1) {
+            image.0.get_mut(name).unwrap()[page.clone()].copy_from_slice(&new[page.clone()]);
+        }
+        image
+    };
+    (0..1 << changed.len()).map(image).collect()
+}
+
+/// Returns the files after each write of a log with one entry or one vote in each, except for some that fill more than a page.
+fn history(options: DiskOptions, writes: u64) -> Vec<(Image, [u64; 2])> {
+    let directory = tempfile::tempdir().unwrap();
+    let log = DiskLog::open(directory.path(), options, logging::discard()).unwrap();
+    let _other = log.group(OTHER, NodeId(1), members()).unwrap();
+    let (mut storage, mut last) = (log.group(MAIN, NodeId(1), members()).unwrap(), 0);
+    let mut write = |number: u64| {
+        let count = if number % 100 == 9 { 40 } else { 1 };
+        if number % 7 == 6 {
+            let hard_state =
+                Some(HardState { term: Term(number), vote: Some(NodeId(2)), ..HardState::default() });
+            storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
+        } else {
+            append(&mut storage, (last + 1..=last + count).map(|index| (index, number)), 0);
+            last += count;
+        }
+        (Image::of(directory.path()), log.end().1)
+    };
+    (1..=writes).map(&mut write).collect()
+}
+
+#[test]
+fn a_lost_range_heals_if_it_is_in_one_zone_and_is_noticed_otherwise() {
+    let image = Image::written(1, false, busy_log);
+    let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
+    for ((name, range), (kind, fault)) in
+        ranges(&image).iter().flat_map(|range| FAULTS.map(|fault| (range, fault)))
+    {
+        let (mut damaged, place) = (image.clone(), format!("{range:?} of {name:?} is {kind}"));
+        fault(damaged.0.get_mut(name).unwrap(), range.clone());
+        match try_open(&damaged) {
+            Some(own) => check_heals(own, &intact, &peer, &place),
+            None => assert!(spans_zones(range), "{place}"),
+        }
+    }
+}
+
+#[test]
+fn a_repaired_log_survives_the_loss_of_its_other_zone() {
+    let image = Image::written(1, true, busy_log);
+    let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
+    let lose = |mut image: Image, zone: Range<usize>| {
+        let is_segment = |name: &OsString| name.to_string_lossy().starts_with("segment");
+        image
+            .0
+            .iter_mut()
+            .filter(|(name, _)| is_segment(name))
+            .for_each(|(_, bytes)| bytes[zone.clone()].fill(0));
+        Server::open(&image)
+    };
+    let (index, data) = (0..PAGE, PAGE..8 * PAGE);
+    for (first, second) in [(index.clone(), data.clone()), (data, index)] {
+        let mut own = lose(image.clone(), first);
+        own.repairer.round(&own.log, &[MAIN, OTHER], &others([&peer]));
+        check_heals(lose(own.image(), second.clone()), &intact, &peer, &format!("{second:?}"));
+    }
+}
+
+#[test]
+fn a_running_log_heals_any_lost_range_and_would_then_start_again() {
+    let image = Image::written(1, true, busy_log);
+    let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
+    for (name, range) in ranges(&image) {
+        let (mut own, place) = (Server::open(&image), format!("{range:?} of {name:?}"));
+        let mut bytes = own.image().0[&name].clone();
+        bytes[range].fill(0);
+        fs::write(own.directory.path().join(name), bytes).unwrap();
+        for reader in [MAIN, OTHER].map(|group| own.log.reader(group).unwrap().unwrap()) {
+            let _damaged = reader.entries(reader.first_index().unwrap(), LogIndex(u64::MAX), usize::MAX);
+        }
+        let groups = own.log.damaged_groups().unwrap();
+        own.repairer.round(&own.log, &groups, &others([&peer]));
+        // A range without entries is not noticed before the next start.
+        check_heals(if groups.is_empty() { Server::open(&own.image()) } else { own }, &intact, &peer, &place);
+    }
+}
+
+#[test]
+fn a_lost_range_and_a_torn_write_lose_nothing_silently() {
+    let history = history(options(&Observed::default()), 40);
+    // The ninth write has several pages, and the others end at different places in a page.
+    for pair in history.windows(2).skip(7).step_by(8) {
+        let [before, after] = [&pair[0].0, &pair[1].0];
+        let allowed = [before, after].map(|image| structure(&Server::open(image)));
+        for (number, image) in torn(before, after).iter().enumerate() {
+            assert!(allowed.contains(&structure(&Server::open(image))), "a torn write alone is no damage");
+            for ((name, range), (kind, fault)) in
+                ranges(image).iter().flat_map(|range| FAULTS.map(|fault| (range, fault)))
+            {
+                let mut damaged = image.clone();
+                fault(damaged.0.get_mut(name).unwrap(), range.clone());
+                let found = try_open(&damaged).map(|own| structure(&own));
+                assert!(
+                    found.is_none_or(|found| allowed.contains(&found)),
+                    "{range:?} is {kind} in state {number}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_stale_range_is_noticed_unless_a_crash_could_have_left_the_same_files() {
+    let images: Vec<_> =
+        history(options(&Observed::default()), 60).into_iter().map(|(image, _)| image).collect();
+    let (image, name) = (images.last().unwrap(), OsString::from("segment-0000000000000001"));
+    let crashed: Vec<_> = images.windows(2).flat_map(|pair| torn(&pair[0], &pair[1])).collect();
+    let intact = structure(&Server::open(image));
+    for (old, (_, range)) in
+        images.iter().flat_map(|old| ranges(image).into_iter().map(move |range| (old, range)))
+    {
+        let mut stale = image.clone();
+        stale.0.get_mut(&name).unwrap()[range.clone()].copy_from_slice(&old.0[&name][range.clone()]);
+        if try_open(&stale).is_some_and(|own| structure(&own) != intact) {
+            assert!(crashed.iter().any(|crashed| crashed.0[&name] == stale.0[&name]), "{range:?}");
+        }
+    }
+}
+
+#[test]
+fn a_stale_range_is_noticed_if_only_the_head_of_a_torn_write_follows_it() {
+    let history = history(options(&Observed::default()), 40);
+    let (old, name) = (&history[0].0, OsString::from("segment-0000000000000001"));
+    let mut image = history[39].0.clone();
+    let [start, end] = [38, 39].map(|write| usize::try_from(history[write].1[1]).unwrap());
+    let (bytes, stale) = (image.0.get_mut(&name).unwrap(), ..start / PAGE * PAGE);
+    bytes[stale].copy_from_slice(&old.0[&name][stale]);
+    bytes[stale.end..start].fill(0);
+    bytes[start + 16..end + 16].fill(0);
+    assert!(try_open(&image).is_none());
+}
+
+/// These are two ranges, one in each zone.
+#[test]
+fn the_loss_of_all_recent_writes_is_noticed() {
+    let history = history(DiskOptions { segment_bytes: 128 << 10, ..options(&Observed::default()) }, 220);
+    let (image, name) = (&history.last().unwrap().0, OsString::from("segment-0000000000000001"));
+    let (intact, limits) = (structure(&Server::open(image)), [16 << 10, 128 << 10]);
+    for (old, starts) in &history {
+        let lose = |is_lost: &dyn Fn(usize, usize) -> bool| {
+            let mut damaged = image.clone();
+            for (start, limit) in
+                starts.iter().zip(limits).map(|(start, limit)| (usize::try_from(*start).unwrap(), limit))
+            {
+                let bytes = &mut damaged.0.get_mut(&name).unwrap()[..limit];
+                (start / PAGE * PAGE..limit.min(start + (64 << 10)))
+                    .filter(|at| is_lost(*at, start))
+                    .for_each(|at| bytes[at] = 0);
+            }
+            try_open(&damaged).is_none_or(|own| structure(&own) == intact)
+        };
+        let (old, new) = (&old.0[&name], &image.0[&name]);
+        assert!(lose(&|_, _| true), "the pages from {starts:?} on");
+        assert!(lose(&|at, start| at >= start), "the bytes from {starts:?} on");
+        assert!(lose(&|at, _| old[at] != new[at]), "the bytes that have changed since {starts:?}");
+    }
+}

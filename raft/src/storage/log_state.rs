@@ -1,0 +1,314 @@
+//! The durable state of a group, as readers see it: the hard state, the current snapshot, and the position of each
+//! entry.
+//!
+//! A damaged entry stays a part of the log, with its index and its term. Only its payload cannot be read.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    sync::Arc,
+};
+
+use super::{
+    format::{
+        codec::to_usize,
+        entry::{Defect, Position, stored_bytes},
+        record::{Change, GroupFrame, Mark},
+    },
+    segment::Segment,
+};
+use crate::{
+    consensus::{EntryId, HardState, LogIndex, StorageError, Term},
+    util::push_exact::PushExact as _,
+};
+
+/// The entries of a write that cannot be read, by their offsets.
+pub(super) type Defects = BTreeMap<u64, Defect>;
+
+/// The durable state of a group. The default is the state before the group's first frame is replayed.
+#[derive(Default)]
+pub(super) struct LogState {
+    pub(super) hard_state: HardState,
+    pub(super) mark: Mark,
+    /// The entry before the first one in the log.
+    base: EntryId,
+    /// Whether `base` is known. This is false only during a replay that starts in the middle of the group's frames,
+    /// until it reaches the first entries.
+    is_base_known: bool,
+    /// The oldest segment that the group needs, or `None` if no frame has set the beginning of the group's log yet.
+    first_segment: Option<u64>,
+    /// The first entry of each term.
+    terms: VecDeque<EntryId>,
+    /// The entries, in order.
+    parts: VecDeque<Part>,
+    /// The entries that cannot be read.
+    pub(super) damaged: BTreeMap<LogIndex, Defect>,
+    /// The last entry of a snapshot that cannot be read.
+    pub(super) damaged_snapshot: Option<EntryId>,
+}
+
+/// Consecutive entries in one segment, of which there is at least one.
+struct Part {
+    segment: Arc<Segment>,
+    first: LogIndex,
+    positions: Vec<Position>,
+}
+
+impl Part {
+    /// Returns the index after the last entry.
+    fn end(&self) -> u64 {
+        self.first.0 + self.positions.len() as u64
+    }
+
+    fn holds_beyond(&self, index: LogIndex) -> bool {
+        self.end() > index.next().0
+    }
+}
+
+impl LogState {
+    /// Returns the state of a log without entries.
+    pub(super) fn new(mark: Mark) -> Self {
+        Self { base: mark.base, mark, is_base_known: true, ..Self::default() }
+    }
+
+    /// Applies a frame of this group, whose entries begin at `offset` in `segment`.
+    ///
+    /// # Errors
+    /// Returns a description of the problem if the frame does not fit the current state.
+    pub(super) fn apply(
+        &mut self,
+        frame: &GroupFrame,
+        segment: &Arc<Segment>,
+        offset: u64,
+        defects: &Defects,
+    ) -> Result<(), String> {
+        let mut replaced = None;
+        match &frame.change {
+            Change::Install(mark) => {
+                let new = Self { damaged_snapshot: self.damaged_snapshot, ..Self::new(mark.clone()) };
+                replaced = Some(mem::replace(self, new));
+            }
+            Change::Compact(mark) => {
+                self.compact(mark.base)?;
+                self.mark = mark.clone();
+            }
+            Change::Truncate(first) if self.is_base_known => self.truncate(*first),
+            Change::Append | Change::Truncate(_) => {}
+        }
+        if let Some(run) = frame.runs.first() {
+            self.make_room(run.first)?;
+        }
+        for (id, position) in frame.entries(offset) {
+            let defect = defects.get(&position.offset()).copied();
+            // A copy of the log must not lose entries if a crash cuts it off.
+            let original = replaced.as_ref().filter(|old| defect.is_some() && old.contains(id));
+            match original.map(|old| (old.damaged.get(&id.index), old.place(id.index))) {
+                Some((None, Some((segment, position)))) => self.push(id, segment, position, None),
+                Some((defect, _)) => self.push(id, segment, position, defect.copied()),
+                None => self.push(id, segment, position, defect),
+            }?;
+        }
+        self.hard_state = frame.hard_state;
+        if frame.mark().is_some() {
+            let needed = self.parts.iter().map(|part| part.segment.sequence());
+            self.first_segment = Some(needed.fold(segment.sequence(), u64::min));
+        }
+        Ok(())
+    }
+
+    /// Removes the entries that `first` replaces.
+    fn make_room(&mut self, first: EntryId) -> Result<(), String> {
+        if !self.is_base_known {
+            self.begin_before(first.index);
+        }
+        if first.index <= self.hard_state.commit.min(self.last_id().index) {
+            return Err(format!("entry {first} replaces a committed one"));
+        }
+        self.truncate(first.index);
+        Ok(())
+    }
+
+    fn push(
+        &mut self,
+        id: EntryId,
+        segment: &Arc<Segment>,
+        position: Position,
+        defect: Option<Defect>,
+    ) -> Result<(), String> {
+        let last = self.last_id();
+        if id.index.0.checked_sub(1) != Some(last.index.0) || id.index.0 == u64::MAX || id.term < last.term {
+            return Err(format!("entry {id} follows entry {last}"));
+        }
+        if self.terms.back().is_none_or(|run| run.term != id.term) {
+            self.terms.push_exact(id);
+        }
+        match self.parts.back_mut() {
+            Some(part) if Arc::ptr_eq(&part.segment, segment) => part.positions.push(position),
+            _ => self.parts.push_exact(Part {
+                segment: Arc::clone(segment),
+                first: id.index,
+                positions: vec![position],
+            }),
+        }
+        if let Some(defect) = defect {
+            self.damaged.insert(id.index, defect);
+        }
+        Ok(())
+    }
+
+    /// Sets the beginning of the log to `first`, the first entry that the replay has found. The entries before it were
+    /// in segments that have been deleted.
+    fn begin_before(&mut self, first: LogIndex) {
+        let index = first.previous();
+        let is_marked = self.mark.base.index == index;
+        self.base = if is_marked { self.mark.base } else { EntryId { index, term: Term::ZERO } };
+        self.is_base_known = true;
+    }
+
+    /// Removes the entries from `first` on, which a later frame replaces. Their bytes stay in the file.
+    fn truncate(&mut self, first: LogIndex) {
+        if first <= self.base.index {
+            // This happens only during a replay: the earlier entries were in a segment that has been deleted, and were
+            // replaced there.
+            self.base = EntryId { index: first.previous(), term: Term::ZERO };
+        }
+        while let Some(part) = self.parts.back_mut().filter(|part| part.end() > first.0) {
+            let kept = first.0.saturating_sub(part.first.0);
+            if kept > 0 {
+                part.positions.truncate(to_usize(kept));
+                break;
+            }
+            self.parts.pop_back();
+        }
+        while self.terms.back().is_some_and(|run| run.index >= first) {
+            self.terms.pop_back();
+        }
+        self.damaged.split_off(&first);
+    }
+
+    fn compact(&mut self, base: EntryId) -> Result<(), String> {
+        if !self.is_base_known || base.index < self.base.index {
+            // This happens only during a replay: the segments with these entries have been deleted, because of a later
+            // compaction.
+            return Ok(());
+        }
+        if base.index > self.last_id().index {
+            return Err(format!("the log should begin after {base}, but ends at {}", self.last_id()));
+        }
+        self.base = base;
+        while self.parts.front().is_some_and(|part| !part.holds_beyond(base.index)) {
+            self.parts.pop_front();
+        }
+        while self.terms.get(1).is_some_and(|run| run.index <= base.index) {
+            self.terms.pop_front();
+        }
+        self.damaged = self.damaged.split_off(&base.index.next());
+        Ok(())
+    }
+
+    /// Returns whether the log begins where the last mark says. Must be called after all frames were replayed.
+    pub(super) fn is_whole(&mut self) -> bool {
+        if !self.is_base_known {
+            // There are no entries after the mark, and none were kept before it.
+            (self.base, self.is_base_known) = (self.mark.base, true);
+        }
+        self.first_segment.is_some() && self.base == self.mark.base
+    }
+
+    /// The entry before the first one in the log.
+    pub(super) const fn base(&self) -> EntryId {
+        self.base
+    }
+
+    /// Returns the first entry of each term. The first term may have begun before the first entry in the log.
+    pub(super) fn terms(&self) -> impl Iterator<Item = EntryId> {
+        self.terms.iter().copied()
+    }
+
+    /// Returns the id of the last entry.
+    pub(super) fn last_id(&self) -> EntryId {
+        match (self.parts.back(), self.terms.back()) {
+            (Some(part), Some(run)) => EntryId { index: LogIndex(part.end()).previous(), term: run.term },
+            _ => self.base,
+        }
+    }
+
+    /// Returns the term of the entry at `index`, which may also be the base.
+    pub(super) fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        if index == self.base.index {
+            return Ok(self.base.term);
+        }
+        if index < self.base.index {
+            return Err(StorageError::Compacted(index));
+        }
+        if index > self.last_id().index {
+            return Err(StorageError::Unavailable(index));
+        }
+        let runs = self.terms.partition_point(|run| run.index <= index);
+        let run = runs.checked_sub(1).and_then(|run| self.terms.get(run));
+        run.map(|run| run.term).ok_or(StorageError::Unavailable(index))
+    }
+
+    fn contains(&self, id: EntryId) -> bool {
+        id.index > self.base.index && self.term(id.index).is_ok_and(|term| term == id.term)
+    }
+
+    /// Returns the positions of the entry at `index`, and of some that follow it in the same segment.
+    pub(super) fn positions(&self, index: LogIndex) -> Option<(&Arc<Segment>, &[Position])> {
+        let part = self.parts.iter().rev().find(|part| part.first <= index && self.base.index < index)?;
+        let from = usize::try_from(index.0 - part.first.0).ok()?;
+        let positions = part.positions.get(from..).filter(|positions| !positions.is_empty())?;
+        Some((&part.segment, positions))
+    }
+
+    /// Returns where the entry at `index` is, even if it cannot be read there.
+    pub(super) fn place(&self, index: LogIndex) -> Option<(&Arc<Segment>, Position)> {
+        self.positions(index).map(|(segment, positions)| (segment, positions[0]))
+    }
+
+    /// Returns the size of the entries after `index`, in bytes.
+    pub(super) fn bytes_after(&self, index: LogIndex) -> u64 {
+        let of_part = |part: &Part| {
+            let others = index.next().0.saturating_sub(part.first.0);
+            let held = part.positions.iter().skip(usize::try_from(others).unwrap_or(usize::MAX));
+            held.map(|position| stored_bytes(position.payload)).sum::<u64>()
+        };
+        self.parts.iter().map(of_part).sum()
+    }
+
+    /// The oldest segment that the group needs.
+    pub(super) const fn first_segment(&self) -> Option<u64> {
+        self.first_segment
+    }
+
+    /// Returns whether an entry or the current snapshot is damaged.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_snapshot_damaged() || !self.damaged.is_empty()
+    }
+
+    pub(super) fn is_snapshot_damaged(&self) -> bool {
+        self.damaged_snapshot == Some(self.mark.snapshot)
+    }
+
+    /// Records whether the entry at `index` could be read at this place, unless it was replaced or copied meanwhile. Returns
+    /// whether this is new damage.
+    pub(super) fn set_readable(
+        &mut self,
+        index: LogIndex,
+        place: (&Segment, Position),
+        is_readable: bool,
+    ) -> bool {
+        let is_current = |(segment, at): (&Arc<Segment>, Position)| {
+            segment.sequence() == place.0.sequence() && at == place.1
+        };
+        if !self.place(index).is_some_and(is_current) || is_readable != self.damaged.contains_key(&index) {
+            return false;
+        }
+        if is_readable {
+            self.damaged.remove(&index);
+        } else {
+            self.damaged.insert(index, Defect::Damaged);
+        }
+        !is_readable
+    }
+}
