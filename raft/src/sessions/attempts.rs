@@ -137,9 +137,10 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             // Make the pauses shorter near the deadline, so that the last attempt is not made long before it.
             let pause = self.backoff.next().min(remaining() / 2);
             // If the deadline comes during an attempt, it is unknown whether the command will be applied. So make
-            // another attempt only if there is enough time for it, judging by how long this one took. If the
-            // outcome is unknown already, there is nothing to lose.
-            let took = if self.is_in_doubt { Duration::ZERO } else { clock.now().saturating_sub(begin) };
+            // another attempt only if there is enough time for it, judging by how long this one took. If there is
+            // no refusal to report instead, there is nothing to lose.
+            let is_refused = matches!(self.timeout_error(), SessionError::Refused(_));
+            let took = if is_refused { clock.now().saturating_sub(begin) } else { Duration::ZERO };
             if remaining() / 2 < PAUSE_MIN || pause + took > remaining() {
                 return Err(self.timeout_error());
             }

@@ -65,6 +65,7 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
 
     let segment = directory.join("log").join(json["segments"][0]["file"].as_str().unwrap());
     let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
+    let intact = std::fs::read(&segment).unwrap();
     // This is in the first record, which has a copy in the other zone.
     file.write_all_at(b"~", 82).unwrap();
     let copy = inspect(&[]);
@@ -73,13 +74,14 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
         "{copy:?}"
     );
 
+    file.write_all_at(&intact[82..83], 82).unwrap();
     damage_command(&directory);
     let damaged = inspect(&[]);
     assert!(damaged.code == 5 && damaged.output.contains("  DAMAGED: entry "), "{damaged:?}");
     assert!(damaged.output.contains("  closed\n"), "it reads on: {damaged:?}");
     let json: serde_json::Value = serde_json::from_str(&inspect(&["--json"]).output).unwrap();
     assert!(
-        json["damage"][1]["offset"].is_u64() && json["groups"][0]["damaged"][0]["first"].is_u64(),
+        json["damage"][0]["offset"].is_u64() && json["groups"][0]["damaged"][0]["first"].is_u64(),
         "{json}"
     );
 

@@ -159,7 +159,9 @@ impl<W: Workload> NodeCluster<W> {
         let leader = self.group.clients.clients[client].leader.and_then(|leader| self.position(leader));
         let state = &mut self.group.clients.clients[client];
         let any = state.random.index(self.group.nodes.len());
-        if state.random.per_mille(MISROUTED) { any } else { leader.unwrap_or(any) }
+        // If only a few of many nodes are members, a client that draws one each time may miss them until the run ends.
+        let next = if self.is_liveness_phase { state.number as usize % self.group.nodes.len() } else { any };
+        if state.random.per_mille(MISROUTED) { any } else { leader.unwrap_or(next) }
     }
 
     fn ask(&mut self, client: usize, at: usize, request: Request<W::Machine>) {

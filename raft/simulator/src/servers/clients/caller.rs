@@ -1,6 +1,10 @@
 //! Sends one request to a group, and checks its reply.
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use quorate::{Consistency, typed::CallError};
@@ -66,6 +70,8 @@ pub(in crate::servers) struct Caller {
     pub(super) given: usize,
     /// The greatest position that a reply has shown to this handle, except for local reads.
     pub(super) seen: Arc<Mutex<u64>>,
+    /// Set by the first reply. From then on, the handle stays with the group that has given it.
+    pub(super) has_reply: Arc<OnceLock<()>>,
     pub(super) timeout: Duration,
 }
 
@@ -215,7 +221,10 @@ impl Caller {
             Err(error) => format!("{} -> {error}", describe(self.group, &request, None)),
         });
         let checked = match &result {
-            Ok(view) => self.on_reply(&request, &before, view),
+            Ok(view) => {
+                self.has_reply.get_or_init(|| ());
+                self.on_reply(&request, &before, view)
+            }
             Err(error) => {
                 self.on_error(&request, error);
                 self.check_error(&request, &before, error)

@@ -303,13 +303,17 @@ impl Client {
         if self.server.is_none() && !self.can_find_cluster() {
             self.connect(None);
         }
-        let (is_wanted, incarnation, restored_id) = {
+        let (is_wanted, incarnation, latest_id, is_restored) = {
             let shared = self.context.lock();
             let state = &shared.groups[group];
-            (state.is_wanted, state.incarnation, state.id.filter(|_| !shared.predecessors.is_empty()))
+            (state.is_wanted, state.incarnation, state.id, !shared.predecessors.is_empty())
         };
-        // An old server may have shown the client a group that the restored cluster never had.
-        let is_lost = |caller: &Caller| caller.handle.id().is_some_and(|id| Some(id) < restored_id);
+        // An old server may have shown the client a group that the restored cluster never had. And a server that was cut off
+        // may have served a local read from a group that was removed.
+        let is_lost = |caller: &Caller| {
+            (is_restored || caller.has_reply.get().is_some())
+                && caller.handle.id().is_some_and(|id| Some(id) < latest_id)
+        };
         let is_outdated = |caller: &Caller| caller.incarnation != incarnation || is_lost(caller);
         if is_wanted && self.callers.get(&group).is_none_or(is_outdated) {
             let client = self.connection.as_ref().map(|connection| connection.client.clone());
@@ -328,6 +332,7 @@ impl Client {
                 client,
                 given,
                 seen: Arc::default(),
+                has_reply: Arc::default(),
                 timeout,
             };
             self.callers.insert(group, caller);

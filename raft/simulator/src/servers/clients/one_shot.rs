@@ -70,6 +70,7 @@ impl ServerCluster {
                 client,
                 given,
                 seen: Arc::default(),
+                has_reply: Arc::default(),
                 timeout,
             };
             run(&caller).map(|view| TimeSample { time: view.time, sent, answered: caller.context.now() })
