@@ -160,7 +160,8 @@ impl<W: Workload> NodeCluster<W> {
         let state = &mut self.group.clients.clients[client];
         let any = state.random.index(self.group.nodes.len());
         // If only a few of many nodes are members, a client that draws one each time may miss them until the run ends.
-        let next = if self.is_liveness_phase { state.number as usize % self.group.nodes.len() } else { any };
+        let in_turn = usize::try_from(state.number).unwrap_or_default() % self.group.nodes.len();
+        let next = if self.is_liveness_phase { in_turn } else { any };
         if state.random.per_mille(MISROUTED) { any } else { leader.unwrap_or(next) }
     }
 
