@@ -1,6 +1,6 @@
 //! Measures three nodes with their threads in one process, as a client sees them: commits per second, and latency.
 //!
-//! The network only hands messages over within the process. By default, the state machine only counts commands. So the
+//! The network only hands messages over within the process. The state machine only counts commands. So the
 //! result shows the costs of the library, its threads, and the storage that it is given.
 
 use std::{
@@ -11,10 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{
-    Config, Handle, MemNetwork, Node, NodeId, Options, Outcome, StateMachine, StateRole, StorageWriter,
-    Ticket,
-};
+use quorate::{Config, Handle, MemNetwork, Node, NodeId, Options, Outcome, StateRole, StorageWriter, Ticket};
 use slog::{Discard, Logger, o};
 
 use crate::{Failure, counter::Counter, load::Load};
@@ -23,9 +20,9 @@ use crate::{Failure, counter::Counter, load::Load};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Three nodes. One of them is the leader.
-pub struct Cluster<S: StateMachine = Counter> {
-    nodes: Vec<Node<S>>,
-    leader: Handle<S>,
+pub struct Cluster {
+    nodes: Vec<Node<Counter>>,
+    leader: Handle<Counter>,
 }
 
 impl Cluster {
@@ -37,15 +34,41 @@ impl Cluster {
         options: &Options,
         storage: impl Fn(Vec<NodeId>) -> W,
     ) -> Result<Self, Failure> {
-        Self::start_with(options, |_, voters| Ok((Counter::default(), storage(voters))))
+        let voters: Vec<_> = (1..=3).map(NodeId).collect();
+        let network = MemNetwork::new();
+        let start = |id: &NodeId| {
+            let (storage, logger) = (storage(voters.clone()), Logger::root(Discard, o!()));
+            let (config, transport) = (Config::new(*id, id.0), network.transport(*id));
+            let node = Node::start(config, options.clone(), Counter::default(), storage, transport, logger)?;
+            network.attach(*id, node.handle());
+            Ok::<_, Failure>(node)
+        };
+        let nodes = voters.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+        // This saves the time of an election timeout.
+        nodes.iter().take(1).for_each(|first| first.handle().campaign());
+        let leader = elect(&nodes)?;
+        Ok(Self { nodes, leader })
     }
 
-    /// Does the same as [`load_with`](Self::load_with), with empty commands.
+    /// Keeps `outstanding` empty commands unanswered for about this time, from one thread. The thread waits for the oldest
+    /// command, takes all that are finished, and proposes the same number again.
     ///
     /// # Errors
     /// Fails if a command was not applied.
     pub fn load(&self, outstanding: usize, time: Duration) -> Result<Load, Failure> {
-        self.load_with(outstanding, time, Bytes::new)
+        let mut under_way = VecDeque::with_capacity(outstanding);
+        let mut load = Load::begin()?;
+        let mut now = Instant::now();
+        while load.is_before(now, time) {
+            while under_way.len() < outstanding {
+                under_way.push_back((now, self.leader.propose(Bytes::new())));
+            }
+            now = self.take_done(&mut under_way, &mut load)?;
+        }
+        while !under_way.is_empty() {
+            now = self.take_done(&mut under_way, &mut load)?;
+        }
+        Ok(load.ended(now))
     }
 
     /// Does the same with batches. `batches` of them are sent before the first one is answered, and each has `size`
@@ -81,64 +104,11 @@ impl Cluster {
         });
         Load::of_all(loads?, Instant::now())
     }
-}
-
-impl<S: StateMachine<Response: Debug>> Cluster<S> {
-    /// Starts the nodes, each with the state machine and the storage that `parts` returns, and elects a leader.
-    ///
-    /// # Errors
-    /// Fails if a node cannot be started, or if no leader is elected.
-    pub fn start_with<W: StorageWriter + 'static>(
-        options: &Options,
-        parts: impl Fn(NodeId, Vec<NodeId>) -> Result<(S, W), Failure>,
-    ) -> Result<Self, Failure> {
-        let voters: Vec<_> = (1..=3).map(NodeId).collect();
-        let network = MemNetwork::new();
-        let start = |id: &NodeId| {
-            let ((state_machine, storage), logger) =
-                (parts(*id, voters.clone())?, Logger::root(Discard, o!()));
-            let (config, transport) = (Config::new(*id, id.0), network.transport(*id));
-            let node = Node::start(config, options.clone(), state_machine, storage, transport, logger)?;
-            network.attach(*id, node.handle());
-            Ok::<_, Failure>(node)
-        };
-        let nodes = voters.iter().map(start).collect::<Result<Vec<_>, _>>()?;
-        // This saves the time of an election timeout.
-        nodes.iter().take(1).for_each(|first| first.handle().campaign());
-        let leader = elect(&nodes)?;
-        Ok(Self { nodes, leader })
-    }
-
-    /// Keeps `outstanding` commands unanswered for about this time, from one thread. The thread waits for the oldest
-    /// command, takes all that are finished, and proposes the same number again.
-    ///
-    /// # Errors
-    /// Fails if a command was not applied.
-    pub fn load_with(
-        &self,
-        outstanding: usize,
-        time: Duration,
-        mut command: impl FnMut() -> Bytes,
-    ) -> Result<Load, Failure> {
-        let mut under_way = VecDeque::with_capacity(outstanding);
-        let mut load = Load::begin()?;
-        let mut now = Instant::now();
-        while load.is_before(now, time) {
-            while under_way.len() < outstanding {
-                under_way.push_back((now, self.leader.propose(command())));
-            }
-            now = self.take_done(&mut under_way, &mut load)?;
-        }
-        while !under_way.is_empty() {
-            now = self.take_done(&mut under_way, &mut load)?;
-        }
-        Ok(load.ended(now))
-    }
 
     /// Waits for the oldest command, and takes all that are finished by then. Returns the time of that.
     fn take_done(
         &self,
-        under_way: &mut VecDeque<(Instant, Ticket<S::Response>)>,
+        under_way: &mut VecDeque<(Instant, Ticket<u64>)>,
         load: &mut Load,
     ) -> Result<Instant, Failure> {
         let Some((asked, oldest)) = under_way.pop_front() else { return Ok(Instant::now()) };
@@ -152,12 +122,6 @@ impl<S: StateMachine<Response: Debug>> Cluster<S> {
         Ok(now)
     }
 
-    /// Returns how many snapshots all nodes together have taken so far.
-    #[must_use]
-    pub fn snapshots_made(&self) -> u64 {
-        self.nodes.iter().map(|node| node.handle().status().counters.snapshots_made).sum()
-    }
-
     /// Stops the nodes.
     ///
     /// # Errors
@@ -168,7 +132,7 @@ impl<S: StateMachine<Response: Debug>> Cluster<S> {
     }
 }
 
-fn elect<S: StateMachine>(nodes: &[Node<S>]) -> Result<Handle<S>, Failure> {
+fn elect(nodes: &[Node<Counter>]) -> Result<Handle<Counter>, Failure> {
     let begin = Instant::now();
     while begin.elapsed() < PATIENCE {
         let mut handles = nodes.iter().map(Node::handle);

@@ -5,6 +5,7 @@
 
 mod ids;
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests;
 
 use std::{

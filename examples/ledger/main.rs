@@ -9,6 +9,7 @@
 
 mod ledger;
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod simulation;
 #[cfg(test)]
 mod tests;

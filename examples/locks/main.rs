@@ -5,6 +5,7 @@
 
 mod locks;
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests;
 
 use std::{error::Error, thread, time::Duration};

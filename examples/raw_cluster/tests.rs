@@ -7,6 +7,7 @@ use quorate_consensus::{
     ChangeStep, Entry, EntryId, Envelope, HardState, LogIndex, MemStorage, Membership, NodeId, Ready,
     StateRole, Storage as _, StorageWriter as _, Term,
 };
+#[cfg(feature = "simulation")]
 use quorate_simulator::conformance;
 
 use crate::{
@@ -19,6 +20,7 @@ fn the_scenario_runs_with_files_and_channels() {
     super::main().unwrap();
 }
 
+#[cfg(feature = "simulation")]
 #[test]
 fn the_storage_keeps_the_contract() {
     let data = tempfile::tempdir().unwrap();

@@ -4,6 +4,7 @@
 
 mod shards;
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests;
 
 use std::{error::Error, time::Duration};

@@ -5,6 +5,7 @@
 
 mod storage;
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests;
 
 use std::error::Error;

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests;
 mod transfer;
 

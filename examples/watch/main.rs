@@ -2,6 +2,7 @@
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests;
 mod watch;
 

@@ -6,6 +6,7 @@
 
 mod supervisor;
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests;
 mod workers;
 

@@ -88,6 +88,8 @@
 //! | `tls` | Servers and clients can use certificates instead of a secret |
 //! | `tracing` | Log messages can go to the crate `tracing`, and through it to `log` |
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub(crate) mod util;
 
 #[cfg(not(unix))]
@@ -97,6 +99,7 @@ pub mod backup;
 pub mod client;
 mod cluster;
 #[cfg(feature = "dashboard")]
+#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "its HTTP port is not simulated")]
 mod dashboard;
 mod data_dir;
 mod env;

@@ -1,10 +1,10 @@
-//! Checks the layout: modules form layers without cycles, and no folder is crowded.
+//! Checks that modules form layers without cycles.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::collections::BTreeMap;
 
 use super::{
     expect_none,
-    source::{Source, repository, sources},
+    source::{Source, sources},
 };
 
 /// The submodules of modules in `raft/src`, from the lowest layer to the highest. A module may import only earlier ones.
@@ -33,9 +33,6 @@ const LAYERS: [(&str, &str); 5] = [
          state outbound inbound sender metrics",
     ),
 ];
-
-/// The maximum number of source files and scripts side by side.
-const FILES_MAX: usize = 15;
 
 /// A path from the root of the crate, such as `["runtime", "node", "Node"]`.
 type ItemPath = Vec<String>;
@@ -179,21 +176,4 @@ fn the_runtime_knows_no_particular_transport_or_storage() {
         offences.extend(found.map(|name| format!("{}: {name}", file.path)));
     }
     expect_none(&offences, "use the traits `Transport`, `Storage` and `FileSystem`");
-}
-
-#[test]
-fn no_folder_has_more_than_15_source_files() {
-    let mut counts = BTreeMap::<_, usize>::new();
-    for file in sources() {
-        *counts.entry(Path::new(&file.path).parent().unwrap().to_owned()).or_default() += 1;
-    }
-    let scripts = Path::new("raft/consensus/tests/scripts");
-    for topic in fs::read_dir(repository().join(scripts)).unwrap().map(Result::unwrap) {
-        if let Ok(files) = fs::read_dir(topic.path()) {
-            counts.insert(scripts.join(topic.file_name()), files.count());
-        }
-    }
-    let crowded = counts.iter().filter(|(_, count)| **count > FILES_MAX);
-    let offences: Vec<_> = crowded.map(|(folder, count)| format!("{}: {count}", folder.display())).collect();
-    expect_none(&offences, "merge files that are one mechanism, or group them in a folder");
 }

@@ -47,10 +47,6 @@ pub(crate) fn is_library(file: &Source) -> bool {
     is_of_a_package && file.path.contains("/src/") && !file.path.contains("/bin/")
 }
 
-pub(crate) fn indent(line: &str) -> usize {
-    line.len() - line.trim_start().len()
-}
-
 impl Source {
     /// Returns the lines that are neither comments nor tests, with their numbers. Strings are blanked.
     pub(crate) fn code(&self) -> impl Iterator<Item = (usize, &str)> {

@@ -3,9 +3,6 @@
 //! - `busy=64`: every group has commands of 256 bytes in progress. Ours write into the log of their server; the others
 //!   each have a log of their own and a thread that writes it, as nodes that are started by themselves.
 //! - `one-busy`: one group is busy among 999 that are idle, beside a group that is alone on its servers.
-//!
-//! What thousands of idle groups cost, how soon they serve after a server's death, and how long a server needs to start again has no other side to
-//! stand beside: the program `groups` of the package `quorate-benches` measures it.
 
 use std::{fs, thread, time::Duration};
 

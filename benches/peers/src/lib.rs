@@ -7,7 +7,6 @@
 
 pub mod cluster;
 pub mod disk;
-pub mod elections;
 pub mod end_to_end;
 pub mod groups;
 pub mod in_process;
@@ -60,11 +59,6 @@ pub const COMPARISONS: &[Entry] = &[
         name: "groups",
         about: "many groups on three servers with one log each, beside the same groups by themselves",
         compare: groups::compare,
-    },
-    Entry {
-        name: "elections",
-        about: "from a leader's death to the next write, in simulated time, beside raft-rs",
-        compare: elections::compare,
     },
     Entry {
         name: "end_to_end",

@@ -4,7 +4,6 @@
 //! others. It has no catalogue of groups, so that thousands of groups can be created quickly.
 
 mod load;
-pub mod restart;
 
 use std::{
     path::Path,
@@ -160,35 +159,6 @@ impl Servers {
         let nodes = self.groups.iter().flat_map(|group| &group.nodes);
         nodes.filter(|node| node.handle().status().is_quiesced).count()
     }
-
-    /// Disconnects a server, as if its machine had failed. Returns for each group how long it takes until another
-    /// command is applied, in election timeouts, with the fastest group first.
-    ///
-    /// # Errors
-    /// Fails if a group does not work again.
-    pub fn kill_one(&mut self) -> Result<Vec<f64>, Failure> {
-        let options = Options::default();
-        let election_timeout = options.tick * Config::new(NodeId(1), 1).election_ticks;
-        let victim = self.servers.pop().ok_or("there is no server")?;
-        let begin = Instant::now();
-        victim.transport.stop();
-        let left: Vec<_> = self.groups.iter_mut().filter_map(|group| group.nodes.pop()).collect();
-        let mut waiting: Vec<_> = self.groups.iter().map(|group| (group, None)).collect();
-        let mut times = Vec::with_capacity(waiting.len());
-        while !waiting.is_empty() {
-            if begin.elapsed() > PATIENCE {
-                return Err(format!("{} groups do not serve", waiting.len()).into());
-            }
-            waiting.retain_mut(|(group, ticket)| !group.serves(ticket));
-            times.resize(self.groups.len() - waiting.len(), begin.elapsed());
-            thread::sleep(Duration::from_millis(1));
-        }
-        // They are not dropped, because a failed machine would not shut down its nodes either. They end with this
-        // process.
-        std::mem::forget((left, victim));
-        let timeouts = |time: Duration| time.as_secs_f64() / election_timeout.as_secs_f64();
-        Ok(times.into_iter().map(timeouts).collect())
-    }
 }
 
 impl Group {
@@ -200,22 +170,5 @@ impl Group {
     fn leader(&self) -> Option<Handle<Counter>> {
         let mut handles = self.nodes.iter().map(Node::handle);
         handles.find(|handle| handle.status().core.role == StateRole::Leader)
-    }
-
-    /// Returns whether a command was applied since the first call. `ticket` belongs to the command that was sent last.
-    fn serves(&self, ticket: &mut Option<quorate::Ticket<u64>>) -> bool {
-        let Some(asked) = ticket else {
-            let knows_leader = |node: &&Node<Counter>| node.handle().status().core.leader.is_some();
-            *ticket = self.nodes.iter().find(knows_leader).map(|node| node.handle().propose(""));
-            return false;
-        };
-        match asked.try_take() {
-            Some(quorate::Outcome::Applied(_)) => true,
-            Some(_) => {
-                *ticket = None;
-                false
-            }
-            None => false,
-        }
     }
 }

@@ -211,6 +211,7 @@ impl Config {
     /// Creates a configuration with the defaults, and a [seed](Self::seed) that differs each time. Use this in production.
     #[cfg(feature = "std")]
     #[must_use]
+    #[allow(clippy::disallowed_types, reason = "the user asks for a random seed")]
     pub fn with_random_seed(id: NodeId) -> Self {
         use std::hash::{BuildHasher as _, RandomState};
         Self::new(id, RandomState::new().hash_one(id))

@@ -120,6 +120,7 @@
 //! Byzantine faults are out of scope by design. A message that no correct node would send is refused ([`StepError`]),
 //! but a peer that lies consistently can break the agreement.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

@@ -8,6 +8,12 @@
 //! therefore never block in another way, for example in the initializer of a `OnceLock`. It also must not depend on the
 //! order of a `HashMap` or on addresses, because a seed would no longer repeat a run.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "this is the one module that calls the operating system"
+)]
+
 pub mod channel;
 mod descriptor_reserve;
 mod file_system;

@@ -1,5 +1,7 @@
 //! Provides the [dashboard](crate::dashboard) with the data of the cluster.
 
+#![allow(clippy::disallowed_types, reason = "the HTTP port is not simulated")]
+
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, TcpListener},

@@ -116,6 +116,7 @@ mod writer;
 
 pub(crate) use self::recovery::contents;
 pub(crate) use crate::env::sync_directories_above;
+#[allow(clippy::disallowed_types, reason = "this is where users find it")]
 pub use crate::env::{File, FileSystem, LocalFileSystem, OpenMode};
 pub use disk_log::DiskLog;
 pub use disk_reader::DiskReader;

@@ -11,6 +11,7 @@
     reason = "a test that cannot go on has failed"
 )]
 
+#[cfg(feature = "dashboard")]
 mod dashboard;
 mod executor;
 mod failures;
@@ -18,6 +19,7 @@ mod log;
 mod metrics;
 mod program_versions;
 mod raw_node;
+#[cfg(feature = "tls-tests")]
 mod roles;
 mod runtime;
 mod server;

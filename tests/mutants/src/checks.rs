@@ -39,25 +39,23 @@ const BUILD_MAX: Duration = Duration::from_secs(3600);
 /// The numbers of seeds for the checks whose tests run too few by themselves to find a rare fault.
 const SEEDS: [(&str, u64); 2] = [("simulation", 198), ("servers", 70)];
 
+const NODES: &[&str] = &["-p", "quorate", "--all-features", "--test", "nodes"];
+
 /// The checks in the order in which they run. Those with the clearest messages come first.
 const CHECKS: [Check; 22] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
     Check { name: "core_unit", target: &["-p", "quorate-consensus", "--lib"], module: None },
-    Check { name: "unit", target: &["-p", "quorate", "--lib"], module: None },
-    Check { name: "sessions", target: &["-p", "quorate", "--test", "nodes"], module: Some("sessions::") },
-    Check { name: "runtime", target: &["-p", "quorate", "--test", "nodes"], module: Some("runtime::") },
-    Check { name: "typed", target: &["-p", "quorate", "--test", "nodes"], module: Some("typed::") },
-    Check { name: "failures", target: &["-p", "quorate", "--test", "nodes"], module: Some("failures::") },
-    Check {
-        name: "versions",
-        target: &["-p", "quorate", "--test", "nodes"],
-        module: Some("program_versions::"),
-    },
-    Check { name: "real_servers", target: &["-p", "quorate", "--test", "nodes"], module: Some("server::") },
-    Check { name: "roles", target: &["-p", "quorate", "--test", "nodes"], module: Some("roles::") },
-    Check { name: "tcp", target: &["-p", "quorate", "--test", "nodes"], module: Some("tcp::") },
+    Check { name: "unit", target: &["-p", "quorate", "--all-features", "--lib"], module: None },
+    Check { name: "sessions", target: NODES, module: Some("sessions::") },
+    Check { name: "runtime", target: NODES, module: Some("runtime::") },
+    Check { name: "typed", target: NODES, module: Some("typed::") },
+    Check { name: "failures", target: NODES, module: Some("failures::") },
+    Check { name: "versions", target: NODES, module: Some("program_versions::") },
+    Check { name: "real_servers", target: NODES, module: Some("server::") },
+    Check { name: "roles", target: NODES, module: Some("roles::") },
+    Check { name: "tcp", target: NODES, module: Some("tcp::") },
     Check { name: "durability", target: &["-p", "quorate-simulator", "--test", "durability"], module: None },
     Check { name: "whole_nodes", target: &["-p", "quorate-simulator", "--test", "known_bugs"], module: None },
     Check { name: "from_outside", target: &["-p", "fuzz", "--test", "from_outside"], module: None },
@@ -116,6 +114,7 @@ impl Check {
         let mut command = Command::new(&program.executable);
         let mut parts = test.into_iter().flat_map(|test| test.split('@'));
         command.args(parts.next().or(self.module)).current_dir(&program.package);
+        command.args(self.target.contains(&"simulate").then_some("--include-ignored"));
         command.envs(parts.next().map(|case| ("QUORATE_CASE", case)));
         command.env("RUST_BACKTRACE", "0").env("TMPDIR", &copy.temporary);
         command.env(switches::VARIABLE, mutant.map(switches::key).unwrap_or_default());
@@ -146,8 +145,9 @@ impl Check {
             // Without debug information, a mutant builds in a third of the time.
             .env("CARGO_PROFILE_DEV_DEBUG", "0");
         if self.target.contains(&"simulate") {
-            // Simulations spend most of their time in the library.
-            command.args(["--config", "profile.dev.package.quorate.opt-level=1"]);
+            for package in ["quorate", "quorate-simulator", "simulate"] {
+                command.args(["--config", &format!("profile.dev.package.{package}.opt-level=1")]);
+            }
         }
         let built = run_bounded(&mut command, BUILD_MAX, |_| false).map_err(Error::Cargo)?;
         let is_done = built.status.is_some_and(|status| status.success());

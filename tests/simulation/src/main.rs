@@ -4,13 +4,11 @@ use std::{
     io::{self, Write},
     path::Path,
     process::ExitCode,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use clap::Parser as _;
+use signal_hook::consts::SIGINT;
 use simulations::{
     attempt::{Times, attempt},
     options::CommandLine,
@@ -48,16 +46,9 @@ fn main() -> ExitCode {
 /// Runs the program. Returns whether there were no violations.
 fn run(options: &CommandLine) -> io::Result<bool> {
     let stop = Arc::new(AtomicBool::new(false));
-    let is_asked = Arc::clone(&stop);
-    let handler = ctrlc::set_handler(move || {
-        // The second Ctrl-C ends the program at once, without waiting for the running simulations.
-        if is_asked.swap(true, Ordering::Relaxed) {
-            std::process::exit(130);
-        }
-    });
-    if let Err(error) = handler {
-        eprintln!("Ctrl-C will end this without a summary: {error}");
-    }
+    // The second Ctrl-C ends the program at once, without waiting for the running simulations.
+    signal_hook::flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&stop))?;
+    signal_hook::flag::register(SIGINT, Arc::clone(&stop))?;
     let (batch, mut out) = (options.batch(), io::stdout());
     if options.trace {
         let plan = batch.cases.nth(0).plan();

@@ -1,5 +1,10 @@
 //! Storage in memory, for tests, benchmarks, and clusters that may lose their data.
 
+#![allow(
+    clippy::disallowed_types,
+    reason = "clones share their data, and nobody blocks while holding the lock"
+)]
+
 use alloc::format;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

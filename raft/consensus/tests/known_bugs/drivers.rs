@@ -57,7 +57,7 @@ impl Node {
         assert_eq!(self.raw.persisted_messages().count(), 0);
         let errors = [self.raw.ready(), self.raw.ready()];
         let [Err(ReadyError::Usage(first)), Err(ReadyError::Usage(again))] = errors else {
-            unreachable!("the node goes on: {errors:?}")
+            panic!("the node goes on: {errors:?}")
         };
         assert_eq!(first, again);
         first

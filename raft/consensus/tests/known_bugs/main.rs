@@ -5,7 +5,7 @@
 //! transfers (g), flow control (h), clients (i), or several topics (j). Some bugs have unit tests next to the code
 //! instead.
 
-#![expect(clippy::unwrap_used, reason = "in a test a broken premise must stop it")]
+#![expect(clippy::unwrap_used, clippy::panic, reason = "in a test a broken premise must stop it")]
 
 mod clients;
 mod drivers;

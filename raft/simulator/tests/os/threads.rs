@@ -130,7 +130,7 @@ fn the_threads_of_a_killed_process_unwind_in_no_time() {
                 let _value = value;
                 let _caught = catch_unwind(|| sleep(10 * SECOND)).is_err();
                 sleep(10 * SECOND);
-                unreachable!("the process was killed");
+                panic!("the process was killed");
             })
         };
         let tasks = [start(), start(), start()];

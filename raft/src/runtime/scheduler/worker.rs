@@ -1,7 +1,7 @@
 //! The threads of a pool, and the order in which each of them runs main loops.
 
 use std::{
-    collections::HashSet,
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -107,7 +107,7 @@ impl<'a> Own<'a> {
         }
         if self.postponing.len() == self.postponing.capacity() {
             // A busy loop is added again and again.
-            let mut seen = HashSet::new();
+            let mut seen = BTreeSet::new();
             self.postponing.retain(|known| seen.insert(Arc::as_ptr(known).addr()));
         }
         self.postponing.push(runnable);

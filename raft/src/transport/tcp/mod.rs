@@ -265,6 +265,7 @@ impl TcpTransport {
                 options.max_connections
             );
         }
+        #[allow(clippy::disallowed_methods, reason = "simulations use IP addresses, which need no lookup")]
         let listen: Vec<SocketAddr> = listen.to_socket_addrs().map_err(TcpError::Listen)?.collect();
         inbound::exposure::check(&listen, &options, &logger)?;
         let incarnations = Incarnations::open(options.incarnations.clone())?;

@@ -333,7 +333,7 @@ fn no_depth_overflows_the_stack() {
                 Err(error) => panic!("{error}"),
             }
         }
-        unreachable!()
+        panic!()
     }
     let test = || {
         assert_eq!(deepest(|any| Any::List(vec![any])), 64);

@@ -15,7 +15,7 @@ mod slow_links;
 mod snapshot_resume;
 mod snapshots;
 pub(crate) mod support;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-tests")]
 mod tls;
 mod unauthenticated;
 

@@ -96,6 +96,7 @@ impl TypedWorkload for Timing {
 }
 
 #[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 fn the_logs_time_never_runs_ahead_whatever_fails_besides_clocks() {
     let settings = |simulation: Simulation| {
         simulation.faults(Faults { clocks: false, ..Faults::all() }).fault_phase(12 * SECOND).groups(0)

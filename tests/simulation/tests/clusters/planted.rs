@@ -36,6 +36,7 @@ fn stored(store: &Path) -> (std::path::PathBuf, Plan) {
 }
 
 #[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_bootstrap_again() {
     let store = tempfile::tempdir().unwrap();
     let (summary, told) = run(workload::another_after_restart, Profile::Mixed, store.path());

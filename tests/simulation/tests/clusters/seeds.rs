@@ -197,7 +197,7 @@ fn story(violation: &Violation, plan: &Plan) -> String {
 #[test]
 fn no_promise_is_broken_whatever_the_profile() {
     let cases = Cases { from: 1, profiles: Profile::ALL.to_vec(), voters: Vec::new() };
-    let count = number_of_seeds(24);
+    let count = number_of_seeds(Profile::ALL.len() as u64);
     let (next, reports) = (AtomicU64::new(0), Mutex::new(BTreeMap::new()));
     let work = || {
         loop {
@@ -229,6 +229,7 @@ fn no_promise_is_broken_whatever_the_profile() {
 }
 
 #[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 fn a_seed_comes_to_the_same_each_time() {
     for (profile, seed) in Profile::ALL.iter().zip(1..) {
         let case = Case { seed, profile: *profile, voters: None };
@@ -249,6 +250,7 @@ fn keeping_records_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 fn what_was_found_once_stays_mended() {
     for (plan, once) in PINNED {
         let plan: Plan = plan.parse().expect("it was written as a plan");

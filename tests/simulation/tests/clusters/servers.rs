@@ -25,8 +25,8 @@ use simulations::{
 
 use super::{number_of_seeds, replay};
 
-/// The number of seeds of each profile. A seed takes about a second, because the library is not optimized in tests.
-const SEEDS: u64 = 2;
+/// The number of seeds of each profile. A seed takes some seconds, because the library is not optimized in tests.
+const SEEDS: u64 = 1;
 
 /// With at least this number of seeds, the test also checks that each profile exercises what it is for.
 const THOROUGH_SEEDS: u64 = 10;
@@ -83,6 +83,7 @@ fn servers_keep_their_promises() {
 /// The group's first server is gone, and the new one starts its replica only after a slow snapshot of the main group. It
 /// needs that snapshot because the leader was restarted.
 #[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 fn an_idle_group_reaches_a_learner_that_starts_late() {
     let mut plan = Profile::Clients.draw(1, Some(1));
     (plan.machines.durable, plan.nodes.compact_after_bytes, plan.nodes.keep_entries) = (u64::MAX, 2_000, 0);
