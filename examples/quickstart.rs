@@ -97,7 +97,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Lets all servers add and take jobs until the user stops the program.
 fn keep_running(servers: &[Server<Queue>]) -> io::Result<()> {
     println!("\nAll servers keep running. Try these commands in another terminal:\n");
-    for command in ["status", "top", "transfer n1"] {
+    for command in ["status", "members", "transfer n1"] {
         println!("  cargo run --package quorate-cli -- {command} --server {}", ADDRESSES[0]);
     }
     println!("\nPress Enter to stop them.");

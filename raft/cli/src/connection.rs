@@ -1,12 +1,9 @@
 //! The options for the connection to a cluster.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use clap::Args;
-use quorate::{
-    client::{Admin, ConnectionBuilder},
-    transport::tcp::Tls,
-};
+use quorate::{client::Admin, transport::tcp::Tls};
 
 use crate::{failure::Failure, options::address};
 
@@ -38,15 +35,6 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn admin(&self) -> Result<Admin, Failure> {
-        Ok(self.builder()?.connect())
-    }
-
-    /// Returns an admin connection that waits no longer than `timeout` for a server that does not answer.
-    pub(crate) fn admin_with_short_timeout(&self, timeout: Duration) -> Result<Admin, Failure> {
-        Ok(self.builder()?.timeout(timeout).connect())
-    }
-
-    fn builder(&self) -> Result<ConnectionBuilder<Admin>, Failure> {
         if self.servers.is_empty() {
             let text =
                 "name a server of the cluster with --server, or in the environment variable QUORATE_SERVER";
@@ -57,14 +45,14 @@ impl Connection {
             builder = builder.cluster_id(id);
         }
         if let Some(path) = &self.secret_file {
-            return builder.secret_file(path).map_err(Failure::of);
+            return Ok(builder.secret_file(path).map_err(Failure::of)?.connect());
         }
-        match (&self.authority, &self.certificate, &self.key) {
-            (Some(authority), Some(certificate), Some(key)) => {
-                Ok(builder.tls(Tls::from_pem_files(authority, certificate, key).map_err(Failure::of)?))
-            }
-            _ => Ok(builder),
+        if let (Some(authority), Some(certificate), Some(key)) =
+            (&self.authority, &self.certificate, &self.key)
+        {
+            builder = builder.tls(Tls::from_pem_files(authority, certificate, key).map_err(Failure::of)?);
         }
+        Ok(builder.connect())
     }
 }
 

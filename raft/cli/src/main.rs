@@ -18,7 +18,6 @@ mod secret;
 mod skip;
 mod status;
 pub(crate) mod terminal;
-mod top;
 mod verify;
 
 use std::process::ExitCode;
@@ -51,7 +50,6 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             members::run(&connection.admin()?, group.as_deref(), json, output)
         }
         Command::Groups { connection, json } => groups::run(&connection.admin()?, json, output),
-        Command::Top { connection, every, count } => top::run(&connection, every, count, output),
         Command::Add { connection, address, learner, waiting } => {
             operations::add(&connection.admin()?, &address, learner, &waiting, output)
         }

@@ -66,17 +66,6 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show a live table with roles, lag, rates and latencies. Press `q` to end it
-    Top {
-        /// The time between two updates
-        #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval)]
-        every: Duration,
-        /// End after this number of tables
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-        count: Option<u64>,
-        #[command(flatten)]
-        connection: Connection,
-    },
     /// Add a server that is running and waits to be added
     Add {
         /// The address of the new server, as host:port
@@ -290,12 +279,6 @@ pub(crate) fn address(text: &str) -> Result<String, String> {
 /// Parses a time such as `30s` or `5m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|_| "write it as in 30s, 5m or 2h".to_owned())
-}
-
-/// Parses the time between two tables. It has a minimum, because more frequent requests would slow the servers down.
-fn interval(text: &str) -> Result<Duration, String> {
-    let every = duration(text)?;
-    if every < Duration::from_millis(100) { Err("at least 100ms".to_owned()) } else { Ok(every) }
 }
 
 #[cfg(test)]

@@ -32,14 +32,6 @@ impl Durations {
         Self { classes: classes.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
     }
 
-    /// Returns the sum of these measurements and `other`, for example of several servers.
-    #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
-        let class = |place| [self, other].iter().filter_map(|it| it.classes.get(place)).sum();
-        let classes = (0..self.classes.len().max(other.classes.len())).map(class).collect();
-        Self { classes, sum_ns: self.sum_ns.saturating_add(other.sum_ns) }
-    }
-
     /// Returns a quantile, for example the median for 0.5 or the 99th percentile for 0.99. Returns `None` without
     /// measurements.
     ///
@@ -84,7 +76,5 @@ mod tests {
         assert_eq!((quantile(0.0), quantile(0.9)), (512, 1_024));
         assert!((524_288..=1_048_576).contains(&quantile(0.95)));
         assert_eq!(quantile(1.0), 1_048_576);
-        assert_eq!(before.and(&between), histogram.durations());
-        assert_eq!(Durations::default().and(&between), between);
     }
 }

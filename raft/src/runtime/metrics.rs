@@ -61,8 +61,6 @@ pub struct Totals {
     pub command_times: Durations,
     /// The durations of queries.
     pub query_times: Durations,
-    /// The durations of group commits: the time that the disk took to make each batch of writes durable.
-    pub write_times: Durations,
 }
 
 impl NodeMetrics {
@@ -142,7 +140,6 @@ impl NodeMetrics {
             entries_applied: self.apply_entries.sum(),
             command_times: self.commands.applied.durations(),
             query_times: self.queries.applied.durations(),
-            write_times: self.write.durations(),
             ..Totals::default()
         }
     }

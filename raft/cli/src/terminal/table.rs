@@ -19,21 +19,6 @@ impl Table {
     pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
         self.rows.push(Vec::from(cells));
     }
-
-    /// Removes the columns with the `optional` headings, in this order, until no line is wider than `width`.
-    pub(crate) fn fit(&mut self, width: usize, optional: &[&str]) {
-        for heading in optional {
-            if self.to_string().lines().all(|line| line.chars().count() <= width) {
-                return;
-            }
-            if let Some(column) =
-                self.headings.iter().position(|other| other.trim_start_matches('>') == *heading)
-            {
-                self.headings.remove(column);
-                self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
-            }
-        }
-    }
 }
 
 impl fmt::Display for Table {
@@ -105,17 +90,6 @@ pub(crate) fn age(age: Duration) -> String {
     text
 }
 
-/// Formats a latency with about three digits: `850 µs`, `1.2 ms`.
-pub(crate) fn latency(latency: Duration) -> String {
-    let microseconds = latency.as_secs_f64() * 1e6;
-    let (value, unit) = match microseconds {
-        ..1e3 => (microseconds, "µs"),
-        ..1e6 => (microseconds / 1e3, "ms"),
-        _ => (microseconds / 1e6, "s"),
-    };
-    if value < 10.0 && unit != "µs" { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,7 +112,5 @@ mod tests {
         );
         let ages = [0, 59, 60, 61, 3_600, 90_000, 86_400].map(Duration::from_secs);
         assert_eq!(ages.map(age), ["0s", "59s", "1m", "1m 1s", "1h", "1d 1h", "1d"]);
-        let times = [7, 850, 1_234, 12_345, 1_500_000].map(Duration::from_micros);
-        assert_eq!(times.map(latency), ["7 µs", "850 µs", "1.2 ms", "12 ms", "1.5 s"]);
     }
 }

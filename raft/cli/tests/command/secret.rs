@@ -33,7 +33,7 @@ fn secrets_are_created_and_derived_and_only_that_of_an_admin_shows_the_status() 
     wait_until("an admin gets the status", || {
         quorate(&format!("status -s {address} --secret-file admin")).code == 0
     });
-    for command in ["status", "top --count 1", "groups", "remove n1 --yes", "backup file"] {
+    for command in ["status", "groups", "remove n1 --yes", "backup file"] {
         let ran = quorate(&format!("{command} -s {address} --secret-file client"));
         assert!(
             ran.code == 1 && ran.errors.contains("quorate secret derive --role admin"),

@@ -91,33 +91,6 @@ fn members_and_groups_show_who_is_where() {
 }
 
 #[test]
-fn top_prints_tables_where_there_is_no_terminal() {
-    let cluster = Cluster::of(1);
-    let ran = cluster.run(&["top", "--count", "2", "--every", "100ms"]);
-    assert_eq!((ran.code, ran.errors.as_str()), (0, ""), "{ran:?}");
-    assert_eq!(ran.output.matches("commands/s  median").count(), 2, "{ran:?}");
-    assert!(ran.output.contains(": 1 server, led by n1 at 127."), "{ran:?}");
-}
-
-#[test]
-fn top_keeps_the_important_columns_in_a_narrow_terminal() {
-    let mut cluster = Cluster::of(2);
-    drop(cluster.servers.pop());
-    let mut command = Command::new(COMMAND);
-    command
-        .args(["top", "--count", "1", "--server", &cluster.addresses[0], "--secret-file"])
-        .arg(cluster.secret_file());
-    let ran = run(command.env("COLUMNS", "80"));
-    assert!(ran.output.lines().all(|line| line.chars().count() <= 80), "{ran:?}");
-    let headings = ran.output.lines().find(|line| line.starts_with("  server")).unwrap();
-    assert!(
-        ["role", "commands/s", "99 %", "behind", "state"].iter().all(|it| headings.contains(it)),
-        "{ran:?}"
-    );
-    assert!(ran.output.contains("! no answer from n2"), "{ran:?}");
-}
-
-#[test]
 fn a_command_for_another_cluster_is_not_carried_out() {
     let cluster = Cluster::of(1);
     let id = format!("{:016x}", cluster.servers[0].cluster_id());
