@@ -9,6 +9,12 @@ use crate::{
     transport::tcp::{SecretError, TcpError},
 };
 
+/// The advice for a directory that a server cannot use any more. It must never say to delete the directory, because that
+/// may have the only copy of an entry.
+const TAKE_OVER: &str = "If the other servers have a leader, move this server's directory aside, and start the server at \
+    the same address with `join` and `take_over`. Keep the old directory until all groups are healthy, because a recovery \
+    may need it. If they cannot elect a leader, see the page `recovery` of the guide";
+
 /// The reasons why a server does not start, or does not keep running. Each message says what to do.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
@@ -25,10 +31,7 @@ pub enum ServerError {
     #[error("another process uses the directory {}: each server needs one of its own", .0.display())]
     InUse(PathBuf),
     /// A file is damaged: its content has changed since it was written.
-    #[error(
-        "{} is damaged, so this server cannot trust its directory. Start it with `rejoin_if_damaged`, so that it gets the data from the \
-         others; see the page `membership` of the guide", .0.display()
-    )]
+    #[error("{} is damaged, so this server cannot trust its directory. {TAKE_OVER}", .0.display())]
     Damaged(PathBuf),
     /// Entries or the snapshot of the main group are damaged, and no other server has helped within the
     /// [timeout](crate::ServerBuilder::timeout), or there is none.
@@ -43,47 +46,11 @@ pub enum ServerError {
     #[error("a later version of this program has written to {}: run that version", .0.display())]
     Newer(PathBuf),
     /// There is a log, but the file that says to which server it belongs is missing.
-    #[error(
-        "{} holds a log, but no file `identity`: restore that file; or start the server with `rejoin_if_damaged`, so that it gets the \
-         data from the others", .0.display()
-    )]
+    #[error("{} holds a log, but no file `identity`: restore that file if you can. {TAKE_OVER}", .0.display())]
     IdentityMissing(PathBuf),
     /// The log is missing, or it belongs to another server.
-    #[error(
-        "the log in {} is not the one that this server had: its data are lost. Start the server with `rejoin_if_damaged`, or with an empty \
-         directory, `join` and `take_over`", .0.display()
-    )]
+    #[error("the log in {} is not the one that this server had: its data are lost. {TAKE_OVER}", .0.display())]
     LogReplaced(PathBuf),
-    /// The data are damaged, and the other servers may need what is left of them.
-    #[error(
-        "{damage}. The cluster has fewer than three servers, so it may need what is left of these data. Therefore \
-        this server does not move them away by itself. See the page `recovery` of the guide"
-    )]
-    CopyNeeded {
-        /// The damaged data.
-        damage: String,
-    },
-    /// The file `identity` is damaged, and the program has not given any other server of the cluster.
-    #[error(
-        "{damage}. So this server does not know to which cluster it belongs: name another server of that cluster with \
-        `join`. If there is none, see the page `recovery` of the guide"
-    )]
-    ClusterUnknown {
-        /// The damaged data.
-        damage: String,
-    },
-    /// The server has [rejoined its cluster](crate::ServerBuilder::rejoin_if_damaged) several times because of damaged
-    /// data, and its data are damaged again.
-    #[error(
-        "{damage}. The data in {} were damaged several times before: replace the disk or the memory of this machine, and then delete the \
-         folders `damaged-…` in that directory", path.display()
-    )]
-    DamagedAgain {
-        /// The directory.
-        path: PathBuf,
-        /// The damaged data.
-        damage: String,
-    },
     /// The list of initial members names a server twice.
     #[error("the list of the cluster's servers names {0} twice: name each of them once")]
     NamedTwice(String),
@@ -148,7 +115,7 @@ pub enum ServerError {
     #[error(transparent)]
     Network(#[from] TcpError),
     /// The log cannot be opened.
-    #[error("{error}{advice}", error = .0, advice = advice(.0))]
+    #[error("{}", describe(.0))]
     Log(#[from] OpenError),
     /// The node does not start.
     #[error(transparent)]
@@ -319,7 +286,7 @@ pub enum GroupError {
     #[error("the cluster has used all ids for groups: create another cluster")]
     Full,
     /// The group's part of the log cannot be opened.
-    #[error(transparent)]
+    #[error("{}", describe(.0))]
     Log(#[from] OpenError),
     /// The node does not start.
     #[error(transparent)]
@@ -351,13 +318,12 @@ impl ProgramTooOld {
     }
 }
 
-/// Returns additional advice if the server can solve the problem itself.
-fn advice(error: &OpenError) -> &'static str {
-    let is_damaged = matches!(error, OpenError::Damaged(_));
-    if is_damaged {
-        ". A server does the latter by itself if it is started with `rejoin_if_damaged`"
+/// Describes an error of the log. For damage, it gives the advice for a server instead of that for a single node.
+fn describe(error: &OpenError) -> String {
+    if let OpenError::Damaged(damage) = error {
+        format!("{damage}; check the disk. {TAKE_OVER}")
     } else {
-        ""
+        error.to_string()
     }
 }
 

@@ -119,7 +119,6 @@ counts! {
     DirectoriesRestored = "faults: directories restored from a copy",
     AdviceTaken = "servers started again as their error advised",
     ServersJoined = "servers that joined a cluster",
-    ServersRejoined = "servers that joined again because their data were damaged",
     JoinsFailed = "faults: servers that vanished while they joined",
     HealthChecks = "faults: checks of what the status says",
     FailuresTolerated = "faults: servers killed because the status allowed it",

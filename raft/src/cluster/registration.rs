@@ -50,11 +50,10 @@ impl Cluster {
 
     /// Objects to a registration that would take the address or the place of a server that is running.
     pub(super) async fn objection_to(&self, new_member: &NewMember) -> Option<Response> {
-        let NewMember { address, store, former_node, .. } = new_member;
+        let NewMember { address, store, .. } = new_member;
         let (known, other) = {
             let members = &self.context.metadata.read().members;
-            let known = members.node_of(*store);
-            (known, members.predecessor(address, former_node.filter(|_| known.is_none()))?)
+            (members.node_of(*store), members.node_at(address)?)
         };
         if known == Some(other) || !self.is_running(GroupId::MAIN, other).await {
             return None;

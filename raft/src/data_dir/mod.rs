@@ -6,7 +6,6 @@
 //! versions        which versions of the states the program has to support
 //! skips           which calls to the states are skipped, and which such decisions the server awaits
 //! applying        how far the replicas had applied their logs, and in which call the process has ended
-//! rejoining       exists while the server replaces its damaged data
 //! restoring       exists until a restore or a recovery has finished this directory
 //! incarnations    the stores that the other servers are known by
 //! arriving/       snapshots that are being received
@@ -48,7 +47,7 @@ use crate::{
 };
 
 /// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it alone.
-pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.
 fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {

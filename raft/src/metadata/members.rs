@@ -60,8 +60,6 @@ pub(crate) struct NewMember {
     pub(crate) store: u64,
     /// If another server is listed at the address, its data are lost, and it is to be removed.
     pub(crate) takes_over: bool,
-    /// The node id in the server's damaged directory. If that node is listed, it is the one to remove, at any address.
-    pub(crate) former_node: Option<u64>,
     /// Whether it joins as a learner. A server that takes the place of another one gets the role of that one instead.
     pub(crate) is_learner: bool,
 }
@@ -114,7 +112,7 @@ pub(crate) enum MemberReply {
 impl NewMember {
     /// Returns a server that joins as a voter, and takes no other one's place.
     pub(crate) fn new(address: &str, store: u64) -> Self {
-        Self { address: address.to_owned(), store, takes_over: false, former_node: None, is_learner: false }
+        Self { address: address.to_owned(), store, takes_over: false, is_learner: false }
     }
 }
 
@@ -168,12 +166,6 @@ impl MemberTable {
     pub(crate) fn node_at(&self, address: &str) -> Option<NodeId> {
         let found = self.iter().find(|(_, member)| !address.is_empty() && member.address == address);
         found.map(|(node, _)| node)
-    }
-
-    /// Returns the server whose place a new one takes: see [`NewMember::former_node`].
-    pub(crate) fn predecessor(&self, address: &str, former_node: Option<u64>) -> Option<NodeId> {
-        let stays = |node: &NodeId| self.get(*node).is_some_and(|old| old.state != MemberState::Leaving);
-        former_node.map(NodeId).filter(stays).or_else(|| self.node_at(address))
     }
 
     /// Returns the server whose directory has this store.
@@ -281,13 +273,13 @@ impl MemberTable {
     }
 
     fn register(&mut self, new_member: NewMember) -> MemberReply {
-        let NewMember { address, store, takes_over, former_node, mut is_learner } = new_member;
+        let NewMember { address, store, takes_over, mut is_learner } = new_member;
         if let Some(&node) = self.removed.get(&store) {
             return MemberReply::WasRemoved { node };
         }
         // A server that is already listed has its own data, so it replaces no other one.
         let known = self.node_of(store);
-        if let Some(NodeId(by)) = self.predecessor(&address, former_node).filter(|_| known.is_none()) {
+        if let Some(NodeId(by)) = self.node_at(&address).filter(|_| known.is_none()) {
             let may_take = takes_over && self.can_leave(by);
             let Some(old) = self.members.get_mut(&by).filter(|_| may_take) else {
                 return MemberReply::AddressTaken { by };

@@ -28,7 +28,7 @@ pub(crate) use self::{
     group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
     repair::{RepairRequest, ReplicaSummary},
     report::{hexadecimal, to_json},
-    startup::{BootstrapState, SpareVote, VersionSupport},
+    startup::{BootstrapState, VersionSupport},
 };
 use crate::{
     group::GroupId,
@@ -82,9 +82,6 @@ pub(crate) enum Request {
     /// await that decision. Answered by [`Response::Done`], by [`Response::Failed`] if it has made the call, or else by
     /// [`Response::InProgress`].
     VoteOnSkip { group: GroupId, skip: Skip, promises: bool },
-    /// Asks whether the groups that the server leads can continue without the server at this address, whose data are
-    /// damaged. `former_node` is its node id, if it can still read that. Answered by [`Response::Spare`].
-    CanSpare { address: String, former_node: Option<u64> },
     /// Asks a joining server whether it has caught up in all its groups. Answered by [`Response::Done`] or
     /// [`Response::InProgress`].
     JoinProgress,
@@ -165,7 +162,6 @@ pub(crate) enum Response {
     Removed,
     /// The versions of each group in the request.
     Versions(Vec<VersionSupport>),
-    Spare(SpareVote),
     /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
     /// connection on which it has received a [request to a group](Request::Group).
     Members(Vec<String>),

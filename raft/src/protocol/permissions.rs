@@ -46,7 +46,6 @@ impl Request {
             | Self::Versions(_)
             | Self::PromiseVersions(_)
             | Self::VoteOnSkip { .. }
-            | Self::CanSpare { .. }
             | Self::Locate { .. }
             | Self::Repair(_)
             | Self::JoinProgress

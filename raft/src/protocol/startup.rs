@@ -1,13 +1,10 @@
 //! What servers tell each other before they start, and during an upgrade.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    group::GroupId,
-    metadata::{InitialMember, InitialMembers},
-};
+use crate::metadata::{InitialMember, InitialMembers};
 
 /// The state of a server in the bootstrap of a cluster. If it `has_given_up`, it starts only if another server tells it that
 /// the cluster exists.
@@ -36,14 +33,4 @@ impl Default for VersionSupport {
     fn default() -> Self {
         Self { known: 1, needed: 1 }
     }
-}
-
-/// The response of a server to another one whose data are damaged.
-#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(crate) struct SpareVote {
-    /// The groups that the responding server leads, and that can continue without the other server.
-    pub(crate) spared: Vec<GroupId>,
-    /// All groups in which the other server may have a vote, with their names. Only the leader of the main group reports
-    /// them.
-    pub(crate) held: Option<BTreeMap<GroupId, String>>,
 }

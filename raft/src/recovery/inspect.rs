@@ -4,7 +4,6 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,7 @@ use crate::{
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::open_checkpoint_marker,
-    storage::{DamagedEntries, DiskReader, FileSystem, LogSummary, OfflineLog, OpenError},
+    storage::{DamagedEntries, DiskReader, LogSummary, OfflineLog, OpenError},
     wire,
 };
 
@@ -93,18 +92,8 @@ pub(super) struct UsableSnapshot {
 pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryError> {
     let directory = directory.as_ref();
     // Use an absolute path, so that it is still valid if a program with another working directory uses the report.
-    let directory = fs::canonicalize(directory).map_err(|source| RecoveryError::read(directory, source))?;
-    inspect_in(file_system(), &directory)
-}
-
-/// Does the same as [`inspect`], in the given file system.
-///
-/// # Errors
-/// Returns the same errors as [`inspect`].
-pub(crate) fn inspect_in(
-    files: Arc<dyn FileSystem>,
-    directory: &Path,
-) -> Result<DataDirReport, RecoveryError> {
+    let directory = &fs::canonicalize(directory).map_err(|source| RecoveryError::read(directory, source))?;
+    let files = file_system();
     let found = read_identity(&*files, directory)?;
     let names = files.list(directory).map_err(|source| RecoveryError::read(directory, source))?;
     if !names.contains(&PathBuf::from("log")) {

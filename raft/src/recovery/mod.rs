@@ -41,7 +41,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::inspect::inspect_in;
 pub use self::{
     error::RecoveryError,
     inspect::{DataDirReport, GroupDataReport, inspect},

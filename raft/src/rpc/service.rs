@@ -107,10 +107,6 @@ impl Service for RpcService {
             Request::Locate { server, address } => {
                 serve_locate(cluster.context.server, &cluster.context.metadata, server, &address)
             }
-            Request::CanSpare { address, former_node } => {
-                let cluster = shared();
-                return Serving::later(async move { cluster.vote_to_spare(&address, former_node).await });
-            }
         })
     }
 }

@@ -32,7 +32,7 @@ pub enum StartError {
     #[error(
         "the state machine has lost data: it contains the log up to index {contains}, but the log begins only after \
          index {log}. Restore the latest data of the state machine. Or reset this node, so that it gets its data from \
-         the others (for a server: empty its directory, and start it with `join` and `take_over`)"
+         the others (for a server: move its directory aside, and start it with `join` and `take_over`)"
     )]
     StateLost {
         /// The index of the last entry that the state contains.
@@ -45,7 +45,7 @@ pub enum StartError {
         "the data of the state machine do not belong to this log: they contain it up to index {contains}, and the log, \
          which ends at {log}, does not have that entry. One of them is an older copy, or belongs to another node. \
          Restore both from the same moment. Or reset this node, so that it gets its data from the others (for a \
-         server: empty its directory, and start it with `join` and `take_over`)"
+         server: move its directory aside, and start it with `join` and `take_over`)"
     )]
     StateOfAnotherLog {
         /// The index of the last entry that the state contains.

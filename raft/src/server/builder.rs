@@ -12,7 +12,6 @@ use slog::Logger;
 
 use super::Server;
 use crate::{
-    cluster::startup::FormerIdentity,
     consensus::{Config, NodeId},
     error::ServerError,
     logging::{self, default_logger},
@@ -41,9 +40,6 @@ pub(super) struct Settings {
     pub(super) secret: Option<Result<Secret, SecretError>>,
     pub(super) mode: BootstrapMode,
     pub(super) takes_over: bool,
-    pub(super) rejoins: bool,
-    /// The identity in the damaged directory, if the server rejoins its cluster.
-    pub(super) former: Option<FormerIdentity>,
     pub(super) is_learner: bool,
     pub(super) timeout: Option<Duration>,
     pub(super) config: ServerConfig,
@@ -162,8 +158,6 @@ impl Settings {
             secret: None,
             mode: BootstrapMode::Alone,
             takes_over: false,
-            rejoins: false,
-            former: None,
             is_learner: false,
             timeout: None,
             config,
@@ -280,28 +274,10 @@ impl<R: State> ServerBuilder<R> {
     /// new id, and the old one is removed.
     ///
     /// This server gets the data from the others, so a majority of the cluster's servers must be running with their
-    /// data.
+    /// data. If the old directory is [damaged beyond repair](crate::guide::damage#the-last-resort), move it aside first,
+    /// and do not delete it.
     pub fn take_over(mut self) -> Self {
         self.settings.takes_over = true;
-        self
-    }
-
-    /// Makes the server rejoin the cluster as a new member if its data are damaged beyond repair. It then gets the data
-    /// from the others.
-    ///
-    /// Every server repairs damaged entries and snapshots, also without this option. It is only needed if the server
-    /// cannot tell what it has lost: a file of the log is missing or has several bad pages in a row, a small file such as
-    /// `identity` has lost both of its copies, or a state on disk is missing.
-    ///
-    /// With this, [`start`](Self::start) first reads all files of the directory. If it finds such damage, the server
-    /// asks the other servers whether they have everything that was acknowledged and can continue without this copy, and
-    /// waits until they confirm it. Only then does it move its files into a folder `damaged-1` of the directory. It never
-    /// deletes them. This needs a cluster of at least three servers, of which two must be running.
-    ///
-    /// After this has happened three times, the server refuses to start, because its disk or its memory probably
-    /// damages the data again and again.
-    pub fn rejoin_if_damaged(mut self) -> Self {
-        self.settings.rejoins = true;
         self
     }
 

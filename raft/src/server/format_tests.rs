@@ -21,7 +21,7 @@ use crate::{
     protocol::{
         AdminRequest, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
         ReadResult, Reason, RepairRequest, ReplicaDigest, ReplicaSummary, Reply, Request, Response, Routing,
-        SpareVote, VersionSupport,
+        VersionSupport,
     },
     runtime::Consistency,
     sessions::{SessionId, SessionRefusal, SessionResponse},
@@ -52,7 +52,7 @@ fn initial_members() -> InitialMembers {
 }
 
 fn new_member() -> NewMember {
-    NewMember { address: address(4), store: 1004, takes_over: true, former_node: Some(3), is_learner: true }
+    NewMember { address: address(4), store: 1004, takes_over: true, is_learner: true }
 }
 
 fn admission() -> Admission {
@@ -112,7 +112,6 @@ fn requests() -> Vec<Request> {
         Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
         GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
-        Request::CanSpare { address: address(1), former_node: Some(1) },
         Request::Locate { server: 1, address: address(1) },
         Request::Repair(RepairRequest::Summaries(vec![GROUP])),
         Request::Repair(RepairRequest::Entries { group: GROUP, first: 300, last: 301 }),
@@ -278,7 +277,6 @@ fn responses() -> Vec<Response> {
         Response::Located { server: 1, addresses: [(1, address(1))].into() },
         Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
-        Response::Spare(SpareVote { spared: vec![GROUP], held: Some([(GROUP, "orders".to_owned())].into()) }),
     ];
     let digest =
         ReplicaDigest { index: 300, value: u64::MAX, program: 5, version: 2, layout: 6, equal_at: 7 };

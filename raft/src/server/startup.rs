@@ -11,9 +11,9 @@ use super::{
 use crate::{
     cluster::{
         EventLog,
-        startup::{Join, JoinService, Rejoin, Startup},
+        startup::{Join, JoinService, Startup},
     },
-    data_dir::{DataDir, Identity, Stage, read_identity},
+    data_dir::{DataDir, Stage},
     error::ServerError,
     health::Conditions,
     metadata::{Admission, NewMember},
@@ -37,38 +37,13 @@ impl Settings {
         if let Some(secret) = self.secret.take() {
             self.config.tcp.secret = Some(secret?);
         }
-        let startup = self.startup(self.stored_cluster());
-        let decision = self.rejoin(&address, &startup).prepare(self.rejoins)?;
-        let rejoins = decision.is_some();
-        if let Some((mut members, former)) = decision {
-            // The servers may have moved since an earlier start has made the decision.
-            let given =
-                self.mode.addresses().iter().filter(|other| **other != address && !members.contains(other));
-            members.extend(given.cloned().collect::<Vec<_>>());
-            (self.mode, self.takes_over, self.former) = (BootstrapMode::Join(members), true, former);
-        }
         let mut directory = DataDir::open(Arc::clone(&self.config.disk.file_system), &self.directory)?;
         directory.repair_files(&self.logger);
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
         self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
         self.log_start(&directory, &address);
         let admission = self.admission(&mut directory, &mut address)?;
-        if rejoins {
-            self.rejoin(&address, &startup).finish()?;
-        }
         Ok(Admitted { settings: self, directory, admission, address, events })
-    }
-
-    fn startup(&self, cluster: Option<u64>) -> Startup {
-        Startup::new(&self.config.tcp, cluster, self.timeout, &self.logger)
-    }
-
-    /// Returns the id of the cluster to which the directory belongs, if that can be read.
-    fn stored_cluster(&self) -> Option<u64> {
-        match read_identity(&*self.config.disk.file_system, &self.directory) {
-            Ok(Identity::Member { admission, .. }) => Some(admission.cluster()),
-            _ => None,
-        }
     }
 
     /// Returns this server's place in its cluster. A new server creates or joins a cluster first.
@@ -107,11 +82,6 @@ impl Settings {
         );
         port.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         Ok(Some(port))
-    }
-
-    fn rejoin<'a>(&'a self, address: &'a str, startup: &'a Startup) -> Rejoin<'a> {
-        let named = self.mode.addresses();
-        Rejoin { files: &self.config.disk.file_system, path: &self.directory, address, named, startup }
     }
 
     /// Writes the first message of the server's log.
@@ -178,15 +148,9 @@ impl Settings {
             1 => Duration::ZERO,
             _ => self.config.tcp.max_backoff.min(BACKOFF_MAX).mul_f64(1.25),
         };
-        let (takes_over, former_node, is_learner) =
-            (self.takes_over, self.former.map(|former| former.node), self.is_learner);
-        let own = NewMember {
-            takes_over,
-            former_node,
-            is_learner,
-            ..NewMember::new(address, directory.identity().store)
-        };
-        let startup = &self.startup(self.former.map(|former| former.cluster));
+        let (takes_over, is_learner) = (self.takes_over, self.is_learner);
+        let own = NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().store) };
+        let startup = &Startup::new(&self.config.tcp, self.timeout, &self.logger);
         let claimed_by = &|| port.as_ref().and_then(TcpTransport::claimed_by);
         let mut join = Join { startup, directory, own, service, claimed_by, listens_for, last_error: None };
         join.run(initial, members)

@@ -235,8 +235,6 @@ pub enum MachineFault {
     DamageDirectory {
         /// A random number that chooses the file and the damage.
         choice: u64,
-        /// Whether the server has `rejoin_if_damaged` already. Otherwise its operator adds it after reading the error.
-        rejoins: bool,
     },
     /// All faults end, and then the files in the directory are deleted while the server runs. It must stop by itself.
     DeleteDirectory,

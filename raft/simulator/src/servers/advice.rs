@@ -98,14 +98,8 @@ impl ServerCluster {
                 !std::mem::replace(&mut host.options.is_latest, true)
             }
             Exit::NotStarted(ServerError::Join(error)) => self.on_join_error(at, error),
-            Exit::NotStarted(
-                ServerError::TimedOut(_) | ServerError::NotInList { .. } | ServerError::ClusterUnknown { .. },
-            ) => {
+            Exit::NotStarted(ServerError::TimedOut(_) | ServerError::NotInList { .. }) => {
                 self.correct_addresses(at);
-                true
-            }
-            Exit::NotStarted(ServerError::DamagedAgain { .. }) => {
-                self.start_as_new_member(at);
                 true
             }
             Exit::NotStarted(ServerError::NotRepaired { .. }) => {
@@ -127,11 +121,7 @@ impl ServerCluster {
             {
                 true
             }
-            // The error says: "Start it with `rejoin_if_damaged`." Then it must not come again.
-            Exit::NotStarted(error) if reports_damage(error) => {
-                matches!(host.directory, Directory::Damaged(_))
-                    && !std::mem::replace(&mut host.options.rejoins, true)
-            }
+            Exit::NotStarted(error) if reports_damage(error) => self.on_damaged(at),
             _ => false,
         };
         if !is_explained {
@@ -153,6 +143,17 @@ impl ServerCluster {
         let is_possible = !self.hosts[at].is_established || self.hosts[at].directory == Directory::Restored;
         self.start_as_new_member(at);
         is_possible
+    }
+
+    /// Does what the error says: "If the other servers have a leader, move this server's directory aside, and start the
+    /// server with `join` and `take_over`." Returns whether the directory was damaged.
+    fn on_damaged(&mut self, at: usize) -> bool {
+        let is_damaged = matches!(self.hosts[at].directory, Directory::Damaged(_));
+        if is_damaged && self.leader_of(0).is_some() {
+            self.start_as_new_member(at);
+            self.on_data_lost(at);
+        }
+        is_damaged
     }
 
     /// Handles a server that cannot create or join its cluster. Returns whether that can have a reason.

@@ -53,7 +53,6 @@ pub(super) struct ServerOptions {
     pub(super) address: String,
     pub(super) bootstrap: Bootstrap,
     pub(super) takes_over: bool,
-    pub(super) rejoins: bool,
     /// Whether the operators want it to be a read replica. Its program asks for that only with `join`. Otherwise the role
     /// comes from the operation that adds it.
     pub(super) is_learner: bool,
@@ -200,7 +199,6 @@ fn start<S: AnyLedger>(
     let is_learner = options.is_learner && matches!(options.bootstrap, Bootstrap::Join(_));
     let builder = if is_learner { builder.learner() } else { builder };
     let builder = if options.takes_over { builder.take_over() } else { builder };
-    let builder = if options.rejoins { builder.rejoin_if_damaged() } else { builder };
     let server = builder.start(state(0))?.with_timeout(context.plan.clients.timeout);
     Ok(Box::new(TypedServer { server, state, context: context.clone() }))
 }

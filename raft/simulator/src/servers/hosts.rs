@@ -116,7 +116,6 @@ impl Host {
                     address: address(number),
                     bootstrap,
                     takes_over: false,
-                    rejoins: false,
                     is_learner: false,
                     is_latest,
                 },
@@ -348,7 +347,6 @@ impl ServerCluster {
             address: host.address(),
             bootstrap,
             takes_over: false,
-            rejoins: false,
             is_learner: false,
             is_latest,
         };
@@ -367,12 +365,11 @@ impl ServerCluster {
         let host = &mut self.hosts[at];
         let (directory, is_correct) = match host.directory {
             Directory::Of(before) => (Directory::Of(node), node == before),
-            Directory::Damaged(before) if node == before => (host.directory, true),
+            Directory::Damaged(before) => (host.directory, node == before),
             Directory::Restored if !is_unused => (Directory::Restored, true),
-            Directory::New | Directory::Damaged(_) | Directory::Restored => (Directory::Of(node), is_unused),
+            Directory::New | Directory::Restored => (Directory::Of(node), is_unused),
         };
         match host.directory {
-            Directory::Damaged(_) if is_unused => self.context.count(Count::ServersRejoined),
             Directory::New if host.was_member => self.context.count(Count::ServersReplaced),
             Directory::New if host.options.is_learner => self.context.count(Count::ReadReplicasJoined),
             Directory::New if !matches!(host.options.bootstrap, Bootstrap::Create(_)) => {

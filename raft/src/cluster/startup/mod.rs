@@ -2,16 +2,12 @@
 
 mod bootstrap;
 mod join;
-mod rejoin;
 
 use std::{sync::Arc, time::Duration};
 
 use slog::Logger;
 
-pub(crate) use self::{
-    join::{Join, JoinService, check_clocks},
-    rejoin::{FormerIdentity, Rejoin},
-};
+pub(crate) use self::join::{Join, JoinService, check_clocks};
 use crate::{
     client::{ClusterPin, ConnectionPool, RpcError},
     env::{self, Instant, thread},
@@ -44,14 +40,8 @@ struct Wait<'a> {
 }
 
 impl Startup {
-    /// Requests go only to the servers of `cluster`, if it is given.
-    pub(crate) fn new(
-        tcp: &TcpOptions,
-        cluster: Option<u64>,
-        timeout: Option<Duration>,
-        logger: &Logger,
-    ) -> Self {
-        let pool = ConnectionPool::new(tcp.clone(), ClusterPin::of_server(cluster), Vec::new);
+    pub(crate) fn new(tcp: &TcpOptions, timeout: Option<Duration>, logger: &Logger) -> Self {
+        let pool = ConnectionPool::new(tcp.clone(), ClusterPin::of_server(None), Vec::new);
         Self { pool, timeout, logger: logger.clone() }
     }
 

@@ -14,7 +14,7 @@ mod log_messages;
 mod members;
 mod on_disk;
 mod recovery;
-mod rejoin;
+mod take_over;
 mod time;
 
 use std::{

@@ -93,7 +93,7 @@ const SEAL_OVERWRITES_THE_ONLY_RECORD: &str = "a log did not open any more after
 /// the leader sent the later entries, and no snapshot.
 const COMPACTED_ELSEWHERE: &str = "a running replica waited for an entry that was only in snapshots";
 
-/// One server lost its directory and rejoined. Meanwhile a power failure cut off a write on another one.
+/// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
 const TORN_WRITE_WAITS_FOR_LOST_VOTER: &str = "a replica waited for the answer of a voter that was replaced";
 
 /// A node answered a read in the last turn of a planned stop.

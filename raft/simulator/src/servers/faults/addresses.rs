@@ -29,7 +29,7 @@ impl ServerCluster {
     /// Gives one server another address. It needs no list if it knows where the others are.
     pub(super) fn move_server(&mut self, at: usize, is_reused: bool, downtime: Duration) -> Step<Count> {
         self.check_can_move()?;
-        require(self.movable().contains(&at), "it has not joined, or was removed")?;
+        require(self.movable().contains(&at), "it has not joined, was removed, or is damaged")?;
         let settled_since = self.context.lock().settled_since;
         self.give_new_address(at, is_reused, downtime);
         if settled_since.is_none_or(|since| since + STORED_AFTER > self.now()) {
@@ -75,10 +75,11 @@ impl ServerCluster {
         Ok(())
     }
 
-    /// Returns the hosts whose servers have a place in the cluster, even if they are still joining.
+    /// Returns the hosts whose servers have a place in the cluster, even if they are still joining. One with a damaged
+    /// directory may have to take over, which is only possible at its old address.
     fn movable(&self) -> Vec<usize> {
         let mut hosts = self.wanted();
-        hosts.retain(|at| self.hosts[*at].directory != Directory::New);
+        hosts.retain(|at| !matches!(self.hosts[*at].directory, Directory::New | Directory::Damaged(_)));
         hosts
     }
 
@@ -99,6 +100,7 @@ impl ServerCluster {
     /// Restarts some servers at other addresses, and returns their hosts. The first one is given the new list in any case.
     fn change_addresses(&mut self, rotates: bool, informs_all: bool) -> Step<Vec<usize>> {
         let mut hosts = self.movable();
+        require(!hosts.is_empty(), "no server can move")?;
         let first = self.random.index(hosts.len());
         hosts.rotate_left(first);
         let is_reliable = |at: &usize| {

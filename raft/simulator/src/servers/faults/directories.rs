@@ -121,13 +121,7 @@ impl ServerCluster {
         Ok(Count::DirectoriesDeleted)
     }
 
-    pub(super) fn damage_directory(
-        &mut self,
-        at: usize,
-        choice: u64,
-        rejoins: bool,
-        downtime: Duration,
-    ) -> Step<Count> {
+    pub(super) fn damage_directory(&mut self, at: usize, choice: u64, downtime: Duration) -> Step<Count> {
         self.await_settled()?;
         self.check_can_lose_data(at)?;
         let node = self.hosts[at].status().ok_or(Abort::Skipped("it is not running"))?.node;
@@ -143,9 +137,8 @@ impl ServerCluster {
                 format!("{damage:?} silently changes the log of m{} from {allowed:?} to {found:?}", at + 1);
             return Err(self.violate(0, "durability", message));
         }
-        self.hosts[at].options.rejoins = rejoins;
         if found.is_ok() && damage.iter().all(Damage::is_in_log) {
-            // Rejoining is the last resort, so the server must keep its node id even if it may rejoin.
+            // The server can repair this, so it must start, and keep its node id.
             self.replace_disk(at, disk, Directory::Of(node), downtime);
         } else {
             self.replace_disk(at, disk, Directory::Damaged(node), downtime);
@@ -228,7 +221,7 @@ impl ServerCluster {
 
     /// Does what the guide says before a server starts without its data. With a list that names only itself, it would
     /// create another cluster. And if it was added by an operator, it would wait to be added again.
-    fn on_data_lost(&mut self, at: usize) {
+    pub(in crate::servers) fn on_data_lost(&mut self, at: usize) {
         self.lost_data_at = Some(self.now());
         self.network.stop_foreign_servers();
         let members = self.members_except(at);

@@ -135,9 +135,7 @@ impl ServerCluster {
                 self.start_foreign_server(at, lasts);
                 Count::ForeignServers
             }
-            MachineFault::DamageDirectory { choice, rejoins } => {
-                self.damage_directory(at, choice, rejoins, lasts)?
-            }
+            MachineFault::DamageDirectory { choice } => self.damage_directory(at, choice, lasts)?,
             MachineFault::DeleteDirectory => self.delete_directory(at, lasts)?,
             MachineFault::CopyDirectory => return self.copy_directory(at),
             MachineFault::OmitInitialMember(initial_member) => {

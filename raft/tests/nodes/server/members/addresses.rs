@@ -1,7 +1,5 @@
 //! Servers that return with their data at other addresses.
 
-use std::fs;
-
 use super::*;
 use crate::tcp::support::proxy::Proxy;
 
@@ -85,18 +83,6 @@ fn e21_one_server_with_the_new_list_connects_all_even_after_a_second_move() {
         [0, 1, 2].map(|at| moved(data.path(), &old[at], &new[at], if at == 2 { &new } else { &[] }));
     assert_eq!(servers[0].call(add("a")).unwrap(), 1);
     wait_for_table(&servers, &new);
-}
-
-#[test]
-fn e22_a_damaged_server_at_a_new_address_takes_its_own_place() {
-    let (data, old, [new]) = (tempfile::tempdir().unwrap(), free_addresses::<3>(), free_addresses::<1>());
-    let [one, _two, three] = cluster(data.path(), &old);
-    three.call(add("a")).unwrap();
-    drop(three);
-    fs::remove_dir_all(directory(data.path(), &old[2]).join("log")).unwrap();
-    let builder = server_in(&directory(data.path(), &old[2]), &new).rejoin_if_damaged();
-    let three = builder.start(Words::default()).unwrap();
-    wait_for_table([&one, &three], &[old[0].clone(), old[1].clone(), new]);
 }
 
 #[test]

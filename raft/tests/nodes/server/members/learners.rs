@@ -137,20 +137,15 @@ fn the_successor_of_a_read_replica_is_one_too_and_recovery_does_not_count_it() {
     wait_for(2);
 
     drop(replica);
-    fs::remove_dir_all(directory(data.path(), second).join("log")).unwrap();
-    let replica = server(data.path(), second).rejoin_if_damaged().start(Words::default()).unwrap();
-    wait_for(3);
-
-    drop(replica);
     fs::remove_dir_all(directory(data.path(), second)).unwrap();
     let _replica = server(data.path(), second).join(first).take_over().start(Words::default()).unwrap();
-    wait_for(4);
+    wait_for(3);
 
     let waiting = server(data.path(), third).wait_to_be_added();
     let starting = thread::spawn(move || waiting.start(Words::default()).unwrap());
-    wait_until("the new server waits", || voter.replace("n4", third).wait(PATIENCE).is_ok());
+    wait_until("the new server waits", || voter.replace("n3", third).wait(PATIENCE).is_ok());
     let replica = starting.join().unwrap().with_timeout(PATIENCE);
-    wait_for(5);
+    wait_for(4);
 
     replica.call(add("a")).unwrap();
     drop((replica, voter));

@@ -373,10 +373,10 @@ impl Drawing<'_> {
     }
 
     fn damage(&mut self, at: Duration, target: Target) {
-        let (choice, rejoins) = (self.random.number(), self.random.per_mille(500));
-        self.fault(at, target, MachineFault::DamageDirectory { choice, rejoins });
+        let choice = self.random.number();
+        self.fault(at, target, MachineFault::DamageDirectory { choice });
         if self.random.per_mille(500) {
-            // The power fails again while the server moves the damaged files away.
+            // The power fails again while the server starts with the damaged files.
             let operation = 1 + self.random.below(200);
             self.fault(at, target, MachineFault::CrashInWrite(operation));
         }
@@ -386,7 +386,7 @@ impl Drawing<'_> {
         let (target, copied) = (self.machine(), self.random.duration(Duration::ZERO, self.at));
         self.fault(copied, target, MachineFault::CopyDirectory);
         if self.random.per_mille(400) {
-            // The server rejoins meanwhile, so the copy belongs to a member that was removed.
+            // The server is replaced meanwhile, so the copy belongs to a member that was removed.
             let between = self.random.duration(copied, self.at);
             self.damage(between, target);
         }
