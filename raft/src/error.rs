@@ -74,9 +74,7 @@ pub enum ServerError {
     )]
     NothingToTakeOver,
     /// The server should be a learner, but was given no cluster to join.
-    #[error(
-        "a learner cannot create a cluster: name a server of an existing one with `join`, or use `wait_to_be_added`"
-    )]
+    #[error("a learner cannot create a cluster: name a server of an existing one with `join`")]
     LearnerWithoutCluster,
     /// The server listens on all addresses of its machine, and the others need a specific one.
     #[error(

@@ -50,9 +50,6 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             members::run(&connection.admin()?, group.as_deref(), json, output)
         }
         Command::Groups { connection, json } => groups::run(&connection.admin()?, json, output),
-        Command::Add { connection, address, learner, waiting } => {
-            operations::add(&connection.admin()?, &address, learner, &waiting, output)
-        }
         Command::Promote { connection, server, waiting } => {
             operations::promote(&connection.admin()?, &server, &waiting, output)
         }

@@ -1,4 +1,4 @@
-//! `quorate add`, `remove`, `replace`, `promote`, `demote`, `transfer`, `balance-leaders` and `session-budget`.
+//! `quorate remove`, `replace`, `promote`, `demote`, `transfer`, `balance-leaders` and `session-budget`.
 
 use quorate::client::Admin;
 
@@ -8,25 +8,6 @@ use crate::{
     terminal::table::bytes,
     terminal::{confirm::Confirmation, output::Output, progress::Spinner},
 };
-
-pub(crate) fn add(
-    admin: &Admin,
-    address: &str,
-    is_learner: bool,
-    waiting: &Spinner,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    let operation = if is_learner { admin.add_learner(address) } else { admin.add(address) };
-    waiting.for_end_of(operation, &format!("adding {address}"), || describe_progress(admin, address))?;
-    let cluster = Cluster(admin.reports()?);
-    let node = cluster.find(address).map(|member| member.node);
-    let id = node.map(|node| format!(" as n{node}")).unwrap_or_default();
-    // The program of the server may have asked to be a learner.
-    if cluster.reports().any(|report| node.is_some_and(|node| report.learners.contains(&node))) {
-        return output.line(format_args!("added {address}{id}, a read replica without a vote"));
-    }
-    output.line(format_args!("added {address}{id}. {}", cluster.tolerance_with(address)))
-}
 
 pub(crate) fn promote(
     admin: &Admin,

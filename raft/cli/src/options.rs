@@ -66,20 +66,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Add a server that is running and waits to be added
-    Add {
-        /// The address of the new server, as host:port
-        #[arg(value_parser = address)]
-        address: String,
-        /// Add it as a read replica, which serves reads and has no vote
-        #[arg(long)]
-        learner: bool,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Make a read replica a voter
+    /// Make a read replica a voter, or wait until a server that is joining has become one
     Promote {
         /// The server's address, or its id, such as n3
         server: String,
@@ -108,11 +95,11 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Add a server, and then remove another one for good
+    /// Let a read replica take the place of another server, and remove that one for good
     Replace {
         /// The address of the server to remove, or its id, such as n3
         old: String,
-        /// The address of the new server, which waits to be added, or the address or id of a read replica
+        /// The address or the id of the new server, which was started with `join` and `learner`
         new: String,
         /// Move only the replica of this group, from one server of the cluster to another
         #[arg(long, value_name = "NAME")]

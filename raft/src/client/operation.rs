@@ -77,14 +77,6 @@ impl Obstacle {
 pub(crate) struct Operations(pub(crate) Arc<dyn AdminBackend>);
 
 impl Operations {
-    pub(crate) fn add(&self, address: String) -> Operation {
-        self.begin(|_| Ok(AdminRequest::AddServer(address)))
-    }
-
-    pub(crate) fn add_learner(&self, address: String) -> Operation {
-        self.begin(|_| Ok(AdminRequest::AddLearner(address)))
-    }
-
     pub(crate) fn promote(&self, server: String) -> Operation {
         self.begin(move |backend| Ok(AdminRequest::Promote(backend.find_server(&server)?)))
     }
@@ -98,7 +90,10 @@ impl Operations {
     }
 
     pub(crate) fn replace(&self, old: String, new: String) -> Operation {
-        self.begin(move |backend| Ok(AdminRequest::ReplaceServer { old: backend.find_server(&old)?, new }))
+        self.begin(move |backend| {
+            let (old, new) = (backend.find_server(&old)?, backend.find_server(&new)?);
+            Ok(AdminRequest::ReplaceServer { old, new })
+        })
     }
 
     pub(crate) fn transfer(&self, group: Arc<Target>, server: String) -> Operation {

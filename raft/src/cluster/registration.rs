@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Objects to a registration that would take the address or the place of a server that is running.
-    pub(super) async fn objection_to(&self, new_member: &NewMember) -> Option<Response> {
+    async fn objection_to(&self, new_member: &NewMember) -> Option<Response> {
         let NewMember { address, store, .. } = new_member;
         let (known, other) = {
             let members = &self.context.metadata.read().members;
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// Returns the information with which the server that was registered as `node` starts.
-    pub(super) fn admission(&self, node: u64) -> Admission {
+    fn admission(&self, node: u64) -> Admission {
         let addresses = self.context.metadata.latest_addresses();
         Admission { node, initial_members: self.context.initial_members.clone(), addresses }
     }

@@ -9,13 +9,11 @@ use crate::group::GroupId;
 /// Members and groups are given by their ids, because another one could get the same address or name before a repetition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
-    /// Adds the server at this address, which must be waiting to be added.
-    AddServer(String),
     RemoveServer(u64),
-    /// Adds the server at the address `new`, and then removes `old`. A member may also be given by its id, such as `n4`.
+    /// Lets the server `new` take the place of `old`, and removes that one.
     ReplaceServer {
         old: u64,
-        new: String,
+        new: u64,
     },
     /// Transfers the leadership of a group to its replica on this server.
     TransferLeader {
@@ -46,8 +44,6 @@ pub(crate) enum AdminRequest {
     },
     /// Resumes the methods of a group's state that a skip has suspended.
     Resume(GroupId),
-    /// Like [`AddServer`](Self::AddServer), for a server that stays a learner.
-    AddLearner(String),
     /// Makes this learner a voter.
     Promote(u64),
     /// Makes this voter a learner.

@@ -71,8 +71,6 @@ pub(crate) enum Request {
     ///
     /// A member sends this too, if it has moved or may have been removed.
     Join { new_member: NewMember, clock_ms: u64 },
-    /// Tells a waiting server that this cluster has registered it. Answered by [`Response::Done`].
-    Invite(Admission),
     /// Asks which versions of these groups' states the server supports and needs. Answered by [`Response::Versions`].
     Versions(Vec<GroupId>),
     /// Asks the server to promise that it will never again run a program that does not support these versions of the

@@ -42,7 +42,6 @@ impl Request {
             | Self::EndDownload(_) => Admin,
             Self::Bootstrap { .. }
             | Self::Join { .. }
-            | Self::Invite(_)
             | Self::Versions(_)
             | Self::PromiseVersions(_)
             | Self::VoteOnSkip { .. }
@@ -102,9 +101,7 @@ fn of_payload(command: &[u8]) -> Option<Role> {
 
 const fn of_operation(request: &AdminRequest) -> Role {
     match request {
-        AdminRequest::AddServer(_)
-        | AdminRequest::AddLearner(_)
-        | AdminRequest::Promote(_)
+        AdminRequest::Promote(_)
         | AdminRequest::Demote(_)
         | AdminRequest::RemoveServer(_)
         | AdminRequest::ReplaceServer { .. }

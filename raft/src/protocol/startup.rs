@@ -16,8 +16,8 @@ pub(crate) enum BootstrapState {
     Bound { members: InitialMembers, has_given_up: bool },
     /// This cluster exists, and the server belongs to it.
     Created(InitialMembers),
-    /// It is waiting to join an existing cluster, as a learner or as a voter.
-    Joining { store: u64, is_learner: bool },
+    /// It is waiting to join an existing cluster.
+    Joining,
 }
 
 /// The versions of a group's state on one server.

@@ -96,9 +96,6 @@ impl Service for RpcService {
                 let cluster = shared();
                 return Serving::later(async move { cluster.serve_join(new_member, clock_ms).await });
             }
-            Request::Invite(_) => Response::Failed(
-                "the server belongs to a cluster already: empty its directory first".to_owned(),
-            ),
             Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
             Request::PromiseVersions(versions) => cluster.promise_versions(&versions),
             Request::CommandTypes { server, types } => cluster.exchange_command_types(server, types),

@@ -110,7 +110,7 @@ pub(super) enum BootstrapMode {
     /// It becomes a new cluster with one server.
     Alone,
     Create(Vec<String>),
-    /// It joins with the help of one of these servers. If the list is empty, it waits until a cluster adds it.
+    /// It joins with the help of one of these servers.
     Join(Vec<String>),
 }
 
@@ -129,7 +129,6 @@ impl fmt::Display for BootstrapMode {
         match self {
             Self::Alone => f.write_str("it creates a new cluster without other servers"),
             Self::Create(addresses) => write!(f, "it creates the cluster of {}", addresses.join(", ")),
-            Self::Join(members) if members.is_empty() => f.write_str("it waits until a cluster adds it"),
             Self::Join(members) => write!(f, "it joins the cluster of {}", members.join(", ")),
         }
     }
@@ -249,21 +248,13 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Waits until a member of an existing cluster [adds](Server::add) this server.
-    ///
-    /// This has an effect only when the server is started for the first time.
-    pub fn wait_to_be_added(mut self) -> Self {
-        self.settings.mode = BootstrapMode::Join(Vec::new());
-        self
-    }
-
     /// Joins as a learner, and stays one: a [read replica](crate::guide::read_replicas), which serves reads from its own
-    /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join) or
-    /// [`wait_to_be_added`](Self::wait_to_be_added). With [`cluster`](Self::cluster), it joins the servers in that list.
+    /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join).
+    /// With [`cluster`](Self::cluster), it joins the servers in that list.
     ///
     /// This has an effect only when the server is started for the first time. From then on the cluster stores its role,
-    /// which [`promote`](Server::promote) and [`demote`](Server::demote) change. A server that replaces another one, or
-    /// takes over from it, gets the role of that one.
+    /// which [`promote`](Server::promote) and [`demote`](Server::demote) change. A server that takes over from another
+    /// one gets the role of that one.
     pub fn learner(mut self) -> Self {
         self.settings.is_learner = true;
         self

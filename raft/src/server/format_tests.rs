@@ -72,9 +72,8 @@ fn command_types() -> crate::protocol::CommandTypes {
 
 fn operations() -> Vec<AdminRequest> {
     vec![
-        AdminRequest::AddServer(address(4)),
         AdminRequest::RemoveServer(2),
-        AdminRequest::ReplaceServer { old: 2, new: address(4) },
+        AdminRequest::ReplaceServer { old: 2, new: 4 },
         AdminRequest::TransferLeader { group: GROUP, to: 1 },
         AdminRequest::MoveReplica { group: GROUP, old: 2, new: 4 },
         AdminRequest::RemoveGroup(GROUP),
@@ -82,7 +81,6 @@ fn operations() -> Vec<AdminRequest> {
         AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
         AdminRequest::Skip { group: GROUP, index: 300, without: vec![3] },
         AdminRequest::Resume(GROUP),
-        AdminRequest::AddLearner(address(4)),
         AdminRequest::Promote(4),
         AdminRequest::Demote(2),
     ]
@@ -107,7 +105,6 @@ fn requests() -> Vec<Request> {
         Request::EndDownload(7),
         Request::FetchChunk { download: 7, chunk: 300 },
         Request::Join { new_member: new_member(), clock_ms: CLOCK_MS },
-        Request::Invite(admission()),
         Request::Versions(vec![GROUP]),
         Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
@@ -146,7 +143,7 @@ fn requests() -> Vec<Request> {
         },
         BootstrapState::Bound { members: initial_members(), has_given_up: true },
         BootstrapState::Created(initial_members()),
-        BootstrapState::Joining { store: 1004, is_learner: true },
+        BootstrapState::Joining,
     ];
     requests.extend(states.map(|state| Request::Bootstrap { from: address(1), state, clock_ms: CLOCK_MS }));
     requests
@@ -265,10 +262,7 @@ fn responses() -> Vec<Response> {
         Response::Committed(vec![(GROUP, 300)]),
         Response::Exported { download: 7, indexes: vec![300] },
         Response::Chunk { bytes: "chunk".into(), is_last: true },
-        Response::Bootstrap {
-            state: BootstrapState::Joining { store: 1004, is_learner: true },
-            clock_ms: CLOCK_MS,
-        },
+        Response::Bootstrap { state: BootstrapState::Joining, clock_ms: CLOCK_MS },
         Response::Admitted(admission()),
         Response::Removed,
         Response::Summaries { server: 1, replicas: vec![None, Some(replica_summary())], lost: vec![3] },

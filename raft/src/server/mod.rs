@@ -193,31 +193,16 @@ impl<R: State> Server<R> {
         self.operations().remove_group(name.into())
     }
 
-    /// Adds the server at `address` to the cluster. The server must be running, and [waiting to be
-    /// added](ServerBuilder::wait_to_be_added). A server that was started with [`join`](ServerBuilder::join) is added
-    /// without this.
-    ///
-    /// The operation has finished when the server is a voter of the main group, and of every [group](Self::group) that gets
-    /// a replica there. So its program must start those groups. The new server gets no vote until it has caught up in
-    /// those that existed when it began to join, and nothing else waits for it meanwhile. You can cancel the join with [`remove`](Self::remove), and the cluster cancels it if the server
-    /// [stops answering](ServerConfig::join_timeout).
-    ///
-    /// This and the operations below work on any server of the cluster.
-    pub fn add(&self, address: impl Into<String>) -> Operation {
-        self.operations().add(address.into())
-    }
-
-    /// Like [`add`](Self::add), but the server stays a learner: a [read replica](crate::guide::read_replicas). The operation
-    /// has finished when it has caught up in all groups.
-    pub fn add_learner(&self, address: impl Into<String>) -> Operation {
-        self.operations().add_learner(address.into())
-    }
-
     /// Makes a [read replica](crate::guide::read_replicas) a voter. `server` is its address or its id (`n3`).
     ///
-    /// The server gets its vote when it has caught up, and the groups change as they do for a server that is
-    /// [added](Self::add). The operation is refused if the server is not [healthy](crate::guide::health#operations).
-    /// [`demote`](Self::demote) cancels it.
+    /// The server gets its vote when it has caught up. The operation is refused if the server is not
+    /// [healthy](crate::guide::health#operations). [`demote`](Self::demote) cancels it.
+    ///
+    /// The operation has finished when the server is a voter of the main group, and of every [group](Self::group) that gets
+    /// a replica there. So its program must start those groups. For a server that [joins](ServerBuilder::join) as a voter,
+    /// the operation only waits for that.
+    ///
+    /// This and the operations below work on any server of the cluster.
     pub fn promote(&self, server: impl Into<String>) -> Operation {
         self.operations().promote(server.into())
     }
@@ -240,12 +225,12 @@ impl<R: State> Server<R> {
         self.operations().remove(server.into())
     }
 
-    /// Adds the server at the address `new`, which must be [waiting to be added](ServerBuilder::wait_to_be_added), and
-    /// then removes the server `old`, which is given by its address or its id (`n3`). Both may have the same address, if
-    /// the directory of the old one was emptied. `new` may also be the address or the id of a healthy read replica, which is promoted.
+    /// Lets the server `new` take the place of `old`, and removes `old`. Each is given by its address or its id (`n3`).
+    /// Start the new server with [`join`](ServerBuilder::join) and [`learner`](ServerBuilder::learner) first. If `old` is a
+    /// voter, the new server is promoted, so it must be healthy.
     ///
     /// The old server stays until the new one has received all its replicas. If the join is cancelled before that, the
-    /// operation fails, and the old server remains a member. The new server gets the role of the old one: voter or learner.
+    /// operation fails, and the old server remains a member.
     pub fn replace(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
         self.operations().replace(old.into(), new.into())
     }

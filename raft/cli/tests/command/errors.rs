@@ -30,7 +30,7 @@ fn errors_say_what_to_do() {
             "its servers are n1 at",
         ),
         (&["remove", "n1", "--server", address, "--secret-file", secret], 2, "add --yes"),
-        (&["add", nobody, "--server", address, "--secret-file", secret], 1, "cannot be asked"),
+        (&["replace", "n1", nobody, "--yes", "--server", address, "--secret-file", secret], 1, "no server"),
     ];
     for (arguments, code, text) in cases {
         let ran = try_it(arguments);

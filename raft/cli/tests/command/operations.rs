@@ -3,29 +3,19 @@
 use super::*;
 
 #[test]
-fn servers_are_added_replaced_and_removed() {
+fn servers_join_and_are_replaced_and_removed() {
     let mut cluster = Cluster::of(1);
     let newcomers = free_addresses(2);
-    let waiting: Vec<_> = newcomers
-        .iter()
-        .map(|address| {
-            let builder = cluster.builder(address).wait_to_be_added();
-            thread::spawn(move || builder.start(()).unwrap())
-        })
-        .collect();
-    // The server may not be listening yet.
-    wait_until("the first one waits to be added", || {
-        let ran = cluster.run(&["add", &newcomers[0]]);
-        if ran.code != 0 {
-            assert!(ran.code == 1 && ran.errors.contains("cannot be asked"), "{ran:?}");
-            return false;
-        }
-        let expected = "added {1} as n2. The cluster then has 2 servers, and stops when any of them fails\n";
-        assert_eq!(with_names(&ran.output, &newcomers), expected);
-        true
-    });
-    assert_eq!(cluster.run(&["add", &newcomers[0]]).code, 0, "it can be repeated");
+    let join = |address| cluster.builder(address).join(&cluster.addresses[0]);
+    let voter = join(&newcomers[0]).start(()).unwrap();
+    // The command only waits for the join, and can be repeated.
+    for _ in 0..2 {
+        let ran = cluster.run(&["promote", &newcomers[0]]);
+        let expected = "{1} is a voter. The cluster then has 2 servers, and stops when any of them fails\n";
+        assert_eq!(with_names(&ran.output, &newcomers), expected, "{ran:?}");
+    }
 
+    let learner = join(&newcomers[1]).learner().start(()).unwrap();
     let unasked = cluster.run(&["replace", "n1", &newcomers[1]]);
     assert_eq!(unasked.code, 2, "{unasked:?}");
     assert!(
@@ -33,12 +23,9 @@ fn servers_are_added_replaced_and_removed() {
         "{unasked:?}"
     );
 
-    wait_until("the second one waits to be added", || {
-        let ran = cluster.run_against(&newcomers[0], &["replace", "n1", &newcomers[1], "--yes"]);
-        assert!(ran.code == 0 || ran.errors.contains("cannot be asked"), "{ran:?}");
-        ran.code == 0
-    });
-    cluster.servers = waiting.into_iter().map(|server| server.join().unwrap()).collect();
+    let replaced = cluster.run_against(&newcomers[0], &["replace", "n1", &newcomers[1], "--yes"]);
+    assert_eq!(replaced.code, 0, "{replaced:?}");
+    cluster.servers = vec![voter, learner];
     cluster.addresses = newcomers;
     for server in ["n2", "n3"] {
         let transfer = cluster.run(&["transfer", server]);
@@ -52,13 +39,10 @@ fn servers_are_added_replaced_and_removed() {
 }
 
 #[test]
-fn a_read_replica_is_added_promoted_and_demoted() {
+fn a_read_replica_is_promoted_and_demoted() {
     let (cluster, newcomers) = (Cluster::of(1), free_addresses(1));
-    let builder = cluster.builder(&newcomers[0]).wait_to_be_added();
-    let waiting = thread::spawn(move || builder.start(()).unwrap());
-    wait_until("it waits to be added", || cluster.run(&["add", "--learner", &newcomers[0]]).code == 0);
-    let replica = waiting.join().unwrap();
-    assert_eq!(replica.report().role, "learner");
+    let replica = cluster.builder(&newcomers[0]).join(&cluster.addresses[0]).learner().start(()).unwrap();
+    wait_until("it is a learner", || replica.report().role == "learner");
     let last = cluster.run(&["demote", "n1"]);
     assert!(last.code == 1 && last.errors.contains("n1 is the last voter"), "{last:?}");
 

@@ -260,19 +260,17 @@ pub enum MachineFault {
 pub enum AdminOp {
     /// Starts a server on a spare machine, with `join`.
     Join,
-    /// Starts a server on a spare machine, and adds it.
+    /// Like [`Join`](Self::Join), and waits with `promote` until the server has joined.
     Add,
     /// Like [`Join`](Self::Join), for a read replica.
     JoinLearner,
-    /// Like [`Add`](Self::Add), for a read replica.
-    AddLearner,
     /// Promotes this server, or else another read replica.
     Promote(Target),
     /// Demotes a voter.
     Demote(Target),
     /// Removes a server, and then empties its machine.
     Remove(Target),
-    /// Replaces a server by one on a spare machine.
+    /// Replaces a server by a read replica that joins on a spare machine.
     Replace(Target),
     /// Transfers the leadership of the group.
     Transfer(Target),
@@ -471,7 +469,6 @@ impl fmt::Display for AdminOp {
             Self::Join => f.write_str("let a server join"),
             Self::Add => f.write_str("add a server"),
             Self::JoinLearner => f.write_str("let a read replica join"),
-            Self::AddLearner => f.write_str("add a read replica"),
             Self::Promote(target) => write!(f, "promote {}", machine(*target)),
             Self::Demote(target) => write!(f, "demote {}", machine(*target)),
             Self::Remove(target) => write!(f, "remove {}", machine(*target)),

@@ -186,7 +186,6 @@ impl ServerCluster {
         let (members, initial_members) = (self.members_except(at), self.initial_members());
         let host = &mut self.hosts[at];
         match host.options.bootstrap {
-            Bootstrap::WaitToBeAdded if self.operators.is_adding(at) => {}
             Bootstrap::Create(_) if !self.was_settled => {
                 host.options.bootstrap = Bootstrap::Create(initial_members);
             }
@@ -202,10 +201,8 @@ impl ServerCluster {
     fn start_as_new_member(&mut self, at: usize) {
         let (delay, members) = (self.reading_time(), self.members_except(at));
         self.empty(at, delay);
-        if !self.operators.is_adding(at) {
-            let options = &mut self.hosts[at].options;
-            (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
-        }
+        let options = &mut self.hosts[at].options;
+        (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
     }
 
     /// Does what the error says: "Empty the directories of all initial members, and start them again."

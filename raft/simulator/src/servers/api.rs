@@ -53,8 +53,7 @@ pub(super) struct ServerOptions {
     pub(super) address: String,
     pub(super) bootstrap: Bootstrap,
     pub(super) takes_over: bool,
-    /// Whether the operators want it to be a read replica. Its program asks for that only with `join`. Otherwise the role
-    /// comes from the operation that adds it.
+    /// Whether the operators want it to be a read replica.
     pub(super) is_learner: bool,
     /// Whether the program supports the latest version of the state.
     pub(super) is_latest: bool,
@@ -65,7 +64,6 @@ pub(super) struct ServerOptions {
 pub(super) enum Bootstrap {
     Create(Vec<String>),
     Join(Vec<String>),
-    WaitToBeAdded,
 }
 
 /// A request to a group.
@@ -86,8 +84,6 @@ pub(super) enum Request {
 /// An administrative operation. Servers are given by their addresses, and `None` is the main group.
 #[derive(Clone, Debug)]
 pub(super) enum AdminRequest {
-    Add(String),
-    AddLearner(String),
     Promote(String),
     Demote(String),
     Remove(String),
@@ -193,8 +189,9 @@ fn start<S: AnyLedger>(
     let builder = builder(context, directory, &options.address).logger(logger).timeout(START_TIMEOUT);
     let builder = match &options.bootstrap {
         Bootstrap::Create(initial_members) => builder.cluster(initial_members),
-        Bootstrap::Join(members) => members.iter().fold(builder.wait_to_be_added(), ServerBuilder::join),
-        Bootstrap::WaitToBeAdded => builder.wait_to_be_added(),
+        // Without any address, a server with an empty directory would create a cluster.
+        Bootstrap::Join(members) if members.is_empty() => builder.join(&options.address),
+        Bootstrap::Join(members) => members.iter().fold(builder, ServerBuilder::join),
     };
     let is_learner = options.is_learner && matches!(options.bootstrap, Bootstrap::Join(_));
     let builder = if is_learner { builder.learner() } else { builder };
@@ -272,8 +269,6 @@ pub(super) fn administer(
 ) -> Result<(), OperationError> {
     let admin = admin(plan, addresses, cluster);
     let mut operation = match request {
-        AdminRequest::Add(address) => admin.add(address),
-        AdminRequest::AddLearner(address) => admin.add_learner(address),
         AdminRequest::Promote(address) => admin.promote(address),
         AdminRequest::Demote(address) => admin.demote(address),
         AdminRequest::Remove(address) => admin.remove(address),
@@ -357,8 +352,6 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
 
     fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>> {
         let mut operation = match request {
-            AdminRequest::Add(address) => self.server.add(address),
-            AdminRequest::AddLearner(address) => self.server.add_learner(address),
             AdminRequest::Promote(address) => self.server.promote(address),
             AdminRequest::Demote(address) => self.server.demote(address),
             AdminRequest::Remove(address) => self.server.remove(address),

@@ -268,7 +268,9 @@ impl ServerCluster {
     fn start(&mut self, at: usize) {
         self.check_log_before_start(at);
         let (context, host) = (self.context.clone(), &mut self.hosts[at]);
-        let (options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
+        let (mut options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
+        // It gets its vote from `replace`.
+        options.is_learner |= self.operators.is_replacement(at);
         context.note(format!("m{} starts: {options:?}", at + 1));
         if options.is_latest {
             context.lock().earlier_programs.remove(&host.machine.host());

@@ -27,8 +27,11 @@ fn run_server(
 ) -> Option<Result<(u64, u64), ServerError>> {
     let task = machine.start_process("server").spawn("main", move || {
         let builder = Server::open(directory).listen(format!("{}:7000", ip(0, 1))).insecure();
-        let builder =
-            if joins { builder.wait_to_be_added().timeout(Duration::from_secs(1)) } else { builder };
+        let builder = if joins {
+            builder.join(format!("{}:7001", ip(0, 1))).timeout(Duration::from_secs(1))
+        } else {
+            builder
+        };
         let builder = builder
             .logger(quorate::logging::discard())
             .configure(|config| config.disk.segment_bytes = 1 << 16);

@@ -32,7 +32,7 @@ use crate::{
 /// The default timeout for the responses of servers.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Administers a cluster from a program that does not run a server: reports the status of the servers, and adds,
+/// Administers a cluster from a program that does not run a server: reports the status of the servers, and promotes,
 /// removes and replaces them. The command `quorate` is built on it.
 ///
 /// Its secret or certificate must have the [role](crate::guide::security#roles) of an admin.
@@ -118,16 +118,6 @@ impl Admin {
     /// [`OperationError`] if there is no such group, or no server could answer.
     pub fn group(&self, name: &str) -> Result<ReplicaReport, OperationError> {
         self.remote.group(name)
-    }
-
-    /// Adds the server at `address` to the cluster: see [`Server::add`](crate::Server::add).
-    pub fn add(&self, address: impl Into<String>) -> Operation {
-        self.operations.add(address.into())
-    }
-
-    /// Adds the server at `address` as a read replica: see [`Server::add_learner`](crate::Server::add_learner).
-    pub fn add_learner(&self, address: impl Into<String>) -> Operation {
-        self.operations.add_learner(address.into())
     }
 
     /// Makes a read replica a voter: see [`Server::promote`](crate::Server::promote).

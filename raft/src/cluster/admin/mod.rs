@@ -16,7 +16,6 @@ mod skip;
 
 use std::time::Duration;
 
-use self::servers::Addition;
 use super::Cluster;
 use crate::{
     client::{AdminBackend, Obstacle, OperationError, refused},
@@ -47,17 +46,12 @@ impl AdminBackend for Cluster {
             self.refresh_within(OPERATION_TIMEOUT)?;
         }
         match request {
-            AdminRequest::AddServer(address) => {
-                let new = self.add_server(&address, Addition::default(), obstacle)?;
-                self.wait_for_replicas_on(new, obstacle)
-            }
-            AdminRequest::AddLearner(address) => {
-                self.add_server(&address, Addition { is_learner: true, replaces: None }, obstacle).map(drop)
-            }
             AdminRequest::Promote(node) => self.promote(NodeId(node), obstacle),
             AdminRequest::Demote(node) => self.demote(NodeId(node), obstacle),
             AdminRequest::RemoveServer(node) => self.remove_server(NodeId(node), obstacle),
-            AdminRequest::ReplaceServer { old, new } => self.replace_server(NodeId(old), &new, obstacle),
+            AdminRequest::ReplaceServer { old, new } => {
+                self.replace_server(NodeId(old), NodeId(new), obstacle)
+            }
             AdminRequest::TransferLeader { group, to } => self.transfer(group, NodeId(to), obstacle),
             AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new, obstacle),
             AdminRequest::RemoveGroup(group) => self.remove_group(group),

@@ -9,7 +9,8 @@ use crate::{
 };
 
 impl Cluster {
-    /// Makes a learner a voter, and waits until the groups that get a voter there have it.
+    /// Makes a learner a voter, and waits until the groups that get a voter there have it. For a server that joins as a
+    /// voter, this only waits.
     pub(super) fn promote(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, obstacle)?;
         if is_learner {
@@ -54,7 +55,7 @@ impl Cluster {
     }
 
     /// Returns a server when its join is complete.
-    fn wait_for_join(&self, node: NodeId, obstacle: &Obstacle) -> Result<Member, OperationError> {
+    pub(super) fn wait_for_join(&self, node: NodeId, obstacle: &Obstacle) -> Result<Member, OperationError> {
         self.wait_for(obstacle, || {
             let is_joining = self.member(node)?.state == MemberState::Joining;
             Ok(is_joining.then(|| self.why_waiting(node)))

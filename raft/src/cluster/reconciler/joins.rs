@@ -136,8 +136,8 @@ impl Joins {
             } else if last_seen.elapsed() >= self.timeout {
                 warn!(
                     self.logger,
-                    "cancelling the join of {node}, which has not answered for {:.0?}: start it with an empty directory, and \
-                    add it again",
+                    "cancelling the join of {node}, which has not answered for {:.0?}: start it again with an empty \
+                    directory",
                     self.timeout
                 );
                 // If this command is lost, it is repeated after the next probe.

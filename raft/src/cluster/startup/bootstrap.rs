@@ -142,7 +142,7 @@ impl Bootstrap {
     pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), JoinError> {
         if let BootstrapState::Willing { has_given_up: true, .. }
         | BootstrapState::Bound { has_given_up: true, .. }
-        | BootstrapState::Joining { .. } = state
+        | BootstrapState::Joining = state
         {
             self.given_up_too.insert(address.to_owned());
         } else {
@@ -164,7 +164,7 @@ impl Bootstrap {
                 self.is_created = true;
                 Ok(())
             }
-            BootstrapState::Joining { .. } => {
+            BootstrapState::Joining => {
                 self.oppose(address, Conflict::Joins);
                 Ok(())
             }

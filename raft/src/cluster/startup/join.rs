@@ -47,13 +47,12 @@ struct Inbox {
     state: Option<BootstrapState>,
     /// The address, the state and the time of the clock of other servers.
     received: Vec<(String, BootstrapState, u64)>,
-    invitation: Option<Admission>,
 }
 
 impl JoinService {
     /// Returns the service of a server whose program supports the state up to version `known`.
     pub(crate) fn new(known: u32) -> Arc<Self> {
-        let inbox = Inbox { state: None, received: Vec::new(), invitation: None };
+        let inbox = Inbox { state: None, received: Vec::new() };
         Arc::new(Self { known, inbox: Mutex::new(inbox) })
     }
 
@@ -70,10 +69,6 @@ impl JoinService {
             }
             Request::Versions(groups) => {
                 Response::Versions(vec![VersionSupport { known: self.known, needed: 1 }; groups.len()])
-            }
-            Request::Invite(admission) if matches!(inbox.state, Some(BootstrapState::Joining { .. })) => {
-                inbox.invitation = Some(admission);
-                Response::Done
             }
             _ => Response::NoMember,
         }
@@ -197,29 +192,20 @@ impl Join<'_> {
         }
     }
 
-    /// Joins the cluster to which the servers at `members` belong. If there are none, waits until an operator adds this
-    /// server.
+    /// Joins the cluster to which the servers at `members` belong.
     fn join(&mut self, members: &[String]) -> Result<Admission, ServerError> {
-        let NewMember { store, is_learner, .. } = self.own;
-        self.service.inbox.lock().state = Some(BootstrapState::Joining { store, is_learner });
+        self.service.inbox.lock().state = Some(BootstrapState::Joining);
         let mut wait = self.startup.begin_wait(PAUSE);
-        let what = if members.is_empty() {
-            "an operator to add this server to a cluster".to_owned()
-        } else {
-            format!(
-                "a server of the cluster to let this one join: check that a majority of its servers is running, and \
-                that this server can reach {}",
-                members.join(", ")
-            )
-        };
+        let what = format!(
+            "a server of the cluster to let this one join: check that a majority of its servers is running, and that \
+            this server can reach {}",
+            members.join(", ")
+        );
         loop {
             for address in members {
                 if let Some(admission) = self.ask_to_join(address, self.own.clone())? {
                     return Ok(admission);
                 }
-            }
-            if let Some(admission) = self.service.inbox.lock().invitation.take() {
-                return Ok(admission);
             }
             self.pause(&mut wait, &what)?;
         }

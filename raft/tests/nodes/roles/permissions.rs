@@ -33,7 +33,6 @@ const REQUESTS: Variants = &[
     ("fetch chunk", ADMIN),
     ("bootstrap", SERVER),
     ("join", SERVER),
-    ("invite", SERVER),
     ("versions", SERVER),
     ("promise versions", SERVER),
     ("vote on skip", SERVER),
@@ -63,7 +62,6 @@ const GROUP_REQUESTS: Variants = &[
 const READS: Variants = &[("query", CLIENT), ("watch", CLIENT), ("state", CLIENT)];
 
 const OPERATIONS: Variants = &[
-    ("add server", ADMIN),
     ("remove server", ADMIN),
     ("replace server", ADMIN),
     ("transfer leader", ADMIN),
@@ -73,7 +71,6 @@ const OPERATIONS: Variants = &[
     ("rebuild", ADMIN),
     ("skip", ADMIN),
     ("resume", ADMIN),
-    ("add learner", ADMIN),
     ("promote", ADMIN),
     ("demote", ADMIN),
 ];
@@ -105,7 +102,7 @@ const SYSTEM_COMMANDS: Variants = &[
 
 /// The numbers of the two requests that contain a request to a group.
 const GROUP: u8 = 0;
-const FORWARDED: u8 = 16;
+const FORWARDED: u8 = 15;
 
 /// Returns a request that proposes `command` to the main group.
 fn propose(request: u8, command: &[u8]) -> Vec<u8> {
@@ -152,7 +149,7 @@ impl Caller {
     fn try_every_request(&mut self) {
         self.try_all(REQUESTS, Role::Client, |request| [&[1], request].concat());
         self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 6, 0], operation].concat());
-        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 23, 0, 0, 0], step].concat());
+        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 22, 0, 0, 0], step].concat());
         for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
             self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 0], request].concat());
             self.try_all(READS, at_least, |read| [&[1, outer, 0, 1], read].concat());

@@ -61,20 +61,9 @@ fn admin_replaces_every_server_of_a_cluster() {
     servers[0].call(add("a")).unwrap();
     let admin = admin(&addresses[..1]);
     for (old, new) in [(0, 2), (1, 3)] {
-        let waiting = server(data.path(), &addresses[new]).wait_to_be_added();
-        let starting = thread::spawn(move || waiting.start(Words::default()).unwrap());
-        wait_until("the new server waits to be added", || {
-            match admin.replace(&addresses[old], &addresses[new]).wait(PATIENCE) {
-                Ok(()) => true,
-                Err(OperationError::Refused(reason)) => {
-                    // It has not bound its port yet.
-                    assert!(reason.contains("cannot be asked"), "{reason}");
-                    false
-                }
-                Err(error) => panic!("{error}"),
-            }
-        });
-        servers.push(starting.join().unwrap().with_timeout(PATIENCE));
+        let joining = server(data.path(), &addresses[new]).join(&addresses[old]).learner();
+        servers.push(joining.start(Words::default()).unwrap().with_timeout(PATIENCE));
+        admin.replace(&addresses[old], &addresses[new]).wait(PATIENCE).unwrap();
         // The one that is gone is none of those whom the next operation needs.
         drop(servers.remove(0));
     }

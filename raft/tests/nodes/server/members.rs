@@ -56,26 +56,6 @@ fn a_server_that_was_removed_while_it_was_down_finds_out_when_it_is_started() {
 }
 
 #[test]
-fn a_server_that_waits_is_added_from_any_other() {
-    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
-    let [one, two] = cluster(data.path(), addresses.first_chunk::<2>().unwrap());
-    let waiting = server(data.path(), &addresses[2]).wait_to_be_added();
-    let error = one.add("127.0.0.1:1").wait(PATIENCE).unwrap_err().to_string();
-    assert!(error.contains("the server at 127.0.0.1:1 cannot be asked"), "{error}");
-    one.add(&addresses[1]).wait(PATIENCE).expect("it belongs to the cluster already");
-    let other = server(data.path(), &free_addresses::<1>()[0]).start(Words::default()).unwrap();
-    let error = one.add(&other.addresses()[0].1).wait(PATIENCE).unwrap_err().to_string();
-    assert!(error.contains("is not waiting to be added"), "{error}");
-    thread::scope(|scope| {
-        let started = scope.spawn(move || waiting.start(Words::default()).unwrap());
-        wait_until("the server waits", || two.add(&addresses[2]).wait(PATIENCE).is_ok());
-        let third = started.join().unwrap().with_timeout(PATIENCE);
-        assert_eq!(third.status().core.id, NodeId(3));
-        assert_eq!(third.call(add("a")).unwrap(), 1);
-    });
-}
-
-#[test]
 fn a_server_that_has_moved_is_found_by_all() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let new = &free_addresses::<1>()[0];
@@ -98,14 +78,9 @@ fn operations_work_from_any_server_after_all_initial_members_were_replaced() {
     initial_members[0].call(add("a")).unwrap();
     let mut servers = Vec::new();
     for (old, new) in addresses.iter().zip(&addresses[2..4]) {
-        let waiting = server(data.path(), new).wait_to_be_added();
-        thread::scope(|scope| {
-            let started = scope.spawn(move || waiting.start(Words::default()).unwrap());
-            wait_until("the new server waits", || {
-                initial_members[1].replace(old, new).wait(PATIENCE).is_ok()
-            });
-            servers.push(started.join().unwrap().with_timeout(PATIENCE));
-        });
+        let joining = server(data.path(), new).join(&addresses[1]).learner();
+        servers.push(joining.start(Words::default()).unwrap().with_timeout(PATIENCE));
+        initial_members[1].replace(old, new).wait(PATIENCE).unwrap();
     }
     for initial_member in initial_members {
         wait_until("the initial member knows that it was removed", || initial_member.stop_reason().is_some());
@@ -160,10 +135,10 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups_and_may_be_lost_meanwhil
     let second = join(&addresses[1]);
     start_on(&second, "orders");
     let admin = Admin::builder([&addresses[0]]).secret(secret()).timeout(PATIENCE).connect();
-    for mut add in [first.add(&addresses[1]), admin.add(&addresses[1])] {
+    for mut promotion in [first.promote(&addresses[1]), admin.promote(&addresses[1])] {
         wait_until(
             "the operation says what it waits for",
-            || matches!(add.wait(Duration::ZERO), Err(OperationError::InProgress(text)) if text.contains("not run the group payments")),
+            || matches!(promotion.wait(Duration::ZERO), Err(OperationError::InProgress(text)) if text.contains("not run the group payments")),
         );
     }
     second.stop().unwrap();
@@ -173,7 +148,7 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups_and_may_be_lost_meanwhil
     // The next server does not wait for the lost one.
     let third = join(&addresses[2]);
     let _groups = ["orders", "payments"].map(|name| start_on(&third, name));
-    first.add(&addresses[2]).wait(PATIENCE).unwrap();
+    first.promote(&addresses[2]).wait(PATIENCE).unwrap();
     first.remove(&addresses[1]).wait(PATIENCE).unwrap();
     assert!(
         first.groups().iter().all(|group| !group.servers.contains(&addresses[1])),
@@ -205,11 +180,11 @@ fn a_server_is_not_removed_if_its_replica_could_move_only_to_a_server_that_is_do
 }
 
 #[test]
-fn a_repeated_replacement_at_the_same_address_does_not_advise_to_empty_the_new_server() {
+fn a_server_does_not_replace_itself() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let servers = cluster(data.path(), &addresses);
     let refusal = servers[0].replace(&addresses[1], &addresses[1]).wait(PATIENCE).unwrap_err().to_string();
-    assert!(refusal.contains("belongs to this cluster already"), "{refusal}");
+    assert!(refusal.contains("n2 cannot replace itself"), "{refusal}");
 }
 
 #[test]
@@ -217,18 +192,13 @@ fn a_replacement_that_is_cancelled_leaves_the_old_server_in_the_cluster() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
     let servers = cluster(data.path(), addresses.first_chunk::<3>().unwrap());
     let _groups = servers.each_ref().map(|server| start_on(server, "orders"));
-    let new = server(data.path(), &addresses[3]).wait_to_be_added();
-    let starting = thread::spawn(move || new.start(Words::default()).unwrap());
+    let _new =
+        server(data.path(), &addresses[3]).join(&addresses[0]).learner().start(Words::default()).unwrap();
     let mut replace = servers[0].replace(&addresses[2], &addresses[3]);
     wait_until("the new server lacks the group", || match replace.wait(Duration::ZERO) {
         Err(OperationError::InProgress(text)) => text.contains("n4 does not run the group orders"),
-        _ => {
-            // The new server was not listening yet.
-            replace = servers[0].replace(&addresses[2], &addresses[3]);
-            false
-        }
+        end => panic!("{end:?}"),
     });
-    let _new = starting.join().unwrap();
     servers[0].remove(&addresses[3]).wait(PATIENCE).unwrap();
     assert!(matches!(replace.wait(PATIENCE), Err(OperationError::Refused(_))));
     assert_eq!((servers[0].addresses().len(), voters(&servers[0])), (3, 3));
@@ -243,7 +213,7 @@ fn a_group_that_was_lost_with_a_disk_does_not_keep_that_server_among_the_voters(
     std::fs::remove_dir_all(directory(data.path(), &addresses[2])).unwrap();
     let _new =
         server(data.path(), &addresses[2]).join(&addresses[0]).take_over().start(Words::default()).unwrap();
-    first.add(&addresses[2]).wait(PATIENCE).unwrap();
+    first.promote(&addresses[2]).wait(PATIENCE).unwrap();
     second.stop().unwrap();
     assert_eq!(first.call(add("a")).unwrap(), 1);
 }

@@ -138,6 +138,11 @@ fn cluster<const N: usize>(data: &Path, addresses: &[String; N]) -> [Server<Word
     start(builders).map(|server| server.unwrap().with_timeout(PATIENCE))
 }
 
+/// Waits until the read replica at `address` has joined. A demotion waits for that, and changes nothing for a read replica.
+fn wait_for_read_replica(member: &Server<Words>, address: &str) {
+    member.demote(address).wait(PATIENCE).unwrap();
+}
+
 /// Waits until one of the servers leads, and returns its position.
 fn leader(servers: &[Server<Words>]) -> usize {
     let mut found = None;

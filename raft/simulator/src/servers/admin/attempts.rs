@@ -62,9 +62,7 @@ impl ServerCluster {
     fn request(&self, job: &Job) -> AdminRequest {
         let (address, group) = (|at: &usize| self.hosts[*at].address(), group_name(job.group));
         match &job.goal {
-            Goal::Add(new) if self.hosts[*new].options.is_learner => AdminRequest::AddLearner(address(new)),
-            Goal::Add(new) => AdminRequest::Add(address(new)),
-            Goal::Promote(at) => AdminRequest::Promote(address(at)),
+            Goal::Add(at) | Goal::Promote(at) => AdminRequest::Promote(address(at)),
             Goal::Demote(at) => AdminRequest::Demote(address(at)),
             Goal::Remove(old) => AdminRequest::Remove(address(old)),
             Goal::Replace { old, new } => AdminRequest::Replace { old: address(old), new: address(new) },
@@ -143,11 +141,7 @@ impl ServerCluster {
         let is_refused = matches!(result, Err(OperationError::Refused(_)));
         self.operators.refusals += u64::from(is_refused);
         let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= self.last_action);
-        // A read replica has all it needs before the leaders of its groups have recorded that.
-        let must_be_settled = match job.goal {
-            Goal::Add(new) => !self.hosts[new].options.is_learner,
-            _ => matches!(job.goal, Goal::MoveReplica { .. }),
-        };
+        let must_be_settled = matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. });
         if result == Ok(true) && is_undisturbed && must_be_settled {
             self.violate(
                 job.group,
@@ -164,9 +158,6 @@ impl ServerCluster {
         }
         (job.retry_at, job.interrupt) = (self.now() + RETRY_AFTER, Duration::ZERO);
         match job.goal {
-            Goal::Add(new) | Goal::Replace { new, .. } if text.contains("too old") => {
-                self.install(new, true, RESTART_AFTER);
-            }
             Goal::Add(_)
             | Goal::Replace { .. }
             | Goal::Promote(_)

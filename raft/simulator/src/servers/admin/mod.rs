@@ -9,13 +9,8 @@ use std::{collections::BTreeSet, time::Duration};
 use quorate::{GroupId, client::OperationError, server::GroupOverview};
 
 use super::{
-    Abort, ServerCluster, Step,
-    api::{AdminRequest, Bootstrap},
-    faults::disaster::Backup,
-    history::History,
-    hosts::ip,
-    require,
-    shared::Context,
+    Abort, ServerCluster, Step, api::AdminRequest, faults::disaster::Backup, history::History, hosts::ip,
+    require, shared::Context,
 };
 use crate::{
     counts::Count,
@@ -40,6 +35,7 @@ pub(super) struct Operators {
 /// What an operation should achieve. Hosts are given by their indexes.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
+    /// The join of a voter has ended. The operator waits for that with `promote`.
     Add(usize),
     Promote(usize),
     Demote(usize),
@@ -116,6 +112,11 @@ impl Operators {
         self.jobs
             .iter()
             .any(|job| matches!(job.goal, Goal::Add(new) | Goal::Replace { new, .. } if new == at))
+    }
+
+    /// Returns whether the server on this host is about to replace another one.
+    pub(super) fn is_replacement(&self, at: usize) -> bool {
+        self.jobs.iter().any(|job| matches!(job.goal, Goal::Replace { new, .. } if new == at))
     }
 
     fn is_changing_role(&self, at: usize) -> bool {
@@ -198,14 +199,12 @@ impl ServerCluster {
         let is_wanted = self.context.lock().groups[group].is_wanted;
         Ok(Some(match op {
             AdminOp::Join | AdminOp::JoinLearner => {
-                if self.contact_addresses().iter().any(|address| self.network.has_foreign_server(address)) {
-                    self.network.stop_foreign_servers();
-                }
-                let bootstrap = Bootstrap::Join(self.contact_addresses());
-                return self.set_up_as(op == AdminOp::JoinLearner, bootstrap).map(|_| None);
+                return self.set_up_as(op == AdminOp::JoinLearner).map(|_| None);
             }
-            AdminOp::Add | AdminOp::AddLearner => {
-                Goal::Add(self.set_up_as(op == AdminOp::AddLearner, Bootstrap::WaitToBeAdded)?)
+            AdminOp::Add => {
+                let at = self.set_up_as(false)?;
+                self.operators.changed_roles.insert(at);
+                Goal::Add(at)
             }
             AdminOp::Promote(target) => self.prepare_promotion(group, target)?,
             AdminOp::Demote(target) => self.prepare_demotion(group, target)?,
@@ -237,7 +236,7 @@ impl ServerCluster {
                 let (wrong, old) =
                     (self.network.foreign_address(&self.context), self.contact_addresses().remove(0));
                 Goal::Misdirected(match choice % 4 {
-                    0 => AdminRequest::Add(wrong),
+                    0 => AdminRequest::Promote(wrong),
                     1 => AdminRequest::Remove(wrong),
                     2 => AdminRequest::Replace { old, new: wrong },
                     _ => AdminRequest::Transfer { group: None, to: wrong },

@@ -8,18 +8,18 @@ use crate::{
 
 impl ServerCluster {
     /// Starts a new server on a spare machine, as a read replica or as a voter.
-    pub(super) fn set_up_as(&mut self, is_learner: bool, bootstrap: Bootstrap) -> Step<usize> {
-        let at = self.set_up(bootstrap)?;
+    pub(super) fn set_up_as(&mut self, is_learner: bool) -> Step<usize> {
+        if self.contact_addresses().iter().any(|address| self.network.has_foreign_server(address)) {
+            self.network.stop_foreign_servers();
+        }
+        let at = self.set_up(Bootstrap::Join(self.contact_addresses()))?;
         self.hosts[at].options.is_learner = is_learner;
         Ok(at)
     }
 
     pub(in crate::servers) fn prepare_replacement(&mut self, group: usize, target: Target) -> Step<Goal> {
         let old = self.removable(group, target)?;
-        Ok(Goal::Replace {
-            old,
-            new: self.set_up_as(self.hosts[old].options.is_learner, Bootstrap::WaitToBeAdded)?,
-        })
+        Ok(Goal::Replace { old, new: self.set_up_as(self.hosts[old].options.is_learner)? })
     }
 
     pub(super) fn prepare_promotion(&mut self, group: usize, target: Target) -> Step<Goal> {

@@ -66,10 +66,10 @@ fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
         ("begin a version", system(&[1, 2])),
         ("let time pass", propose(SessionCommand::PassTime)),
         ("transfer a leadership", vec![1, 0, group, 3, 1]),
-        ("remove a server", vec![1, 6, 1, 1, 1]),
-        ("remove a group", vec![1, 6, 2, 5, group]),
+        ("remove a server", vec![1, 6, 1, 0, 1]),
+        ("remove a group", vec![1, 6, 2, 4, group]),
         ("take a backup", vec![1, 7]),
-        ("pause the replicas", vec![1, 21, 0xff, 0x7f]),
-        ("pose as a server that forwards", vec![1, 17, group, 2]),
+        ("pause the replicas", vec![1, 19, 0xff, 0x7f]),
+        ("pose as a server that forwards", vec![1, 15, group, 2]),
     ]
 }

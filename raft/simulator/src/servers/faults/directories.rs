@@ -207,7 +207,7 @@ impl ServerCluster {
         // If an initial member was given a list that is too short, the initial members in this list may have created the cluster.
         let lists = self.hosts.iter().filter_map(|host| match &host.options.bootstrap {
             Bootstrap::Create(list) => Some(list.len()),
-            Bootstrap::Join(_) | Bootstrap::WaitToBeAdded => None,
+            Bootstrap::Join(_) => None,
         });
         let initial_members =
             lists.chain((self.bootstrap.0 > 0).then_some(self.bootstrap.0)).min().unwrap_or_default();
@@ -220,18 +220,13 @@ impl ServerCluster {
     }
 
     /// Does what the guide says before a server starts without its data. With a list that names only itself, it would
-    /// create another cluster. And if it was added by an operator, it would wait to be added again.
+    /// create another cluster.
     pub(in crate::servers) fn on_data_lost(&mut self, at: usize) {
         self.lost_data_at = Some(self.now());
         self.network.stop_foreign_servers();
         let members = self.members_except(at);
         let options = &mut self.hosts[at].options;
-        let needs_members = match &options.bootstrap {
-            Bootstrap::Create(list) => list.len() == 1,
-            Bootstrap::Join(_) => false,
-            Bootstrap::WaitToBeAdded => true,
-        };
-        if needs_members {
+        if matches!(&options.bootstrap, Bootstrap::Create(list) if list.len() == 1) {
             (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
         }
     }

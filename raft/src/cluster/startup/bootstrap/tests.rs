@@ -53,8 +53,8 @@ fn initial_members_that_do_not_fit_together_are_told_what_to_do() {
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let exists = told(one.receive("s1", BootstrapState::Created(earlier)));
     assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
-    one.receive("s1", BootstrapState::Joining { store: 1, is_learner: false }).unwrap();
-    one.receive("s2", BootstrapState::Joining { store: 2, is_learner: false }).unwrap();
+    one.receive("s1", BootstrapState::Joining).unwrap();
+    one.receive("s2", BootstrapState::Joining).unwrap();
     assert!(matches!(one.failure(), Some(JoinError::JoinsInstead { .. })));
 }
 

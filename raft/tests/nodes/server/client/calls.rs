@@ -77,7 +77,7 @@ fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
     assert_eq!(client.call(add("a")).unwrap(), 1);
     let join = |at: usize| server(data.path(), &addresses[at]).join(&addresses[0]).start(Words::default());
     let _others = [join(1).unwrap(), join(2).unwrap()];
-    addresses[1..].iter().for_each(|address| first.add(address).wait(PATIENCE).unwrap());
+    addresses[1..].iter().for_each(|address| first.promote(address).wait(PATIENCE).unwrap());
     // The server looks for changes four times a second, and a client cannot be asked what it knows.
     thread::sleep(Duration::from_secs(1));
     first.stop().unwrap();

@@ -43,7 +43,7 @@ fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
     let broken = start_fragile(server_in(&data.path().join("2"), &second).join(&first), true);
     let (orders, _failing) = (start_orders(&healthy, false), start_orders(&broken, true));
     let admin = admin(std::slice::from_ref(&first));
-    admin.add(&second).wait(PATIENCE).unwrap();
+    admin.promote(&second).wait(PATIENCE).unwrap();
     let failed = "n2 says: cannot apply the log";
 
     orders.call(()).unwrap();
@@ -72,7 +72,7 @@ fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
     let _failing = start_orders(&new, true);
     await_obstacle(&mut replace, "n2 says: cannot apply the log");
     healthy.remove("n2").wait(PATIENCE).unwrap();
-    assert_refused(replace, "was removed before it had joined");
+    assert_refused(replace, "n2 was removed from the cluster");
     orders.call(()).unwrap();
 }
 
@@ -85,7 +85,7 @@ fn l6_promotion_of_a_stalled_learner_says_why_it_waits_and_is_cancelled_or_refus
         .learner()
         .configure(|config| config.disk.file_system = Arc::new(disk.clone()));
     let learner = builder.start(Words::default()).unwrap();
-    voter.add(&second).wait(PATIENCE).unwrap();
+    wait_for_read_replica(&voter, &second);
     // The promotion cannot end before the learner has started this group too.
     let _orders = voter.group("orders").timeout(PATIENCE).start(Words::default()).unwrap();
     let mut promotion = voter.promote("n2");

@@ -26,7 +26,7 @@ fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
     let replica = learner(data.path(), &second, &first);
     let groups = [Group::clone(&replica), start_on(&replica, "earlier"), start_on(&replica, "later")];
     let later = start_on(&voter, "later");
-    voter.add(&second).wait(PATIENCE).unwrap();
+    wait_for_read_replica(&voter, &second);
     for group in &groups {
         let changed = group.watch_async(Command::Count("a".to_owned()), &0);
         assert_eq!((group.call(add("a")).unwrap(), block_on(changed).unwrap()), (1, 1));
@@ -141,10 +141,8 @@ fn the_successor_of_a_read_replica_is_one_too_and_recovery_does_not_count_it() {
     let _replica = server(data.path(), second).join(first).take_over().start(Words::default()).unwrap();
     wait_for(3);
 
-    let waiting = server(data.path(), third).wait_to_be_added();
-    let starting = thread::spawn(move || waiting.start(Words::default()).unwrap());
-    wait_until("the new server waits", || voter.replace("n3", third).wait(PATIENCE).is_ok());
-    let replica = starting.join().unwrap().with_timeout(PATIENCE);
+    let replica = learner(data.path(), third, first);
+    voter.replace("n3", third).wait(PATIENCE).unwrap();
     wait_for(4);
 
     replica.call(add("a")).unwrap();

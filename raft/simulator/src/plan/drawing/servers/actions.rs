@@ -219,7 +219,7 @@ impl Drawing<'_> {
     /// Makes a read replica early, so that other actions meet it. Often it is promoted later, and a process fails meanwhile.
     fn change_roles(&mut self, target: Target) {
         let (early, demote) = (self.random.duration(Duration::ZERO, self.at), AdminOp::Demote(target));
-        let first = self.pick(&[AdminOp::JoinLearner, AdminOp::AddLearner, demote, demote]);
+        let first = self.pick(&[AdminOp::JoinLearner, AdminOp::JoinLearner, demote, demote]);
         let mut ops = vec![(early, first)];
         ops.extend(self.random.per_mille(600).then_some((self.at, AdminOp::Promote(target))));
         for (at, op) in ops {
