@@ -97,8 +97,8 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             backup::back_up(&connection.admin()?, &file, &waiting, output)
         }
         Command::Restore { file, directory } => backup::restore(&file, &directory, output),
-        Command::Recover { survivors, into, accept_loss, json, choice } => {
-            recover::run(&survivors, into.as_deref(), accept_loss, json, choice, output)
+        Command::Recover { survivors, into, accept_loss, choice } => {
+            recover::run(&survivors, into.as_deref(), accept_loss, choice, output)
         }
         Command::Secret(command) => secret::run(command, output),
         Command::Completions { shell } => {

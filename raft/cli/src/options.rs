@@ -226,8 +226,7 @@ pub(crate) enum Command {
     /// Continue after a majority of the servers has lost its data, or after damage that they cannot repair: shows what
     /// the remaining servers have, and creates a new cluster from it
     Recover {
-        /// The directories of all remaining servers, even damaged ones. For a directory on another machine, name the file that
-        /// `quorate recover DIRECTORY --json` has written there
+        /// The directories of all remaining servers, even damaged ones. Copy those of other machines to this one first
         #[arg(required = true, value_name = "DIRECTORY")]
         survivors: Vec<PathBuf>,
         /// Create the first server of the new cluster in this directory. It must be empty, or not exist yet. Without
@@ -237,9 +236,6 @@ pub(crate) enum Command {
         /// Create the cluster even if entries or groups are known to be lost. `--yes` does not imply this
         #[arg(long, requires = "into")]
         accept_loss: bool,
-        /// Only print the contents of the directories as JSON
-        #[arg(long, conflicts_with = "into")]
-        json: bool,
         #[command(flatten)]
         choice: Confirmation,
     },

@@ -1,12 +1,9 @@
 //! `quorate recover`: continues a cluster after a majority of its servers has lost its data, or after damage that
 //! they cannot repair.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use quorate::recovery::{DataDirReport, Plan, inspect};
+use quorate::recovery::{Plan, inspect};
 
 use crate::{
     failure::Failure,
@@ -25,15 +22,10 @@ pub(crate) fn run(
     survivors: &[PathBuf],
     into: Option<&Path>,
     accept_loss: bool,
-    json: bool,
     choice: Confirmation,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let reports = survivors.iter().map(|survivor| reports_of(survivor)).collect::<Result<Vec<_>, _>>()?;
-    let reports: Vec<_> = reports.into_iter().flatten().collect();
-    if json {
-        return output.json(&reports);
-    }
+    let reports = survivors.iter().map(inspect).collect::<Result<Vec<_>, _>>().map_err(Failure::of)?;
     reports.iter().try_for_each(|report| output.line(format_args!("{report}\n")))?;
     let plan = Plan::of(reports).map_err(Failure::of)?;
     output.line(&plan)?;
@@ -42,24 +34,9 @@ pub(crate) fn run(
         return Err(Failure::Wrong);
     }
     let Some(into) = into else {
-        let next = if plan.is_needless() {
-            ""
-        } else {
-            "; to create a new cluster from these data, add --into DIRECTORY"
-        };
-        return output.line(format_args!("\nnothing was changed{next}"));
+        return output
+            .line("\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY");
     };
-    if plan.is_needless() {
-        return Err(Failure::Failed(
-            "nothing needs to be recovered: start these servers as they are".to_owned(),
-        ));
-    }
-    if let Some(elsewhere) = plan.directories().find(|directory| !directory.is_dir()) {
-        return Err(Failure::Failed(format!(
-            "{} has data that are needed here: copy that directory to this machine, and name the copy instead of the report",
-            elsewhere.display()
-        )));
-    }
     choice.confirm(
         WARNING,
         "Are all servers of the old cluster stopped, and do you accept the losses in the table?",
@@ -75,27 +52,6 @@ pub(crate) fn run(
     output.line(next_steps(into))?;
     output
         .line("\nKeep the old directories until the new cluster works, but do not start a server with them.")
-}
-
-/// Inspects the directory of a server, or reads reports that were made on another machine.
-fn reports_of(survivor: &Path) -> Result<Vec<DataDirReport>, Failure> {
-    if survivor.is_dir() {
-        return inspect(survivor).map(|report| vec![report]).map_err(Failure::of);
-    }
-    let failed = |error: &dyn std::fmt::Display| {
-        Failure::Failed(format!(
-            "{} is neither the directory of a server nor a report that `quorate recover DIRECTORY --json` has made: {error}",
-            survivor.display()
-        ))
-    };
-    let json = fs::read(survivor).map_err(|error| failed(&error))?;
-    let reports: Vec<DataDirReport> = serde_json::from_slice(&json).map_err(|error| failed(&error))?;
-    // There may be a directory with the same name on this machine, with other data.
-    let elsewhere = |report: DataDirReport| {
-        let place = format!("{}:{}", survivor.display(), report.directory().display());
-        report.moved_to(place)
-    };
-    Ok(reports.into_iter().map(elsewhere).collect())
 }
 
 /// Returns instructions for the directory of a new cluster's first server.

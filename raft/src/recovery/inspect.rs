@@ -6,18 +6,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::{Deserialize, Serialize};
-
 use super::error::RecoveryError;
 use crate::{
-    consensus::{EntryId, EntryKind, LogIndex, NodeId, Snapshot, Storage as _, StorageError},
+    consensus::{
+        Entry, EntryId, EntryKind, LogIndex, Membership, NodeId, Snapshot, Storage as _, StorageError,
+    },
     data_dir::{Identity, metadata_command, read_identity, read_metadata},
     env::{file_system, fs},
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::open_checkpoint_marker,
     storage::{DamagedEntries, DiskReader, LogSummary, OfflineLog, OpenError},
-    wire,
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -25,9 +24,8 @@ pub(super) const PORTION_BYTES: usize = 4 << 20;
 
 /// The contents of a server's directory, as [`inspect`] has found them.
 ///
-/// A report can be serialized with serde, and so be copied to another machine. It contains the addresses of the servers
-/// and the names of the groups, but none of your data. The `Display` implementation prints a table.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+/// The `Display` implementation prints a table.
+#[derive(Clone, PartialEq, Debug)]
 pub struct DataDirReport {
     pub(super) directory: PathBuf,
     /// The identity of the server, or `None` if the file `identity` cannot be read.
@@ -38,7 +36,7 @@ pub struct DataDirReport {
 }
 
 /// The identity of the server.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ServerIdentity {
     /// The id of the cluster.
     pub(super) cluster: u64,
@@ -48,7 +46,7 @@ pub(super) struct ServerIdentity {
 }
 
 /// The data of one group in a server's directory.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct GroupDataReport {
     /// The id of the group's replica on this server, unless damage hides it.
@@ -63,12 +61,12 @@ pub struct GroupDataReport {
     pub(super) snapshots: Vec<UsableSnapshot>,
     /// Whether there is a state on disk that can be used.
     pub(super) has_state: bool,
-    /// The encoded entries that change the membership or the metadata. With these, a plan needs only the reports.
-    pub(super) changes: Vec<Vec<u8>>,
+    /// The entries that change the membership or the metadata.
+    pub(super) changes: Vec<Entry>,
 }
 
 /// An intact snapshot, a checkpoint marker with its state on disk, or the initial state.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct UsableSnapshot {
     /// The index of its last entry.
     pub(super) index: u64,
@@ -76,8 +74,8 @@ pub(super) struct UsableSnapshot {
     /// Whether it is the state with which the program starts. It counts as the state after entry 1, because the first
     /// leader of a group begins with a no-op entry.
     pub(super) is_initial: bool,
-    /// Encoded by `wire`. `None` if the log no longer knows it.
-    pub(super) membership: Option<Vec<u8>>,
+    /// `None` if the log no longer knows it.
+    pub(super) membership: Option<Membership>,
     /// Only in the main group, and not in its initial state.
     pub(super) metadata: Option<ClusterMetadata>,
 }
@@ -91,7 +89,7 @@ pub(super) struct UsableSnapshot {
 /// read it. Damage is not an error, but part of the report.
 pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryError> {
     let directory = directory.as_ref();
-    // Use an absolute path, so that it is still valid if a program with another working directory uses the report.
+    // The path must stay valid if the working directory changes before a plan is executed.
     let directory = &fs::canonicalize(directory).map_err(|source| RecoveryError::read(directory, source))?;
     let files = file_system();
     let found = read_identity(&*files, directory)?;
@@ -140,13 +138,6 @@ impl DataDirReport {
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
-    }
-
-    /// Sets the new directory of the data, if it was copied to another place or machine.
-    #[must_use]
-    pub fn moved_to(mut self, directory: impl Into<PathBuf>) -> Self {
-        self.directory = directory.into();
-        self
     }
 
     /// Returns the data of each group. The first one is the main group, [`GroupId::MAIN`].
@@ -227,14 +218,14 @@ impl GroupDataReport {
                 entry.kind() == EntryKind::ConfChange
                     || (group == GroupId::MAIN && metadata_command(entry).is_some())
             });
-            self.changes.extend(changes.map(|entry| wire::encode_entry(entry).into()));
+            self.changes.extend(changes.cloned());
             next = entries.last_id().map_or(last, |last| last.index).next();
         }
         let part = reader.summary();
         if let Some(term) = part.term(1).filter(|_| part.base == 0) {
             let membership = reader.initial_state()?.membership;
             // After a snapshot, the log knows only the membership in that.
-            let membership = (part.snapshot == 0).then(|| wire::encode_membership(&membership).into());
+            let membership = (part.snapshot == 0).then_some(membership);
             self.snapshots.push(UsableSnapshot {
                 index: 1,
                 term,
@@ -304,7 +295,7 @@ impl UsableSnapshot {
             io::Result::Ok(read_metadata(&mut *contents).ok())
         });
         let EntryId { index, term } = snapshot.last;
-        let membership = Some(wire::encode_membership(&snapshot.membership).into());
+        let membership = Some(snapshot.membership.clone());
         let metadata = metadata.transpose()?.flatten();
         Ok(Self { index: index.0, term: term.0, is_initial: false, membership, metadata })
     }

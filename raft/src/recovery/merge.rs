@@ -9,7 +9,6 @@ use crate::{
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     storage::LogSummary,
-    wire,
 };
 
 /// The replicas of one group, each with the index of its report.
@@ -58,7 +57,7 @@ impl MergedLog {
     pub(super) fn of(group: GroupId, replicas: &Replicas<'_>) -> Option<Self> {
         let mut sources = Source::all(replicas);
         let (chosen, committed, end) = choose(&mut sources)?;
-        // The data of the chosen server come first, so that few directories are needed.
+        // The data of the chosen server come first, so that few directories are read.
         sources.sort_by_key(|source| source.from != chosen);
         let beginnings = sources.iter().filter_map(|source| {
             let snapshot = source.snapshot.filter(|snapshot| snapshot.index <= source.proved)?;
@@ -86,7 +85,7 @@ impl MergedLog {
 
     /// Returns the membership after the last entry, or `None` if damage hides it.
     pub(super) fn membership(&self) -> Option<Membership> {
-        let mut membership = wire::decode_membership(self.snapshot.membership.clone()?.into()).ok()?;
+        let mut membership = self.snapshot.membership.clone()?;
         for entry in self.changes_up_to(self.last.index.0) {
             // A node ignores a change that is not valid, and so does this.
             if entry.kind() == EntryKind::ConfChange
@@ -117,7 +116,7 @@ impl MergedLog {
 /// Chooses the most up-to-date log, and records in each source how far it is equal to that. Returns the index of its
 /// report, the highest index that is known to be committed, and the last index.
 fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
-    // Among equals, `max_by_key` returns the last one. Prefer the first, which is usually on this machine.
+    // Among equals, `max_by_key` returns the last one. Prefer the first.
     let all = (0..sources.len()).rev();
     let committed_id = |log: &LogSummary| (log.commit, known_term(log, log.commit));
     let witness = all.clone().max_by_key(|at| committed_id(&sources[*at].log))?;
@@ -210,9 +209,7 @@ impl<'a> Source<'a> {
 
     /// Returns the changes in this part that belong to the chosen log, with their indexes.
     fn changes(&self) -> impl Iterator<Item = (u64, Entry)> {
-        let entries =
-            self.replica.changes.iter().filter_map(|bytes| wire::decode_entry(bytes.clone().into()).ok());
-        let entries = entries.map(|entry| (entry.id.index.0, entry));
+        let entries = self.replica.changes.iter().map(|entry| (entry.id.index.0, entry.clone()));
         entries.filter(|(index, entry)| *index <= self.proved && self.log.contains(*index, entry.id.term.0))
     }
 }

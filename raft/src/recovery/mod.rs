@@ -8,7 +8,7 @@
 //! use quorate::recovery::{Plan, inspect};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! // All servers are stopped. These directories are left of five.
+//! // All servers are stopped. These directories are left of five, and were copied to this machine.
 //! let plan = Plan::of(vec![inspect("data/2")?, inspect("data/5")?])?;
 //! println!("{plan}"); // how far each group can be read, and what is lost
 //! // If the plan has a loss, this fails unless `accept_loss` was called.

@@ -55,20 +55,8 @@ pub struct Choice {
     /// Those of `missing` that have survived, but whose logs cannot be read to the end.
     pub unreadable: Vec<NodeId>,
     pub(super) log: MergedLog,
-    pub(super) outlook: Outlook,
-}
-
-/// What happens to a group if the survivors are started as they are. From worst to best.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Outlook {
-    /// It does not run.
-    Stuck,
-    /// It runs if the servers find out that the entries which none of them can read may be discarded.
-    Undecided,
-    /// It runs after the servers have repaired each other.
-    Repairable,
-    /// A majority is intact.
-    Intact,
+    /// Whether the survivors that can start are a majority of the voters.
+    has_majority: bool,
 }
 
 /// A group that cannot be recovered.
@@ -159,40 +147,22 @@ impl Plan {
     pub fn directories_of(&self, choice: &Choice) -> impl Iterator<Item = &Path> {
         let first = choice.log.snapshot_from;
         let others: BTreeSet<_> = choice.sources().filter(|from| *from != first).collect();
-        self.paths(std::iter::once(first).chain(others))
+        std::iter::once(first)
+            .chain(others)
+            .filter_map(|from| self.reports.get(from))
+            .map(DataDirReport::directory)
     }
 
-    /// Returns the directories that are needed on this machine to execute the plan.
-    pub fn directories(&self) -> impl Iterator<Item = &Path> {
-        self.paths(self.sources().into_iter())
-    }
-
-    /// Returns whether every group has a majority of intact replicas, and nothing is lost. In that case no recovery is
-    /// needed, and these servers can be started as they are.
+    /// Returns whether the survivors that can start are a majority of every group. Try to start them as they are before
+    /// a recovery: they [repair each other](crate::guide::damage) if they can, and the cluster stays the same.
     #[must_use]
-    pub fn is_needless(&self) -> bool {
-        self.outlook() == Outlook::Intact
-    }
-
-    /// Returns whether the survivors are a majority of every group, and can repair each other without a loss. Starting
-    /// them as they are is then better than a recovery, because the cluster stays the same.
-    #[must_use]
-    pub fn is_repairable(&self) -> bool {
-        self.outlook() >= Outlook::Repairable
-    }
-
-    pub(super) fn outlook(&self) -> Outlook {
-        let worst = self.choices.iter().map(|choice| choice.outlook).min();
-        worst.filter(|_| self.lost.is_empty()).unwrap_or(Outlook::Stuck)
+    pub fn has_majority(&self) -> bool {
+        self.lost.is_empty() && self.choices.iter().all(|choice| choice.has_majority)
     }
 
     /// Returns the indexes of the reports whose data are used.
     pub(super) fn sources(&self) -> BTreeSet<usize> {
         self.choices.iter().flat_map(Choice::sources).collect()
-    }
-
-    fn paths(&self, reports: impl Iterator<Item = usize>) -> impl Iterator<Item = &Path> {
-        reports.filter_map(|from| self.reports.get(from)).map(DataDirReport::directory)
     }
 }
 
@@ -319,49 +289,16 @@ impl<'a> Survivors<'a> {
             })
         };
         let unreadable = unknown.iter().copied().filter(is_unreadable).collect();
-        let outlook = membership.map_or(Outlook::Stuck, |membership| self.outlook(&log, &membership));
-        Choice {
-            group,
-            name,
-            last,
-            committed,
-            end,
-            missing: unknown.into_iter().collect(),
-            unreadable,
-            log,
-            outlook,
-        }
+        let has_majority = membership.is_some_and(|it| it.voters.is_quorum(|node| self.can_start(node)));
+        let missing = unknown.into_iter().collect();
+        Choice { group, name, last, committed, end, missing, unreadable, log, has_majority }
     }
 
-    fn outlook(&self, log: &MergedLog, membership: &Membership) -> Outlook {
-        let mut starting = self.replicas.clone();
-        starting.retain(|(from, held)| {
-            self.reports[*from].damage.is_none() && held.damage.is_none() && !held.has_lost_entries()
-        });
-        let with =
-            |node| starting.iter().map(|(_, held)| held).filter(move |held| held.replica == Some(node));
-        let is_intact = |node| {
-            with(node).any(|held| held.damaged_entries().next().is_none() && !held.is_snapshot_damaged())
-        };
-        // A server that does not start gives nothing to the others, and none of them uses an outdated snapshot.
-        let is_current = |own: &MergedLog| {
-            let held = self.reports[own.snapshot_from].groups.get(&self.group);
-            held.is_some_and(|held| own.snapshot.index >= held.current_snapshot())
-        };
-        let has_all =
-            MergedLog::of(self.group, &starting).is_some_and(|own| own.last == log.last && is_current(&own));
-        let voters = &membership.voters;
-        if !has_all
-            || log.committed > log.last.index.0
-            || !voters.is_quorum(|node| with(node).next().is_some())
-        {
-            Outlook::Stuck
-        } else if log.end > log.last.index.0 {
-            Outlook::Undecided
-        } else if voters.is_quorum(is_intact) {
-            Outlook::Intact
-        } else {
-            Outlook::Repairable
-        }
+    /// Returns whether this replica has survived with all its promises, and without damage that is beyond repair.
+    fn can_start(&self, replica: NodeId) -> bool {
+        self.replicas.iter().any(|(from, held)| {
+            let is_damaged = self.reports[*from].damage.is_some() || held.damage.is_some();
+            held.replica == Some(replica) && !is_damaged && !held.has_lost_entries()
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use super::{
     inspect::{DataDirReport, GroupDataReport},
     merge::MergedLog,
-    plan::{Choice, Outlook, Plan},
+    plan::{Choice, Plan},
 };
 use crate::{
     consensus::{EntryId, LogIndex, NodeId},
@@ -100,23 +100,12 @@ impl fmt::Display for Plan {
                 "\n  ! {directory} has lost its identity: make sure that it is from this cluster, or leave it out"
             )?;
         }
-        let advice = match self.outlook() {
-            Outlook::Intact => {
-                "these servers are a majority, and nothing needs to be recovered: start them as they are, and replace \
-                 the others"
-            }
-            Outlook::Repairable => {
-                "these servers are a majority, and can repair each other without a loss: start them as they are, \
-                 instead of creating a new cluster"
-            }
-            Outlook::Undecided => {
-                "these servers are a majority: first start them as they are. They discard the damaged entries if \
-                 these were not committed, and otherwise log what they are waiting for"
-            }
-            Outlook::Stuck => {
-                "if the missing servers are only cut off, they may still serve clients: make sure that they are \
-                 stopped, and that none of them is started again"
-            }
+        let advice = if self.has_majority() {
+            "these servers are a majority: first start them as they are, instead of creating a new cluster. They repair \
+             each other, or log what they are waiting for"
+        } else {
+            "if the missing servers are only cut off, they may still serve clients: make sure that they are \
+             stopped, and that none of them is started again"
         };
         write!(f, "\n  ! {advice}")
     }

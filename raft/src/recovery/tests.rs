@@ -11,14 +11,13 @@ use crate::{
     data_dir::example,
     group::GroupId,
     storage::{DamagedEntries, LogSummary},
-    wire,
 };
 
 /// The group "orders", which has replicas on all three servers.
 const ORDERS: GroupId = GroupId(1);
 
 fn snapshot(term: u64, index: u64) -> UsableSnapshot {
-    let membership = Some(wire::encode_membership(&Membership::of_voters([1, 2, 3].map(NodeId))).into());
+    let membership = Some(Membership::of_voters([1, 2, 3].map(NodeId)));
     UsableSnapshot { index, term, is_initial: index == 1, membership, metadata: Some(example(3, "orders").1) }
 }
 
@@ -175,29 +174,24 @@ fn a_loss_is_described_and_needs_consent() {
 fn the_voters_include_a_change_that_only_another_survivor_can_read() {
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(4)));
     let change = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(change.to_data()) };
-    let changes = vec![wire::encode_entry(&change.into_entry(EntryId::new(1, 3))).into()];
+    let changes = vec![change.into_entry(EntryId::new(1, 3))];
     let plan = plan([log(5, &[(1, 5)]).damaged(3), GroupDataReport { changes, ..log(3, &[(1, 3)]) }]);
-    assert!(
-        !plan.has_loss() && !plan.is_needless() && !plan.is_repairable(),
-        "two of four are no majority: {plan}"
-    );
+    assert!(!plan.has_loss() && !plan.has_majority(), "two of four are no majority: {plan}");
 }
 
 #[test]
-fn a_recovery_is_needless_only_if_a_majority_can_run() {
+fn only_survivors_that_can_start_count_for_a_majority() {
     let whole = || log(1, &[(1, 5)]);
-    assert!(plan([whole(), whole()]).is_needless());
+    assert!(plan([whole(), whole()]).has_majority());
     assert_eq!(plan([whole()]).choices()[0].missing, [NodeId(2), NodeId(3)]);
     let mut forgetful = whole();
     forgetful.parts[0].has_lost_entries = true;
-    assert!(!plan([forgetful, whole()]).is_needless(), "it may have acknowledged more");
+    assert!(!plan([forgetful, whole()]).has_majority(), "it may have acknowledged more");
 
     let repairable = plan([whole().damaged(2), whole().damaged(3)]);
-    assert!(
-        repairable.is_repairable() && !repairable.is_needless() && repairable.choices()[0].missing.is_empty()
-    );
+    assert!(repairable.has_majority() && repairable.choices()[0].missing.is_empty());
     let waiting = plan([whole().damaged(5), log(1, &[(1, 4)])]);
-    assert!(waiting.has_loss() && !waiting.is_repairable(), "only n3 knows whether 5 is committed");
+    assert!(waiting.has_loss() && waiting.has_majority(), "only n3 knows whether 5 is committed");
 }
 
 #[test]

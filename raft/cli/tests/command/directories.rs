@@ -107,8 +107,8 @@ fn a_cluster_goes_on_with_what_one_of_three_servers_holds() {
     let recover = |arguments: &[&std::path::Path], more: &[&str]| {
         run(Command::new(COMMAND).arg("recover").args(arguments).args(more).arg("--into").arg(&new))
     };
-    let all = recover(&[&first, &second, &third], &["--yes"]);
-    assert!(all.code == 1 && all.errors.contains("nothing needs to be recovered"), "{all:?}");
+    let all = recover(&[&first, &second, &third], &[]);
+    assert!(all.code == 2 && all.output.contains("first start them as they are"), "{all:?}");
 
     std::fs::remove_dir_all(&first).unwrap();
     std::fs::remove_dir_all(&second).unwrap();
@@ -118,15 +118,6 @@ fn a_cluster_goes_on_with_what_one_of_three_servers_holds() {
     assert!(unasked.code == 2 && unasked.errors.contains("may still serve clients"), "{unasked:?}");
     assert!(!new.exists());
 
-    // This simulates a report from another machine.
-    let report = cluster.data.path().join("third.json");
-    let json = run(Command::new(COMMAND).arg("recover").arg(&third).arg("--json"));
-    std::fs::write(&report, json.output).unwrap();
-    let elsewhere = recover(&[&report], &["--yes"]);
-    assert!(
-        elsewhere.code == 1 && elsewhere.errors.contains("copy that directory to this machine"),
-        "{elsewhere:?}"
-    );
     damage_command(&third);
     let refused = recover(&[&third], &["--yes"]);
     assert!(refused.code == 5 && refused.output.contains("the main group loses entr"), "{refused:?}");

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use quorate::{
-    GroupId,
-    recovery::{DataDirReport, Plan, RecoveryError, inspect},
-};
+use quorate::recovery::{Plan, RecoveryError, inspect};
 
 use super::{
     data_dirs::{copy, damage_entry, edit, find_in_log},
@@ -49,7 +46,7 @@ fn one_of_three_servers_goes_on_as_a_successor_which_the_others_join() {
     addresses[..2].iter().for_each(|lost| fs::remove_dir_all(directory(data.path(), lost)).unwrap());
 
     let plan = plan(data.path(), &addresses[2..]).unwrap();
-    assert!(plan.lost().is_empty() && !plan.is_needless());
+    assert!(plan.lost().is_empty() && !plan.has_majority());
     let text = plan.to_string();
     assert!(text.contains("words") && text.contains("only n1 n2 had them"), "{text}");
     let new = data.path().join("new");
@@ -128,7 +125,7 @@ fn cluster_with_keys(data: &Path) -> [PathBuf; 3] {
     addresses.map(|address| directory(data, &address))
 }
 
-/// Returns the plan for copies of the directories after `damage`, made from reports that were sent as JSON.
+/// Returns the plan for copies of the directories after `damage`.
 fn plan_after<const N: usize>(data: &Path, from: [&PathBuf; N], damage: impl FnOnce(&[PathBuf; N])) -> Plan {
     let copies = from.map(|directory| {
         let to = tempfile::tempdir_in(data).unwrap().keep();
@@ -136,8 +133,7 @@ fn plan_after<const N: usize>(data: &Path, from: [&PathBuf; N], damage: impl FnO
         to
     });
     damage(&copies);
-    let json = serde_json::to_string(&Vec::from(copies.map(|copy| inspect(copy).unwrap()))).unwrap();
-    Plan::of(serde_json::from_str(&json).unwrap()).unwrap()
+    Plan::of(copies.map(|copy| inspect(copy).unwrap()).into()).unwrap()
 }
 
 /// Executes a plan, and checks that the new cluster has exactly the first `count` keys.
@@ -165,7 +161,7 @@ fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
         let plan = plan_after(data, [one, two, three], |copies| {
             copies.iter().zip(damaged).for_each(|(copy, number)| damage_entry(copy, &key(*number)));
         });
-        assert!(plan.is_repairable() && plan.to_string().contains("can repair each other"), "{plan}");
+        assert!(plan.has_majority() && plan.to_string().contains("first start them as they are"), "{plan}");
         expect_keys(&plan, KEYS.0);
     }
 
@@ -175,7 +171,7 @@ fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
         make_gap(two, 90);
         fs::remove_file(two.join("identity")).unwrap();
     });
-    assert!(!plan.is_repairable() && plan.to_string().contains("has lost its identity"), "{plan}");
+    assert!(!plan.has_majority() && plan.to_string().contains("has lost its identity"), "{plan}");
     expect_keys(&plan, KEYS.0);
 
     assert!(plan_after(data, [three, two], |_| ()).choices()[0].missing.is_empty());
@@ -207,7 +203,7 @@ fn a_recovery_stops_at_an_entry_that_is_intact_nowhere_and_needs_consent() {
             matches!(&refused, Err(RecoveryError::LossNotAccepted(text)) if text.contains(loss)),
             "{plan}"
         );
-        assert!(!new.exists() && !plan.is_repairable());
+        assert!(!new.exists());
         expect_keys(&plan.accept_loss(), count);
     }
 }
@@ -234,7 +230,6 @@ fn the_snapshot_before_a_damaged_one_is_used() {
         edit(&file.path, |bytes| *bytes.last_mut().unwrap() ^= 1);
     }
     let (plan, earlier) = (plan_after(data, [&path], |_| ()), log.snapshots[current - 1].last);
-    assert!(!plan.is_repairable(), "{plan}");
     // On a busy machine, the snapshots may be far apart.
     if group.first <= earlier.index.next() {
         expect_keys(&plan, count);
@@ -244,7 +239,7 @@ fn the_snapshot_before_a_damaged_one_is_used() {
 }
 
 #[test]
-fn a_report_can_be_carried_to_another_machine() {
+fn the_directory_of_a_running_server_is_not_recovered() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let server = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
     server.call(add("a")).unwrap();
@@ -255,13 +250,10 @@ fn a_report_can_be_carried_to_another_machine() {
     server.stop().unwrap();
     drop(server);
 
-    let found = inspect(directory(data.path(), &addresses[0])).unwrap();
-    let carried: DataDirReport = serde_json::from_str(&serde_json::to_string(&found).unwrap()).unwrap();
-    assert_eq!(carried, found);
     let elsewhere = data.path().join("elsewhere");
-    fs::rename(found.directory(), &elsewhere).unwrap();
-    let plan = Plan::of(vec![carried.moved_to(&elsewhere)]).unwrap();
-    assert_eq!(plan.directories().collect::<Vec<_>>(), [&elsewhere]);
-    assert_eq!(plan.choices()[0].group, GroupId::MAIN);
-    plan.execute(data.path().join("newer"), |_, _| ()).unwrap();
+    fs::rename(directory(data.path(), &addresses[0]), &elsewhere).unwrap();
+    Plan::of(vec![inspect(elsewhere).unwrap()])
+        .unwrap()
+        .execute(data.path().join("newer"), |_, _| ())
+        .unwrap();
 }

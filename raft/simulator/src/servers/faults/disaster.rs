@@ -373,9 +373,6 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
             Err(RecoveryError::NoMember(_)) => continue,
             report => report.map_err(|error| error.to_string())?,
         };
-        // Operators copy the reports between machines as JSON.
-        let copied = serde_json::to_string(&report).and_then(|json| serde_json::from_str(&json));
-        let report: DataDirReport = copied.map_err(|error| error.to_string())?;
         context.note(report.to_string());
         intact.extend(is_intact.then(|| report.clone()));
         all.push(report);
