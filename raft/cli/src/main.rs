@@ -18,7 +18,6 @@ mod secret;
 mod skip;
 mod status;
 pub(crate) mod terminal;
-mod top;
 mod verify;
 
 use std::process::ExitCode;
@@ -51,10 +50,6 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             members::run(&connection.admin()?, group.as_deref(), json, output)
         }
         Command::Groups { connection, json } => groups::run(&connection.admin()?, json, output),
-        Command::Top { connection, every, count } => top::run(&connection, every, count, output),
-        Command::Add { connection, address, learner, waiting } => {
-            operations::add(&connection.admin()?, &address, learner, &waiting, output)
-        }
         Command::Promote { connection, server, waiting } => {
             operations::promote(&connection.admin()?, &server, &waiting, output)
         }
@@ -102,8 +97,8 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             backup::back_up(&connection.admin()?, &file, &waiting, output)
         }
         Command::Restore { file, directory } => backup::restore(&file, &directory, output),
-        Command::Recover { survivors, into, accept_loss, json, choice } => {
-            recover::run(&survivors, into.as_deref(), accept_loss, json, choice, output)
+        Command::Recover { survivors, into, accept_loss, choice } => {
+            recover::run(&survivors, into.as_deref(), accept_loss, choice, output)
         }
         Command::Secret(command) => secret::run(command, output),
         Command::Completions { shell } => {

@@ -66,31 +66,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show a live table with roles, lag, rates and latencies. Press `q` to end it
-    Top {
-        /// The time between two updates
-        #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval)]
-        every: Duration,
-        /// End after this number of tables
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-        count: Option<u64>,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Add a server that is running and waits to be added
-    Add {
-        /// The address of the new server, as host:port
-        #[arg(value_parser = address)]
-        address: String,
-        /// Add it as a read replica, which serves reads and has no vote
-        #[arg(long)]
-        learner: bool,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Make a read replica a voter
+    /// Make a read replica a voter, or wait until a server that is joining has become one
     Promote {
         /// The server's address, or its id, such as n3
         server: String,
@@ -119,11 +95,11 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Add a server, and then remove another one for good
+    /// Let a read replica take the place of another server, and remove that one for good
     Replace {
         /// The address of the server to remove, or its id, such as n3
         old: String,
-        /// The address of the new server, which waits to be added, or the address or id of a read replica
+        /// The address or the id of the new server, which was started with `join` and `learner`
         new: String,
         /// Move only the replica of this group, from one server of the cluster to another
         #[arg(long, value_name = "NAME")]
@@ -250,8 +226,7 @@ pub(crate) enum Command {
     /// Continue after a majority of the servers has lost its data, or after damage that they cannot repair: shows what
     /// the remaining servers have, and creates a new cluster from it
     Recover {
-        /// The directories of all remaining servers, even damaged ones. For a directory on another machine, name the file that
-        /// `quorate recover DIRECTORY --json` has written there
+        /// The directories of all remaining servers, even damaged ones. Copy those of other machines to this one first
         #[arg(required = true, value_name = "DIRECTORY")]
         survivors: Vec<PathBuf>,
         /// Create the first server of the new cluster in this directory. It must be empty, or not exist yet. Without
@@ -261,9 +236,6 @@ pub(crate) enum Command {
         /// Create the cluster even if entries or groups are known to be lost. `--yes` does not imply this
         #[arg(long, requires = "into")]
         accept_loss: bool,
-        /// Only print the contents of the directories as JSON
-        #[arg(long, conflicts_with = "into")]
-        json: bool,
         #[command(flatten)]
         choice: Confirmation,
     },
@@ -290,12 +262,6 @@ pub(crate) fn address(text: &str) -> Result<String, String> {
 /// Parses a time such as `30s` or `5m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|_| "write it as in 30s, 5m or 2h".to_owned())
-}
-
-/// Parses the time between two tables. It has a minimum, because more frequent requests would slow the servers down.
-fn interval(text: &str) -> Result<Duration, String> {
-    let every = duration(text)?;
-    if every < Duration::from_millis(100) { Err("at least 100ms".to_owned()) } else { Ok(every) }
 }
 
 #[cfg(test)]

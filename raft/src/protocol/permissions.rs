@@ -42,11 +42,9 @@ impl Request {
             | Self::EndDownload(_) => Admin,
             Self::Bootstrap { .. }
             | Self::Join { .. }
-            | Self::Invite(_)
             | Self::Versions(_)
             | Self::PromiseVersions(_)
             | Self::VoteOnSkip { .. }
-            | Self::CanSpare { .. }
             | Self::Locate { .. }
             | Self::Repair(_)
             | Self::JoinProgress
@@ -103,9 +101,7 @@ fn of_payload(command: &[u8]) -> Option<Role> {
 
 const fn of_operation(request: &AdminRequest) -> Role {
     match request {
-        AdminRequest::AddServer(_)
-        | AdminRequest::AddLearner(_)
-        | AdminRequest::Promote(_)
+        AdminRequest::Promote(_)
         | AdminRequest::Demote(_)
         | AdminRequest::RemoveServer(_)
         | AdminRequest::ReplaceServer { .. }

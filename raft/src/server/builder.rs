@@ -12,7 +12,6 @@ use slog::Logger;
 
 use super::Server;
 use crate::{
-    cluster::startup::FormerIdentity,
     consensus::{Config, NodeId},
     error::ServerError,
     logging::{self, default_logger},
@@ -41,9 +40,6 @@ pub(super) struct Settings {
     pub(super) secret: Option<Result<Secret, SecretError>>,
     pub(super) mode: BootstrapMode,
     pub(super) takes_over: bool,
-    pub(super) rejoins: bool,
-    /// The identity in the damaged directory, if the server rejoins its cluster.
-    pub(super) former: Option<FormerIdentity>,
     pub(super) is_learner: bool,
     pub(super) timeout: Option<Duration>,
     pub(super) config: ServerConfig,
@@ -114,7 +110,7 @@ pub(super) enum BootstrapMode {
     /// It becomes a new cluster with one server.
     Alone,
     Create(Vec<String>),
-    /// It joins with the help of one of these servers. If the list is empty, it waits until a cluster adds it.
+    /// It joins with the help of one of these servers.
     Join(Vec<String>),
 }
 
@@ -133,7 +129,6 @@ impl fmt::Display for BootstrapMode {
         match self {
             Self::Alone => f.write_str("it creates a new cluster without other servers"),
             Self::Create(addresses) => write!(f, "it creates the cluster of {}", addresses.join(", ")),
-            Self::Join(members) if members.is_empty() => f.write_str("it waits until a cluster adds it"),
             Self::Join(members) => write!(f, "it joins the cluster of {}", members.join(", ")),
         }
     }
@@ -162,8 +157,6 @@ impl Settings {
             secret: None,
             mode: BootstrapMode::Alone,
             takes_over: false,
-            rejoins: false,
-            former: None,
             is_learner: false,
             timeout: None,
             config,
@@ -255,21 +248,13 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Waits until a member of an existing cluster [adds](Server::add) this server.
-    ///
-    /// This has an effect only when the server is started for the first time.
-    pub fn wait_to_be_added(mut self) -> Self {
-        self.settings.mode = BootstrapMode::Join(Vec::new());
-        self
-    }
-
     /// Joins as a learner, and stays one: a [read replica](crate::guide::read_replicas), which serves reads from its own
-    /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join) or
-    /// [`wait_to_be_added`](Self::wait_to_be_added). With [`cluster`](Self::cluster), it joins the servers in that list.
+    /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join).
+    /// With [`cluster`](Self::cluster), it joins the servers in that list.
     ///
     /// This has an effect only when the server is started for the first time. From then on the cluster stores its role,
-    /// which [`promote`](Server::promote) and [`demote`](Server::demote) change. A server that replaces another one, or
-    /// takes over from it, gets the role of that one.
+    /// which [`promote`](Server::promote) and [`demote`](Server::demote) change. A server that takes over from another
+    /// one gets the role of that one.
     pub fn learner(mut self) -> Self {
         self.settings.is_learner = true;
         self
@@ -280,28 +265,10 @@ impl<R: State> ServerBuilder<R> {
     /// new id, and the old one is removed.
     ///
     /// This server gets the data from the others, so a majority of the cluster's servers must be running with their
-    /// data.
+    /// data. If the old directory is [damaged beyond repair](crate::guide::damage#the-last-resort), move it aside first,
+    /// and do not delete it.
     pub fn take_over(mut self) -> Self {
         self.settings.takes_over = true;
-        self
-    }
-
-    /// Makes the server rejoin the cluster as a new member if its data are damaged beyond repair. It then gets the data
-    /// from the others.
-    ///
-    /// Every server repairs damaged entries and snapshots, also without this option. It is only needed if the server
-    /// cannot tell what it has lost: a file of the log is missing or has several bad pages in a row, a small file such as
-    /// `identity` has lost both of its copies, or a state on disk is missing.
-    ///
-    /// With this, [`start`](Self::start) first reads all files of the directory. If it finds such damage, the server
-    /// asks the other servers whether they have everything that was acknowledged and can continue without this copy, and
-    /// waits until they confirm it. Only then does it move its files into a folder `damaged-1` of the directory. It never
-    /// deletes them. This needs a cluster of at least three servers, of which two must be running.
-    ///
-    /// After this has happened three times, the server refuses to start, because its disk or its memory probably
-    /// damages the data again and again.
-    pub fn rejoin_if_damaged(mut self) -> Self {
-        self.settings.rejoins = true;
         self
     }
 

@@ -21,7 +21,7 @@ use crate::{
     protocol::{
         AdminRequest, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
         ReadResult, Reason, RepairRequest, ReplicaDigest, ReplicaSummary, Reply, Request, Response, Routing,
-        SpareVote, VersionSupport,
+        VersionSupport,
     },
     runtime::Consistency,
     sessions::{SessionId, SessionRefusal, SessionResponse},
@@ -52,7 +52,7 @@ fn initial_members() -> InitialMembers {
 }
 
 fn new_member() -> NewMember {
-    NewMember { address: address(4), store: 1004, takes_over: true, former_node: Some(3), is_learner: true }
+    NewMember { address: address(4), store: 1004, takes_over: true, is_learner: true }
 }
 
 fn admission() -> Admission {
@@ -72,9 +72,8 @@ fn command_types() -> crate::protocol::CommandTypes {
 
 fn operations() -> Vec<AdminRequest> {
     vec![
-        AdminRequest::AddServer(address(4)),
         AdminRequest::RemoveServer(2),
-        AdminRequest::ReplaceServer { old: 2, new: address(4) },
+        AdminRequest::ReplaceServer { old: 2, new: 4 },
         AdminRequest::TransferLeader { group: GROUP, to: 1 },
         AdminRequest::MoveReplica { group: GROUP, old: 2, new: 4 },
         AdminRequest::RemoveGroup(GROUP),
@@ -82,7 +81,6 @@ fn operations() -> Vec<AdminRequest> {
         AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
         AdminRequest::Skip { group: GROUP, index: 300, without: vec![3] },
         AdminRequest::Resume(GROUP),
-        AdminRequest::AddLearner(address(4)),
         AdminRequest::Promote(4),
         AdminRequest::Demote(2),
     ]
@@ -107,12 +105,10 @@ fn requests() -> Vec<Request> {
         Request::EndDownload(7),
         Request::FetchChunk { download: 7, chunk: 300 },
         Request::Join { new_member: new_member(), clock_ms: CLOCK_MS },
-        Request::Invite(admission()),
         Request::Versions(vec![GROUP]),
         Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
         GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
-        Request::CanSpare { address: address(1), former_node: Some(1) },
         Request::Locate { server: 1, address: address(1) },
         Request::Repair(RepairRequest::Summaries(vec![GROUP])),
         Request::Repair(RepairRequest::Entries { group: GROUP, first: 300, last: 301 }),
@@ -147,7 +143,7 @@ fn requests() -> Vec<Request> {
         },
         BootstrapState::Bound { members: initial_members(), has_given_up: true },
         BootstrapState::Created(initial_members()),
-        BootstrapState::Joining { store: 1004, is_learner: true },
+        BootstrapState::Joining,
     ];
     requests.extend(states.map(|state| Request::Bootstrap { from: address(1), state, clock_ms: CLOCK_MS }));
     requests
@@ -266,10 +262,7 @@ fn responses() -> Vec<Response> {
         Response::Committed(vec![(GROUP, 300)]),
         Response::Exported { download: 7, indexes: vec![300] },
         Response::Chunk { bytes: "chunk".into(), is_last: true },
-        Response::Bootstrap {
-            state: BootstrapState::Joining { store: 1004, is_learner: true },
-            clock_ms: CLOCK_MS,
-        },
+        Response::Bootstrap { state: BootstrapState::Joining, clock_ms: CLOCK_MS },
         Response::Admitted(admission()),
         Response::Removed,
         Response::Summaries { server: 1, replicas: vec![None, Some(replica_summary())], lost: vec![3] },
@@ -278,7 +271,6 @@ fn responses() -> Vec<Response> {
         Response::Located { server: 1, addresses: [(1, address(1))].into() },
         Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
-        Response::Spare(SpareVote { spared: vec![GROUP], held: Some([(GROUP, "orders".to_owned())].into()) }),
     ];
     let digest =
         ReplicaDigest { index: 300, value: u64::MAX, program: 5, version: 2, layout: 6, equal_at: 7 };

@@ -14,7 +14,7 @@ mod log_messages;
 mod members;
 mod on_disk;
 mod recovery;
-mod rejoin;
+mod take_over;
 mod time;
 
 use std::{
@@ -136,6 +136,11 @@ pub(crate) fn start<const N: usize>(
 fn cluster<const N: usize>(data: &Path, addresses: &[String; N]) -> [Server<Words>; N] {
     let builders = addresses.each_ref().map(|address| server(data, address).cluster(addresses));
     start(builders).map(|server| server.unwrap().with_timeout(PATIENCE))
+}
+
+/// Waits until the read replica at `address` has joined. A demotion waits for that, and changes nothing for a read replica.
+fn wait_for_read_replica(member: &Server<Words>, address: &str) {
+    member.demote(address).wait(PATIENCE).unwrap();
 }
 
 /// Waits until one of the servers leads, and returns its position.
