@@ -54,7 +54,6 @@ fn table(cluster: &Cluster, health: &Health) -> Table {
         ">up",
         "release",
         "version",
-        "commands",
         "state",
     ]);
     for server in &cluster.0 {
@@ -63,7 +62,7 @@ fn table(cluster: &Cluster, health: &Health) -> Table {
     table
 }
 
-fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 12] {
+fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 11] {
     let id = or_unknown(server.node.map(|node| format!("n{node}")));
     let behind = or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number));
     let state = cluster.state(server);
@@ -80,7 +79,6 @@ fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 12
             age(Duration::from_millis(report.uptime_ms)),
             report.library_version.clone(),
             version(report.state_version, report.known_state_version),
-            report.command_type.clone(),
             state,
         ],
         Err(_) => {
@@ -91,7 +89,6 @@ fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 12
                 "no answer".to_owned(),
                 unknown(),
                 behind,
-                unknown(),
                 unknown(),
                 unknown(),
                 unknown(),

@@ -165,7 +165,6 @@ impl Cluster {
         // It no longer matters whether the replica had stopped by itself.
         let _reason = slot.end(RefusalReason::GroupRemoved, &self.context);
         self.slots.write().remove(&group);
-        self.context.programs.forget(group);
         Ok(())
     }
 

@@ -26,7 +26,7 @@ use crate::{
     consensus::NodeId,
     group::{GroupId, server_of},
     metadata::SystemCommand,
-    protocol::{CommandTypes, Request, Response, VersionSupport},
+    protocol::{Request, Response, VersionSupport},
 };
 
 impl Cluster {
@@ -130,15 +130,6 @@ impl Cluster {
             return self.promise_versions(&versions) == Response::Done;
         }
         self.call(server, &Request::PromiseVersions(versions), PROBE_TIMEOUT).await == Some(Response::Done)
-    }
-
-    /// Records the command types of another server, and responds with those of this one.
-    pub(crate) fn exchange_command_types(&self, server: u64, types: CommandTypes) -> Response {
-        let programs = &self.context.programs;
-        if self.context.metadata.latest_addresses().contains_key(&server) {
-            programs.record(NodeId(server), types, None);
-        }
-        Response::CommandTypes { server: self.context.server.0, types: programs.own().0 }
     }
 
     /// Promises durably not to run a program that is too old for these versions.

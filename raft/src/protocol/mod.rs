@@ -3,7 +3,6 @@
 //! This module contains only data, and the table of [permissions]. The values are [encoded](codec) with postcard, so add new variants at the end.
 
 mod admin;
-mod command_types;
 mod digest;
 mod group;
 mod permissions;
@@ -23,7 +22,6 @@ pub use self::report::{
 };
 pub(crate) use self::{
     admin::AdminRequest,
-    command_types::CommandTypes,
     digest::{DigestRequest, DigestResponse, ReplicaDigest},
     group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
     repair::{RepairRequest, ReplicaSummary},
@@ -93,8 +91,6 @@ pub(crate) enum Request {
     /// Begins a copy of the server's replica that contains more entries than `after`, for a replica that is rebuilt.
     /// Answered by [`Response::Download`].
     CopyReplica { group: GroupId, after: u64 },
-    /// Tells which commands the program on `server`, the sender, can decode. Answered by [`Response::CommandTypes`].
-    CommandTypes { server: u64, types: CommandTypes },
     /// Asks which of these groups the server could [export](Self::Export). Answered by [`Response::Obstacles`].
     CanExport(Vec<GroupId>),
     /// Has all replicas of the server hold new commands back for this time, or ends that with a time of zero. Answered by
@@ -169,11 +165,6 @@ pub(crate) enum Response {
     /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
     /// connection on which it has received a [request to a group](Request::Group).
     Members(Vec<String>),
-    /// The commands that the program on `server`, the responder, can decode.
-    CommandTypes {
-        server: u64,
-        types: CommandTypes,
-    },
     /// For each group in the request, why the server cannot export it, or `None` if it can.
     Obstacles(Vec<Option<Reason>>),
     /// The commit index of each replica of the server.

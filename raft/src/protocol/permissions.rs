@@ -51,7 +51,6 @@ impl Request {
             | Self::Repair(_)
             | Self::JoinProgress
             | Self::CopyReplica { .. }
-            | Self::CommandTypes { .. }
             | Self::CanExport(_)
             | Self::Pause { .. }
             | Self::Export(_) => Server,

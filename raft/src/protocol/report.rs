@@ -37,9 +37,6 @@ pub struct ServerReport {
     pub state_version: u32,
     /// The latest version of the state that the server's program supports.
     pub known_state_version: u32,
-    /// A checksum of the variants and fields of the program's command type, as 8 hexadecimal digits. If it differs between
-    /// servers, some of them cannot decode all commands of the others.
-    pub command_type: String,
     /// The time of the machine's clock, in milliseconds since 1970.
     pub clock_ms: u64,
     /// The time since the server was started, in milliseconds.
@@ -172,9 +169,6 @@ pub struct ReplicaReport {
     pub state_version: u32,
     /// The latest version of the state that the server's program supports.
     pub known_state_version: u32,
-    /// A checksum of the variants and fields of the program's command type, as 8 hexadecimal digits. If it differs between
-    /// servers, some of them cannot decode all commands of the others.
-    pub command_type: String,
     /// The last entry of its log.
     pub last: u64,
     /// The last entry that it knows to be committed.

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use slog::Logger;
 
-use super::{digests::Digests, failure::Failures, metadata_cache::MetadataCache, programs::Programs};
+use super::{digests::Digests, failure::Failures, metadata_cache::MetadataCache};
 use crate::{
     consensus::{Config, Envelope, Membership, NodeId},
     data_dir::Versions,
@@ -50,7 +50,6 @@ pub(crate) struct ServerContext {
     pub(crate) initial_members: InitialMembers,
     pub(crate) metadata: Arc<MetadataCache>,
     pub(crate) versions: Arc<Versions>,
-    pub(crate) programs: Arc<Programs>,
     /// `None` after the server has stopped. Other handles may still exist then, and must not keep the directory locked.
     pub(crate) resources: RwLock<Option<NodeResources>>,
     /// `None` for a server that is alone and does not listen for others.

@@ -7,7 +7,6 @@ mod digests;
 pub(crate) mod failure;
 mod machine;
 mod metadata_cache;
-mod programs;
 mod reads;
 mod slot;
 mod state_type;
@@ -24,7 +23,6 @@ pub(crate) use self::{
     failure::Failures,
     machine::ErasedMachine,
     metadata_cache::MetadataCache,
-    programs::Programs,
     reads::{ReadFailure, ReadOptions, read_threads},
     slot::{ReplicaSlot, StartReplicaError},
     watchers::NextChange,
@@ -50,7 +48,6 @@ pub(crate) struct Replica {
     pub(crate) node: Handle<Sessions<ErasedMachine>>,
     state_type: StateType,
     versions: Arc<Versions>,
-    programs: Arc<Programs>,
     read_threads: Arc<BlockingPool>,
     failures: Arc<Failures>,
 }
@@ -86,27 +83,21 @@ impl Replica {
         if let Some(index) = self.failed_at() {
             return Ticket::refused(RefusalReason::StateMachineFailed { index });
         }
-        match self.check_supported(&command) {
-            Ok(()) => self.node.propose(command),
-            Err(reason) => Ticket::refused(reason),
+        if self.is_version_pending(&command) {
+            return Ticket::refused(RefusalReason::VersionPending);
         }
+        self.node.propose(command)
     }
 
-    /// Refuses a command that was introduced in a later version of the state than the active one, or that another replica
-    /// cannot decode. The command is decoded only during an update.
-    fn check_supported(&self, command: &Bytes) -> Result<(), RefusalReason> {
+    /// Returns whether a command was introduced in a later version of the state than the active one. The command is decoded
+    /// only during an update.
+    fn is_version_pending(&self, command: &Bytes) -> bool {
         let is_outdated = self.known_version() > 1 && self.state_version() < self.known_version();
-        if !is_outdated && self.programs.are_equal() {
-            return Ok(());
-        }
         // A node that has stopped refuses the command with a better reason.
-        let Some(command) = user_command(command).filter(|_| self.node.stop_reason().is_none()) else {
-            return Ok(());
-        };
-        if is_outdated && (self.state_type.introduced_in)(&command) > self.state_version() {
-            return Err(RefusalReason::VersionPending);
-        }
-        self.programs.check(self.group, &self.node.status().core.membership, &command)
+        is_outdated
+            && self.node.stop_reason().is_none()
+            && user_command(command)
+                .is_some_and(|command| (self.state_type.introduced_in)(&command) > self.state_version())
     }
 
     /// Waits until the replica has applied everything that was committed before this call (thesis §6.4). A replica

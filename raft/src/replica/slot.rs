@@ -74,7 +74,6 @@ impl ReplicaSlot {
         initial: S,
     ) -> Self {
         let conditions = context.conditions.of_group(name);
-        context.programs.register::<S>(group);
         let initial = Arc::new(Mutex::new(initial));
         let start = move |context: &ServerContext, resources: &NodeResources, spec: &ReplicaSpec| {
             start_node(context, resources, group, spec, &initial, &config, &conditions)
@@ -146,17 +145,9 @@ impl ReplicaSlot {
             (None, _) => {}
         }
         let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
-        let failures = Arc::clone(&context.failures);
-        let (programs, read_threads) = (Arc::clone(&context.programs), Arc::clone(&context.read_threads));
-        *self.replica.write() = Some(Arc::new(Replica {
-            group: self.group,
-            node,
-            state_type,
-            versions,
-            programs,
-            read_threads,
-            failures,
-        }));
+        let (failures, read_threads) = (Arc::clone(&context.failures), Arc::clone(&context.read_threads));
+        *self.replica.write() =
+            Some(Arc::new(Replica { group: self.group, node, state_type, versions, read_threads, failures }));
         runner.stop = Some(stop);
         Ok(())
     }

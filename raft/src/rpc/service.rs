@@ -101,7 +101,6 @@ impl Service for RpcService {
             ),
             Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
             Request::PromiseVersions(versions) => cluster.promise_versions(&versions),
-            Request::CommandTypes { server, types } => cluster.exchange_command_types(server, types),
             Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
             Request::VoteOnSkip { group, skip, promises } => cluster.vote_on_skip(group, skip, promises),
             Request::Locate { server, address } => {

@@ -20,8 +20,8 @@ use crate::{
     metadata::Admission,
     repair::{Repairer, Scrubber},
     replica::{
-        Digests, Failures, GroupConfig, MetadataCache, NodeResources, Programs, Replica, ReplicaSlot,
-        ServerContext, StartReplicaError, read_threads,
+        Digests, Failures, GroupConfig, MetadataCache, NodeResources, Replica, ReplicaSlot, ServerContext,
+        StartReplicaError, read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
     runtime::{Host, StopReason, Workers, free_descriptors},
@@ -127,7 +127,6 @@ impl Admitted {
             initial_members: self.admission.initial_members.clone(),
             metadata,
             versions: Arc::new(self.directory.versions()?),
-            programs: Programs::new(self.admission.node(), conditions.clone()),
             resources: RwLock::new(Some(NodeResources { log, host })),
             transport,
             states: self.directory.states(),

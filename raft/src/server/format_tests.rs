@@ -63,13 +63,6 @@ fn admission() -> Admission {
     }
 }
 
-fn command_types() -> crate::protocol::CommandTypes {
-    let mut types = crate::protocol::CommandTypes::default();
-    types.schemas.push(crate::typed::Schema::of::<Result<Vec<u8>, (String, Option<std::time::Duration>)>>());
-    types.insert(GROUP, 0);
-    types
-}
-
 fn operations() -> Vec<AdminRequest> {
     vec![
         AdminRequest::AddServer(address(4)),
@@ -118,7 +111,6 @@ fn requests() -> Vec<Request> {
         Request::Repair(RepairRequest::Entries { group: GROUP, first: 300, last: 301 }),
         Request::Repair(RepairRequest::Snapshot { group: GROUP, least: 300 }),
         Request::JoinProgress,
-        Request::CommandTypes { server: 1, types: command_types() },
         Request::CopyReplica { group: GROUP, after: 300 },
         Request::Forwarded { group: GROUP, request: GroupRequest::Propose("command".into()) },
     ];
@@ -274,7 +266,6 @@ fn responses() -> Vec<Response> {
         Response::Removed,
         Response::Summaries { server: 1, replicas: vec![None, Some(replica_summary())], lost: vec![3] },
         Response::Entries(vec!["entry".into()]),
-        Response::CommandTypes { server: 1, types: command_types() },
         Response::Located { server: 1, addresses: [(1, address(1))].into() },
         Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),

@@ -13,11 +13,9 @@ mod digest;
 mod error;
 mod fingerprint;
 mod input;
-mod schema;
 mod serializer;
 #[cfg(test)]
 mod tests;
-mod tracer;
 mod unknown_fields;
 
 use std::{
@@ -28,7 +26,6 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use self::schema::Schema;
 use self::{
     deserializer::Deserializer,
     error::{Error, reason},

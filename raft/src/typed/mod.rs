@@ -130,7 +130,7 @@ use serde::{Serialize, de::DeserializeOwned};
 #[doc(no_inline)]
 pub use crate::state_machine::Commit;
 pub use encoding::{Digest, EncodingError, decode, decode_command, encode};
-pub(crate) use encoding::{Schema, decode_new_command, encode_to_vec, encode_within};
+pub(crate) use encoding::{decode_new_command, encode_to_vec, encode_within};
 pub use handle::{CallError, TypedHandle};
 pub use on_disk::{DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile};
 pub use state::State;

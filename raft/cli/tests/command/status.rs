@@ -18,8 +18,7 @@ fn status_shows_all_servers_and_what_is_wrong() {
     assert!(
         lines[3]
             .split_whitespace()
-            .eq("server address role applied behind log disk free up release version commands state"
-                .split(' '))
+            .eq("server address role applied behind log disk free up release version state".split(' '))
     );
     for (place, address) in cluster.addresses.iter().enumerate() {
         assert!(lines[4 + place].starts_with(&format!("  n{}      {address}", place + 1)), "{healthy:?}");

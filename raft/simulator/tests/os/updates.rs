@@ -1,4 +1,4 @@
-//! Rolling updates to a program with new commands, whose author has forgotten to increase the version.
+//! Rolling updates to a program with a new command.
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use quorate::{
 use quorate_simulator::{
     Random,
     disk::Unsynced,
-    os::{self, Config, Link, Machine, Os, Process, sleep},
+    os::{self, Config, Machine, Process, sleep},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -24,9 +24,14 @@ const ADDRESSES: [&str; 3] = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"]
 #[serde(bound = "")]
 struct Counter<C>(u64, PhantomData<fn(C)>);
 
-impl<C: Clone + Serialize + DeserializeOwned + 'static> Replicated for Counter<C> {
+impl<C: Commands> Replicated for Counter<C> {
     type Command = C;
     type Reply = u64;
+    const VERSION: u32 = C::VERSION;
+
+    fn introduced_in(command: &C) -> u32 {
+        command.introduced_in()
+    }
 
     fn apply(&mut self, _command: C) -> u64 {
         self.0 += 1;
@@ -34,41 +39,53 @@ impl<C: Clone + Serialize + DeserializeOwned + 'static> Replicated for Counter<C
     }
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-enum Old {
-    Count,
-    Set(OldValue),
+/// The commands of one program.
+trait Commands: Clone + Serialize + DeserializeOwned + Send + 'static {
+    const VERSION: u32 = 1;
+
+    fn introduced_in(&self) -> u32 {
+        1
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[serde(untagged)]
-enum OldValue {
-    Number(u64),
+enum Old {
+    Count,
 }
+
+impl Commands for Old {}
 
 #[derive(Clone, Serialize, Deserialize)]
 enum New {
     Count,
-    Set(NewValue),
     Erase,
 }
 
-/// A schema does not show the variants of an untagged enum.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(untagged)]
-enum NewValue {
-    Number(u64),
-    Text(String),
+impl Commands for New {
+    const VERSION: u32 = 2;
+
+    fn introduced_in(&self) -> u32 {
+        match self {
+            Self::Count => 1,
+            Self::Erase => 2,
+        }
+    }
 }
+
+/// The same commands as [`New`], but their author has forgotten to increase the version.
+#[derive(Clone, Serialize, Deserialize)]
+enum Unversioned {
+    Count,
+    Erase,
+}
+
+impl Commands for Unversioned {}
 
 /// How often `Erase` has succeeded.
 type Erased = Arc<Mutex<u64>>;
 
 /// Starts a server, which sends `command` again and again from its first moment on.
-fn start<C: Clone + Serialize + DeserializeOwned + Send + 'static>(
-    machine: &Machine,
-    command: Option<(C, Erased)>,
-) -> Process {
+fn start<C: Commands>(machine: &Machine, command: Option<(C, Erased)>) -> Process {
     let (process, host) = (machine.start_process("server"), machine.host());
     process.spawn("main", move || {
         let builder = Server::open("/data").listen(format!("{host}:7000")).insecure().logger(discard());
@@ -95,12 +112,12 @@ fn outdated() -> usize {
     reports.filter(|report| format!("{report:?}").contains("Update this server")).count()
 }
 
-fn run(seed: u64, scenario: impl FnOnce(&Os, [Machine; 3], [Process; 3])) {
+fn run(seed: u64, scenario: impl FnOnce([Machine; 3], [Process; 3])) {
     let outcome = os::run(Config::new(seed), |os| {
         let machines = [1, 2, 3].map(|number| machine(&os, number));
         let processes = machines.each_ref().map(|machine| start::<Old>(machine, None));
         assert_eq!(client().call(New::Count), Ok(1));
-        scenario(&os, machines, processes);
+        scenario(machines, processes);
     });
     assert_eq!(outcome.result, Ok(()), "run it again: QUORATE_SEED={seed} cargo test --test os updates");
 }
@@ -109,14 +126,9 @@ fn run(seed: u64, scenario: impl FnOnce(&Os, [Machine; 3], [Process; 3])) {
 fn a_new_command_waits_for_the_last_server_in_any_order_of_updates_and_rollbacks() {
     let number = |name| std::env::var(name).ok().map(|number| number.parse().unwrap());
     for seed in number("QUORATE_SEED").map_or(1..=number("QUORATE_SEEDS").unwrap_or(3), |seed| seed..=seed) {
-        run(seed, |os, machines, mut processes| {
+        run(seed, |machines, mut processes| {
             let (mut random, erased) = (Random::new(seed, "updates"), Erased::default());
             let last = random.index(3);
-            for other in [1, 2].map(|next| &machines[(last + next) % 3]) {
-                // So the first answer to a server that starts is usually that of another updated one.
-                let link = Link { min_latency: SECOND / 20, max_latency: SECOND / 10, ..Link::default() };
-                os.set_link(machines[last].host(), other.host(), link);
-            }
             for step in 0..7 {
                 let at = if step < 2 { (last + 1 + step) % 3 } else { random.index(3) };
                 if random.per_mille(500) {
@@ -144,18 +156,18 @@ fn a_new_command_waits_for_the_last_server_in_any_order_of_updates_and_rollbacks
 }
 
 #[test]
-fn replicas_halt_at_a_change_that_schemas_do_not_show_and_continue_after_their_update() {
-    run(1, |_, machines, processes| {
+fn without_a_new_version_old_replicas_halt_and_continue_after_their_update() {
+    run(1, |machines, processes| {
         processes[0].kill();
-        start::<New>(&machines[0], None);
+        start::<Unversioned>(&machines[0], None);
         sleep(2 * SECOND);
         Admin::builder(ADDRESSES).connect().transfer(ADDRESSES[0]).wait(60 * SECOND).unwrap();
-        assert_eq!(client().call(New::Set(NewValue::Text("new".to_owned()))), Ok(2));
+        assert_eq!(client().call(New::Erase), Ok(2));
         sleep(2 * SECOND);
         assert_eq!(outdated(), 2);
         for at in [1, 2] {
             processes[at].kill();
-            start::<New>(&machines[at], None);
+            start::<Unversioned>(&machines[at], None);
         }
         sleep(5 * SECOND);
         Admin::builder(ADDRESSES).connect().transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();

@@ -3,7 +3,7 @@
 //! Ten times a second it checks what is due:
 //!
 //! - On every server, it starts and deletes [replicas](replicas), and keeps the server's [registration](registration) up to
-//!   date. It [searches](discovery) for servers that it cannot reach, and finds out which commands the [programs](programs) on the other servers can decode.
+//!   date. It [searches](discovery) for servers that it cannot reach.
 //! - It helps the replicas whose states have [failed](failures).
 //! - For each group that this server leads, it changes the [membership](membership), and begins new
 //!   [versions](super::upgrade).
@@ -20,7 +20,6 @@ mod joins;
 mod membership;
 mod periodic;
 mod plan;
-mod programs;
 mod registration;
 mod replicas;
 
@@ -42,7 +41,6 @@ use self::{
     joins::Joins,
     membership::{MembershipTask, is_main_unsettled},
     periodic::Periodic,
-    programs::Exchanges,
     registration::Registration,
     replicas::Replicas,
 };
@@ -96,7 +94,6 @@ impl ReconcilerThread {
             replicas: Replicas::new(cluster),
             halted: HaltedReplicas::new(cluster),
             joins: Joins::new(cluster, join_timeout, logger.clone()),
-            exchanges: Exchanges::default(),
             changes: BTreeMap::new(),
             retries: BTreeMap::new(),
             upgrade: Periodic::new(UPGRADE_PAUSE, cluster.context.seed),
@@ -127,7 +124,6 @@ struct Reconciler {
     replicas: Replicas,
     halted: HaltedReplicas,
     joins: Joins,
-    exchanges: Exchanges,
     /// The changes of members that are in progress.
     changes: BTreeMap<GroupId, BoxFuture<Result<(), String>>>,
     /// When to repeat the changes that have failed.
@@ -142,8 +138,6 @@ struct Reconciler {
 impl Reconciler {
     fn run(mut self, mut stopped: Ticket<()>) {
         loop {
-            // This comes first, because commands wait for it after a start.
-            self.exchanges.reconcile(&self.cluster);
             self.discovery.reconcile();
             let tasks = poll_fn(|context| {
                 self.poll_tasks(context);
@@ -169,7 +163,6 @@ impl Reconciler {
         self.registration.poll(context);
         self.halted.poll(context);
         self.joins.poll(context);
-        self.exchanges.poll(context);
         self.comparison.take_if(|comparison| comparison.as_mut().poll(context).is_ready());
         let mut ended = Vec::new();
         self.changes.retain(|group, task| {

@@ -97,7 +97,7 @@ pub enum RefusalReason {
     /// The [group](crate::Group) was removed, together with its state.
     GroupRemoved,
     /// The command belongs to a newer version of the state, which the cluster does not use yet
-    /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)), or the program on another server cannot decode it.
+    /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
     VersionPending,
     /// The replica no longer applies commands, because its state has [failed](crate::guide::failures).
     StateMachineFailed {

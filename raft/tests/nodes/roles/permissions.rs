@@ -41,7 +41,6 @@ const REQUESTS: Variants = &[
     ("join progress", SERVER),
     ("forwarded", NOBODY),
     ("copy replica", SERVER),
-    ("command types", SERVER),
     ("can export", SERVER),
     ("pause", SERVER),
     ("export", SERVER),
@@ -153,7 +152,7 @@ impl Caller {
     fn try_every_request(&mut self) {
         self.try_all(REQUESTS, Role::Client, |request| [&[1], request].concat());
         self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 6, 0], operation].concat());
-        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 24, 0, 0, 0], step].concat());
+        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 23, 0, 0, 0], step].concat());
         for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
             self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 0], request].concat());
             self.try_all(READS, at_least, |read| [&[1, outer, 0, 1], read].concat());
